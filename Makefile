@@ -23,7 +23,7 @@ help: ## List the targets
 	awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
 
 setup: $(READY) ## Create .venv with everything that requirements.lock pins
-	$(BIN)/python -m meshd.adapters.compiler --lattice
+	$(BIN)/python -m meshd.host.adapters.compiler --lattice
 
 $(READY): requirements.lock pyproject.toml
 	rm -f $@

@@ -5,7 +5,7 @@ Fonts are the reader's own, and search runs in the page: the site works from a f
 
 from __future__ import annotations
 
-from meshd.distribution import installed_version
+from meshd.base.distribution import installed_version
 
 project = "meshd"
 version = release = installed_version()

@@ -1,25 +1,37 @@
 """meshd makes satellites that are joined by lasers work as one computer.
 
-One daemon is one satellite, gateway or ground station. Its packages form four parts.
+One daemon is one satellite, gateway or ground station. Each package imports only those before it:
 
-The daemon does all input and output:
-    `daemon` runs a node under trio, `adapters` wraps libp2p, disks and clocks, and `workers` runs
-    shards and models in child processes. `api`, `client`, `cli`, `dashboard` and `demo` face the
-    user. `config`, `jobfiles`, `models` and `intake` read what the user provides.
-The network moves data between nodes:
-    `forwarding` manages links and passes packets hop by hop, `gossip` spreads signed statements,
-    `membership` declares nodes dead, and `trust` checks certificates. `letters`, `blobs` and
-    `streams` are the transports that applications use.
-The router predicts links and finds paths over them:
-    `sky` propagates orbits, `contacts` turns them into a contact plan, and `routing` searches that
-    plan. `kernels` holds their compiled inner loops. `offline` answers without a daemon, while
-    `interchange` and `scene` export the results to other tools and to the dashboard.
-The scheduler decides where work runs:
-    `placement` picks the node that finishes a shard first, `power` models batteries and heat,
-    `jobs` leases shards and collects results, `replication` keeps each job's state in a Raft
-    group, and `serving` places the replicas of served models.
+    base       text, names and files as people write them
+    orbits     where satellites are, and which can link
+    core       a node's events and effects, and whom it trusts
+    routing    the next hop of a packet
+    network    moving data between nodes
+    scheduler  where work runs, and what survives
+    node       all of the above as one sans-I/O state machine
+    queries    answers for people
+    host       sockets, disks and processes
+    daemon     a node on a host, with its API
+    apps       model serving, tunnels and the executor
+    client     the Python library
 
-`node` joins the network, the router and the scheduler into one sans-I/O state machine, which takes
-the events of `core` and returns its effects. `recording` saves them for replay. Only `streams` and
-`serving` stay outside the node: the daemon drives them as applications on top of it.
+`dashboard`, `demo`, `examples` and `cli` are built on the client.
 """
+
+import sys
+from importlib.machinery import ModuleSpec
+
+
+class _OldModules:
+    """Finds the modules of earlier releases, after Python has found nothing under their names."""
+
+    @staticmethod
+    def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if not name.startswith(("meshd.", "sim.")):
+            return None
+        from meshd.base.old_names import spec_of_old_module
+
+        return spec_of_old_module(name)
+
+
+sys.meta_path.append(_OldModules)

@@ -104,7 +104,7 @@ install() {
   make_environment install.lock
   export UV_COMPILE_BYTECODE=1
   add .
-  "$env/bin/python" -P -m meshd.adapters.compiler
+  "$env/bin/python" -P -m meshd.host.adapters.compiler
   for command in meshd meshsim; do
     ln -sf "$env/bin/$command" "$prefix/bin/$command"
   done

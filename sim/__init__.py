@@ -10,3 +10,5 @@ happened, `report` writes it to a folder, and `results` loads that folder for an
 `replay` re-executes a daemon's recording. `cli` is the `meshsim` command line, and the
 `experiments` folder holds the bundled scenarios.
 """
+
+import meshd  # noqa: F401 (it finds the modules of earlier releases)

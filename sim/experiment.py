@@ -22,9 +22,9 @@ from typing import Any, Literal, TypeAlias, get_args
 
 import msgspec
 
-from meshd.adapters.user_files import read_user_text
-from meshd.names import did_you_mean
-from meshd.sky import parse_duration
+from meshd.base.names import did_you_mean
+from meshd.host.adapters.user_files import read_user_text
+from meshd.orbits.sky import parse_duration
 from protocols.errors import MeshError
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim import released_names

@@ -35,11 +35,11 @@ from meshd.core import (
     StatementAccepted,
 )
 from meshd.core.commits import split_commit
-from meshd.jobs.shard_runner import WorkPolicy
-from meshd.lattice.lattice import light_times_ns
-from meshd.node import Node, work_at
+from meshd.node.node import Node, work_at
+from meshd.orbits.lattice.lattice import light_times_ns
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
-from meshd.zones.layout import ROUND_NS, layout_of
+from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.zones.layout import ROUND_NS, layout_of
 from protocols.children import CHILD_PORT
 from protocols.errors import ProtocolError
 from protocols.forward import Packet

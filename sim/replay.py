@@ -13,11 +13,10 @@ from random import Random
 
 import msgspec
 
-from meshd.contacts.link_policy import function_digests
+from meshd.base.intake.functions import UserFunction
 from meshd.core import Effect, Event, PlanLoaded, TimerFired
-from meshd.intake.functions import UserFunction
-from meshd.node import Node
-from meshd.recording import (
+from meshd.node.node import Node
+from meshd.node.recording import (
     Entry,
     RecordedEvent,
     RecordingEnd,
@@ -26,7 +25,8 @@ from meshd.recording import (
     read,
     summary,
 )
-from meshd.recording.cipher import ReplayedCipher
+from meshd.node.recording.cipher import ReplayedCipher
+from meshd.orbits.contacts.link_policy import function_digests
 from protocols.errors import InputError
 from protocols.record import Verifier
 from protocols.types import Instant, NodeId

@@ -19,8 +19,8 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
-from meshd.escaping import for_sheet
-from meshd.names import not_found
+from meshd.base.escaping import for_sheet
+from meshd.base.names import not_found
 from protocols.errors import InputError, NotFound
 from sim.report.paper_figures import (
     COLUMN_IN,

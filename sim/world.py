@@ -23,8 +23,7 @@ from typing import ClassVar, Literal
 import msgspec
 from msgspec import UNSET
 
-from meshd.contacts.access_profile import AccessLink, AccessProfile
-from meshd.contacts.plan import ContactPlan
+from meshd.base.intake.functions import UserFunction
 from meshd.core import (
     BlobStored,
     CloseLink,
@@ -48,15 +47,16 @@ from meshd.core import (
     StopShard,
 )
 from meshd.core.roster import Roster, roster_of
-from meshd.intake.functions import UserFunction
-from meshd.jobs.identity import identity_of
-from meshd.jobs.shard_runner import WorkPolicy
-from meshd.jobs.states import JobView
-from meshd.lattice import PathFinder
-from meshd.node import Node, NodeConfig
+from meshd.node.node import Node, NodeConfig
+from meshd.orbits.contacts.access_profile import AccessLink, AccessProfile
+from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.lattice import PathFinder
+from meshd.orbits.sky import parse_duration
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.path_cache import search_path
-from meshd.sky import parse_duration
+from meshd.scheduler.jobs.identity import identity_of
+from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.states import JobView
 from protocols.features import NODE_FEATURES
 from protocols.forward import PacketIds
 from protocols.jobspec import JobSpec

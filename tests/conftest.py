@@ -12,9 +12,9 @@ import pytest
 from hypothesis import settings
 from xdist.scheduler import LoadFileScheduling
 
-from meshd.adapters.terminal import NO_PROGRESS_VARIABLE
-from meshd.placement import auction
-from meshd.telemetry import disable_telemetry
+from meshd.base.telemetry import disable_telemetry
+from meshd.host.adapters.terminal import NO_PROGRESS_VARIABLE
+from meshd.scheduler.placement import auction
 
 pytest_plugins = ["sim.pytest_plugin"]
 

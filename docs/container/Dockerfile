@@ -11,7 +11,7 @@ COPY meshd /src/meshd
 COPY protocols /src/protocols
 COPY sim /src/sim
 RUN pip install --quiet --no-cache-dir --no-deps /src
-RUN python -m meshd.adapters.compiler
+RUN python -m meshd.host.adapters.compiler
 
 # A new volume inherits the owner of its mount point. /srv/mesh is for files that nodes share.
 RUN echo 'meshd:x:10001:10001::/var/lib/meshd:/usr/sbin/nologin' >>/etc/passwd \

@@ -18,8 +18,8 @@ from typer._click.exceptions import ClickException, NoArgsIsHelpError
 from typer._completion_classes import completion_init
 from typer.core import TyperCommand, TyperGroup
 
-from meshd.adapters.terminal import print_status
 from meshd.cli.output import FAILED, INTERRUPTED, USAGE, print_error
+from meshd.host.adapters.terminal import print_status
 from protocols.errors import InputError, MeshError
 
 EPILOG = (

@@ -12,11 +12,11 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from meshd.base.escaping import for_sheet
 from meshd.cli.scratch_folder import scratch_folder
-from meshd.escaping import for_sheet
-from meshd.jobfiles.content import Content
-from meshd.workers.child import arrays
-from meshd.workers.child.arrays import COLUMNS, Array
+from meshd.host.jobfiles.content import Content
+from meshd.host.workers.child import arrays
+from meshd.host.workers.child.arrays import COLUMNS, Array
 from protocols.errors import MeshError
 
 Arrays = dict[str, Array]

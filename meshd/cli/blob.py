@@ -17,14 +17,14 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.disk_space import blob_too_large
-from meshd.adapters.terminal import print_bytes, print_json, print_line, print_status, working
 from meshd.cli.completion import complete_blob, complete_node
 from meshd.cli.output import Home, Json, check_room, format_bytes, print_table, write_file
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client
 from meshd.client.upload import ASKED_FIRST_BYTES, prepare_blobs, upload
-from meshd.jobfiles.content import BlobSet, Content
+from meshd.host.adapters.disk_space import blob_too_large
+from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_status, working
+from meshd.host.jobfiles.content import BlobSet, Content
 from protocols import cid as cids
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.manifest import MANIFEST_HEAD, FilePart, parts_in

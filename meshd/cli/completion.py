@@ -13,9 +13,9 @@ from typing import Annotated, Literal
 import typer
 from typer._completion_shared import get_completion_script
 
-from meshd.adapters.terminal import print_bytes
+from meshd.base.names import fold
 from meshd.client.connection import Client
-from meshd.names import fold
+from meshd.host.adapters.terminal import print_bytes
 from protocols.errors import MeshError
 
 ANSWER_S = 2.0

@@ -14,13 +14,15 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.address import split_address, validate_address
-from meshd.adapters.atomic_file import unwritable_error, write_atomically
-from meshd.adapters.home_folder import home_folder
-from meshd.adapters.terminal import print_json, print_status, print_warning
-from meshd.adapters.user_files import read_user_function, read_user_settings
+from meshd.base.intake.functions import is_function_name
+from meshd.base.intake.places import is_station_file, point_with_map_file, split_places
 from meshd.cli.output import Home, Json, print_table
-from meshd.config import (
+from meshd.host.adapters.address import split_address, validate_address
+from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
+from meshd.host.adapters.home_folder import home_folder
+from meshd.host.adapters.terminal import print_json, print_status, print_warning
+from meshd.host.adapters.user_files import read_user_function, read_user_settings
+from meshd.host.config import (
     FILE,
     LISTS,
     PREFIX,
@@ -31,8 +33,6 @@ from meshd.config import (
     read_settings,
     sources_of,
 )
-from meshd.intake.functions import is_function_name
-from meshd.intake.places import is_station_file, point_with_map_file, split_places
 from protocols.errors import InputError, MeshError
 
 NOT_REMEMBERED = ("record", "epoch", "speed", "upsets", "access")
@@ -102,28 +102,28 @@ def set_(
 
 def _check_value(key: str, values: list[str]) -> None:
     """Validate a setting now, so that a mistake does not break a later unattended start."""
-    from meshd.adapters.clock import parse_epoch
+    from meshd.host.adapters.clock import parse_epoch
 
     for value in filter(None, values):
         match key:
             case "epoch":
                 parse_epoch(value)
             case "constellation":
-                from meshd.sky.sources import sky_from_constellation  # imports NumPy
+                from meshd.orbits.sky.sources import sky_from_constellation  # imports NumPy
 
                 sky_from_constellation(value)
             case "access":
-                from meshd.adapters.access_files import read_access  # imports NumPy
+                from meshd.host.adapters.access_files import read_access  # imports NumPy
 
                 read_access(value)
             case "stations":
-                from meshd.adapters.sky_files import load_stations
+                from meshd.host.adapters.sky_files import load_stations
 
                 load_stations([value])
             case "isl" | "routing" if is_function_name(value):
                 read_user_function(value)
             case "placement" if value:
-                from meshd.placement.own_rule import check_placement  # imports NumPy
+                from meshd.scheduler.placement.own_rule import check_placement  # imports NumPy
 
                 check_placement(read_user_function(value))
             case "catalog" | "trust" | "certificate" | "python" if not Path(

@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_status, print_warning
 from meshd.cli.outage import Operator, known_outages
 from meshd.cli.output import Home, Json, format_count, print_table
 from meshd.client.connection import Client
+from meshd.host.adapters.terminal import print_json, print_status, print_warning
 from protocols.errors import InputError
 
 if TYPE_CHECKING:
     from meshd.cli.conjunction_outages import Pauses
-    from meshd.conjunctions.report import Conjunction, SpaceObject
-    from meshd.offline_conjunctions import ScreeningReport
+    from meshd.host.offline_conjunctions import ScreeningReport
+    from meshd.queries.conjunctions.report import Conjunction, SpaceObject
 
 DISTANCE_KM = 5.0
 """Default screening distance in kilometres, which CelesTrak's SOCRATES also uses."""
@@ -170,7 +170,7 @@ def _pauses(
 ) -> Pauses:
     """Check the options of `--schedule` and its daemon, before a screening takes minutes."""
     from meshd.cli.conjunction_outages import Pauses, parse_pause
-    from meshd.conjunctions.pauses import Threshold
+    from meshd.queries.conjunctions.pauses import Threshold
 
     probability, miss_km = threshold
     if probability is not None and not 0 <= probability <= 1:
@@ -205,7 +205,7 @@ def _refuse_unused(options: Mapping[str, object], applies_to: str) -> None:
 
 
 def _assess(paths: list[str], radius_m: float | None, pauses: Pauses | None, json: bool) -> None:
-    from meshd.offline_conjunctions import assess_files  # imports NumPy and SciPy
+    from meshd.host.offline_conjunctions import assess_files  # imports NumPy and SciPy
 
     if radius_m is not None and not 0 < radius_m < math.inf:
         raise InputError("usage", "--radius-m must be a positive number of metres")
@@ -229,9 +229,9 @@ def _screen(
     pauses: Pauses | None,
     json: bool,
 ) -> None:
-    from meshd.conjunctions.screening import DISTANCE_KM_MAX  # imports NumPy and SciPy
-    from meshd.offline_conjunctions import screen_files
-    from meshd.sky.timescale import format_time, parse_duration
+    from meshd.host.offline_conjunctions import screen_files
+    from meshd.orbits.sky.timescale import format_time, parse_duration
+    from meshd.queries.conjunctions.screening import DISTANCE_KM_MAX  # imports NumPy and SciPy
 
     if not 0 < distance_km <= DISTANCE_KM_MAX:
         message = f"--within-km must be more than 0 and at most {DISTANCE_KM_MAX:g}"

@@ -10,10 +10,10 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_line, print_status, print_warning
 from meshd.cli.completion import complete_node
 from meshd.cli.output import Home, Json, exit_code, format_count, format_ms, print_table
 from meshd.client.connection import Client
+from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
 from protocols.errors import MeshError
 
 NodeName = Annotated[

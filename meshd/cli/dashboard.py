@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_line, print_status
 from meshd.cli.output import Home, Json
 from meshd.client.connection import Client
+from meshd.host.adapters.terminal import print_json, print_line, print_status
 from protocols.errors import InputError, NotFound
 
 if TYPE_CHECKING:
-    from meshd.api.schema import DashboardAnswer
+    from meshd.daemon.api.schema import DashboardAnswer
 
 BROWSER_S = 3.0
 """Seconds to wait for the browser launcher, since some block until the browser is closed."""
@@ -61,7 +61,7 @@ def dashboard(
 
     Example: meshd dashboard
     """
-    from meshd.api.schema import DashboardAnswer
+    from meshd.daemon.api.schema import DashboardAnswer
 
     client = Client(home)
     show = partial(show_page, no_open=no_open, json=json)

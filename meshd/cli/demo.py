@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_line, print_status
 from meshd.cli.dashboard import open_browser
 from meshd.cli.output import (
     FAILED,
@@ -30,11 +29,12 @@ from meshd.cli.output import (
     format_energy,
     print_table,
 )
+from meshd.host.adapters.terminal import print_json, print_line, print_status
 from protocols.errors import InputError, MeshError
 
 if TYPE_CHECKING:
-    from meshd.api.schema import DashboardAnswer
     from meshd.client import Mesh
+    from meshd.daemon.api.schema import DashboardAnswer
     from meshd.demo.constellation import Demo, DemoFacts
     from meshd.demo.measurements import PlaceFacts
 
@@ -189,8 +189,8 @@ def _prepare_kernels(constellation: str, report: Callable[[str], None], *, needs
     `needs_all` is set, only the kernels of the main demo's own steps are compiled.
     """
     report("loading the router and libp2p")
-    from meshd.adapters import compiler
-    from meshd.routing.warm_up import load_compiled
+    from meshd.host.adapters import compiler
+    from meshd.queries.warm_up import load_compiled
 
     if constellation == MILLION:
         compiler.compile_lattice_kernels(report)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from meshd.adapters.terminal import print_json, print_line
 from meshd.cli.output import format_bytes, format_duration
 from meshd.demo.interrupt import run_interruptibly
 from meshd.demo.training import training_demo
+from meshd.host.adapters.terminal import print_json, print_line
 
 
 def show_training(report: Callable[[str], None], json: bool) -> None:

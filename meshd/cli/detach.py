@@ -15,12 +15,12 @@ from typing import Any
 
 import typer
 
-from meshd.adapters.log_file import LOG
-from meshd.adapters.processes import processor_seconds
-from meshd.adapters.terminal import print_status
+from meshd.base.watchdog import REPORT_S, Watchdog
 from meshd.cli.output import OPEN_WARNING, print_error
 from meshd.client.connection import Client
-from meshd.watchdog import REPORT_S, Watchdog
+from meshd.host.adapters.log_file import LOG
+from meshd.host.adapters.processes import processor_seconds
+from meshd.host.adapters.terminal import print_status
 from protocols.errors import MeshError
 
 STALL_S = 60.0

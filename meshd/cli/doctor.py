@@ -16,13 +16,13 @@ from typing import Any, Literal
 
 import typer
 
-from meshd.adapters.lost_store import RESTORE_ADVICE, STORE, check_store_exists
-from meshd.adapters.processes import raise_file_limit
-from meshd.adapters.terminal import print_json, print_line
 from meshd.cli.output import FAILED, Home, Json
 from meshd.cli.sandbox_report import describe_sandbox, expected_sandbox, judge_sandbox
 from meshd.client.connection import Client
-from meshd.config import Config, load_config
+from meshd.host.adapters.lost_store import RESTORE_ADVICE, STORE, check_store_exists
+from meshd.host.adapters.processes import raise_file_limit
+from meshd.host.adapters.terminal import print_json, print_line
+from meshd.host.config import Config, load_config
 from protocols.errors import MeshError
 
 FREE_BYTES_MIN = 256 << 20

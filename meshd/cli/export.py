@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_bytes, print_json, working
+from meshd.base.intake.places import split_places
 from meshd.cli.output import (
     Catalog,
     Constellation,
@@ -21,12 +21,12 @@ from meshd.cli.output import (
     print_fields,
     write_file,
 )
-from meshd.intake.places import split_places
+from meshd.host.adapters.terminal import print_bytes, print_json, working
 from protocols.errors import InputError, MeshError
 
 if TYPE_CHECKING:
-    from meshd.contacts import ContactPlan
-    from meshd.offline import OfflineContext
+    from meshd.host.offline import OfflineContext
+    from meshd.orbits.contacts import ContactPlan
 
 LINES_PER_WRITE = 1_000
 """Number of lines that are batched into one write to stdout."""
@@ -95,8 +95,8 @@ def export(
     if format_ not in FORMATS:
         known = ", ".join(FORMATS)
         raise InputError("bad-format", f"there is no format {format_!r}; use one of {known}")
-    from meshd.offline import OfflineSource
-    from meshd.routing.answer import links_span
+    from meshd.host.offline import OfflineSource
+    from meshd.queries.answer import links_span
 
     context = OfflineSource(constellation, catalog, plan, link).open(split_places(stations))
     context = context.with_named_stations()
@@ -120,9 +120,9 @@ def export(
 
 
 def _lines(format_: str, plan: ContactPlan, context: OfflineContext) -> Iterable[str]:
-    from meshd.interchange.czml import write_czml
-    from meshd.interchange.graph_files import write_gexf, write_graphml
-    from meshd.interchange.ion import write_ion
+    from meshd.queries.interchange.czml import write_czml
+    from meshd.queries.interchange.graph_files import write_gexf, write_graphml
+    from meshd.queries.interchange.ion import write_ion
 
     if format_ == "czml":
         if context.loaded is None:
@@ -153,8 +153,8 @@ def _write_folder(
     plan: ContactPlan, context: OfflineContext, step: str, output: str
 ) -> dict[str, Any]:
     """Write Hypatia's files to a new or empty folder, and return their count and total size."""
-    from meshd.interchange.hypatia import write_folder
-    from meshd.sky import parse_duration
+    from meshd.orbits.sky import parse_duration
+    from meshd.queries.interchange.hypatia import write_folder
 
     if output == "-" or context.loaded is None or context.policy is None:
         raise InputError(

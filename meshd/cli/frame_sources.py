@@ -15,11 +15,11 @@ from typing import Any, BinaryIO
 import msgspec
 import numpy as np
 
-from meshd.adapters.user_files import read_user_settings
-from meshd.intake.text import decode
-from meshd.jobfiles.split_input import rows_of
-from meshd.workers.child import arrays
-from meshd.workers.child.arrays import Array
+from meshd.base.intake.text import decode
+from meshd.host.adapters.user_files import read_user_settings
+from meshd.host.jobfiles.split_input import rows_of
+from meshd.host.workers.child import arrays
+from meshd.host.workers.child.arrays import Array
 from protocols.errors import MALFORMED, InputError, MeshError
 
 JSON_BYTES_MAX = 256 << 20

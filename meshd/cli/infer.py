@@ -13,11 +13,17 @@ from typing import TYPE_CHECKING, Annotated, Any
 import msgspec
 import typer
 
-from meshd.adapters.terminal import print_bytes, print_json, print_line, print_status, print_warning
-from meshd.adapters.user_files import read_user_text
 from meshd.cli.model import Name
 from meshd.cli.output import FAILED, Home, Json, format_count, write_file
 from meshd.client.connection import Client, served_path
+from meshd.host.adapters.terminal import (
+    print_bytes,
+    print_json,
+    print_line,
+    print_status,
+    print_warning,
+)
+from meshd.host.adapters.user_files import read_user_text
 from protocols.errors import InputError, MeshError
 
 if TYPE_CHECKING:
@@ -233,7 +239,7 @@ def _numbered(answer: Answer) -> dict[str, Any]:
     """
     import numpy as np
 
-    from meshd.workers.child.arrays import COLUMNS
+    from meshd.host.workers.child.arrays import COLUMNS
 
     outputs = answer.outputs
     headings = {name + COLUMNS for name in outputs}

@@ -14,18 +14,18 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from meshd.adapters.address import split_address
-from meshd.adapters.terminal import (
+from meshd.cli.operator import At, Days, Folder, Roles, Site, folder_of, validity
+from meshd.cli.output import Home, Json, format_duration
+from meshd.client.connection import Client
+from meshd.host.adapters.address import split_address
+from meshd.host.adapters.terminal import (
     live_progress,
     print_json,
     print_line,
     print_status,
     print_warning,
 )
-from meshd.cli.operator import At, Days, Folder, Roles, Site, folder_of, validity
-from meshd.cli.output import Home, Json, format_duration
-from meshd.client.connection import Client
-from meshd.config import is_loopback
+from meshd.host.config import is_loopback
 from protocols.bounds import ADDRESSES_MAX
 from protocols.client import Failure
 from protocols.errors import InputError, MeshError, NotFound
@@ -33,7 +33,7 @@ from protocols.join import JOIN_STREAM, SECRET_BYTES, Certified, Join, invitatio
 from protocols.types import MINUTE, SECOND
 
 if TYPE_CHECKING:
-    from meshd.trust.invitations import JoinToken
+    from meshd.core.trust.invitations import JoinToken
 
 Minutes = Annotated[
     float,
@@ -70,7 +70,7 @@ def invite(
 
     Example: meshd operator invite --operator acme --minutes 60
     """
-    from meshd.adapters.certificate_authority import CertificateAuthority, check_claims
+    from meshd.host.adapters.certificate_authority import CertificateAuthority, check_claims
 
     folder = folder_of(operator)
     roles = tuple(role or ())
@@ -102,11 +102,11 @@ def _create_token(
         given: The addresses given with --address.
         valid: The start and the length of the certificate's validity period.
     """
-    from meshd.adapters.certificate_authority import CARD, CertificateAuthority
-    from meshd.adapters.trust_files import parse_trust
-    from meshd.adapters.user_files import read_user_settings
-    from meshd.sky.timescale import parse_time
-    from meshd.trust.invitations import JoinToken
+    from meshd.core.trust.invitations import JoinToken
+    from meshd.host.adapters.certificate_authority import CARD, CertificateAuthority
+    from meshd.host.adapters.trust_files import parse_trust
+    from meshd.host.adapters.user_files import read_user_settings
+    from meshd.orbits.sky.timescale import parse_time
 
     operator = CertificateAuthority.open(folder).id
     trust = read_user_settings(folder / CARD)
@@ -161,8 +161,8 @@ def _addresses(status: dict[str, Any], given: list[str]) -> tuple[str, ...]:
 
 
 def _print_token(token: JoinToken, json: bool) -> None:
-    from meshd.sky.timescale import format_time
-    from meshd.trust.invitations import format_token
+    from meshd.core.trust.invitations import format_token
+    from meshd.orbits.sky.timescale import format_time
 
     until = format_time(token.expires_at)
     if json:
@@ -182,7 +182,7 @@ def _await_request(client: Client, updates: Iterator[Any], token: JoinToken, sit
     Raises:
         MeshError: "invitation-expired", or "daemon-gone" if the daemon stops first.
     """
-    from meshd.trust.invitations import join_refusal
+    from meshd.core.trust.invitations import join_refusal
 
     with live_progress(_time_left(token)) if sys.stderr.isatty() else nullcontext():
         for update in updates:
@@ -212,7 +212,7 @@ def _reply(client: Client, token: JoinToken, request: Join, response: Certified 
 
 
 def _print_certified(request: Join, serial: int, not_after: int, json: bool) -> None:
-    from meshd.sky.timescale import format_time
+    from meshd.orbits.sky.timescale import format_time
 
     until = format_time(not_after)
     if json:

@@ -1,8 +1,8 @@
 """The `meshd job` commands, which submit jobs to the mesh and monitor them.
 
-`submit` and `plan` use `meshd.jobfiles` to turn a job file into the specification that the daemon
-accepts. `submit` and `watch` follow a job until it ends. Most other commands print the response to
-one API request.
+`submit` and `plan` use `meshd.host.jobfiles` to turn a job file into the specification that the
+daemon accepts. `submit` and `watch` follow a job until it ends. Most other commands print the
+response to one API request.
 """
 
 from __future__ import annotations
@@ -20,14 +20,6 @@ from typing import Annotated, Any, TypeAlias
 import msgspec
 import typer
 
-from meshd.adapters.terminal import (
-    live_progress,
-    print_json,
-    print_line,
-    print_status,
-    print_warning,
-    working,
-)
 from meshd.cli.completion import complete_job, complete_node
 from meshd.cli.output import (
     JOB_FAILED,
@@ -46,7 +38,15 @@ from meshd.cli.output import (
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client, job_path
 from meshd.client.upload import STRICT_TIMEOUT_S, submit_job
-from meshd.jobfiles import build, read
+from meshd.host.adapters.terminal import (
+    live_progress,
+    print_json,
+    print_line,
+    print_status,
+    print_warning,
+    working,
+)
+from meshd.host.jobfiles import build, read
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
 from protocols.types import SECOND
@@ -173,7 +173,7 @@ class Submission:
     def from_options(cls, id: str | None, strict: bool, timeout: str | None) -> Submission:
         if timeout is None:
             return cls(id, STRICT_TIMEOUT_S if strict else None)
-        from meshd.sky.timescale import parse_duration  # imports NumPy
+        from meshd.orbits.sky.timescale import parse_duration  # imports NumPy
 
         return cls(id, parse_duration(timeout) / SECOND)
 
@@ -219,7 +219,7 @@ class JobOverrides:
         spec = job.spec
         spec["sink"] = self.sink or spec["sink"]
         if self.deadline is not None:
-            from meshd.sky.timescale import parse_duration  # imports NumPy
+            from meshd.orbits.sky.timescale import parse_duration  # imports NumPy
 
             spec["deadline_s"] = parse_duration(self.deadline) / SECOND
         return job

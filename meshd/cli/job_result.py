@@ -14,12 +14,18 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.atomic_file import unwritable_error
-from meshd.adapters.terminal import print_bytes, print_json, print_status, print_warning, working
 from meshd.cli.job import JobName
 from meshd.cli.output import Home, Json, check_room, format_count, write_file
 from meshd.client.connection import Client
 from meshd.client.out_files import save_out_files, unreported_error
+from meshd.host.adapters.atomic_file import unwritable_error
+from meshd.host.adapters.terminal import (
+    print_bytes,
+    print_json,
+    print_status,
+    print_warning,
+    working,
+)
 from protocols.errors import InputError, MeshError
 
 Output = Annotated[

@@ -14,7 +14,6 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_bytes, print_status, print_warning, working
 from meshd.cli.completion import complete_node
 from meshd.cli.job import (
     Strict,
@@ -29,11 +28,12 @@ from meshd.cli.job_result import mention_out_files
 from meshd.cli.job_stdin import STDIN_NAME, note_unread_stdin, spooled_stdin
 from meshd.cli.output import Home, Json, format_count
 from meshd.client.connection import Client, job_path
-from meshd.jobfiles.build import BuiltJob, build
-from meshd.jobfiles.content import Content
-from meshd.jobfiles.parser import JobDocument
-from meshd.jobfiles.read import check_job
-from meshd.jobfiles.split_input import count_text_lines
+from meshd.host.adapters.terminal import print_bytes, print_status, print_warning, working
+from meshd.host.jobfiles.build import BuiltJob, build
+from meshd.host.jobfiles.content import Content
+from meshd.host.jobfiles.parser import JobDocument
+from meshd.host.jobfiles.read import check_job
+from meshd.host.jobfiles.split_input import count_text_lines
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import RETRIES, Limits
 from protocols.types import SECOND
@@ -198,7 +198,7 @@ def job_keys(
     output_size: str | None,
 ) -> dict[str, Any]:
     """Return the keys of a job file for these options."""
-    from meshd.sky.timescale import parse_duration  # imports NumPy
+    from meshd.orbits.sky.timescale import parse_duration  # imports NumPy
 
     seconds = parse_duration(deadline) / SECOND
     return {

@@ -17,22 +17,22 @@ from typing import Any
 import trio
 import typer
 
-from meshd.adapters.address import validate_address
-from meshd.adapters.atomic_file import write_atomically
-from meshd.adapters.home_lock import HomeLock
-from meshd.adapters.identity import Identity, load_or_create, verify
-from meshd.adapters.libp2p.slim_import import import_libp2p
-from meshd.adapters.lost_store import check_store_exists
-from meshd.adapters.processes import replace_process
-from meshd.adapters.terminal import print_status, print_warning, working
-from meshd.adapters.trust_files import CERTIFICATE, certificate_text, parse_trust
 from meshd.cli.config import remember
 from meshd.cli.detach import POLL_S
 from meshd.client.connection import Client
-from meshd.config import JOIN_VARIABLE, Config, load_config, up_command
-from meshd.sky.timescale import format_time
-from meshd.trust.certificates import verify_certificate
-from meshd.trust.invitations import JoinToken, parse_token
+from meshd.core.trust.certificates import verify_certificate
+from meshd.core.trust.invitations import JoinToken, parse_token
+from meshd.host.adapters.address import validate_address
+from meshd.host.adapters.atomic_file import write_atomically
+from meshd.host.adapters.home_lock import HomeLock
+from meshd.host.adapters.identity import Identity, load_or_create, verify
+from meshd.host.adapters.libp2p.slim_import import import_libp2p
+from meshd.host.adapters.lost_store import check_store_exists
+from meshd.host.adapters.processes import replace_process
+from meshd.host.adapters.terminal import print_status, print_warning, working
+from meshd.host.adapters.trust_files import CERTIFICATE, certificate_text, parse_trust
+from meshd.host.config import JOIN_VARIABLE, Config, load_config, up_command
+from meshd.orbits.sky.timescale import format_time
 from protocols.certificate import SignedCertificate
 from protocols.errors import InputError, MeshError
 from protocols.join import join_request
@@ -102,7 +102,7 @@ def _site_of(config: Config) -> str:
     if not config.site:
         return ""
     from meshd.daemon.planner import plan_source_of  # imports the router
-    from meshd.sky.places import site_in
+    from meshd.orbits.sky.places import site_in
 
     source = plan_source_of(config)
     assert source is not None
@@ -112,7 +112,7 @@ def _site_of(config: Config) -> str:
 def _redeem(token: JoinToken, identity: Identity, site: str) -> tuple[str, SignedCertificate]:
     """Ask for a certificate, and return it with the address at which the daemon answered."""
     import_libp2p()
-    from meshd.adapters.libp2p.join import request_certificate
+    from meshd.host.adapters.libp2p.join import request_certificate
 
     request = join_request(token.secret, identity.node_id, site)
     try:

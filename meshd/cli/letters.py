@@ -13,11 +13,11 @@ from typing import Annotated, BinaryIO
 
 import typer
 
-from meshd.adapters.terminal import print_bytes, print_json, print_line, print_warning
 from meshd.cli.connect import NodeName
 from meshd.cli.output import Home, Json, format_bytes, print_table
 from meshd.client.connection import Client
 from meshd.client.mesh import Letter, Mesh
+from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_warning
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.errors import InputError, MeshError
 from protocols.letter import INBOX
@@ -76,7 +76,7 @@ def send(
 
     Example: meshd send bob 'the pass is at 12:04'
     """
-    from meshd.sky.timescale import parse_duration
+    from meshd.orbits.sky.timescale import parse_duration
 
     seconds = parse_duration(lifetime) / 1e9
     letter = Mesh(home).send(node, _body(text, file), port, stream, seconds, wait, print_warning)
@@ -135,7 +135,7 @@ def recv(
 
     Example: meshd recv --count 1
     """
-    from meshd.sky.timescale import parse_duration
+    from meshd.orbits.sky.timescale import parse_duration
 
     wait_s = parse_duration(wait) / 1e9 if wait else None
     printed = 0

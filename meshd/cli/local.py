@@ -17,10 +17,6 @@ from typing import Annotated, Any
 import msgspec
 import typer
 
-from meshd.adapters.home_folder import home_folder
-from meshd.adapters.home_lock import HomeLock
-from meshd.adapters.processes import usable_cores
-from meshd.adapters.terminal import print_json, print_status, print_warning, working
 from meshd.cli.output import Json, format_count, print_table
 from meshd.cli.up import await_exit
 from meshd.client.connection import DAEMON_VARIABLE, Client
@@ -32,7 +28,11 @@ from meshd.client.local_mesh import (
     node_home,
     node_homes,
 )
-from meshd.config import JOIN_VARIABLE, PREFIX, Config
+from meshd.host.adapters.home_folder import home_folder
+from meshd.host.adapters.home_lock import HomeLock
+from meshd.host.adapters.processes import usable_cores
+from meshd.host.adapters.terminal import print_json, print_status, print_warning, working
+from meshd.host.config import JOIN_VARIABLE, PREFIX, Config
 from protocols.errors import InputError, MeshError
 
 LOCAL_NODES_MAX = 32

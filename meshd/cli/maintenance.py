@@ -5,13 +5,13 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from meshd.adapters.log_file import LOG
-from meshd.adapters.processes import is_running, processor_seconds
-from meshd.adapters.terminal import print_json, print_status, print_warning, working
+from meshd.base.watchdog import Watchdog
 from meshd.cli.detach import POLL_S, STALL_S, StartLog
 from meshd.cli.output import Home, Json
 from meshd.client.connection import Client
-from meshd.watchdog import Watchdog
+from meshd.host.adapters.log_file import LOG
+from meshd.host.adapters.processes import is_running, processor_seconds
+from meshd.host.adapters.terminal import print_json, print_status, print_warning, working
 from protocols.errors import MeshError, NotFound
 
 

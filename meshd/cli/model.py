@@ -6,10 +6,10 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_line, print_status, print_warning
 from meshd.cli.completion import complete_model
 from meshd.cli.output import Home, Json, print_fields, print_table
 from meshd.client.connection import Client, served_path
+from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
 
 HANDOVERS_SHOWN = 10
 """Number of most recent handovers that `meshd model status` lists."""

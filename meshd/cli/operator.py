@@ -16,10 +16,10 @@ from typing import Annotated, Any, Literal, TypeAlias
 import msgspec
 import typer
 
-from meshd.adapters.address import in_base58, parse_node_id, validate_address
-from meshd.adapters.terminal import print_json, print_line, print_status
 from meshd.cli.output import Home, Json, print_fields, print_table, split_names, write_file
 from meshd.client.connection import Client
+from meshd.host.adapters.address import in_base58, parse_node_id, validate_address
+from meshd.host.adapters.terminal import print_json, print_line, print_status
 from protocols.bounds import RECORDS_MAX
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import RegionSpec
@@ -185,7 +185,7 @@ def init(
 
     Example: meshd operator init acme --name acme --satellites 'ONE-*'
     """
-    from meshd.adapters.certificate_authority import CARD, CertificateAuthority
+    from meshd.host.adapters.certificate_authority import CARD, CertificateAuthority
 
     folder = folder.expanduser().absolute()
     authority = CertificateAuthority.init(
@@ -225,9 +225,9 @@ def sign(
 
     Example: meshd operator sign 12D3KooW... --site iridium-1-1 --days 90
     """
-    from meshd.adapters.certificate_authority import CertificateAuthority
-    from meshd.adapters.trust_files import certificate_text
-    from meshd.sky.timescale import format_time
+    from meshd.host.adapters.certificate_authority import CertificateAuthority
+    from meshd.host.adapters.trust_files import certificate_text
+    from meshd.orbits.sky.timescale import format_time
 
     node = _node_in(words)
     with CertificateAuthority.locked(folder_of(operator)) as authority:
@@ -305,7 +305,7 @@ def revoke(
 
     Example: meshd operator revoke 12D3KooW... --home /tmp/alice
     """
-    from meshd.adapters.certificate_authority import CertificateAuthority
+    from meshd.host.adapters.certificate_authority import CertificateAuthority
 
     is_one_name = len(which) == 1 and which[0].isalnum()
     name = in_base58(which[0]) if is_one_name else _node_in(which)
@@ -365,8 +365,8 @@ def grant(
 
     Example: meshd operator grant --operator acme --region europe --region sunlit
     """
-    from meshd.adapters.certificate_authority import CertificateAuthority
-    from meshd.api import auth
+    from meshd.daemon.api import auth
+    from meshd.host.adapters.certificate_authority import CertificateAuthority
 
     until = _instant(at) + round(hours * HOUR)
     if client:
@@ -401,9 +401,9 @@ def _granted_regions(
     if len(places) > GRANT_REGIONS_MAX:
         message = f"a grant has at most {GRANT_REGIONS_MAX} regions; issue several grants"
         raise InputError("usage", message)
-    from meshd.adapters.region_files import read_outline
-    from meshd.names import fold
-    from meshd.sky.regions import RADIUS_KM, SUNLIT, find_region
+    from meshd.base.names import fold
+    from meshd.host.adapters.region_files import read_outline
+    from meshd.orbits.sky.regions import RADIUS_KM, SUNLIT, find_region
 
     regions = []
     for place in places:
@@ -436,8 +436,8 @@ def admit(
 
     Example: meshd operator admit read --operator acme --hours 8
     """
-    from meshd.adapters.certificate_authority import CertificateAuthority
-    from meshd.api import auth
+    from meshd.daemon.api import auth
+    from meshd.host.adapters.certificate_authority import CertificateAuthority
 
     until = _instant(at) + round(hours * HOUR)
     authority = CertificateAuthority.open(folder_of(operator))
@@ -446,8 +446,8 @@ def admit(
 
 
 def _print_capability(token: str, issuer: NodeId, until: Instant, json: bool) -> None:
-    from meshd.api.auth import Capability
-    from meshd.sky.timescale import format_time
+    from meshd.daemon.api.auth import Capability
+    from meshd.orbits.sky.timescale import format_time
 
     if json:
         name = Capability.read(token, (issuer,)).id
@@ -461,8 +461,8 @@ def show(operator: Folder = None, json: Json = False) -> None:
 
     Example: meshd operator show --operator acme
     """
-    from meshd.adapters.certificate_authority import CARD, CertificateAuthority
-    from meshd.sky.timescale import format_time
+    from meshd.host.adapters.certificate_authority import CARD, CertificateAuthority
+    from meshd.orbits.sky.timescale import format_time
 
     folder = folder_of(operator)
     authority = CertificateAuthority.open(folder)
@@ -505,8 +505,8 @@ def show(operator: Folder = None, json: Json = False) -> None:
 
 def _instant(text: str | None) -> int:
     """Parse the value of `--at`, returning the current time if it was not given."""
-    from meshd.adapters.clock import MissionClock
-    from meshd.sky.timescale import parse_time
+    from meshd.host.adapters.clock import MissionClock
+    from meshd.orbits.sky.timescale import parse_time
 
     now = MissionClock().now()
     return parse_time(text, now) if text else now

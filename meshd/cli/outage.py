@@ -10,10 +10,10 @@ from typing import Annotated, Any, TypeAlias
 import msgspec
 import typer
 
-from meshd.adapters.terminal import print_json, print_status, print_warning
 from meshd.cli.operator import FOLDER_VARIABLE, folder_of, publish_records
 from meshd.cli.output import Home, Json, print_table
 from meshd.client.connection import Client
+from meshd.host.adapters.terminal import print_json, print_status, print_warning
 from protocols.errors import NotFound
 from protocols.outage import SCHEDULE_TTL_NS, OutageSchedule
 
@@ -132,7 +132,7 @@ def known_outages(client: Client) -> Any:
 
 def change_outages(client: Client, path: str, operator: Path | None, **request: Any) -> Any:
     """Post a change to a node's outages, signed by an operator if one is given, and return it."""
-    from meshd.adapters.certificate_authority import CertificateAuthority
+    from meshd.host.adapters.certificate_authority import CertificateAuthority
 
     known_outages(client)  # This explains the error of a daemon that is too old.
     if operator is None and not os.environ.get(FOLDER_VARIABLE):

@@ -11,10 +11,10 @@ from typing import Annotated, Any, TypeAlias
 
 import typer
 
-from meshd.adapters.atomic_file import replacing_file, unwritable_error
-from meshd.adapters.disk_space import free_bytes
-from meshd.adapters.terminal import print_json, print_line, print_status
-from meshd.escaping import for_terminal
+from meshd.base.escaping import for_terminal
+from meshd.host.adapters.atomic_file import replacing_file, unwritable_error
+from meshd.host.adapters.disk_space import free_bytes
+from meshd.host.adapters.terminal import print_json, print_line, print_status
 from protocols.errors import InputError, MeshError, NotFound
 
 # --- options --------------------------------------------------------------------------------------

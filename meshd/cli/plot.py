@@ -11,10 +11,10 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
-from meshd.routing.answer import ground_rtt_ms
-from meshd.routing.query import FIBRE_INDEX
-from meshd.routing.timeline import PathHistory, samples_of
-from meshd.sky import format_time
+from meshd.orbits.sky import format_time
+from meshd.queries.answer import ground_rtt_ms
+from meshd.queries.query import FIBRE_INDEX
+from meshd.queries.timeline import PathHistory, samples_of
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
 

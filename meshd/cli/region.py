@@ -13,8 +13,6 @@ from urllib.parse import quote
 import msgspec
 import typer
 
-from meshd.adapters.region_files import read_outline
-from meshd.adapters.terminal import print_bytes, print_json, print_line, print_status, working
 from meshd.cli.completion import complete_service
 from meshd.cli.output import (
     Catalog,
@@ -36,6 +34,8 @@ from meshd.cli.region_capacity import (
 )
 from meshd.client.connection import Client
 from meshd.client.upload import upload
+from meshd.host.adapters.region_files import read_outline
+from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_status, working
 from protocols.errors import InputError
 
 PLACE_HELP = (
@@ -160,10 +160,10 @@ def _predict(
     options: tuple[str | None, int | None, str | None],
 ) -> tuple[dict[str, Any], dict[str, Any]]:
     """Compute a region's passes and its forecast offline. `options` are --at, --slots, --from."""
-    from meshd.adapters.sky_files import check_memory
-    from meshd.offline import OfflineSource  # imports NumPy (150 ms)
-    from meshd.routing.region import RegionQuery, region_coverage
-    from meshd.routing.region_capacity import region_forecast
+    from meshd.host.adapters.sky_files import check_memory
+    from meshd.host.offline import OfflineSource  # imports NumPy (150 ms)
+    from meshd.queries.region import RegionQuery, region_coverage
+    from meshd.queries.region_capacity import region_forecast
 
     start, slots, origin = options
     context = OfflineSource(constellation, catalog).open((), allow_lattice=True)
@@ -244,7 +244,7 @@ def run(
 
     Example: meshd region run count --place London -- sh -c 'read n; echo $((n + 1))'
     """
-    from meshd.sky.timescale import parse_duration  # imports NumPy
+    from meshd.orbits.sky.timescale import parse_duration  # imports NumPy
     from protocols.types import SECOND
 
     if not place:
@@ -271,9 +271,9 @@ def _turn(
 
     The options are validated in the same way as a job file.
     """
-    from meshd.jobfiles import build, read
-    from meshd.jobfiles.parser import JobDocument
-    from meshd.sky.regions import find_region
+    from meshd.host.jobfiles import build, read
+    from meshd.host.jobfiles.parser import JobDocument
+    from meshd.orbits.sky.regions import find_region
 
     label, outline = read_outline(place, motion["radius_km"])
     region = find_region(label, motion["radius_km"], outline)

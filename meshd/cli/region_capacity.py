@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 import msgspec
 import typer
 
-from meshd.adapters.terminal import print_json, print_line, print_status, working
 from meshd.cli.output import (
     Catalog,
     Constellation,
@@ -18,11 +17,12 @@ from meshd.cli.output import (
     print_table,
 )
 from meshd.client.connection import Client
+from meshd.host.adapters.terminal import print_json, print_line, print_status, working
 from protocols.errors import InputError
 
 if TYPE_CHECKING:
-    from meshd.routing.region_capacity import Fleet
-    from meshd.sky.sky import Sky
+    from meshd.orbits.sky.sky import Sky
+    from meshd.queries.region_capacity import Fleet
 
 _BASES = {
     "prediction": "slots assume an idle fleet",
@@ -82,8 +82,8 @@ def catalog(
     """
     everything = everything or json
     if constellation or catalog:
-        from meshd.offline import OfflineSource  # imports NumPy (150 ms)
-        from meshd.routing.region_capacity import catalog_regions, region_catalog
+        from meshd.host.offline import OfflineSource  # imports NumPy (150 ms)
+        from meshd.queries.region_capacity import catalog_regions, region_catalog
 
         context = OfflineSource(constellation, catalog).open((), allow_lattice=True)
         assert context.loaded is not None
@@ -114,8 +114,8 @@ def refuse_offline_options(start: str | None, slots: int | None, origin: str | N
 
 def idle_fleet(sky: Sky, slots: int | None, origin: str | None, at: int) -> Fleet:
     """Return the fleet that the offline options describe."""
-    from meshd.routing.region_capacity import Fleet, light_round_trips_ms
-    from meshd.sky.places import point_of
+    from meshd.orbits.sky.places import point_of
+    from meshd.queries.region_capacity import Fleet, light_round_trips_ms
 
     fleet = Fleet.idle(sky, slots or 1)
     if origin is not None:

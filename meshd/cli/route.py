@@ -1,7 +1,7 @@
 """The `meshd route` and `meshd table` commands, which show paths and the routing table.
 
 A route is computed either by a daemon, or offline from a constellation or contact plan
-(`meshd/offline.py`). Both produce the same JSON, which this module formats as text.
+(`meshd/host/offline.py`). Both produce the same JSON, which this module formats as text.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_bytes, print_json, print_line, print_status
+from meshd.base.intake.places import split_places
 from meshd.cli.completion import complete_node
 from meshd.cli.output import (
     NO_ROUTE,
@@ -30,7 +30,7 @@ from meshd.cli.output import (
 )
 from meshd.cli.route_csv import as_csv
 from meshd.client.connection import Client
-from meshd.intake.places import split_places
+from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_status
 from protocols.errors import InputError
 
 Place = Annotated[
@@ -236,9 +236,9 @@ def _daemon_answers(pairs: list[tuple[str, str]], options: dict[str, Any]) -> li
 
 
 def _offline_answers(pairs: list[tuple[str, str]], options: dict[str, Any]) -> list[dict[str, Any]]:
-    from meshd.offline import OfflineSource, offline_routes  # imports NumPy and the kernels
-    from meshd.routing.query import RouteQuery, samples_json
-    from meshd.sky import parse_duration
+    from meshd.host.offline import OfflineSource, offline_routes  # imports NumPy and the kernels
+    from meshd.orbits.sky import parse_duration
+    from meshd.queries.query import RouteQuery, samples_json
 
     asked = {name: options[name] for name in QUERY}
     plot = options["plot"]

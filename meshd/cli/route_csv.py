@@ -7,7 +7,7 @@ import io
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from meshd.escaping import for_sheet
+from meshd.base.escaping import for_sheet
 
 COLUMNS = (
     *("sky", "from", "to", "at", "after_s", "for_s"),

@@ -7,7 +7,7 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Literal
 
 if TYPE_CHECKING:
-    from meshd.config import SandboxLevel
+    from meshd.host.config import SandboxLevel
 
 _COMMANDS = {
     "basic": "commands cannot reach the daemon's home or other jobs",
@@ -52,6 +52,6 @@ def judge_sandbox(
 
 def expected_sandbox(level: SandboxLevel) -> dict[str, str]:
     """Return the `sandbox` that a daemon would report if this process started it at `level`."""
-    from meshd.workers.sandbox.policy import Sandbox  # most commands do not need ctypes
+    from meshd.host.workers.sandbox.policy import Sandbox  # most commands do not need ctypes
 
     return {"level": level, **asdict(Sandbox(level).enforcement)}

@@ -9,17 +9,17 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_warning
+from meshd.base.python_version import python_version
 from meshd.cli import job_run
 from meshd.cli.job import Submission
 from meshd.cli.output import Home, Json
 from meshd.client.connection import Client
 from meshd.client.executor_options import MEMORY_MB
 from meshd.client.requirements import add_requirements, eligible_nodes
-from meshd.dependencies.script_header import ScriptHeader, parse_header
-from meshd.jobfiles.build import BuiltJob
-from meshd.jobfiles.content import Content
-from meshd.python_version import python_version
+from meshd.host.adapters.terminal import print_warning
+from meshd.host.dependencies.script_header import ScriptHeader, parse_header
+from meshd.host.jobfiles.build import BuiltJob
+from meshd.host.jobfiles.content import Content
 from protocols.errors import InputError, MeshError
 from protocols.platforms import pythons_in
 
@@ -132,7 +132,7 @@ def _decoded(source: bytes, script: Path) -> str:
 
 def _path_in_job(script: Path) -> str:
     """Return the script's path below the working directory, so that it stays beside its modules."""
-    from meshd.workers.child.run_folder import RESERVED_NAMES
+    from meshd.host.workers.child.run_folder import RESERVED_NAMES
 
     path = script.absolute()
     if path.is_relative_to(Path.cwd()) and ".." not in path.parts:

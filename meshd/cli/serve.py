@@ -11,8 +11,14 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from meshd.adapters.region_files import read_outline
-from meshd.adapters.terminal import (
+from meshd.cli.output import Home, Json, format_bytes, print_fields, split_names
+from meshd.cli.region import Heading, Speed
+from meshd.cli.scratch_folder import scratch_folder
+from meshd.cli.transfer_progress import TransferProgress
+from meshd.client.connection import Client, served_path
+from meshd.client.upload import upload
+from meshd.host.adapters.region_files import read_outline
+from meshd.host.adapters.terminal import (
     ProgressLine,
     print_json,
     print_line,
@@ -20,16 +26,10 @@ from meshd.adapters.terminal import (
     print_warning,
     working,
 )
-from meshd.cli.output import Home, Json, format_bytes, print_fields, split_names
-from meshd.cli.region import Heading, Speed
-from meshd.cli.scratch_folder import scratch_folder
-from meshd.cli.transfer_progress import TransferProgress
-from meshd.client.connection import Client, served_path
-from meshd.client.upload import upload
 from protocols.errors import InputError, MeshError
 
 if TYPE_CHECKING:
-    from meshd.models.package import ModelPackage
+    from meshd.apps.serving.models.package import ModelPackage
 
 EVERYWHERE = "everywhere"
 """Value of `--over` that serves the model over each client instead of over fixed places."""
@@ -221,7 +221,7 @@ def package_model(
     Raises:
         InputError: If the model cannot be found, or an option does not apply to it.
     """
-    from meshd.models.package import check_decoder, package_decoder, package_onnx
+    from meshd.apps.serving.models.package import check_decoder, package_decoder, package_onnx
 
     def check(folder: Path) -> None:
         check_decoder(folder, stages, int(bits or 8), context)
@@ -233,7 +233,7 @@ def package_model(
         _refuse_language_options(stages, bits, context)
         package = package_onnx(path)
     elif _is_embedding_model(folder := path if path.is_dir() else _download(model, check)):
-        from meshd.models.embedding import package_embedding_model
+        from meshd.apps.serving.models.embedding import package_embedding_model
 
         _refuse_language_options(stages, bits, context)
         with working("adding its pooling"):
@@ -260,7 +260,9 @@ def _refuse_language_options(*options: object) -> None:
 
 
 def _is_embedding_model(folder: Path) -> bool:
-    from meshd.models.embedding import is_embedding_model  # It needs the `models` extra.
+    from meshd.apps.serving.models.embedding import (
+        is_embedding_model,  # It needs the `models` extra.
+    )
 
     return is_embedding_model(folder)
 
@@ -278,13 +280,13 @@ def stages_parent() -> str | None:
 def _download(model: str, check: Callable[[Path], None]) -> Path:
     os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
     os.environ.setdefault("HF_HUB_VERBOSITY", "error")
-    from meshd.models.checkpoint import download, is_hub_name
+    from meshd.apps.serving.models.checkpoint import download, is_hub_name
 
     if not is_hub_name(model):
         message = f"{model} is not a file, a folder or a Hugging Face name (OWNER/MODEL)"
         raise InputError("missing-file", message)
     with working(f"downloading {model}"):
-        from meshd.models.embedding import download_embedding_model
+        from meshd.apps.serving.models.embedding import download_embedding_model
 
         return download_embedding_model(model) or download(model, check)
 

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_status, print_warning
+from meshd.base.intake.places import split_places
+from meshd.base.intake.text import Document
 from meshd.cli.completion import complete_node
 from meshd.cli.operator import publish_records
 from meshd.cli.output import (
@@ -28,14 +29,13 @@ from meshd.cli.output import (
     print_table,
 )
 from meshd.client.connection import Client
-from meshd.intake.places import split_places
-from meshd.intake.text import Document
+from meshd.host.adapters.terminal import print_json, print_status, print_warning
 from protocols.errors import InputError
 
 if TYPE_CHECKING:
-    from meshd.sky.hypatia_presets import HypatiaShell
-    from meshd.sky.presets import Constellation as Preset
-    from meshd.sky.walker import Shell
+    from meshd.orbits.sky.hypatia_presets import HypatiaShell
+    from meshd.orbits.sky.presets import Constellation as Preset
+    from meshd.orbits.sky.walker import Shell
 
 Start = Annotated[
     str | None,
@@ -81,7 +81,7 @@ def links(
     Example: meshd links London --constellation iridium --for 10m
     """
     if constellation or catalog or plan:
-        from meshd.offline import OfflineSource, offline_links
+        from meshd.host.offline import OfflineSource, offline_links
 
         if node is None:
             raise InputError("usage", "NODE is required offline: give a satellite or a city")
@@ -203,7 +203,7 @@ def elements(
 
 def _texts_of(files: list[str]) -> dict[str, str]:
     """Read files of orbital elements, and return their text by file name."""
-    from meshd.adapters.sky_files import read_sky_documents  # imports NumPy (150 ms)
+    from meshd.host.adapters.sky_files import read_sky_documents  # imports NumPy (150 ms)
 
     texts = {}
     for each in read_sky_documents([Path(name).expanduser() for name in files]):
@@ -217,10 +217,10 @@ def _texts_of(files: list[str]) -> dict[str, str]:
 
 def _publish_as(folder: Path, client: Client, at: str, documents: dict[str, str]) -> dict[str, Any]:
     """Sign element sets with the operator key in `folder`, and have the daemon gossip them."""
-    from meshd.adapters.certificate_authority import CertificateAuthority
-    from meshd.sky.element_schedule import ORBIT_TTL_NS, orbits_of
-    from meshd.sky.sources import sky_from_documents
-    from meshd.sky.timescale import format_time, parse_time
+    from meshd.host.adapters.certificate_authority import CertificateAuthority
+    from meshd.orbits.sky.element_schedule import ORBIT_TTL_NS, orbits_of
+    from meshd.orbits.sky.sources import sky_from_documents
+    from meshd.orbits.sky.timescale import format_time, parse_time
 
     now = parse_time(client.get("/v1/status")["mission_time"])
     effective_at = parse_time(at, now)
@@ -272,8 +272,8 @@ def constellations(json: Json = False) -> None:
 
     Example: meshd constellations
     """
-    from meshd.sky.hypatia_presets import HYPATIA_PRESETS
-    from meshd.sky.presets import CONSTELLATIONS
+    from meshd.orbits.sky.hypatia_presets import HYPATIA_PRESETS
+    from meshd.orbits.sky.presets import CONSTELLATIONS
 
     rows = [_preset(preset) for preset in CONSTELLATIONS.values()]
     rows += [_hypatia_preset(name, shell) for name, shell in HYPATIA_PRESETS.items()]
@@ -310,7 +310,7 @@ def _range(values: list[float]) -> str:
 
 
 def _preset(preset: Preset) -> dict[str, Any]:
-    from meshd.sky.formats.constellation_code import code_of
+    from meshd.orbits.sky.formats.constellation_code import code_of
 
     return {
         "name": preset.name,

@@ -12,20 +12,20 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
 
-from meshd.adapters.terminal import (
+from meshd.base.escaping import for_sheet
+from meshd.base.names import fold
+from meshd.cli.output import Json, format_count, write_file
+from meshd.host.adapters.terminal import (
     ProgressLine,
     print_bytes,
     print_json,
     print_status,
     print_warning,
 )
-from meshd.cli.output import Json, format_count, write_file
-from meshd.escaping import for_sheet
-from meshd.names import fold
 from protocols.errors import InputError, MeshError
 
 if TYPE_CHECKING:
-    from meshd.adapters.starlink_api import ServiceAddress, ServiceLine, Terminal
+    from meshd.host.adapters.starlink_api import ServiceAddress, ServiceLine, Terminal
 
 API_URL = "https://starlink.com/api"
 """The address of Starlink's API for business accounts."""
@@ -70,7 +70,12 @@ def terminals(
 
     Example: meshd starlink terminals --client-id ID --secret-file secret.txt -o stations.csv
     """
-    from meshd.adapters.starlink_api import ServiceAddress, ServiceLine, StarlinkAccount, Terminal
+    from meshd.host.adapters.starlink_api import (
+        ServiceAddress,
+        ServiceLine,
+        StarlinkAccount,
+        Terminal,
+    )
 
     with ProgressLine() as progress:
         account = StarlinkAccount(url, client_id.strip(), _secret(secret_file), progress.show)
@@ -151,7 +156,7 @@ def _table(rows: list[TerminalRow]) -> bytes:
 
 
 def _secret(file: Path | None) -> str:
-    from meshd.adapters.user_files import SETTINGS_BYTES_MAX, read_user_text
+    from meshd.host.adapters.user_files import SETTINGS_BYTES_MAX, read_user_text
 
     secret = read_user_text(file, SETTINGS_BYTES_MAX) if file else os.getenv(SECRET_VARIABLE, "")
     if not secret.strip():

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_line, print_status, print_warning
+from meshd.base.distribution import installed_version
 from meshd.cli.output import (
     Home,
     Json,
@@ -22,8 +22,8 @@ from meshd.cli.output import (
 )
 from meshd.cli.sandbox_report import describe_sandbox
 from meshd.client.connection import Client
-from meshd.distribution import installed_version
-from meshd.power.spacecraft import ZERO_CELSIUS_K
+from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
+from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
 from protocols.errors import MeshError
 
 LOW_CHARGE = 0.15
@@ -196,8 +196,8 @@ def id_(
 
 def _id_of(home: Path) -> str:
     """Return the node id from the key in a home folder, creating the key if there is none."""
-    from meshd.adapters.home_lock import HomeLock
-    from meshd.adapters.identity import load, load_or_create
+    from meshd.host.adapters.home_lock import HomeLock
+    from meshd.host.adapters.identity import load, load_or_create
 
     key = home / "identity.key"
     if key.exists():

@@ -9,9 +9,9 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import full_screen, print_json, print_line
 from meshd.cli.output import Home, Json, format_bytes, format_ms, format_state, table_lines
 from meshd.client.connection import Client
+from meshd.host.adapters.terminal import full_screen, print_json, print_line
 from protocols.errors import MeshError
 
 PARTS = ("status", "nodes", "peers", "jobs")

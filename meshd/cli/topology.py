@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_warning, working
+from meshd.base.intake.places import split_places
 from meshd.cli.output import (
     Constellation,
     Json,
@@ -17,7 +17,7 @@ from meshd.cli.output import (
     print_fields,
     print_table,
 )
-from meshd.intake.places import split_places
+from meshd.host.adapters.terminal import print_json, print_warning, working
 
 Files = Annotated[
     list[str] | None,
@@ -105,7 +105,11 @@ def topology(
 
     Example: meshd topology today.tle --against yesterday.tle
     """
-    from meshd.offline import LatticeReport, OfflineSource, build_report  # imports NumPy and SciPy
+    from meshd.host.offline import (  # imports NumPy and SciPy
+        LatticeReport,
+        OfflineSource,
+        build_report,
+    )
 
     rules = {"isl": policy, "terminals": terminals, "ground": ground, "antennas": antennas}
     source = OfflineSource(constellation, files, link=link)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from collections import deque
 
-from meshd.adapters.terminal import ProgressLine
 from meshd.cli.output import format_bytes, format_duration
+from meshd.host.adapters.terminal import ProgressLine
 
 RATE_S = 10.0
 """Length of the sliding window over which the transfer rate is averaged, in seconds."""

@@ -11,9 +11,9 @@ from urllib.parse import urlencode
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_line, print_status, print_warning
 from meshd.cli.output import Home, Json, format_bytes, print_table, split_names
 from meshd.client.connection import Client
+from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
 from protocols.errors import InputError, MeshError
 
 PINGS = 5
@@ -79,7 +79,7 @@ def forward(
     """
     from msgspec.structs import replace
 
-    from meshd.streams.exposure import parse_forward
+    from meshd.apps.tunnels.exposure import parse_forward
 
     if detach + list_saved + remove + verbose > 1:
         raise InputError("usage", "give only one of --detach, --list, --remove and --verbose")

@@ -13,13 +13,13 @@ from typing import Annotated
 
 import typer
 
-from meshd.adapters.home_folder import home_folder
-from meshd.adapters.log_file import LOG
-from meshd.adapters.terminal import print_bytes
-from meshd.api.socket_path import SOCKET, fits_a_socket
 from meshd.cli.output import Home
 from meshd.cli.up import WAIT_VARIABLE
-from meshd.config import PREFIX, Config, load_config, sources_of
+from meshd.daemon.api.socket_path import SOCKET, fits_a_socket
+from meshd.host.adapters.home_folder import home_folder
+from meshd.host.adapters.log_file import LOG
+from meshd.host.adapters.terminal import print_bytes
+from meshd.host.config import PREFIX, Config, load_config, sources_of
 
 SYSTEMD = """\
 [Unit]

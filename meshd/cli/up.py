@@ -1,6 +1,7 @@
 """The commands that start and stop a daemon: `meshd up` and `meshd down`.
 
-The daemon's settings (`meshd/config.py`) can be given as flags of `meshd up` or in `config.toml`.
+The daemon's settings (`meshd/host/config.py`) can be given as flags of `meshd up` or in
+`config.toml`.
 """
 
 from __future__ import annotations
@@ -15,18 +16,18 @@ from typing import Annotated, Any
 import typer
 from typer._click.globals import get_current_context
 
-from meshd.adapters.address import split_address
-from meshd.adapters.disk_space import check_space
-from meshd.adapters.home_folder import home_folder
-from meshd.adapters.processes import processor_seconds
-from meshd.adapters.terminal import print_json, print_status, print_warning
+from meshd.base.intake.places import split_places
+from meshd.base.watchdog import Watchdog
 from meshd.cli.config import describe_remembered, remember
 from meshd.cli.detach import fork_daemon
 from meshd.cli.output import OPEN_WARNING, Home, Json, Stations
 from meshd.client.connection import Client
-from meshd.config import JOIN_VARIABLE, LISTS, Config, load_config, read_settings
-from meshd.intake.places import split_places
-from meshd.watchdog import Watchdog
+from meshd.host.adapters.address import split_address
+from meshd.host.adapters.disk_space import check_space
+from meshd.host.adapters.home_folder import home_folder
+from meshd.host.adapters.processes import processor_seconds
+from meshd.host.adapters.terminal import print_json, print_status, print_warning
+from meshd.host.config import JOIN_VARIABLE, LISTS, Config, load_config, read_settings
 from protocols.errors import MeshError
 
 STALL_S = 30.0
@@ -492,10 +493,10 @@ def _start(
 
 def _renew_store(home: Path) -> None:
     """Move the daemon's database aside and create an empty one, for `--new-store`."""
-    from meshd.adapters.home_age import mark_if_new
-    from meshd.adapters.home_lock import HomeLock
-    from meshd.adapters.lost_store import STORE, set_store_aside
-    from meshd.adapters.store import Store
+    from meshd.host.adapters.home_age import mark_if_new
+    from meshd.host.adapters.home_lock import HomeLock
+    from meshd.host.adapters.lost_store import STORE, set_store_aside
+    from meshd.host.adapters.store import Store
 
     with HomeLock(home), closing(Store(home / STORE)) as store:
         mark_if_new(home)
@@ -513,7 +514,7 @@ def _check_new_addresses(listen: Sequence[str], home: Path) -> None:
     Raises:
         MeshError: "cannot-listen", with a list of the machine's addresses.
     """
-    from meshd.adapters.interfaces import own_ip, read_interfaces
+    from meshd.host.adapters.interfaces import own_ip, read_interfaces
 
     for _, address in map(split_address, listen):
         known = address in read_settings(home).get("listen", ())
@@ -529,7 +530,7 @@ def _import_daemon() -> Callable[..., None]:
 
     These imports are slow, so they are deferred until the daemon's own process needs them.
     """
-    from meshd.adapters.libp2p.slim_import import import_libp2p
+    from meshd.host.adapters.libp2p.slim_import import import_libp2p
 
     import_libp2p()
     from meshd.daemon.up import run_daemon

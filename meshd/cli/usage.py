@@ -8,7 +8,7 @@ from typing import Annotated, Any, TypeAlias
 
 import typer
 
-from meshd.adapters.terminal import print_bytes, print_json, print_line, print_status, print_warning
+from meshd.base.escaping import for_sheet
 from meshd.cli.output import (
     Home,
     Json,
@@ -19,7 +19,13 @@ from meshd.cli.output import (
     print_table,
 )
 from meshd.client.connection import Client
-from meshd.escaping import for_sheet
+from meshd.host.adapters.terminal import (
+    print_bytes,
+    print_json,
+    print_line,
+    print_status,
+    print_warning,
+)
 from protocols.errors import InputError
 
 COLUMNS = (

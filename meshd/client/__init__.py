@@ -28,17 +28,27 @@ from meshd.client.joblib_hook import offer_to_joblib
 _MODULES = {
     "meshd.client.aio": ("AsyncMesh",),
     "meshd.client.mesh": ("Letter", "Mesh"),
-    "meshd.executor.errors": ("BrokenMeshExecutor", "RemoteError", "RemoteTraceback", "WorkerLost"),
-    "meshd.jobfiles.schema": ("Job", "Placement", "Region", "Stage"),
+    "meshd.apps.executor.errors": (
+        "BrokenMeshExecutor",
+        "RemoteError",
+        "RemoteTraceback",
+        "WorkerLost",
+    ),
+    "meshd.host.jobfiles.schema": ("Job", "Placement", "Region", "Stage"),
     "protocols.jobspec": ("Limits",),
 }
 """The public names of this package, by the module that defines them."""
 
 if TYPE_CHECKING:
+    from meshd.apps.executor.errors import (
+        BrokenMeshExecutor,
+        RemoteError,
+        RemoteTraceback,
+        WorkerLost,
+    )
     from meshd.client.aio import AsyncMesh
     from meshd.client.mesh import Letter, Mesh
-    from meshd.executor.errors import BrokenMeshExecutor, RemoteError, RemoteTraceback, WorkerLost
-    from meshd.jobfiles.schema import Job, Placement, Region, Stage
+    from meshd.host.jobfiles.schema import Job, Placement, Region, Stage
     from protocols.jobspec import Limits
 else:
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from meshd.client.mesh import ASK_S, Letter, Mesh
-from meshd.jobfiles.schema import Job
+from meshd.host.jobfiles.schema import Job
 from protocols.letter import INBOX
 
 if TYPE_CHECKING:

@@ -21,11 +21,11 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from meshd.adapters.disk_space import blob_too_large
-from meshd.adapters.home_folder import home_folder
-from meshd.api.socket_path import find_socket, fits_a_socket
+from meshd.base.escaping import for_header
 from meshd.client.local_mesh import home_to_use, is_local_mesh
-from meshd.escaping import for_header
+from meshd.daemon.api.socket_path import find_socket, fits_a_socket
+from meshd.host.adapters.disk_space import blob_too_large
+from meshd.host.adapters.home_folder import home_folder
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.cid import Hasher, cid_of
 from protocols.errors import InputError, MeshError, NotFound

@@ -16,12 +16,18 @@ from concurrent.futures import Executor, Future
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, NamedTuple, ParamSpec, TypeVar
 
+from meshd.apps.executor.errors import BrokenMeshExecutor
+from meshd.apps.executor.pickling import (
+    FunctionCache,
+    StoredValue,
+    duration_key,
+    pack_value,
+    pickled,
+)
+from meshd.apps.executor.worker.frames import is_plain
 from meshd.client.connection import CHUNK_BYTES
 from meshd.client.executor_session import ExecutorSession
 from meshd.client.worker_link import PendingCall
-from meshd.executor.errors import BrokenMeshExecutor
-from meshd.executor.pickling import FunctionCache, StoredValue, duration_key, pack_value, pickled
-from meshd.executor.worker.frames import is_plain
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.cid import Hasher
 from protocols.errors import InputError

@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING, Any, TypedDict
 
 import msgspec
 
-from meshd.api.executor_schema import WORKERS_MAX
+from meshd.apps.executor.schema import WORKERS_MAX
+from meshd.base.names import did_you_mean
+from meshd.base.python_version import python_version
 from meshd.client.connection import Client
 from meshd.client.upload import upload
-from meshd.jobfiles.build import BuiltJob, build
-from meshd.jobfiles.content import Content
-from meshd.jobfiles.parser import JobDocument
-from meshd.jobfiles.read import check_job
-from meshd.jobfiles.schema import Placement, Region
-from meshd.names import did_you_mean
-from meshd.python_version import python_version
+from meshd.host.jobfiles.build import BuiltJob, build
+from meshd.host.jobfiles.content import Content
+from meshd.host.jobfiles.parser import JobDocument
+from meshd.host.jobfiles.read import check_job
+from meshd.host.jobfiles.schema import Placement, Region
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import Limits
 
@@ -94,9 +94,9 @@ def open_executor(
     options: WorkerOptions,
 ) -> MeshExecutor:
     """Open an executor and wait for its first worker. `Mesh.executor` describes the arguments."""
+    from meshd.apps.executor.pickling import pickled
     from meshd.client.executor import MeshExecutor  # cloudpickle would slow down every command
     from meshd.client.executor_session import ExecutorSession
-    from meshd.executor.pickling import pickled
 
     workers = WORKERS if workers is None else operator.index(workers)
     if not 1 <= workers <= WORKERS_MAX:
@@ -135,7 +135,7 @@ def worker_job(options: WorkerOptions) -> BuiltJob:
         TypeError: If an option is unknown.
         InputError: "bad-job-file" if the value of an option is invalid.
     """
-    from meshd.executor.program import COMMAND, PROGRAM_FILE, worker_program
+    from meshd.apps.executor.program import COMMAND, PROGRAM_FILE, worker_program
 
     document = JobDocument(_job_document(dict(options)), {})
     job = build(check_job(document, Path.cwd(), "the executor", "executor"))

@@ -21,10 +21,7 @@ from typing import Any
 
 import msgspec
 
-from meshd.api.executor_schema import ExecutorReport
-from meshd.client.connection import Client
-from meshd.client.worker_link import PendingCall, WorkerLink
-from meshd.executor.dispatch import (
+from meshd.apps.executor.dispatch import (
     KILLS_MAX,
     Action,
     Call,
@@ -33,10 +30,13 @@ from meshd.executor.dispatch import (
     FailCall,
     SendBatch,
 )
-from meshd.executor.errors import BrokenMeshExecutor, WorkerLost, exception_of
-from meshd.executor.own_modules import OwnModules
-from meshd.executor.pickling import Pickled
-from meshd.executor.worker.frames import FrameKind, Outcome, frame
+from meshd.apps.executor.errors import BrokenMeshExecutor, WorkerLost, exception_of
+from meshd.apps.executor.own_modules import OwnModules
+from meshd.apps.executor.pickling import Pickled
+from meshd.apps.executor.schema import ExecutorReport
+from meshd.apps.executor.worker.frames import FrameKind, Outcome, frame
+from meshd.client.connection import Client
+from meshd.client.worker_link import PendingCall, WorkerLink
 from protocols.errors import MeshError
 
 FAILED_STARTS_MAX = 3

@@ -19,18 +19,18 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from meshd.apps.executor.own_modules import OwnModules
+from meshd.apps.executor.pickling import pickled
+from meshd.apps.executor.program import PROGRAM_FILE, worker_program
+from meshd.apps.executor.worker.batch import RESULTS_MAGIC
+from meshd.apps.executor.worker.frames import PACKAGE
+from meshd.base.python_version import python_version
 from meshd.client.executor_options import MEMORY_MB, ONE_CORE, WALL_S
-from meshd.executor.own_modules import OwnModules
-from meshd.executor.pickling import pickled
-from meshd.executor.program import PROGRAM_FILE, worker_program
-from meshd.executor.worker.batch import RESULTS_MAGIC
-from meshd.executor.worker.frames import PACKAGE
-from meshd.jobfiles.build import BuiltJob, build
-from meshd.jobfiles.content import Content
-from meshd.jobfiles.parser import JobDocument
-from meshd.jobfiles.read import check_job
-from meshd.jobfiles.schema import Job
-from meshd.python_version import python_version
+from meshd.host.jobfiles.build import BuiltJob, build
+from meshd.host.jobfiles.content import Content
+from meshd.host.jobfiles.parser import JobDocument
+from meshd.host.jobfiles.read import check_job
+from meshd.host.jobfiles.schema import Job
 from protocols.errors import InputError
 
 SHARDS = 32

@@ -13,10 +13,10 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from meshd.api.serving_schema import FrameAnswer
+from meshd.apps.serving.schema import FrameAnswer
+from meshd.apps.serving.worker.tensors import pack_tensors, unpack_tensors
 from meshd.client.connection import Client, served_path
-from meshd.workers.child.arrays import Array
-from meshd.workers.child.tensors import pack_tensors, unpack_tensors
+from meshd.host.workers.child.arrays import Array
 from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MeshError
 from protocols.serve import MESSAGE_BYTES_MAX

@@ -11,7 +11,7 @@ import re
 import socket
 from pathlib import Path
 
-from meshd.api.socket_path import find_socket
+from meshd.daemon.api.socket_path import find_socket
 
 FOLDER = "local-mesh"
 """Name of the folder that contains the homes of the local mesh."""

@@ -15,16 +15,16 @@ from urllib.parse import urlencode
 
 from msgspec.structs import replace
 
+from meshd.base.escaping import for_terminal
+from meshd.base.python_version import python_version
 from meshd.client.connection import Client, job_path
 from meshd.client.executor_options import WorkerOptions, open_executor
 from meshd.client.out_files import save_out_files, unreported_error
 from meshd.client.upload import STRICT_TIMEOUT_S, send_files, submit_job
-from meshd.escaping import for_terminal
-from meshd.jobfiles.build import BuiltJob, build
-from meshd.jobfiles.parser import JobDocument
-from meshd.jobfiles.read import check_job, read_job
-from meshd.jobfiles.schema import Job
-from meshd.python_version import python_version
+from meshd.host.jobfiles.build import BuiltJob, build
+from meshd.host.jobfiles.parser import JobDocument
+from meshd.host.jobfiles.read import check_job, read_job
+from meshd.host.jobfiles.schema import Job
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.letter import INBOX
 

@@ -6,9 +6,9 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from meshd.adapters.atomic_file import unwritable_error
-from meshd.adapters.folder_archive import unpack
 from meshd.client.connection import Client
+from meshd.host.adapters.atomic_file import unwritable_error
+from meshd.host.adapters.folder_archive import unpack
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import MeshError
 

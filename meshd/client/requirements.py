@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-from meshd.adapters.terminal import working
+from meshd.base.python_version import python_platform
 from meshd.client.connection import Client
-from meshd.dependencies.resolve import check_requirements, resolve
-from meshd.jobfiles.build import BuiltJob
-from meshd.jobfiles.content import Content
-from meshd.python_version import python_platform
+from meshd.host.adapters.terminal import working
+from meshd.host.dependencies.resolve import check_requirements, resolve
+from meshd.host.jobfiles.build import BuiltJob
+from meshd.host.jobfiles.content import Content
 from protocols.errors import InputError
 from protocols.jobspec import PLATFORMS_MAX
 from protocols.platforms import platform_in, pythons_in

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from meshd.client.connection import Client
-from meshd.jobfiles.build import BuiltJob
-from meshd.jobfiles.content import READ_BYTES, BlobSet, Content
+from meshd.host.jobfiles.build import BuiltJob
+from meshd.host.jobfiles.content import READ_BYTES, BlobSet, Content
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.errors import InputError, MeshError
 from protocols.types import Cid

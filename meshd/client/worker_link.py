@@ -13,12 +13,12 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from meshd.api.executor_schema import ExecutorReport
+from meshd.apps.executor.dispatch import Call, SendBatch
+from meshd.apps.executor.own_modules import OwnModules
+from meshd.apps.executor.pickling import StoredValue
+from meshd.apps.executor.schema import ExecutorReport
+from meshd.apps.executor.worker.frames import FrameKind, FrameReader, frame, raw_frame
 from meshd.client.connection import CHUNK_BYTES, Client, DuplexRequest
-from meshd.executor.dispatch import Call, SendBatch
-from meshd.executor.own_modules import OwnModules
-from meshd.executor.pickling import StoredValue
-from meshd.executor.worker.frames import FrameKind, FrameReader, frame, raw_frame
 from protocols.errors import MeshError
 
 

@@ -6,7 +6,7 @@ objects that describe what must be done. A machine never blocks, reads no clock 
 The same events therefore produce the same effects in a daemon, in a simulator and in the replay of
 a recording.
 
-A node (`meshd/node.py`) consists of several machines and a table of the events that each one
+A node (`meshd/node/node.py`) consists of several machines and a table of the events that each one
 subscribes to. Machines notify each other with signals: a `Signal`, such as `LinkReady`, leaves one
 machine as an effect and reaches others as an event.
 
@@ -16,8 +16,8 @@ a `Persist` wait until its row is on disk, while other events continue to be han
 `meshd/daemon/driver.py` is the driver for trio and real links, and `sim/drivers/discrete_event.py`
 is the driver for discrete-event simulation.
 
-Read `events.py`, `effects.py` and `signals.py` next, then `meshd/forwarding/echo.py`, which is the
-smallest machine, and then `meshd/node.py`.
+Read `events.py`, `effects.py` and `signals.py` next, then `meshd/network/forwarding/echo.py`, which
+is the smallest machine, and then `meshd/node/node.py`.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from protocols.types import Cid, Duration, Instant, JobId, LinkId, NodeId, Packe
 
 # Every worker process imports this module, and the plan's NumPy and Numba would add 1.4 s to that.
 if TYPE_CHECKING:
-    from meshd.contacts.plan import ContactPlan
+    from meshd.orbits.contacts.plan import ContactPlan
 
 
 @dataclass(frozen=True, slots=True)

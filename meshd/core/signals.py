@@ -1,7 +1,7 @@
 """Signals: the messages that the state machines inside one node send to each other.
 
-A signal leaves a machine as an effect and reaches its subscribers as an event. `meshd/node.py` has
-the table of subscribers. The driver also receives the signals that concern it, such as payloads
+A signal leaves a machine as an effect and reaches its subscribers as an event. `meshd/node/node.py`
+has the table of subscribers. The driver also receives the signals that concern it, such as payloads
 addressed to applications.
 """
 

@@ -1,5 +1,8 @@
 """The daemon, which runs one node with a real key, store, links, workers and control socket."""
 
-from meshd.daemon.daemon import Daemon, DaemonEnvironment
+from meshd.base.old_names import moved_name
 
-__all__ = ["Daemon", "DaemonEnvironment"]
+
+def __getattr__(name: str) -> object:
+    """Return what earlier releases had in this module."""
+    return moved_name(__name__, name)

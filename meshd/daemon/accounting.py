@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextvars import ContextVar
 
 from meshd.core import Effect, Event, JobRetried, JobSubmitted, Persist
-from meshd.jobs.ledger import Submitter, UsageLedger
-from meshd.jobs.scheduler import Scheduler
+from meshd.scheduler.jobs.ledger import Submitter, UsageLedger
+from meshd.scheduler.jobs.scheduler import Scheduler
 
 OWNER = Submitter()
 """The submitter of the jobs that arrive on the control socket or from the dashboard."""

@@ -12,12 +12,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, TypeAlias
 
-from meshd.adapters.blob_store import BlobStore
-from meshd.adapters.clock import MissionClock
-from meshd.adapters.disk_space import check_space
-from meshd.adapters.recorder import Recorder
-from meshd.adapters.store import Store
-from meshd.config import Config
 from meshd.daemon.driver import Driver
 from meshd.daemon.laboratory import Laboratory
 from meshd.daemon.lattice_searches import LatticeSearches
@@ -25,8 +19,14 @@ from meshd.daemon.listeners import Listeners
 from meshd.daemon.node_names import NodeNames
 from meshd.daemon.planner import PlanSource
 from meshd.daemon.restore_failures import RestoreFailures
-from meshd.node import Node
-from meshd.workers.sandbox.policy import Sandbox
+from meshd.host.adapters.blob_store import BlobStore
+from meshd.host.adapters.clock import MissionClock
+from meshd.host.adapters.disk_space import check_space
+from meshd.host.adapters.recorder import Recorder
+from meshd.host.adapters.store import Store
+from meshd.host.config import Config
+from meshd.host.workers.sandbox.policy import Sandbox
+from meshd.node.node import Node
 from protocols.errors import MeshError
 from protocols.record import Verifier
 from protocols.types import Duration, Instant, NodeId

@@ -21,31 +21,15 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from meshd.adapters.access_files import read_access
-from meshd.adapters.blob_store import BlobStore
-from meshd.adapters.clock import MissionClock, parse_epoch
-from meshd.adapters.disk_space import blobs_share_bytes
-from meshd.adapters.home_lock import HomeLock
-from meshd.adapters.identity import Identity, SignatureCache, load_or_create
-from meshd.adapters.libp2p.client_requests import ClientRequests
-from meshd.adapters.libp2p.links import Libp2pLinks, TransportLimits
-from meshd.adapters.libp2p.stream import LinkLimits
-from meshd.adapters.lost_store import STORE, check_store_exists
-from meshd.adapters.packet_auth import PairwiseMac
-from meshd.adapters.packet_cipher import PairwiseCipher
-from meshd.adapters.processes import raise_file_limit
-from meshd.adapters.recorder import Recorder
-from meshd.adapters.store import Store
-from meshd.adapters.user_files import read_user_function
-from meshd.api.routes import control_app
-from meshd.api.server import CapabilityGuard, metrics_app, serve_control_socket, serve_tcp
-from meshd.config import Config
-from meshd.contacts import ContactPlan
-from meshd.contacts.access_profile import AccessLink
+from meshd.apps.executor.piped_shards import PipedShards
+from meshd.base.distribution import installed_version
+from meshd.base.intake.functions import UserFunction
+from meshd.base.python_version import python_platform
 from meshd.core import Event, PlanLoaded
 from meshd.core.ports import ClockPort, ExecutorPort
 from meshd.core.revision import REVISION
-from meshd.daemon.api import OPERATIONS, DaemonApi
+from meshd.daemon.api.routes import control_app
+from meshd.daemon.api.server import CapabilityGuard, metrics_app, serve_control_socket, serve_tcp
 from meshd.daemon.context import DaemonContext, LightDelay
 from meshd.daemon.driver import Driver, NodePorts
 from meshd.daemon.element_updates import read_updates
@@ -56,7 +40,7 @@ from meshd.daemon.lattice_searches import LatticeSearches
 from meshd.daemon.listeners import Listeners
 from meshd.daemon.machine_watch import watch_addresses, watch_clock
 from meshd.daemon.node_names import NodeNames
-from meshd.daemon.piped_shards import PipedShards
+from meshd.daemon.operations import OPERATIONS, DaemonApi
 from meshd.daemon.planner import ContactPlanner, PendingUpdates, PlanSource, plan_source_of
 from meshd.daemon.restart import Restarter
 from meshd.daemon.restore_failures import RestoreFailures
@@ -70,23 +54,39 @@ from meshd.daemon.security import (
 )
 from meshd.daemon.sky_rules import features_with, follow_sky_rules, restore_since
 from meshd.daemon.upset_injector import UpsetInjector, upset_strength
-from meshd.distribution import installed_version
-from meshd.forwarding.failure_detector import HEARTBEAT_NS
-from meshd.intake.functions import UserFunction
-from meshd.jobs.shard_runner import WorkPolicy
-from meshd.node import Node, NodeConfig, work_at
-from meshd.placement.own_rule import check_placement
-from meshd.power.spacecraft import spacecraft_named
-from meshd.python_version import python_platform
-from meshd.recording import Journal, RecordingHeader
+from meshd.host.adapters.access_files import read_access
+from meshd.host.adapters.blob_store import BlobStore
+from meshd.host.adapters.clock import MissionClock, parse_epoch
+from meshd.host.adapters.disk_space import blobs_share_bytes
+from meshd.host.adapters.home_lock import HomeLock
+from meshd.host.adapters.identity import Identity, SignatureCache, load_or_create
+from meshd.host.adapters.libp2p.client_requests import ClientRequests
+from meshd.host.adapters.libp2p.links import Libp2pLinks, TransportLimits
+from meshd.host.adapters.libp2p.stream import LinkLimits
+from meshd.host.adapters.lost_store import STORE, check_store_exists
+from meshd.host.adapters.packet_auth import PairwiseMac
+from meshd.host.adapters.packet_cipher import PairwiseCipher
+from meshd.host.adapters.processes import raise_file_limit
+from meshd.host.adapters.recorder import Recorder
+from meshd.host.adapters.store import Store
+from meshd.host.adapters.user_files import read_user_function
+from meshd.host.config import Config
+from meshd.host.workers.accelerators import detect_accelerators
+from meshd.host.workers.environments import ENVIRONMENTS_FOLDER, EnvironmentCache
+from meshd.host.workers.interpreters import find_interpreters
+from meshd.host.workers.pool import ShardExecutor, WorkerPool
+from meshd.host.workers.pythons import NodePythons
+from meshd.host.workers.sandbox.policy import Sandbox
+from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
+from meshd.node.node import Node, NodeConfig, work_at
+from meshd.node.recording import Journal, RecordingHeader
+from meshd.orbits.contacts import ContactPlan
+from meshd.orbits.contacts.access_profile import AccessLink
+from meshd.orbits.sky.places import site_in
 from meshd.routing.lattice_spec import LatticeSpec
-from meshd.sky.places import site_in
-from meshd.workers.accelerators import detect_accelerators
-from meshd.workers.environments import ENVIRONMENTS_FOLDER, EnvironmentCache
-from meshd.workers.interpreters import find_interpreters
-from meshd.workers.pool import ShardExecutor, WorkerPool
-from meshd.workers.pythons import NodePythons
-from meshd.workers.sandbox.policy import Sandbox
+from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.placement.own_rule import check_placement
+from meshd.scheduler.power.spacecraft import spacecraft_named
 from protocols.cipher import Cipher
 from protocols.errors import MeshError
 from protocols.features import ACCELERATOR, PLATFORM, PYTHON

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Protocol, TypeAlias, get_args
 
 import trio
 
-from meshd.blobs.disk_effects import DISK_EFFECTS, DiskEffect, perform_disk_effects
 from meshd.core import (
     BlobFailed,
     BlobStored,
@@ -53,7 +52,8 @@ from meshd.core import (
 from meshd.core.commits import Row, split_commit
 from meshd.core.ports import BlobPort, ClockPort, ExecutorPort, LinkPort, StoreBlocked, StorePort
 from meshd.daemon.accounting import Accounting
-from meshd.node import Node
+from meshd.network.blobs.disk_effects import DISK_EFFECTS, DiskEffect, perform_disk_effects
+from meshd.node.node import Node
 from protocols.errors import MeshError
 from protocols.features import STREAM_PORT
 from protocols.types import Instant
@@ -139,7 +139,7 @@ class NodePorts:
 
 
 class EventRecorder(Protocol):
-    """An observer of a node's events and effects, such as a `meshd.recording.Journal` or
+    """An observer of a node's events and effects, such as a `meshd.node.recording.Journal` or
     a trace.
     """
 

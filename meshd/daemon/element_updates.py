@@ -15,19 +15,19 @@ from pathlib import Path
 import msgspec
 import trio
 
-from meshd.adapters.atomic_file import write_atomically
-from meshd.api.schema import (
+from meshd.base.intake.text import Document
+from meshd.core import ElementsReceived, Note, Publish
+from meshd.daemon.api.schema import (
     ElementsAnswer,
     ElementsRequest,
     ElementsStatus,
     PendingElements,
     RefusedElements,
 )
-from meshd.core import ElementsReceived, Note, Publish
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import PlanSource
-from meshd.intake.text import Document
-from meshd.sky.element_schedule import (
+from meshd.host.adapters.atomic_file import write_atomically
+from meshd.orbits.sky.element_schedule import (
     ORBIT_TTL_NS,
     ElementSchedule,
     ElementUpdate,
@@ -37,9 +37,9 @@ from meshd.sky.element_schedule import (
     epoch_error,
     orbits_of,
 )
-from meshd.sky.elements import Elements, RejectedEntry, check_elements
-from meshd.sky.sources import sky_from_documents
-from meshd.sky.timescale import format_time, parse_time
+from meshd.orbits.sky.elements import Elements, RejectedEntry, check_elements
+from meshd.orbits.sky.sources import sky_from_documents
+from meshd.orbits.sky.timescale import format_time, parse_time
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.record import Statement
 from protocols.types import Instant

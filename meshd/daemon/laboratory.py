@@ -8,11 +8,11 @@ from contextlib import AbstractAsyncContextManager, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from meshd.adapters.libp2p.links import Libp2pLinks
+from meshd.host.adapters.libp2p.links import Libp2pLinks
 from protocols.types import NodeId
 
 if TYPE_CHECKING:
-    from meshd.workers.model_worker import ModelWorker
+    from meshd.apps.serving.model_worker import ModelWorker
 
     OpenWorker = Callable[[Mapping[str, Path]], AbstractAsyncContextManager[ModelWorker]]
 

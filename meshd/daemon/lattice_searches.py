@@ -9,7 +9,7 @@ from typing import TypeVar
 import trio
 
 from meshd.core import FindPath, PathFound
-from meshd.lattice import PathFinder
+from meshd.orbits.lattice import PathFinder
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.path_cache import search_path
 

@@ -8,12 +8,12 @@ from pathlib import Path
 import msgspec
 import trio
 
-from meshd.adapters.address import host_and_port, multiaddr_of, split_address
-from meshd.adapters.atomic_file import write_atomically
-from meshd.adapters.interfaces import dialable, own_ip, read_interfaces, stand_in
-from meshd.adapters.libp2p.links import Libp2pLinks
-from meshd.api.schema import Problem
-from meshd.config import Config
+from meshd.daemon.api.schema import Problem
+from meshd.host.adapters.address import host_and_port, multiaddr_of, split_address
+from meshd.host.adapters.atomic_file import write_atomically
+from meshd.host.adapters.interfaces import dialable, own_ip, read_interfaces, stand_in
+from meshd.host.adapters.libp2p.links import Libp2pLinks
+from meshd.host.config import Config
 from protocols.errors import MeshError
 from protocols.types import NodeId
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import trio
 
-from meshd.adapters.libp2p.links import Libp2pLinks
 from meshd.core import AddressesChanged, Note, TimerFired
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.problems import clock_mismatch
+from meshd.host.adapters.libp2p.links import Libp2pLinks
 from protocols.types import SECOND, Duration, LinkId
 
 POLL_S = 1.0

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 
-from meshd.adapters.address import in_base58
-from meshd.names import fold, not_found
+from meshd.base.names import fold, not_found
+from meshd.host.adapters.address import in_base58
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.router import Router
 from protocols.errors import InputError, NotFound

@@ -14,19 +14,26 @@ from functools import partial
 
 import trio
 
-from meshd.adapters.sky_files import load_sky, load_stations
-from meshd.adapters.user_files import with_user_functions
-from meshd.config import Config
-from meshd.contacts import ContactPlan, LinkPolicy, build_plan, policy_for, policy_with, rules_of
-from meshd.contacts.plan_builder import sky_of, update_plan
 from meshd.core.ports import ClockPort
+from meshd.host.adapters.sky_files import load_sky, load_stations
+from meshd.host.adapters.user_files import with_user_functions
+from meshd.host.config import Config
+from meshd.orbits.contacts import (
+    ContactPlan,
+    LinkPolicy,
+    build_plan,
+    policy_for,
+    policy_with,
+    rules_of,
+)
+from meshd.orbits.contacts.plan_builder import sky_of, update_plan
+from meshd.orbits.sky import Sky
+from meshd.orbits.sky.element_schedule import TICK_NS, ElementSchedule, ElementUpdate
+from meshd.orbits.sky.elements import Elements
+from meshd.orbits.sky.propagate import Sgp4
+from meshd.orbits.sky.rules import SKY_RULES
+from meshd.orbits.sky.sources import LoadedSky, sky_from_constellation
 from meshd.routing.own_rule import check_rule
-from meshd.sky import Sky
-from meshd.sky.element_schedule import TICK_NS, ElementSchedule, ElementUpdate
-from meshd.sky.elements import Elements
-from meshd.sky.propagate import Sgp4
-from meshd.sky.rules import SKY_RULES
-from meshd.sky.sources import LoadedSky, sky_from_constellation
 from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, Instant
 

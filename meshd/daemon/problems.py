@@ -8,15 +8,15 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 
-from meshd.adapters.clock import format_epoch
-from meshd.adapters.lost_store import STORE
-from meshd.api.schema import Problem
+from meshd.daemon.api.schema import Problem
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
-from meshd.forwarding.neighbours import DUPLICATE, EDGE_NS, Neighbour
-from meshd.gossip.gossip import DUPLICATE_REPORT_NS, FUTURE_MAX_NS
-from meshd.sky.timescale import format_time
-from meshd.stored_rows import SET_ASIDE_ROW
+from meshd.host.adapters.clock import format_epoch
+from meshd.host.adapters.lost_store import STORE
+from meshd.network.forwarding.neighbours import DUPLICATE, EDGE_NS, Neighbour
+from meshd.network.gossip.gossip import DUPLICATE_REPORT_NS, FUTURE_MAX_NS
+from meshd.node.stored_rows import SET_ASIDE_ROW
+from meshd.orbits.sky.timescale import format_time
 from protocols.errors import MeshError
 from protocols.link import Instance
 from protocols.types import SECOND

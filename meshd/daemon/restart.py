@@ -11,14 +11,14 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
-from meshd.adapters.clock import format_epoch
-from meshd.adapters.processes import replace_process
-from meshd.config import PREFIX, RIVALS, Config, load_config, up_command
+from meshd.core.trust.certificates import verify_certificate
+from meshd.core.trust.policy import TrustPolicy
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.problems import SHOWN_MAX
 from meshd.daemon.security import check_policy, read_trust_policy
-from meshd.trust.certificates import verify_certificate
-from meshd.trust.policy import TrustPolicy
+from meshd.host.adapters.clock import format_epoch
+from meshd.host.adapters.processes import replace_process
+from meshd.host.config import PREFIX, RIVALS, Config, load_config, up_command
 from protocols.errors import MeshError, ProtocolError
 from protocols.types import NodeId
 

@@ -8,8 +8,8 @@ from typing import TypeVar
 
 import msgspec
 
-from meshd.api.schema import Problem
 from meshd.core import Note
+from meshd.daemon.api.schema import Problem
 from meshd.daemon.driver import Driver
 from protocols.errors import MALFORMED
 

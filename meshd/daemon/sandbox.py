@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from meshd.adapters.home_age import mark_if_new
-from meshd.api.schema import SandboxStatus
-from meshd.api.socket_path import outside_folders
-from meshd.config import Config
-from meshd.workers.sandbox.policy import Sandbox
+from meshd.daemon.api.schema import SandboxStatus
+from meshd.daemon.api.socket_path import outside_folders
+from meshd.host.adapters.home_age import mark_if_new
+from meshd.host.config import Config
+from meshd.host.workers.sandbox.policy import Sandbox
 
 
 @contextmanager

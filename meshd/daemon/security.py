@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from meshd.adapters.address import validate_address
-from meshd.adapters.trust_files import CERTIFICATE, read_trust
-from meshd.api.auth import AccessRequest, Capability, Permission
-from meshd.api.schema import CertificateInfo, OperatorInfo, TrustStatus
-from meshd.config import Config
+from meshd.core.trust.certificates import invalid_reason, verify_certificate
+from meshd.core.trust.policy import TrustPolicy
+from meshd.core.trust.trust import Trust
 from meshd.daemon.accounting import current_submitter
+from meshd.daemon.api.auth import AccessRequest, Capability, Permission
+from meshd.daemon.api.schema import CertificateInfo, OperatorInfo, TrustStatus
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import PlanSource
-from meshd.jobs.ledger import Submitter
-from meshd.sky.timescale import format_time
-from meshd.trust.certificates import invalid_reason, verify_certificate
-from meshd.trust.policy import TrustPolicy
-from meshd.trust.trust import Trust
+from meshd.host.adapters.address import validate_address
+from meshd.host.adapters.trust_files import CERTIFICATE, read_trust
+from meshd.host.config import Config
+from meshd.orbits.sky.timescale import format_time
+from meshd.scheduler.jobs.ledger import Submitter
 from protocols.certificate import Certificate, decode_certificate
 from protocols.errors import InputError, MeshError, ProtocolError
 from protocols.record import Verifier

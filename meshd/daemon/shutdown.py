@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import trio
 
-from meshd.api.schema import DrainAnswer, RestartAnswer, StopAnswer, UndrainAnswer
 from meshd.core import DrainChanged, Draining, Leaving
+from meshd.daemon.api.schema import DrainAnswer, RestartAnswer, StopAnswer, UndrainAnswer
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.restart import Restarter
-from meshd.jobs.shard_runner import RunState
+from meshd.scheduler.jobs.shard_runner import RunState
 from protocols.errors import MeshError
 from protocols.types import SECOND, NodeId
 

@@ -17,7 +17,7 @@ from meshd.core import PayloadArrived, PayloadLost, PayloadOffered
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.node_names import FarSite
-from meshd.forwarding.echo import PING_PORT
+from meshd.network.forwarding.echo import PING_PORT
 from protocols.errors import NotFound
 from protocols.forward import PacketIds, answer_id, site_address
 from protocols.types import SECOND

@@ -1,10 +1,11 @@
 """Agreement among the daemons of a mesh on the version of the sky rules that they plan with.
 
-The sky rules (`meshd/sky/rules.py`) determine how element files become a constellation and its
-links. Release 0.1.0 knows only version 1, and release 0.2.0 also version 2. While any member lacks
-a version, all members use the one before it. Once all support it, each daemon proposes a switchover
-instant in its presence record, and the earliest proposal wins. A new home starts on the latest
-version (written as "since 0"), and a home left by an earlier release on the version that it used.
+The sky rules (`meshd/orbits/sky/rules.py`) determine how element files become a constellation and
+its links. Release 0.1.0 knows only version 1, and release 0.2.0 also version 2. While any member
+lacks a version, all members use the one before it. Once all support it, each daemon proposes a
+switchover instant in its presence record, and the earliest proposal wins. A new home starts on the
+latest version (written as "since 0"), and a home left by an earlier release on the version that it
+used.
 """
 
 from __future__ import annotations
@@ -16,13 +17,13 @@ from pathlib import Path
 
 import trio
 
-from meshd.adapters.atomic_file import write_atomically
-from meshd.adapters.lost_store import STORE
 from meshd.core import Note, SkyRulesChanged
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import PlanSource
-from meshd.sky.element_schedule import TICK_NS
-from meshd.sky.timescale import format_time
+from meshd.host.adapters.atomic_file import write_atomically
+from meshd.host.adapters.lost_store import STORE
+from meshd.orbits.sky.element_schedule import TICK_NS
+from meshd.orbits.sky.timescale import format_time
 from protocols.errors import MeshError
 from protocols.features import (
     ACCELERATOR,

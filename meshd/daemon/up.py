@@ -19,18 +19,18 @@ from typing import TYPE_CHECKING
 import trio
 from msgspec import to_builtins
 
-from meshd.adapters.clock import is_synchronised
-from meshd.adapters.log_file import LogFile
-from meshd.adapters.lost_store import STORE
-from meshd.adapters.terminal import working
-from meshd.api.schema import FollowRequest, JsonObject
-from meshd.config import Config
 from meshd.core import Note
+from meshd.daemon.api.schema import FollowRequest, JsonObject
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.daemon.machine_watch import ClockSetBack
 from meshd.daemon.planner import is_in_lattice
 from meshd.daemon.problems import problems_at_start
 from meshd.daemon.restart import Restarter
+from meshd.host.adapters.clock import is_synchronised
+from meshd.host.adapters.log_file import LogFile
+from meshd.host.adapters.lost_store import STORE
+from meshd.host.adapters.terminal import working
+from meshd.host.config import Config
 from protocols.errors import MeshError
 
 if TYPE_CHECKING:
@@ -120,8 +120,8 @@ def _run_until_stopped(main: Callable[[Note | None], Awaitable[None]], report: T
 def _load_kernels(config: Config, report: Tell) -> None:
     """Compile or load the kernels of the configured link policy, and no others."""
     # These imports are deferred, because they load Numba.
-    from meshd.adapters.compiler import compile_kernels, compile_lattice_kernels
-    from meshd.routing.warm_up import load_compiled
+    from meshd.host.adapters.compiler import compile_kernels, compile_lattice_kernels
+    from meshd.queries.warm_up import load_compiled
 
     if is_in_lattice(config):
         compile_lattice_kernels(report)

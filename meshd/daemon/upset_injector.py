@@ -15,10 +15,10 @@ import numpy as np
 
 from meshd.core import ShardFinished
 from meshd.core.ports import ClockPort
-from meshd.power.radiation import upset_probability, upset_rate_factor
+from meshd.host.workers.child import arrays
+from meshd.host.workers.child.sketch import sketch_of
 from meshd.routing.router import Router
-from meshd.workers.child import arrays
-from meshd.workers.child.sketch import sketch_of
+from meshd.scheduler.power.radiation import upset_probability, upset_rate_factor
 from protocols.errors import MeshError
 
 NUMBERS = "biufc"

@@ -6,7 +6,7 @@ from meshd.core import ReportJob, RunShard, ShardFinished
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import WorkStep
 from meshd.daemon.handlers.job_lookup import visible_id
-from meshd.scene.shard_history import ShardHistory
+from meshd.queries.scene.shard_history import ShardHistory
 from protocols.receipt import read_receipt
 from protocols.types import SECOND
 

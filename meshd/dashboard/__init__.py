@@ -2,5 +2,5 @@
 
 `server.py` serves the page in front of an API, which may be that of the local daemon, of a daemon
 on another machine (`proxy.py`), or of a finished simulation run. The data that the page draws is
-defined in `meshd/scene`.
+defined in `meshd/queries/scene`.
 """

@@ -17,9 +17,9 @@ from pathlib import Path
 import msgspec
 import trio
 
-from meshd.api.routes import Operation
-from meshd.api.schema import JsonObject, Request
 from meshd.client.connection import CHUNK_BYTES, Client
+from meshd.daemon.api.routes import Operation
+from meshd.daemon.api.schema import JsonObject, Request
 from meshd.dashboard.relay import Relay
 from protocols.errors import InputError
 

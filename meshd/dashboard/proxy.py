@@ -13,9 +13,9 @@ from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshd.api.http import discard
-from meshd.api.routes import control_app
 from meshd.client.connection import Client
+from meshd.daemon.api.http import discard
+from meshd.daemon.api.routes import control_app
 from meshd.dashboard.job_files import job_operations
 from meshd.dashboard.relay import Relay
 from protocols.errors import MeshError

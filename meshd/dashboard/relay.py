@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import trio
 from starlette.responses import Response
 
-from meshd.adapters.terminal import print_status
-from meshd.api.http import OCTETS
+from meshd.daemon.api.http import OCTETS
+from meshd.host.adapters.terminal import print_status
 from protocols.errors import MeshError
 
 if TYPE_CHECKING:

@@ -16,9 +16,9 @@ import trio
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse
 
-from meshd.api.http import discard, error_response
-from meshd.api.schema import DashboardAnswer
-from meshd.api.server import bearer_of, is_local_origin, serve_tcp
+from meshd.daemon.api.http import discard, error_response
+from meshd.daemon.api.schema import DashboardAnswer
+from meshd.daemon.api.server import bearer_of, is_local_origin, serve_tcp
 from meshd.dashboard.page import content_policy, page_html
 from protocols.errors import MeshError
 

@@ -15,10 +15,7 @@ from typing import TYPE_CHECKING
 import msgspec
 import trio
 
-from meshd.adapters.clock import parse_instant
-from meshd.api.schema import DashboardAnswer, DashboardRequest
-from meshd.config import Config
-from meshd.contacts import ContactPlan
+from meshd.daemon.api.schema import DashboardAnswer, DashboardRequest
 from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.planner import plan_source_of
 from meshd.daemon.up import first_error, freeze_garbage
@@ -26,8 +23,11 @@ from meshd.demo.digits_job import DigitsJob, load_digits
 from meshd.demo.fleet import DaemonFleet, HeldClock, open_fleet
 from meshd.demo.measurements import FleetProbe, JobFacts, LinkFacts, RouteFacts
 from meshd.examples import DIGITS
-from meshd.workers.pool import WorkerPool
-from meshd.workers.sandbox.policy import Sandbox
+from meshd.host.adapters.clock import parse_instant
+from meshd.host.config import Config
+from meshd.host.workers.pool import WorkerPool
+from meshd.host.workers.sandbox.policy import Sandbox
+from meshd.orbits.contacts import ContactPlan
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 
-from meshd.lattice import Avoid, Lattice, PathFinder
+from meshd.orbits.lattice import Avoid, Lattice, PathFinder
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
 from protocols.types import SECOND, Instant
 

@@ -41,7 +41,7 @@ class DigitsJob:
     def local(self) -> Array:
         """Classify all images in this process, as a reference for the distributed job's results."""
         # Importing onnxruntime takes 0.3 s and 40 MB, so only this method does it.
-        from meshd.workers.child.onnx_runtime import onnxruntime
+        from meshd.host.workers.child.onnx_runtime import onnxruntime
 
         session = onnxruntime.InferenceSession(self.model, providers=["CPUExecutionProvider"])
         (labels,) = session.run(["label"], {session.get_inputs()[0].name: self.images})

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from meshd.adapters.clock import MissionClock
-from meshd.config import Config
 from meshd.core import RecordsLoaded, TimerFired
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.daemon.planner import PlanSource
+from meshd.host.adapters.clock import MissionClock
+from meshd.host.config import Config
 from protocols.types import SECOND, Instant, NodeId
 
 if TYPE_CHECKING:

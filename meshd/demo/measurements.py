@@ -14,17 +14,17 @@ import msgspec
 import numpy as np
 import trio
 
-from meshd.api.job_schema import ExplainRequest
-from meshd.api.schema import PingRequest
+from meshd.base.watchdog import Watchdog
 from meshd.core import BlobStored, JobSubmitted, ReportJob
+from meshd.daemon.api.schema import PingRequest
+from meshd.daemon.api.schema.jobs import ExplainRequest
 from meshd.daemon.daemon import Daemon
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.links import LinksApi
 from meshd.demo.digits_job import DigitsJob, labels_of
 from meshd.demo.fleet import DaemonFleet
-from meshd.jobs.states import JobStatus, JobView, Phase
-from meshd.routing.answer import route_answer
-from meshd.watchdog import Watchdog
+from meshd.queries.answer import route_answer
+from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import Cid, JobId, NodeId

@@ -18,10 +18,9 @@ import msgspec
 import numpy as np
 import trio
 
-from meshd.adapters.clock import parse_instant
-from meshd.api.schema import DashboardRequest, NodeRequest, TraceAnswer
-from meshd.config import Config
+from meshd.base.watchdog import Watchdog
 from meshd.core import LivenessHinted, RecordsLoaded
+from meshd.daemon.api.schema import DashboardRequest, NodeRequest, TraceAnswer
 from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.handlers.links import LinksApi
 from meshd.daemon.lattice_searches import LatticeSearches
@@ -34,11 +33,12 @@ from meshd.demo.digits_job import load_digits
 from meshd.demo.fleet import DaemonFleet, HeldClock, open_fleet
 from meshd.demo.measurements import ANSWER_S, RETRY_S, STALL_S, FleetProbe, JobFacts
 from meshd.examples import DIGITS
-from meshd.jobs.states import JobView
-from meshd.lattice import Lattice
-from meshd.watchdog import Watchdog
-from meshd.workers.pool import WorkerPool
-from meshd.workers.sandbox.policy import Sandbox
+from meshd.host.adapters.clock import parse_instant
+from meshd.host.config import Config
+from meshd.host.workers.pool import WorkerPool
+from meshd.host.workers.sandbox.policy import Sandbox
+from meshd.orbits.lattice import Lattice
+from meshd.scheduler.jobs.states import JobView
 from protocols.errors import MeshError
 from protocols.types import MILLISECOND, SECOND, Instant, NodeId
 

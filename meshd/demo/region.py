@@ -13,20 +13,20 @@ from typing import Any
 import msgspec
 import trio
 
-from meshd.adapters.clock import parse_instant
-from meshd.api.job_schema import ServiceDetail, StartServiceRequest
-from meshd.config import Config
-from meshd.contacts import ContactPlan
-from meshd.contacts.coverage import coverage_of
+from meshd.base.watchdog import Watchdog
+from meshd.daemon.api.schema.jobs import ServiceDetail, StartServiceRequest
 from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.handlers.services import ServicesApi
 from meshd.daemon.up import first_error
 from meshd.demo.constellation import EPOCH, Tell, start_daemons
 from meshd.demo.fleet import HeldClock, open_fleet
-from meshd.sky import find_city
-from meshd.watchdog import Watchdog
-from meshd.workers.pool import WorkerPool
-from meshd.workers.sandbox.policy import Sandbox
+from meshd.host.adapters.clock import parse_instant
+from meshd.host.config import Config
+from meshd.host.workers.pool import WorkerPool
+from meshd.host.workers.sandbox.policy import Sandbox
+from meshd.orbits.contacts import ContactPlan
+from meshd.orbits.contacts.coverage import coverage_of
+from meshd.orbits.sky import find_city
 from protocols.errors import MeshError
 from protocols.jobspec import RegionSpec
 from protocols.types import HOUR

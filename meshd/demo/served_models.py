@@ -17,19 +17,19 @@ import msgspec
 import numpy as np
 import trio
 
-from meshd.adapters.clock import parse_instant
-from meshd.api.serving_schema import ServeRequest
+from meshd.apps.serving.models.package import ModelPackage, package_onnx
+from meshd.apps.serving.schema import ServeRequest
 from meshd.client import AsyncMesh
 from meshd.client.connection import Client
 from meshd.client.inference import Answer
 from meshd.client.upload import upload
-from meshd.config import Config
-from meshd.contacts import ContactPlan
 from meshd.daemon.daemon import Daemon
 from meshd.demo.constellation import EPOCH, Tell, running_fleet
 from meshd.examples import DIGITS
-from meshd.models.package import ModelPackage, package_onnx
-from meshd.sky import find_city
+from meshd.host.adapters.clock import parse_instant
+from meshd.host.config import Config
+from meshd.orbits.contacts import ContactPlan
+from meshd.orbits.sky import find_city
 from protocols.errors import MeshError
 from protocols.types import MINUTE
 

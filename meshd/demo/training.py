@@ -9,14 +9,14 @@ import msgspec
 import networkx as nx
 import trio
 
-from meshd.adapters.clock import parse_instant
 from meshd.client import Mesh
-from meshd.config import Config
-from meshd.contacts import ContactPlan
 from meshd.demo.constellation import EPOCH, Tell, running_fleet
 from meshd.demo.fleet import DaemonFleet
 from meshd.demo.measurements import FleetProbe
 from meshd.examples.diloco import RoundReport, Trainer, TrainingState, load_part
+from meshd.host.adapters.clock import parse_instant
+from meshd.host.config import Config
+from meshd.orbits.contacts import ContactPlan
 from protocols.types import MINUTE
 
 CITY = "London"

@@ -22,12 +22,12 @@ from typing import TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
-from meshd.adapters.atomic_file import replacing_file
-from meshd.adapters.terminal import print_line, print_status
 from meshd.client import Mesh, WorkerLost
 from meshd.client.executor import MeshExecutor, PoolWorker
 from meshd.examples import DIGITS
 from meshd.examples.perceptron import Weights, adam_steps, evaluate, initial_weights, load_split
+from meshd.host.adapters.atomic_file import replacing_file
+from meshd.host.adapters.terminal import print_line, print_status
 from protocols.errors import MeshError
 
 INNER_STEPS = 20

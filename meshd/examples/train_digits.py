@@ -20,8 +20,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from meshd.adapters.terminal import print_line
 from meshd.examples import DIGITS
+from meshd.host.adapters.terminal import print_line
 
 SEED = 0
 """Random seed for the train/test split and for training, so that the files are reproducible."""

@@ -20,12 +20,17 @@ from typing import NamedTuple, TypeAlias
 
 import numpy as np
 
-from meshd.contacts.plan import ContactPlan
-from meshd.contacts.trajectory import IntArray, Trajectory
-from meshd.kernels import is_numba_loaded
-from meshd.kernels.a_star import a_star_search
-from meshd.kernels.earliest_arrival import NOBODY, ArrivalLabels, ArrivalQuery, arrival_search
-from meshd.kernels.graph import (
+from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.contacts.trajectory import IntArray, Trajectory
+from meshd.orbits.kernels import is_numba_loaded
+from meshd.orbits.kernels.a_star import a_star_search
+from meshd.orbits.kernels.earliest_arrival import (
+    NOBODY,
+    ArrivalLabels,
+    ArrivalQuery,
+    arrival_search,
+)
+from meshd.orbits.kernels.graph import (
     FAR,
     ContactMultigraph,
     LengthArray,
@@ -33,7 +38,7 @@ from meshd.kernels.graph import (
     Snapshot,
     arcs_between,
 )
-from meshd.kernels.shortest_path import bucket_search
+from meshd.orbits.kernels.shortest_path import bucket_search
 from meshd.routing.graph import NO_GRAPH, graph_at
 from meshd.routing.overlay import EMPTY, Overlay
 from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant

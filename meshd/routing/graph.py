@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import numpy as np
 
-from meshd.contacts.plan import ContactPlan, FixedLightTimes
-from meshd.kernels.graph import ContactMultigraph, arcs_by_site, snapshot_at
-from meshd.kernels.light_time import TrajectoryKnots, cubics_from
+from meshd.orbits.contacts.plan import ContactPlan, FixedLightTimes
+from meshd.orbits.kernels.graph import ContactMultigraph, arcs_by_site, snapshot_at
+from meshd.orbits.kernels.light_time import TrajectoryKnots, cubics_from
 from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S, Instant
 
 STEPS_MAX = 2

@@ -19,7 +19,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from meshd.contacts.plan import Contact
 from meshd.core import (
     Effect,
     Event,
@@ -35,8 +34,9 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.core.roster import Member, Roster
-from meshd.lattice import Lattice
-from meshd.lattice.lattice import light_times_ns
+from meshd.orbits.contacts.plan import Contact
+from meshd.orbits.lattice import Lattice
+from meshd.orbits.lattice.lattice import light_times_ns
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.neighbourhood import (
     KnownDelays,

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from functools import cached_property
 
-from meshd.contacts.link_policy import LinkPolicy
-from meshd.lattice import Lattice
-from meshd.sky.sky import Sky, sky_from_shells
-from meshd.sky.stations import GroundStation
-from meshd.sky.walker import Shell
+from meshd.orbits.contacts.link_policy import LinkPolicy
+from meshd.orbits.lattice import Lattice
+from meshd.orbits.sky.sky import Sky, sky_from_shells
+from meshd.orbits.sky.stations import GroundStation
+from meshd.orbits.sky.walker import Shell
 
 
 @dataclass(frozen=True)

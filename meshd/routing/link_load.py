@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from meshd.contacts.plan import Contact
+from meshd.orbits.contacts.plan import Contact
 from protocols.forward import TransferHint
 from protocols.types import SECOND, Duration, Instant, NodeId
 

@@ -13,9 +13,9 @@ from typing import Any, NamedTuple, TypeAlias
 
 import numpy as np
 
-from meshd.contacts.trajectory import IntArray
-from meshd.lattice import Lattice
-from meshd.lattice.lattice import light_times_ns
+from meshd.orbits.contacts.trajectory import IntArray
+from meshd.orbits.lattice import Lattice
+from meshd.orbits.lattice.lattice import light_times_ns
 from meshd.routing.node_index import NodeIndex
 from meshd.routing.route_cache import Delays
 from protocols.types import Duration, Instant, NodeId

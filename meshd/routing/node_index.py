@@ -16,9 +16,9 @@ from typing import Any, TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
-from meshd.contacts.plan import ContactPlan
-from meshd.contacts.trajectory import IntArray
 from meshd.core.roster import EMPTY_ROSTER, Member, Roster, members_by_tag
+from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.contacts.trajectory import IntArray
 from protocols.record import StandingLink
 from protocols.tag import tag_of
 from protocols.types import Duration, NodeId

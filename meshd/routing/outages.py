@@ -16,11 +16,11 @@ from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
-from meshd.contacts.interruptions import Interruption, interrupted
-from meshd.contacts.plan import ContactPlan
 from meshd.core import Effect, Event, OutagesChanged, StatementAccepted, TimerFired
 from meshd.core.roster import Member
-from meshd.sky.timescale import format_time
+from meshd.orbits.contacts.interruptions import Interruption, interrupted
+from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.sky.timescale import format_time
 from protocols.errors import InputError
 from protocols.outage import (
     OUTAGE_HORIZON_NS,

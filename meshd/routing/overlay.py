@@ -13,8 +13,8 @@ from types import MappingProxyType
 
 import numpy as np
 
-from meshd.contacts.plan import WHOLE, ContactPlan, plan_with_rows
-from meshd.kernels.earliest_arrival import ArrivalLabels, Corrections
+from meshd.orbits.contacts.plan import WHOLE, ContactPlan, plan_with_rows
+from meshd.orbits.kernels.earliest_arrival import ArrivalLabels, Corrections
 from protocols.types import Duration, Instant
 
 _COLUMNS_MAX = 4

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from meshd.contacts.plan import Contact
-from meshd.lattice import Lattice
+from meshd.orbits.contacts.plan import Contact
+from meshd.orbits.lattice import Lattice
 from meshd.routing.router import PlannedPeers
 from protocols.types import MINUTE, SECOND, Instant
 

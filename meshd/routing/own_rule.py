@@ -18,14 +18,14 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from meshd.contacts.plan import Contact, ContactPlan
-from meshd.contacts.policies.own import is_site
-from meshd.contacts.trajectory import FloatArray
-from meshd.intake.functions import UserFunction
+from meshd.base.intake.functions import UserFunction
+from meshd.orbits.contacts.plan import Contact, ContactPlan
+from meshd.orbits.contacts.policies.own import is_site
+from meshd.orbits.contacts.trajectory import FloatArray
+from meshd.orbits.sky.frames import latitudes_deg
+from meshd.orbits.sky.timescale import format_time
 from meshd.routing.earliest_arrival import ArrivalHop, earliest_arrival_at, transmission_ns
 from meshd.routing.overlay import EMPTY, Overlay
-from meshd.sky.frames import latitudes_deg
-from meshd.sky.timescale import format_time
 from protocols.bounds import HOP_LIMIT_MAX
 from protocols.errors import InputError
 from protocols.types import MINUTE, Duration, Instant

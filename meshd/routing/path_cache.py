@@ -13,7 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from meshd.core import FindPath, PathFound
-from meshd.lattice import Avoid, PathFinder
+from meshd.orbits.lattice import Avoid, PathFinder
 from meshd.routing.route_cache import DeadLinks
 from protocols.forward import site_address
 from protocols.types import SECOND, Instant, NodeId

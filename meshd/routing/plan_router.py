@@ -9,11 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from itertools import takewhile
 
-from meshd.contacts.plan import Contact
-from meshd.core import (
-    Effect,
-)
-from meshd.kernels.graph import FAR
+from meshd.core import Effect
+from meshd.orbits.contacts.plan import Contact
+from meshd.orbits.kernels.graph import FAR
 from meshd.routing.earliest_arrival import (
     ArrivalHop,
     ArrivalTree,

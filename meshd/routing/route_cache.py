@@ -12,8 +12,8 @@ from typing import Any, TypeAlias, TypeVar
 
 import numpy as np
 
-from meshd.contacts.trajectory import IntArray
-from meshd.kernels.graph import FAR
+from meshd.orbits.contacts.trajectory import IntArray
+from meshd.orbits.kernels.graph import FAR
 from meshd.routing.earliest_arrival import ArrivalTree
 from meshd.routing.node_index import NodeIndex
 from protocols.types import SECOND, Duration, Instant, NodeId

@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from typing import ClassVar, NamedTuple, TypeAlias
 
-from meshd.contacts.plan import Contact, ContactPlan
 from meshd.core import (
     Effect,
     Event,
@@ -38,6 +37,7 @@ from meshd.core import (
     VerdictChanged,
 )
 from meshd.core.roster import EMPTY_ROSTER, Member, Roster
+from meshd.orbits.contacts.plan import Contact, ContactPlan
 from meshd.routing.link_load import LinkLoad
 from meshd.routing.local_health import LocalHealth
 from meshd.routing.node_index import NodeIndex, SiteDirectory, TagDirectory, index_roster, pairs_of

@@ -16,11 +16,11 @@ from typing import Any
 
 import numpy as np
 
-from meshd.contacts.plan import ContactPlan
-from meshd.contacts.trajectory import FloatArray, IntArray
-from meshd.kernels.graph import FAR, ContactMultigraph, SiteArray, snapshot_at
-from meshd.kernels.link_lengths import LengthBounds
-from meshd.kernels.shortest_path import HOP_BITS, Labels, bucket_search
+from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.kernels.graph import FAR, ContactMultigraph, SiteArray, snapshot_at
+from meshd.orbits.kernels.link_lengths import LengthBounds
+from meshd.orbits.kernels.shortest_path import HOP_BITS, Labels, bucket_search
 from meshd.routing.graph import graph_of
 from protocols.errors import InputError
 from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant, light_time

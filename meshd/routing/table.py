@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from meshd.contacts.plan import ContactPlan
-from meshd.kernels.earliest_arrival import first_hops
+from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.kernels.earliest_arrival import first_hops
 from meshd.routing.earliest_arrival import earliest_arrival
 from meshd.routing.overlay import Overlay
 from meshd.routing.own_rule import ruled_path

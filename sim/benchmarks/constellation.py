@@ -15,8 +15,8 @@ from numpy.typing import NDArray
 from scipy.sparse import csr_matrix
 from scipy.sparse.csgraph import dijkstra
 
-from meshd.sky.hypatia_presets import HYPATIA_CITIES
-from meshd.sky.propagate import EARTH_RADIUS_KM
+from meshd.orbits.sky.hypatia_presets import HYPATIA_CITIES
+from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
 from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant
 from sim.engine.random_streams import random_fraction
 

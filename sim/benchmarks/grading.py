@@ -17,16 +17,16 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meshd.contacts import ContactPlan, LinkPolicy, build_plan
-from meshd.contacts.plan_builder import laser_counts
-from meshd.contacts.topology_metrics import topology_metrics
-from meshd.intake.functions import UserFunction
-from meshd.routing.answer import great_circle_rtt_ms
+from meshd.base.intake.functions import UserFunction
+from meshd.orbits.contacts import ContactPlan, LinkPolicy, build_plan
+from meshd.orbits.contacts.plan_builder import laser_counts
+from meshd.orbits.contacts.topology_metrics import topology_metrics
+from meshd.orbits.sky import Sky
+from meshd.queries.answer import great_circle_rtt_ms
 from meshd.routing.earliest_arrival import earliest_arrival_at
 from meshd.routing.overlay import EMPTY
 from meshd.routing.own_rule import OwnRule, check_rule
 from meshd.routing.shortest_path import objective_of, snapshot_route
-from meshd.sky import Sky
 from protocols.bounds import HOP_LIMIT_MAX
 from protocols.types import HOUR, MILLISECOND, SECOND, Duration, Instant
 

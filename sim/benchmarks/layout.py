@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterable
 
 import numpy as np
 
-from meshd.contacts import LinkPolicy, build_plan
-from meshd.lattice import Lattice
-from meshd.sky import Sky
-from meshd.sky.stations import to_fixed
+from meshd.orbits.contacts import LinkPolicy, build_plan
+from meshd.orbits.lattice import Lattice
+from meshd.orbits.sky import Sky
+from meshd.orbits.sky.stations import to_fixed
 from protocols.errors import InputError
 from protocols.types import SECOND, Instant
 from sim.benchmarks.constellation import Layout

@@ -8,24 +8,24 @@ from typing import Any
 
 import numpy as np
 
-from meshd.contacts.plan import Contact
-from meshd.intake.functions import UserFunction
-from meshd.jobs.stealing import VICTIMS_MAX, choose_victim
-from meshd.placement.auction import PATIENCE_NS, Auctioneer
-from meshd.placement.candidates import (
+from meshd.base.intake.functions import UserFunction
+from meshd.orbits.contacts.plan import Contact
+from meshd.routing.link_load import LinkLoad
+from meshd.routing.node_index import NodeIndex
+from meshd.routing.route_cache import Delays
+from meshd.scheduler.jobs.stealing import VICTIMS_MAX, choose_victim
+from meshd.scheduler.placement.auction import PATIENCE_NS, Auctioneer
+from meshd.scheduler.placement.candidates import (
     NEVER_NS,
     Candidate,
     CandidateCache,
     CandidateTable,
     with_energy_cost,
 )
-from meshd.placement.node_loads import LoadTable
-from meshd.placement.own_rule import OwnPlacement, PlacementShard
-from meshd.placement.request import Lot
-from meshd.placement.transfer_cost import TransferCosts
-from meshd.routing.link_load import LinkLoad
-from meshd.routing.node_index import NodeIndex
-from meshd.routing.route_cache import Delays
+from meshd.scheduler.placement.node_loads import LoadTable
+from meshd.scheduler.placement.own_rule import OwnPlacement, PlacementShard
+from meshd.scheduler.placement.request import Lot
+from meshd.scheduler.placement.transfer_cost import TransferCosts
 from protocols.forward import TransferHint
 from protocols.job import Bid, Probe
 from protocols.jobspec import Kind

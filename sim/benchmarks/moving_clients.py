@@ -23,19 +23,19 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meshd.contacts.coverage import region_centre, region_radius_km, visible_from_centre
-from meshd.contacts.link_policy import LinkPolicy
-from meshd.contacts.plan import ContactPlan
-from meshd.contacts.trajectory import FloatArray, IntArray
-from meshd.placement.succession import AHEAD_NS
+from meshd.apps.serving.logic.assignments import ReplicaAssigner
+from meshd.apps.serving.logic.choice import serving_nodes
+from meshd.apps.serving.logic.coverage import PlaceCoverage
+from meshd.apps.serving.logic.frame_session import FrameSession
+from meshd.orbits.contacts.coverage import region_centre, region_radius_km, visible_from_centre
+from meshd.orbits.contacts.link_policy import LinkPolicy
+from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.sky import find_city
+from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM, ecef_km, to_inertial
 from meshd.routing.earliest_arrival import earliest_arrival_at
 from meshd.routing.overlay import Overlay
-from meshd.serving.assignments import ReplicaAssigner
-from meshd.serving.choice import serving_nodes
-from meshd.serving.coverage import PlaceCoverage
-from meshd.serving.frame_session import FrameSession
-from meshd.sky import find_city
-from meshd.sky.stations import EARTH_MEAN_RADIUS_KM, ecef_km, to_inertial
+from meshd.scheduler.placement.succession import AHEAD_NS
 from protocols.jobspec import RegionSpec
 from protocols.serve import Directory, Inferred, ReplicaAssignment
 from protocols.types import MILLISECOND, SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant, NodeId

@@ -14,14 +14,14 @@ from typing import Any, Protocol, TypeAlias
 
 import numpy as np
 
-from meshd.jobs.lease_deadline import lease_length_ns
-from meshd.membership.membership import MISSED_NS
-from meshd.placement.estimates import RuntimeEstimates
-from meshd.placement.slots import SlotSchedule, SlotTask
-from meshd.power.solar_supply import SolarSupply
-from meshd.power.spacecraft import SPACECRAFT
-from meshd.power.sunlight import ALWAYS_SUNLIT, SunlightProfile
-from meshd.power.supply import Mains, PowerSupply, Usage
+from meshd.network.membership.membership import MISSED_NS
+from meshd.scheduler.jobs.lease_deadline import lease_length_ns
+from meshd.scheduler.placement.estimates import RuntimeEstimates
+from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
+from meshd.scheduler.power.solar_supply import SolarSupply
+from meshd.scheduler.power.spacecraft import SPACECRAFT
+from meshd.scheduler.power.sunlight import ALWAYS_SUNLIT, SunlightProfile
+from meshd.scheduler.power.supply import Mains, PowerSupply, Usage
 from protocols.errors import InputError
 from protocols.record import Power
 from protocols.types import SECOND, Duration, Instant
@@ -444,7 +444,7 @@ def _run_name(key: ShardAttempt) -> str:
 
 
 class SunlightPlan:
-    """A stand-in for a contact plan, with only what `meshd.placement.sunlight` reads."""
+    """A stand-in for a contact plan, with only what `meshd.scheduler.placement.sunlight` reads."""
 
     trajectory = True
 

@@ -8,7 +8,7 @@ from functools import partial
 
 import msgspec
 
-from meshd.intake.functions import UserFunction
+from meshd.base.intake.functions import UserFunction
 from sim.benchmarks import baseline_policies
 from sim.benchmarks.baseline_policies import EstimateOracle, Oracle
 from sim.benchmarks.constellation import Layout

@@ -7,10 +7,10 @@ from typing import Annotated, Any, ClassVar
 
 import typer
 
-from meshd.adapters.compiler import compile_kernels
-from meshd.adapters.terminal import print_line, print_status
+from meshd.base.distribution import installed_version
 from meshd.cli import SectionedGroup, SignedArgumentsCommand
-from meshd.distribution import installed_version
+from meshd.host.adapters.compiler import compile_kernels
+from meshd.host.adapters.terminal import print_line, print_status
 from sim.cli import (
     compare,
     fleet,

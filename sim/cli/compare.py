@@ -7,8 +7,8 @@ from typing import Annotated
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_line
 from meshd.cli.output import print_table
+from meshd.host.adapters.terminal import print_json, print_line
 from protocols.errors import InputError, MeshError
 from sim.cli.options import JsonOption
 from sim.cli.output import print_warnings, refuse

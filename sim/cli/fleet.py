@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_line, print_status, working
-from meshd.adapters.user_files import read_user_settings
 from meshd.cli.output import print_definitions, split_names
-from meshd.sky.presets import shell_warnings
+from meshd.host.adapters.terminal import print_line, print_status, working
+from meshd.host.adapters.user_files import read_user_settings
+from meshd.orbits.sky.presets import shell_warnings
 from protocols.errors import InputError
 from sim.cli.options import JsonOption
 from sim.cli.output import EXIT_UNMET, fail, print_warnings

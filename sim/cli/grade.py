@@ -10,23 +10,28 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.sky_files import check_memory
-from meshd.adapters.terminal import print_json, print_status, working
-from meshd.adapters.user_files import (
+from meshd.base.intake.functions import (
+    UserFunction,
+    functions_in,
+    is_function_name,
+    split_function_name,
+)
+from meshd.base.intake.places import split_places
+from meshd.cli.output import Catalog, Stations, print_table
+from meshd.host.adapters.sky_files import check_memory
+from meshd.host.adapters.terminal import print_json, print_status, working
+from meshd.host.adapters.user_files import (
     SETTINGS_BYTES_MAX,
     read_user_function,
     read_user_text,
     with_user_functions,
 )
-from meshd.cli.output import Catalog, Stations, print_table
-from meshd.contacts import LinkPolicy, policy_with, rules_of
-from meshd.contacts.plan_builder import LaserCounts
-from meshd.intake.functions import UserFunction, functions_in, is_function_name, split_function_name
-from meshd.intake.places import split_places
-from meshd.offline import OfflineSource
-from meshd.routing.timeline import check_step
-from meshd.sky import Sky, format_time, parse_duration
-from meshd.sky.walker import WALKER_EPOCH
+from meshd.host.offline import OfflineSource
+from meshd.orbits.contacts import LinkPolicy, policy_with, rules_of
+from meshd.orbits.contacts.plan_builder import LaserCounts
+from meshd.orbits.sky import Sky, format_time, parse_duration
+from meshd.orbits.sky.walker import WALKER_EPOCH
+from meshd.queries.timeline import check_step
 from protocols.errors import InputError, MeshError
 from sim.benchmarks.grading import BUILT_IN_RULES, Exam, Grade
 from sim.cli.options import JsonOption

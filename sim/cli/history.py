@@ -8,8 +8,8 @@ from typing import Annotated
 import msgspec
 import typer
 
-from meshd.adapters.terminal import print_bytes, print_line, print_status
-from meshd.adapters.user_files import read_user_text
+from meshd.host.adapters.terminal import print_bytes, print_line, print_status
+from meshd.host.adapters.user_files import read_user_text
 from protocols.errors import InputError, MeshError
 from protocols.types import SECOND, Instant
 from sim.cli.output import EXIT_UNMET, print_verdict, refuse

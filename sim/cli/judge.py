@@ -6,12 +6,12 @@ from typing import Annotated
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_line, print_status, working
-from meshd.adapters.user_files import read_user_function
 from meshd.cli.output import Catalog, print_table
-from meshd.offline import OfflineSource
-from meshd.placement.own_rule import check_placement
-from meshd.sky import format_time
+from meshd.host.adapters.terminal import print_json, print_line, print_status, working
+from meshd.host.adapters.user_files import read_user_function
+from meshd.host.offline import OfflineSource
+from meshd.orbits.sky import format_time
+from meshd.scheduler.placement.own_rule import check_placement
 from protocols.errors import InputError, MeshError
 from sim.benchmarks.constellation import RATE_BPS, Layout
 from sim.benchmarks.layout import layout_of

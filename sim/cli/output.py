@@ -7,8 +7,8 @@ from typing import NoReturn
 
 import typer
 
-from meshd.adapters.console import TextConsole, styled
-from meshd.adapters.terminal import print_status
+from meshd.host.adapters.console import TextConsole, styled
+from meshd.host.adapters.terminal import print_status
 from protocols.errors import MeshError
 from sim.sweep.signals import Terminated
 

@@ -12,8 +12,8 @@ from typing import Annotated, Any, Literal
 
 import typer
 
-from meshd.adapters.terminal import print_line, print_status, working
 from meshd.cli.output import print_table
+from meshd.host.adapters.terminal import print_line, print_status, working
 from protocols.errors import InputError, MeshError
 from sim import results
 from sim.cli.options import JsonOption

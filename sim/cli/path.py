@@ -7,10 +7,10 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.access_files import credits_of, read_access
-from meshd.adapters.terminal import print_line, print_status, working
 from meshd.cli.output import Catalog, Constellation, LinkRules, PlanFile, Stations, print_fields
-from meshd.sky import parse_duration
+from meshd.host.adapters.access_files import credits_of, read_access
+from meshd.host.adapters.terminal import print_line, print_status, working
+from meshd.orbits.sky import parse_duration
 from protocols.errors import InputError
 from protocols.types import MILLISECOND
 from sim.cli.options import JsonOption

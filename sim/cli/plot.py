@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from meshd.adapters.terminal import print_line, working
+from meshd.host.adapters.terminal import print_line, working
 from protocols.errors import MeshError
 from sim.cli.output import EXIT_USAGE, fail, print_warnings, refuse
 from sim.report.run_folder import REPORT_FILE, read_run

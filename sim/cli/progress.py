@@ -13,9 +13,9 @@ from contextlib import contextmanager
 from math import sqrt
 from typing import NamedTuple
 
-from meshd.adapters.terminal import live_progress
 from meshd.cli.output import format_duration
-from meshd.sky import parse_duration
+from meshd.host.adapters.terminal import live_progress
+from meshd.orbits.sky import parse_duration
 from protocols.types import SECOND, Instant
 from sim.experiment import TimeCallback
 from sim.scenario.modes import TRAFFIC, can_fail

@@ -8,11 +8,11 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.identity import SignatureCache
-from meshd.adapters.terminal import print_json, print_line
-from meshd.adapters.user_files import read_user_function
 from meshd.core.revision import RELEASE_OF_REVISION, REVISION
-from meshd.sky.timescale import format_time
+from meshd.host.adapters.identity import SignatureCache
+from meshd.host.adapters.terminal import print_json, print_line
+from meshd.host.adapters.user_files import read_user_function
+from meshd.orbits.sky.timescale import format_time
 from protocols.errors import MeshError
 from protocols.types import SECOND
 from sim.cli.output import EXIT_UNMET, EXIT_USAGE, fail

@@ -13,10 +13,10 @@ from typing import Annotated, Any, get_args
 import msgspec
 import typer
 
-from meshd.adapters.access_files import BUNDLED
-from meshd.adapters.terminal import print_json, print_line, print_status, working
+from meshd.base.intake.functions import is_function_name, output_to_stderr
 from meshd.cli.output import print_fields, print_table
-from meshd.intake.functions import is_function_name, output_to_stderr
+from meshd.host.adapters.access_files import BUNDLED
+from meshd.host.adapters.terminal import print_json, print_line, print_status, working
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND
 from sim.cli.options import AnyDriverOption, JsonOption, ScenarioArgument

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_status, working
-from meshd.intake.functions import is_function_name, split_function_name
-from meshd.intake.places import split_places
-from meshd.sky import format_time
+from meshd.base.intake.functions import is_function_name, split_function_name
+from meshd.base.intake.places import split_places
+from meshd.host.adapters.terminal import print_json, print_status, working
+from meshd.orbits.sky import format_time
 from protocols.errors import InputError, MeshError
 from sim.cli.output import refuse
 from sim.report.study_folder import Findings, StudyRecord, folder_for, study_versions, write_study
@@ -171,7 +171,7 @@ def open_options(options: dict[str, Any], places: Sequence[str], duration: str) 
     Raises:
         MeshError: If the options do not name exactly one constellation, or `open_study` fails.
     """
-    from meshd.offline import OfflineSource
+    from meshd.host.offline import OfflineSource
     from sim.research.study import open_study
 
     if "plan" not in options and bool(options["constellation"]) == bool(options["catalog"]):

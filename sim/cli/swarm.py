@@ -9,8 +9,14 @@ from typing import Annotated
 
 import typer
 
-from meshd.adapters.terminal import ProgressLine, print_bytes, print_json, print_line, print_status
 from meshd.cli.output import print_fields, write_file
+from meshd.host.adapters.terminal import (
+    ProgressLine,
+    print_bytes,
+    print_json,
+    print_line,
+    print_status,
+)
 from protocols.errors import MeshError
 from sim.cli.options import JsonOption
 from sim.cli.output import EXIT_INTERRUPTED, EXIT_UNMET, fail, print_verdict, refuse

@@ -12,10 +12,16 @@ from typing import Annotated
 
 import typer
 
-from meshd.adapters.terminal import live_progress, print_json, print_line, print_status, working
+from meshd.base.distribution import installed_version
+from meshd.base.intake.functions import output_to_stderr
 from meshd.cli.output import format_duration, table_lines
-from meshd.distribution import installed_version
-from meshd.intake.functions import output_to_stderr
+from meshd.host.adapters.terminal import (
+    live_progress,
+    print_json,
+    print_line,
+    print_status,
+    working,
+)
 from protocols.errors import InputError, MeshError
 from sim.cli.options import DriverOption, JsonOption, ScenarioArgument
 from sim.cli.output import EXIT_UNMET, interrupted, print_warnings, refuse

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from meshd.adapters.access_files import credits_of, read_access
-from meshd.adapters.sky_files import load_stations
-from meshd.adapters.terminal import print_json, print_line, print_status, working
+from meshd.base.intake.places import split_places
 from meshd.cli.output import Catalog, Constellation, LinkRules, print_fields, print_table
-from meshd.intake.places import split_places
-from meshd.sky import GroundStation, format_time, parse_duration, parse_time
+from meshd.host.adapters.access_files import credits_of, read_access
+from meshd.host.adapters.sky_files import load_stations
+from meshd.host.adapters.terminal import print_json, print_line, print_status, working
+from meshd.orbits.sky import GroundStation, format_time, parse_duration, parse_time
 from protocols.errors import InputError, MeshError
 from sim.cli.options import JsonOption
 from sim.cli.output import refuse
@@ -297,7 +297,7 @@ def rain(
 
 
 def _fades(place: str, rules: list[str]) -> list[dict[str, float]]:
-    from meshd.sky.places import point_of
+    from meshd.orbits.sky.places import point_of
     from sim.research.rain import SlantPath, parse_rain
 
     station = point_of(place)

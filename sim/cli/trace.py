@@ -8,9 +8,9 @@ from typing import Annotated
 import msgspec
 import typer
 
-from meshd.adapters.compiler import compile_kernels
-from meshd.adapters.terminal import print_line, print_status
-from meshd.sky import parse_duration
+from meshd.host.adapters.compiler import compile_kernels
+from meshd.host.adapters.terminal import print_line, print_status
+from meshd.orbits.sky import parse_duration
 from protocols.errors import InputError, MeshError
 from sim.cli.output import refuse
 from sim.cli.progress import run_progress

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from meshd.adapters.terminal import print_line, print_status, working
+from meshd.base.intake.functions import is_function_name
 from meshd.cli.output import Catalog, Constellation, LinkRules, PlanFile, Stations, print_table
-from meshd.intake.functions import is_function_name
+from meshd.host.adapters.terminal import print_line, print_status, working
 from protocols.errors import InputError
 from sim.cli.options import JsonOption
 from sim.cli.studies import NoOut, Out, RainRules, Start, StudyCommand, format_gbps, studying
@@ -181,7 +181,7 @@ SHOWN_MAX = 12
 
 
 def _show(summary: dict[str, Any]) -> None:
-    from meshd.contacts.plan_builder import LaserCounts
+    from meshd.orbits.contacts.plan_builder import LaserCounts
 
     instants = summary["instants"]
     every = -(-len(instants) // SHOWN_MAX)

@@ -8,8 +8,8 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import working
 from meshd.cli.output import Catalog, Constellation, LinkRules, PlanFile, print_definitions
+from meshd.host.adapters.terminal import working
 from sim.cli.options import JsonOption
 from sim.cli.studies import NoOut, Out, Start, StudyCommand, format_gbps, studying
 from sim.report.study_folder import Findings
@@ -81,8 +81,8 @@ def transfer(
 
 
 def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
-    from meshd.offline import OfflineSource
-    from meshd.routing.query import parse_bytes
+    from meshd.host.offline import OfflineSource
+    from meshd.queries.query import parse_bytes
     from sim.research.inputs import parse_rate
     from sim.research.transfer.planner import WORK_US, open_transfer, plan_transfer
 

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 from msgspec.structs import asdict
 
-from meshd.adapters.access_files import credits_of, format_access, read_access
-from meshd.adapters.atomic_file import write_atomically
-from meshd.adapters.terminal import print_line, print_status, working
 from meshd.cli.output import Catalog, Constellation, LinkRules, print_fields, print_table
-from meshd.sky import format_time, parse_time
-from meshd.sky.places import point_of
+from meshd.host.adapters.access_files import credits_of, format_access, read_access
+from meshd.host.adapters.atomic_file import write_atomically
+from meshd.host.adapters.terminal import print_line, print_status, working
+from meshd.orbits.sky import format_time, parse_time
+from meshd.orbits.sky.places import point_of
 from protocols.errors import InputError
 from protocols.types import HOUR, SECOND
 from sim.cli.options import JsonOption
@@ -31,7 +31,7 @@ from sim.cli.studies import (
 from sim.report.study_folder import Findings
 
 if TYPE_CHECKING:
-    from meshd.contacts.access_profile import AccessProfile
+    from meshd.orbits.contacts.access_profile import AccessProfile
     from sim.research.validation import Observation
 
 File = Annotated[

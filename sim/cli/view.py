@@ -8,8 +8,8 @@ from typing import Annotated
 
 import typer
 
-from meshd.adapters.terminal import print_status, working
 from meshd.cli.dashboard import NoOpen, Port, show_page
+from meshd.host.adapters.terminal import print_status, working
 from protocols.errors import MeshError
 from sim.cli.options import JsonOption
 from sim.cli.output import refuse
@@ -42,7 +42,7 @@ def view(
 
     Example: meshsim view runs/quickstart-heap-1
     """
-    from meshd.api.routes import Operation, control_app  # trio is slow to import
+    from meshd.daemon.api.routes import Operation, control_app  # trio is slow to import
     from meshd.dashboard.server import serve_page
 
     try:

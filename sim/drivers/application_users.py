@@ -15,17 +15,17 @@ from typing import Any, NamedTuple
 import msgspec
 import trio
 
-from meshd.api.serving_schema import FrameAnswer, FramesRequest, ServeRequest
+from meshd.apps.serving.chat import Chats, Question
+from meshd.apps.serving.frames import stream_frames
+from meshd.apps.serving.gateway import Gateway
+from meshd.apps.serving.logic.generation import SamplingParameters
+from meshd.apps.serving.model_names import find_model
+from meshd.apps.serving.schema import FrameAnswer, FramesRequest, ServeRequest
+from meshd.apps.serving.serving import Serving
 from meshd.core import BlobStored
-from meshd.daemon.applications.chat import Chats, Question
-from meshd.daemon.applications.frames import stream_frames
-from meshd.daemon.applications.gateway import Gateway
-from meshd.daemon.applications.serving import Serving
 from meshd.daemon.applications.streams import MeshStream, MeshStreams
-from meshd.daemon.model_names import find_model
 from meshd.daemon.planner import PlanSource
-from meshd.serving.generation import SamplingParameters
-from meshd.sky import parse_duration
+from meshd.orbits.sky import parse_duration
 from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MeshError, NotFound
 from protocols.serve import CONTEXT_MAX, MESSAGE_BYTES_MAX

@@ -18,8 +18,6 @@ from typing import cast
 
 import trio
 
-from meshd.adapters.clock import MissionClock
-from meshd.config import Config
 from meshd.core import (
     BlobFailed,
     BlobStored,
@@ -39,6 +37,8 @@ from meshd.daemon.laboratory import Laboratory
 from meshd.daemon.node_names import NodeNames
 from meshd.daemon.planner import PlanSource
 from meshd.daemon.restore_failures import RestoreFailures
+from meshd.host.adapters.clock import MissionClock
+from meshd.host.config import Config
 from protocols.features import NODE_FEATURES, STREAM_PORT, STREAMS
 from protocols.stream import Target
 from protocols.types import Cid, Instant

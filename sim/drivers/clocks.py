@@ -22,7 +22,7 @@ from trio import _core as trio_core
 from trio import _threads as trio_threads
 from trio.testing import active_thread_count  # type: ignore[attr-defined]
 
-from meshd.adapters.clock import MissionClock
+from meshd.host.adapters.clock import MissionClock
 from protocols.errors import InputError
 from protocols.types import SECOND, Duration, Instant
 from sim.engine.random_streams import random_bits

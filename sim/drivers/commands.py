@@ -6,7 +6,7 @@ from typing import Any, Generic, TypeAlias, TypeVar, get_args
 
 import msgspec
 
-from meshd.jobs.states import JobView
+from meshd.scheduler.jobs.states import JobView
 from protocols.record import Record
 from protocols.types import Duration, Instant, JobId, NodeId, PacketId
 from sim.outcomes.samples import NodeSnapshot

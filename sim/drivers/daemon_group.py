@@ -8,8 +8,6 @@ from typing import Any, TypeAlias, cast
 
 import msgspec
 
-from meshd.api.outage_schema import OutageRequest
-from meshd.config import Config
 from meshd.core import (
     BlobStored,
     JobSubmitted,
@@ -20,11 +18,13 @@ from meshd.core import (
     RecordsLoaded,
     StandingLinkRequested,
 )
+from meshd.daemon.api.schema.outages import OutageRequest
 from meshd.daemon.daemon import Daemon
 from meshd.daemon.driver import Notification
 from meshd.daemon.planner import PlanSource
 from meshd.demo.fleet import DaemonFleet
-from meshd.jobs.states import JobView
+from meshd.host.config import Config
+from meshd.scheduler.jobs.states import JobView
 from protocols.letter import INBOX
 from protocols.record import Record
 from protocols.types import Instant, PacketId

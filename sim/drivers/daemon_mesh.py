@@ -13,8 +13,8 @@ from typing import Any, Protocol
 import trio
 from msgspec.structs import replace
 
-from meshd.jobs.states import JobView
-from meshd.sky import parse_duration
+from meshd.orbits.sky import parse_duration
+from meshd.scheduler.jobs.states import JobView
 from protocols.errors import InputError
 from protocols.forward import PacketIds
 from protocols.types import Instant, JobId, NodeId, PacketId

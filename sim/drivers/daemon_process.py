@@ -21,7 +21,7 @@ from meshd.core import LetterKept, LetterSettled, Note, PayloadArrived, PayloadL
 from meshd.daemon.driver import Notification
 from meshd.daemon.up import first_error
 from meshd.demo.fleet import HeldClock, open_fleet
-from meshd.routing.warm_up import load_compiled
+from meshd.queries.warm_up import load_compiled
 from protocols.errors import MeshError
 from protocols.types import Instant
 from sim.drivers.commands import Command

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
-from meshd.forwarding.failure_detector import HEARTBEAT_NS
-from meshd.jobs.shard_runner import WorkPolicy
-from meshd.node import work_at
-from meshd.power.spacecraft import spacecraft_named
-from meshd.sky import parse_duration
+from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
+from meshd.node.node import work_at
+from meshd.orbits.sky import parse_duration
+from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.power.spacecraft import spacecraft_named
 from protocols.errors import InputError
 from protocols.outage import PlannedOutage
 from protocols.types import Instant

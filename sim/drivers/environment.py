@@ -17,18 +17,18 @@ from typing import Any
 import trio
 import trio.lowlevel
 
-from meshd.adapters.clock import MissionClock
-from meshd.adapters.identity import Identity, load_or_create, write_key
-from meshd.adapters.packet_cipher import PairwiseCipher
-from meshd.contacts import ContactPlan
-from meshd.contacts.access_profile import AccessLink, AccessProfile
 from meshd.core import Event
 from meshd.core.ports import ClockPort, ExecutorPort
 from meshd.daemon.context import LightDelay
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.daemon.planner import ContactPlanner, PlanSource
 from meshd.demo.fleet import HeldClock
-from meshd.workers.pool import WorkerPool
+from meshd.host.adapters.clock import MissionClock
+from meshd.host.adapters.identity import Identity, load_or_create, write_key
+from meshd.host.adapters.packet_cipher import PairwiseCipher
+from meshd.host.workers.pool import WorkerPool
+from meshd.orbits.contacts import ContactPlan
+from meshd.orbits.contacts.access_profile import AccessLink, AccessProfile
 from protocols.cipher import Cipher
 from protocols.types import SECOND, Duration, Instant, LinkId, NodeId
 from sim.drivers.clocks import SimClock, SimMissionClock

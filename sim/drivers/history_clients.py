@@ -24,10 +24,10 @@ from meshd.core import (
     LetterSettled,
     ReportJob,
 )
-from meshd.jobs.attempts import attempt_number, first_id, next_attempt_id
-from meshd.jobs.states import JobStatus, JobView
-from meshd.letters.mailbox import MAIL_ROW
-from meshd.node import Node
+from meshd.network.letters.mailbox import MAIL_ROW
+from meshd.node.node import Node
+from meshd.scheduler.jobs.attempts import attempt_number, first_id, next_attempt_id
+from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.jobspec import JobSpec
 from protocols.letter import INBOX
 from protocols.types import SECOND, Cid, JobId

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from meshd.base.names import did_you_mean
 from meshd.core import JobCancelled, JobRetried
-from meshd.jobs.attempts import RETRYABLE, next_attempt_id
-from meshd.jobs.states import JobStatus, JobView
-from meshd.names import did_you_mean
+from meshd.scheduler.jobs.attempts import RETRYABLE, next_attempt_id
+from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.types import JobId
 from sim.engine.host import Host
 from sim.outcomes.recorder import JobLog

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import trio
 
-from meshd.workers.model_calls import (
+from meshd.apps.serving.model_calls import (
     Call,
     DecodeTokens,
     ForkCache,
@@ -19,7 +19,7 @@ from meshd.workers.model_calls import (
     RunStep,
     WriteRows,
 )
-from meshd.workers.model_worker import ModelWorker
+from meshd.apps.serving.model_worker import ModelWorker
 from protocols.types import SECOND, Cid, Duration
 from sim.engine.host import Host
 from sim.engine.modelled_models import (

@@ -14,12 +14,12 @@ from typing import ClassVar
 
 import numpy as np
 
-from meshd.contacts.plan import ContactPlan
 from meshd.core import Event, FrameReceived, PayloadOffered, PlanLoaded, RosterLoaded
-from meshd.forwarding.echo import PING_PORT
-from meshd.node import Node
+from meshd.network.forwarding.echo import PING_PORT
+from meshd.node.node import Node
+from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.sky import parse_duration
 from meshd.routing.plan_router import PlanRouter
-from meshd.sky import parse_duration
 from protocols.bounds import HOP_LIMIT_MAX
 from protocols.cipher import NONCE_BYTES
 from protocols.forward import TAG_BYTES, Hop, Packet, PacketIds

@@ -22,9 +22,9 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from meshd.adapters.processes import usable_cores
 from meshd.daemon.up import first_error
 from meshd.demo.fleet import HeldClock
+from meshd.host.adapters.processes import usable_cores
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, PacketId
 from sim.drivers.commands import A, Command, StartClock, reply_type

@@ -45,7 +45,7 @@ SocketAddress: TypeAlias = tuple[str, int]
 AddressPair: TypeAlias = tuple[SocketAddress, SocketAddress]
 
 CLOSE_GRACE_S = 1.0
-"""Time for which the handler of a closed inbound connection may clean up, as in meshd/adapters."""
+"""Time for which the handler of a closed inbound connection may clean up, as in a daemon."""
 
 PORT = 4001
 """The TCP port on which every simulated host listens."""

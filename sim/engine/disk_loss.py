@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from meshd.jobs.replicator import GUARD_ROW
-from meshd.jobs.states import JOB_ROW, SHARD_ROW
-from meshd.replication.raft import HEAD_KEY
-from meshd.replication.state import HardState, hard_states
+from meshd.scheduler.jobs.replicator import GUARD_ROW
+from meshd.scheduler.jobs.states import JOB_ROW, SHARD_ROW
+from meshd.scheduler.replication.raft import HEAD_KEY
+from meshd.scheduler.replication.state import HardState, hard_states
 from protocols.types import JobId, NodeId
 
 

@@ -19,12 +19,12 @@ from msgspec.structs import replace
 
 import protocols
 from meshd.core import CloseLink, PayloadArrived, PayloadOffered, SendFrame
-from meshd.forwarding.batching import PayloadBatcher
-from meshd.forwarding.custody import Key
-from meshd.forwarding.echo import PING_PORT, PONG_PORT, Echo
-from meshd.forwarding.encryption import Protection
-from meshd.forwarding.forwarder import ACK_MARGIN_NS
-from meshd.node import RESERVED_PORTS
+from meshd.network.forwarding.batching import PayloadBatcher
+from meshd.network.forwarding.custody import Key
+from meshd.network.forwarding.echo import PING_PORT, PONG_PORT, Echo
+from meshd.network.forwarding.encryption import Protection
+from meshd.network.forwarding.forwarder import ACK_MARGIN_NS
+from meshd.node.node import RESERVED_PORTS
 from meshd.routing.router import NextHop
 from protocols.bounds import HOP_LIMIT_MAX, PAYLOAD_BYTES_MAX
 from protocols.cipher import is_encrypted

@@ -10,11 +10,11 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import ArrayLike
 
-from meshd.contacts.trajectory import IntArray
-from meshd.lattice import Lattice
-from meshd.lattice.lattice import light_times_ns
-from meshd.lattice.search import LOOKAHEAD_NS
-from meshd.sky.stations import GroundStation, ecef_km, to_inertial
+from meshd.orbits.contacts.trajectory import IntArray
+from meshd.orbits.lattice import Lattice
+from meshd.orbits.lattice.lattice import light_times_ns
+from meshd.orbits.lattice.search import LOOKAHEAD_NS
+from meshd.orbits.sky.stations import GroundStation, ecef_km, to_inertial
 from protocols.types import SECOND, Duration, Instant
 from sim.engine.medium import LinkChannel, Medium, Partitions
 from sim.engine.random_streams import random_fraction

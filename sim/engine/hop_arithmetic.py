@@ -22,10 +22,10 @@ import msgspec
 import numpy as np
 
 import protocols
-from meshd.contacts.plan import ContactPlan
-from meshd.contacts.trajectory import IntArray
-from meshd.forwarding.custody import FLIGHT_BYTES_MAX, HELD_MAX
-from meshd.forwarding.echo import PING_PORT, PONG_LIFETIME_NS, PONG_PORT
+from meshd.network.forwarding.custody import FLIGHT_BYTES_MAX, HELD_MAX
+from meshd.network.forwarding.echo import PING_PORT, PONG_LIFETIME_NS, PONG_PORT
+from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.contacts.trajectory import IntArray
 from meshd.routing.route_cache import TREE_TICK_NS
 from meshd.routing.router import Router
 from protocols.bounds import HOP_LIMIT_MAX

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from meshd.core import Event, FrameReceived, TimerFired
-from meshd.membership.membership import PRESENCE_TTL_NS
-from meshd.node import Node, NodeConfig
+from meshd.network.membership.membership import PRESENCE_TTL_NS
+from meshd.node.node import Node, NodeConfig
 from protocols.cid import cid_of
 from protocols.cipher import Cipher
 from protocols.errors import MeshError

@@ -15,12 +15,12 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from meshd.adapters.address import node_id_of
-from meshd.adapters.identity import Identity, SignatureCache
-from meshd.adapters.packet_auth import PairwiseMac
-from meshd.adapters.packet_cipher import PairwiseCipher
-from meshd.trust.certificates import seal
-from meshd.trust.policy import Operator, TrustPolicy
+from meshd.core.trust.certificates import seal
+from meshd.core.trust.policy import Operator, TrustPolicy
+from meshd.host.adapters.address import node_id_of
+from meshd.host.adapters.identity import Identity, SignatureCache
+from meshd.host.adapters.packet_auth import PairwiseMac
+from meshd.host.adapters.packet_cipher import PairwiseCipher
 from protocols.certificate import ELEMENTS, Certificate, SignedCertificate
 from protocols.cipher import NONCE_BYTES, Cipher, Encrypted
 from protocols.forward import MAC_BYTES, Authenticator

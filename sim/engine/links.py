@@ -6,8 +6,8 @@ when a link goes up or down.
 If `heartbeat_ns` is not 0, nodes send heartbeats and detect silent links themselves. With a
 thousand nodes, heartbeats would make up most of a simulation's events while revealing nothing until
 a link fails. Large simulations therefore turn them off, and this module models the failure detector
-(meshd/forwarding/failure_detector.py) instead. The model reaches the same verdict after the same
-delay, and has the same rate of false positives under frame loss.
+(meshd/network/forwarding/failure_detector.py) instead. The model reaches the same verdict after the
+same delay, and has the same rate of false positives under frame loss.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from math import log, log1p
 
 import protocols
 from meshd.core import CloseLink, FrameReceived, LinkDown, LinkFailed, LinkUp, OpenLink, SendFrame
-from meshd.forwarding.dialing import light_allowance_ns
-from meshd.forwarding.failure_detector import HEARTBEAT_NS, HEARTBEATS
+from meshd.network.forwarding.dialing import light_allowance_ns
+from meshd.network.forwarding.failure_detector import HEARTBEAT_NS, HEARTBEATS
 from protocols.errors import ProtocolError
 from protocols.forward import Accepted, Packet
 from protocols.priority import Priority
@@ -30,7 +30,7 @@ from sim.engine.random_streams import random_fraction
 from sim.engine.simulator import Simulator
 
 DIAL_TIMEOUT_NS = 10 * SECOND
-"""Time after which an unanswered dial fails, the same as in meshd/adapters.
+"""Time after which an unanswered dial fails, the same as in meshd/host/adapters.
 
 It is shorter than the 15 s for which a node waits for the result of a dial.
 """

@@ -15,14 +15,14 @@ from dataclasses import dataclass, field
 from math import inf, log
 from typing import Literal, NamedTuple, TypeAlias
 
-from meshd.contacts.access_profile import AccessLink, AccessState
-from meshd.contacts.plan import Contact, ContactPlan
+from meshd.orbits.contacts.access_profile import AccessLink, AccessState
+from meshd.orbits.contacts.plan import Contact, ContactPlan
 from protocols.frame import LENGTH_BYTES
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, LinkId
 from sim.engine.random_streams import random_bits, random_fraction
 
 OUTBOX_BYTES_MAX = 8_388_608
-"""Capacity of the send queue in each direction of a link, the same as in meshd/adapters."""
+"""Capacity of the send queue in each direction of a link, the same as in meshd/host/adapters."""
 
 CABLE_RATE_BPS = 10e9
 """Data rate of a simulated cable, in bits per second."""

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 import numpy as np
 from numpy.typing import NDArray
 
-from meshd.zones.layout import ZoneLayout
+from meshd.scheduler.zones.layout import ZoneLayout
 from protocols.record import Beacon
 from protocols.zones import Tally
 

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 
 from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished
-from meshd.power.radiation import upset_probability, upset_rate_factor
+from meshd.scheduler.power.radiation import upset_probability, upset_rate_factor
 from protocols.cid import cid_of
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import JobSpec

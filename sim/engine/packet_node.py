@@ -20,11 +20,11 @@ from meshd.core import (
     Machine,
     MessageReceived,
 )
-from meshd.forwarding.custody import FLIGHT_BYTES_MAX, HELD_MAX, Custody
-from meshd.forwarding.echo import Echo
-from meshd.forwarding.forwarder import ACK_MARGIN_NS, LATENESS_FACTOR, Forwarder
-from meshd.forwarding.neighbours import Neighbours
-from meshd.node import Node
+from meshd.network.forwarding.custody import FLIGHT_BYTES_MAX, HELD_MAX, Custody
+from meshd.network.forwarding.echo import Echo
+from meshd.network.forwarding.forwarder import ACK_MARGIN_NS, LATENESS_FACTOR, Forwarder
+from meshd.network.forwarding.neighbours import Neighbours
+from meshd.node.node import Node
 from meshd.routing.router import NextHop
 from protocols.bounds import HOP_LIMIT_MAX
 from protocols.forward import Packet

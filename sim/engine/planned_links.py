@@ -13,11 +13,11 @@ from itertools import pairwise
 import numpy as np
 
 import protocols
-from meshd.contacts.plan import ContactPlan
-from meshd.contacts.trajectory import IntArray
 from meshd.core import LinkDown, LinkUp
-from meshd.forwarding.dialing import DIAL_TIMEOUT_NS, light_allowance_ns
-from meshd.membership.membership import REVIEW_NS, WAIT_NS
+from meshd.network.forwarding.dialing import DIAL_TIMEOUT_NS, light_allowance_ns
+from meshd.network.membership.membership import REVIEW_NS, WAIT_NS
+from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.contacts.trajectory import IntArray
 from meshd.routing.earliest_arrival import earliest_arrival_at
 from meshd.routing.overlay import Overlay
 from meshd.routing.route_cache import TREE_TICK_NS

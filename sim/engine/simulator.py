@@ -13,8 +13,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, ClassVar, Protocol, TypeAlias
 
-from meshd.blobs.disk_effects import DISK_EFFECTS, DiskEffect, perform_disk_effects
-from meshd.contacts.plan import ContactPlan
 from meshd.core import (
     BlobFailed,
     Effect,
@@ -33,6 +31,8 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.core.commits import split_commit
+from meshd.network.blobs.disk_effects import DISK_EFFECTS, DiskEffect, perform_disk_effects
+from meshd.orbits.contacts.plan import ContactPlan
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId, PacketId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.event_queue import CalendarQueue, Callback, EventQueue

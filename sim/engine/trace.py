@@ -15,7 +15,7 @@ from typing import TypeAlias
 import msgspec
 
 from meshd.core import Effect, Event, FrameReceived, PlanLoaded, RosterLoaded, SendFrame, TimerFired
-from meshd.recording.tags import TAGS
+from meshd.node.recording.tags import TAGS
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import SECOND, Instant
 

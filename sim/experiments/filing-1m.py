@@ -18,7 +18,7 @@ from itertools import islice
 from math import asin, degrees
 from random import Random
 
-from meshd.sky.stations import GroundStation
+from meshd.orbits.sky.stations import GroundStation
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import SECOND, JobId

@@ -16,8 +16,8 @@ from __future__ import annotations
 
 from unittest.mock import patch
 
-from meshd.power import run_cost
-from meshd.power.solar_supply import SolarSupply
+from meshd.scheduler.power import run_cost
+from meshd.scheduler.power.solar_supply import SolarSupply
 from protocols.cid import cid_of
 from protocols.receipt import read_receipt
 from protocols.types import SECOND

@@ -25,7 +25,7 @@ from collections.abc import Callable
 from functools import partial
 from itertools import pairwise
 
-from meshd.jobs.states import JobStatus
+from meshd.scheduler.jobs.states import JobStatus
 from protocols.types import SECOND, Instant, JobId, NodeId
 from sim.engine.random_streams import random_stream
 from sim.outcomes.recorder import JobLog

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from meshd.jobs.states import JobStatus
+from meshd.scheduler.jobs.states import JobStatus
 from protocols.types import SECOND
 from sim.scenario.actions import Submit
 from sim.world import World, submit_job

@@ -18,7 +18,7 @@ import numpy as np
 from scipy.sparse import coo_array
 from scipy.sparse.csgraph import dijkstra
 
-from meshd.contacts.plan import ContactPlan
+from meshd.orbits.contacts.plan import ContactPlan
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 from sim.benchmarks.swim import SwimGroup
 from sim.engine.random_streams import random_stream

@@ -12,7 +12,7 @@ for less than a second in total, and almost none stalls for longer than one stag
 
 from __future__ import annotations
 
-from meshd.jobs.states import Phase
+from meshd.scheduler.jobs.states import Phase
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, ShardSpec, StageSpec
 from protocols.types import MILLISECOND, SECOND, Duration, JobId

@@ -15,7 +15,7 @@ from __future__ import annotations
 import msgspec
 
 from meshd.core import BlobStored, ServiceWanted
-from meshd.jobs.services import Service
+from meshd.scheduler.jobs.services import Service
 from protocols.jobspec import JobSpec, PlacementSpec, RegionSpec, ShardSpec
 from protocols.types import MILLISECOND, MINUTE, SECOND
 from sim.world import World

@@ -16,8 +16,8 @@ import math
 
 import numpy as np
 
-from meshd.contacts import ContactPlan
-from meshd.sky.sun import sun_direction
+from meshd.orbits.contacts import ContactPlan
+from meshd.orbits.sky.sun import sun_direction
 from protocols.types import Instant
 from sim.experiment import ExperimentMesh
 from sim.scenario.actions import Cut, Mend

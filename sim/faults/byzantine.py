@@ -11,9 +11,9 @@ from collections.abc import Callable
 
 import protocols
 from meshd.core import SendFrame
-from meshd.membership.membership import PRESENCE_TTL_NS
-from meshd.sky.element_schedule import TICK_NS, orbit_of
-from meshd.sky.elements import Elements
+from meshd.network.membership.membership import PRESENCE_TTL_NS
+from meshd.orbits.sky.element_schedule import TICK_NS, orbit_of
+from meshd.orbits.sky.elements import Elements
 from protocols import LinkMessage
 from protocols.certificate import Revocations, SignedCertificate
 from protocols.forward import Hop, Packet, authentic

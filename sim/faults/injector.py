@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from meshd.sky import parse_duration
+from meshd.orbits.sky import parse_duration
 from sim.engine.host import EventBacklog, Host, SkewedClock
 from sim.engine.identity import CertificateAuthorities
 from sim.engine.links import LinkLayer

@@ -12,7 +12,7 @@ from random import Random
 
 from msgspec.structs import replace
 
-from meshd.sky.timescale import parse_duration
+from meshd.orbits.sky.timescale import parse_duration
 from protocols.types import SECOND
 from sim.engine.random_streams import random_stream
 from sim.faults.registry import (

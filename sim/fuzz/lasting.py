@@ -14,8 +14,8 @@ from random import Random
 import networkx as nx
 from msgspec.structs import replace
 
-from meshd.jobs.split import CHILD_SHARDS_MAX
-from meshd.sky.timescale import parse_duration
+from meshd.orbits.sky.timescale import parse_duration
+from meshd.scheduler.jobs.split import CHILD_SHARDS_MAX
 from protocols.types import SECOND
 from sim.engine.random_streams import random_stream
 from sim.faults.registry import FaultScope, format_seconds

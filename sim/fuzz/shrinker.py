@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from meshd.sky import parse_duration
+from meshd.orbits.sky import parse_duration
 from protocols.errors import MeshError
 from protocols.types import SECOND
 from sim.fuzz.seed_run import run_scenario

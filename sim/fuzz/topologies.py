@@ -17,9 +17,9 @@ from typing import Any, Literal, TypeAlias
 import networkx as nx
 from msgspec import UNSET, UnsetType
 
-from meshd.contacts import build_plan, policy_with
-from meshd.lattice import Lattice
-from meshd.sky import CITIES, find_city, format_time, parse_time, sky_from_preset
+from meshd.orbits.contacts import build_plan, policy_with
+from meshd.orbits.lattice import Lattice
+from meshd.orbits.sky import CITIES, find_city, format_time, parse_time, sky_from_preset
 from protocols.types import MINUTE, SECOND
 from sim.faults.registry import format_seconds
 from sim.scenario.schema import Cable, ContactWindow, Subset

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from meshd.blobs.disk_effects import BLOB_PORT
 from meshd.core import Effect, Event, PayloadLost
+from meshd.network.blobs.disk_effects import BLOB_PORT
 from protocols import LinkMessage
 from protocols.types import SECOND, Instant
 from sim.engine.host import Host

@@ -10,28 +10,28 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
-from meshd.blobs import server
-from meshd.blobs.blobs import FETCHES_MAX
-from meshd.blobs.fetch import BlobFetch
-from meshd.blobs.paths import WINDOW_FIRST, WINDOW_MAX
-from meshd.blobs.pins import KEPT_MAX
 from meshd.core import Effect, Event, FrameReceived
-from meshd.forwarding.custody import (
+from meshd.network.blobs import server
+from meshd.network.blobs.blobs import FETCHES_MAX
+from meshd.network.blobs.fetch import BlobFetch
+from meshd.network.blobs.paths import WINDOW_FIRST, WINDOW_MAX
+from meshd.network.blobs.pins import KEPT_MAX
+from meshd.network.forwarding.custody import (
     BULK_FLIGHT_FACTOR,
     FLIGHT_BYTES_MAX,
     HELD_BYTES_MAX,
     HELD_MAX,
     TIMERS_MAX,
 )
-from meshd.forwarding.forwarder import SEEN_MAX
-from meshd.gossip.gossip import TABLE_MAX
-from meshd.gossip.peer import GossipPeer
-from meshd.gossip.pending_statements import REFUSED_MAX, WAITING_MAX
-from meshd.gossip.want_list import WANTED_MAX
-from meshd.jobs import coordinator, replicator, services, shard_runner, sink, store
-from meshd.letters import mailbox, quotas
-from meshd.node import Node
-from meshd.placement import auction, broker, slots
+from meshd.network.forwarding.forwarder import SEEN_MAX
+from meshd.network.gossip.gossip import TABLE_MAX
+from meshd.network.gossip.peer import GossipPeer
+from meshd.network.gossip.pending_statements import REFUSED_MAX, WAITING_MAX
+from meshd.network.gossip.want_list import WANTED_MAX
+from meshd.network.letters import mailbox, quotas
+from meshd.node.node import Node
+from meshd.scheduler.jobs import coordinator, replicator, services, shard_runner, sink, store
+from meshd.scheduler.placement import auction, broker, slots
 from protocols import LinkMessage
 from protocols.bounds import CHUNK_BYTES_MAX, PAYLOAD_BYTES_MAX, SUSPICIONS_MAX
 from protocols.priority import Priority

@@ -28,7 +28,7 @@ from meshd.core import (
     Started,
     TimerFired,
 )
-from meshd.jobs.states import JobStatus
+from meshd.scheduler.jobs.states import JobStatus
 from protocols import LinkMessage
 from protocols.errors import ProtocolError
 from protocols.frame import LENGTH_BYTES

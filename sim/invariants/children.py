@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Sequence
 
 from meshd.core import Effect, Event, ReportJob, RunShard, ShardFinished
-from meshd.jobs.job import ActiveJob
-from meshd.jobs.states import Phase
+from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.states import Phase
 from protocols import LinkMessage
 from protocols.children import CHILD_MARK
 from protocols.record import Verifier

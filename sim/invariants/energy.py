@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from meshd.core import Effect, Event, ReplicaLoadChanged, RunShard, ShardFinished, StopShard
-from meshd.power.solar_supply import SolarSupply
-from meshd.power.spacecraft import Spacecraft
+from meshd.scheduler.power.solar_supply import SolarSupply
+from meshd.scheduler.power.spacecraft import Spacecraft
 from protocols import LinkMessage
 from protocols.record import Verifier
 from protocols.types import MILLISECOND, SECOND, Instant

@@ -7,18 +7,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from meshd.core import (
-    Effect,
-    Event,
-    Note,
-    ReportJob,
-    RunShard,
-    ShardCheckpointed,
-    ShardFinished,
-)
-from meshd.jobs.job import ActiveJob
-from meshd.jobs.shard_runner import Lease
-from meshd.jobs.states import (
+from meshd.core import Effect, Event, Note, ReportJob, RunShard, ShardCheckpointed, ShardFinished
+from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.shard_runner import Lease
+from meshd.scheduler.jobs.states import (
     JOB_ROW,
     RESULT_ROW,
     JobStatus,
@@ -28,7 +20,7 @@ from meshd.jobs.states import (
     result_rows,
     shard_rows,
 )
-from meshd.jobs.store import shard_key
+from meshd.scheduler.jobs.store import shard_key
 from protocols import LinkMessage
 from protocols.job import Input
 from protocols.record import Verifier

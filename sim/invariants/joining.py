@@ -6,11 +6,11 @@ from collections import Counter
 from collections.abc import Sequence
 
 from meshd.core import BootstrapAddressChanged, Effect, Event, OpenLink, Started
-from meshd.forwarding import bootstrap
-from meshd.forwarding.standing_links import ADDRESSES_MAX
-from meshd.jobs.shard_runner import HeldShard, RunState, expected_run_ns
-from meshd.jobs.states import Phase
-from meshd.node import Node
+from meshd.network.forwarding import bootstrap
+from meshd.network.forwarding.standing_links import ADDRESSES_MAX
+from meshd.node.node import Node
+from meshd.scheduler.jobs.shard_runner import HeldShard, RunState, expected_run_ns
+from meshd.scheduler.jobs.states import Phase
 from protocols import LinkMessage
 from protocols.jobspec import PlacementSpec
 from protocols.record import Verifier

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from meshd.forwarding.echo import PONG_PORT
-from meshd.forwarding.forwarder import REPORT_PORT
-from meshd.node import Node
+from meshd.network.forwarding.echo import PONG_PORT
+from meshd.network.forwarding.forwarder import REPORT_PORT
+from meshd.node.node import Node
 from meshd.routing.peer_lookups import LOOKUP_PORT
 from protocols.features import STREAM_PORT
 from protocols.forward import Packet

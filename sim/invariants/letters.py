@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from typing import TypeAlias
 
 from meshd.core import Effect, Event, LetterArrived, LetterKept
-from meshd.letters.mailbox import MAIL_ROW
-from meshd.letters.outbox import LETTER_ROW
+from meshd.network.letters.mailbox import MAIL_ROW
+from meshd.network.letters.outbox import LETTER_ROW
 from protocols import LinkMessage
 from protocols.record import Verifier
 from protocols.types import Instant, NodeId, PacketId

@@ -11,11 +11,11 @@ from collections import Counter
 import networkx as nx
 from msgspec.structs import replace
 
-from meshd.contacts.plan import Contact
 from meshd.core import Started
-from meshd.forwarding.neighbours import HANDSHAKE_NS
-from meshd.jobs.states import JobStatus, JobView
-from meshd.node import Node
+from meshd.network.forwarding.neighbours import HANDSHAKE_NS
+from meshd.node.node import Node
+from meshd.orbits.contacts.plan import Contact
+from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.features import MODEL
 from protocols.record import Beacon, LinkState, Presence, Statement, kind_of
 from protocols.types import MICROSECOND, SECOND, Duration, Instant, NodeId, PacketId

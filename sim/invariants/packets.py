@@ -7,8 +7,8 @@ from collections.abc import Iterable, Sequence, Set
 
 import protocols
 from meshd.core import Effect, Event, Note, PayloadArrived, PayloadLost, SendFrame, Started
-from meshd.forwarding.batching import PARCEL_PORT
-from meshd.forwarding.custody import Key, custody_row, restore_packets
+from meshd.network.forwarding.batching import PARCEL_PORT
+from meshd.network.forwarding.custody import Key, custody_row, restore_packets
 from protocols import LinkMessage
 from protocols.forward import Accepted, Packet, Refused, covered, hop_limit_max
 from protocols.gossip import Listing

@@ -11,7 +11,7 @@ import msgspec
 import protocols
 from meshd.core import Effect, ElementsReceived, Event, Note, SendFrame
 from meshd.core.roster import decode_entry
-from meshd.gossip.gossip import SEQUENCE_ROW
+from meshd.network.gossip.gossip import SEQUENCE_ROW
 from protocols import LinkMessage
 from protocols import gossip as wire
 from protocols.certificate import DOMAIN, ELEMENTS, Certificate, Revocations, SignedCertificate
@@ -124,7 +124,7 @@ class RecordAuthorization(Invariant):
     """Checks that no node accepts a record or a neighbour that the operators have not authorised.
 
     The check applies only to meshes with operators. It implements section 4 of the protocol
-    directly, independently of `meshd.trust`.
+    directly, independently of `meshd.core.trust`.
     """
 
     sees_heartbeats = False

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from typing import TypeAlias
 
 from meshd.core import Effect, Event
-from meshd.jobs.replicated_rows import JOB_KEY
-from meshd.jobs.replicator import GUARD_ROW
-from meshd.replication.raft import RaftNode
-from meshd.replication.state import StateVersion
+from meshd.scheduler.jobs.replicated_rows import JOB_KEY
+from meshd.scheduler.jobs.replicator import GUARD_ROW
+from meshd.scheduler.replication.raft import RaftNode
+from meshd.scheduler.replication.state import StateVersion
 from protocols import LinkMessage
 from protocols.record import Verifier
 from protocols.types import Instant, JobId, NodeId

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from meshd.core import Effect, Event, Note
-from meshd.jobs.services import SERVICE_ROW, Service, ServiceRow, service_rows
+from meshd.scheduler.jobs.services import SERVICE_ROW, Service, ServiceRow, service_rows
 from protocols import LinkMessage
 from protocols.record import Verifier
 from protocols.types import Instant

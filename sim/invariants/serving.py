@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
 
-from meshd.serving.tombstones import NAME_CONFLICT
+from meshd.apps.serving.logic.tombstones import NAME_CONFLICT
 from protocols.types import SECOND, Instant, NodeId
 from sim.engine.simulator import Simulator
 from sim.invariants.invariant import require

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from collections import Counter
 
-from meshd.jobs.replicated_rows import JOB_KEY, job_row_from
-from meshd.jobs.replicator import GUARD_ROW
-from meshd.jobs.states import RESULT_ROW, JobStatus, JobView
-from meshd.replication.state import END_KEY, NO_STATE, StateVersion
+from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
+from meshd.scheduler.jobs.replicator import GUARD_ROW
+from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView
+from meshd.scheduler.replication.state import END_KEY, NO_STATE, StateVersion
 from protocols.types import Cid, JobId, NodeId
 from sim.engine.disk_loss import jobs_in, raft_state_in
 from sim.engine.host import Host

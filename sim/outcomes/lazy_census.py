@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from math import nan
 
-from meshd.node import Node
+from meshd.node.node import Node
 from protocols.types import Instant
 from sim.engine.fleet import SiteArrays
 from sim.engine.host import Host

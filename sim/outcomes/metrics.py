@@ -8,8 +8,8 @@ from functools import cached_property
 from math import nan
 from typing import Literal, TypeAlias
 
-from meshd.jobs.states import JobStatus, Phase
-from meshd.names import did_you_mean
+from meshd.base.names import did_you_mean
+from meshd.scheduler.jobs.states import JobStatus, Phase
 from protocols.types import MICROSECOND, MILLISECOND, SECOND
 from sim.outcomes.outcome import Outcome, Sample
 from sim.outcomes.parity import TOLERANCE_NS

@@ -14,6 +14,7 @@ from typing import TypeAlias
 import msgspec
 
 import protocols
+from meshd.base.intake.functions import CODE as BAD_FUNCTION
 from meshd.core import (
     Effect,
     Event,
@@ -24,11 +25,10 @@ from meshd.core import (
     PayloadLost,
     ReportJob,
 )
-from meshd.forwarding.custody import restore_packets
-from meshd.intake.functions import CODE as BAD_FUNCTION
-from meshd.jobs.states import JobStatus, JobView
-from meshd.node import Node
+from meshd.network.forwarding.custody import restore_packets
+from meshd.node.node import Node
 from meshd.routing.router import Router
+from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.forward import Packet
 from protocols.receipt import SignedReceipt, read_receipt
 from protocols.types import Cid, Duration, Instant, JobId, NodeId, PacketId
@@ -39,7 +39,7 @@ STEPS_MAX = 100_000
 """Maximum number of progress reports that are recorded for one job."""
 
 PONG = "~"
-"""The suffix that turns a ping's packet id into the id of its reply (meshd/forwarding/echo.py)."""
+"""The suffix that turns a ping's packet id into the id of its reply (`forwarding/echo.py`)."""
 
 NameOf: TypeAlias = Callable[[NodeId], str]
 

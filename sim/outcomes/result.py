@@ -6,7 +6,7 @@ import math
 
 import msgspec
 
-from meshd.jobs.states import Phase
+from meshd.scheduler.jobs.states import Phase
 from protocols.types import SECOND
 from sim.outcomes.metrics import compute_metrics, evaluate_expectations
 from sim.outcomes.outcome import LATENESS_COUNTER, WHOLE_PEAK_COUNTER, Outcome

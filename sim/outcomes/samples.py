@@ -12,11 +12,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from meshd.contacts import ContactPlan
 from meshd.core.roster import Roster
-from meshd.node import Node
-from meshd.power.solar_supply import SolarSupply
-from meshd.power.spacecraft import ZERO_CELSIUS_K
+from meshd.node.node import Node
+from meshd.orbits.contacts import ContactPlan
+from meshd.scheduler.power.solar_supply import SolarSupply
+from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
 from protocols.types import SECOND, Instant, LinkId, NodeId, PacketId
 from sim.engine.host import Host
 from sim.engine.medium import Link

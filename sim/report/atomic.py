@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from meshd.adapters.atomic_file import draft_of, replacing_file
+from meshd.host.adapters.atomic_file import draft_of, replacing_file
 from protocols.errors import InputError
 
 

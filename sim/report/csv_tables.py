@@ -9,7 +9,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, TextIO
 
-from meshd.escaping import for_sheet
+from meshd.base.escaping import for_sheet
 from protocols.types import MICROSECOND, MILLISECOND, SECOND, Duration, Instant
 from sim.outcomes.outcome import JobOutcome, Outcome, PacketOutcome
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 import msgspec
 import numpy as np
 
-from meshd.lattice import Lattice
-from meshd.sky.stations import geodetic, to_fixed
+from meshd.orbits.lattice import Lattice
+from meshd.orbits.sky.stations import geodetic, to_fixed
 from protocols.types import Instant
 from sim.outcomes.outcome import Outcome
 from sim.scenario.topology import Topology

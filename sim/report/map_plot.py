@@ -11,7 +11,7 @@ from typing import TypeAlias
 
 from matplotlib.collections import LineCollection, PolyCollection
 
-from meshd.sky import format_time
+from meshd.orbits.sky import format_time
 from sim.outcomes.outcome import Outcome
 from sim.report.map_data import MapData, NodePosition
 from sim.report.plotting import (

@@ -19,8 +19,8 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
-from meshd.adapters.atomic_file import write_atomically
-from meshd.contacts.trajectory import FloatArray
+from meshd.host.adapters.atomic_file import write_atomically
+from meshd.orbits.contacts.trajectory import FloatArray
 from protocols.errors import InputError
 from sim.report.units import format_number
 

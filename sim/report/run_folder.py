@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from meshd.distribution import installed_version
+from meshd.base.distribution import installed_version
 from protocols.errors import InputError
 from sim.outcomes.outcome import Outcome
 from sim.outcomes.result import RunResult

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from html import escape
 
+from meshd.base.names import did_you_mean
 from meshd.dashboard.page import page_html
-from meshd.names import did_you_mean
-from meshd.sky import format_time
+from meshd.orbits.sky import format_time
 from protocols.errors import NotFound
 from protocols.types import SECOND, Instant
 from sim.outcomes.metrics import METRICS

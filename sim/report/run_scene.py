@@ -11,10 +11,13 @@ from typing import Any
 
 import numpy as np
 
-from meshd.contacts.explain import LinkGeometry
-from meshd.contacts.plan import ContactPlan, FixedLightTimes, plan_from_contacts
-from meshd.scene.prediction import frame_of, pair_reasons, route_spans
-from meshd.scene.schema import (
+from meshd.orbits.contacts.explain import LinkGeometry
+from meshd.orbits.contacts.plan import ContactPlan, FixedLightTimes, plan_from_contacts
+from meshd.orbits.sky import GroundStation, Kind, parse_duration
+from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
+from meshd.orbits.sky.stations import ecef_km
+from meshd.queries.scene.prediction import frame_of, pair_reasons, route_spans
+from meshd.queries.scene.schema import (
     FRAME_NS,
     InstantRequest,
     PairReasons,
@@ -26,10 +29,7 @@ from meshd.scene.schema import (
     SceneRoute,
     SceneUpdate,
 )
-from meshd.scene.shard_history import ShardHistory
-from meshd.sky import GroundStation, Kind, parse_duration
-from meshd.sky.propagate import EARTH_RADIUS_KM
-from meshd.sky.stations import ecef_km
+from meshd.queries.scene.shard_history import ShardHistory
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.report.run_folder import SavedRun, topology_of

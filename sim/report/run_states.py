@@ -13,8 +13,8 @@ from itertools import pairwise
 
 import numpy as np
 
-from meshd.contacts.plan import WHOLE, ContactPlan, plan_with_rows
-from meshd.scene.schema import SceneLink, SceneNode, SceneState, ShardBar
+from meshd.orbits.contacts.plan import WHOLE, ContactPlan, plan_with_rows
+from meshd.queries.scene.schema import SceneLink, SceneNode, SceneState, ShardBar
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.outcomes.outcome import Outcome, TimelineEvent
 from sim.scenario.node_selection import select_nodes

@@ -11,7 +11,7 @@ from typing import TypeAlias
 
 import numpy as np
 
-from meshd.sky import format_time
+from meshd.orbits.sky import format_time
 from sim.outcomes.outcome import Outcome, Sample
 from sim.report.plotting import (
     BLUE,

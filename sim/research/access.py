@@ -17,8 +17,8 @@ import numpy as np
 from scipy.sparse import csr_array
 from scipy.sparse.csgraph import dijkstra
 
-from meshd.contacts.access_profile import STARLINK_PHASE_NS, STARLINK_SLOT_NS, AccessProfile
-from meshd.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.contacts.access_profile import STARLINK_PHASE_NS, STARLINK_SLOT_NS, AccessProfile
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 from sim.research.network import Network, network_at

@@ -15,7 +15,7 @@ import numpy as np
 from msgspec.structs import asdict, replace
 from scipy.optimize import least_squares
 
-from meshd.contacts.access_profile import (
+from meshd.orbits.contacts.access_profile import (
     DELAY_MS_MAX,
     SPREAD_MAX,
     AccessLink,
@@ -23,7 +23,7 @@ from meshd.contacts.access_profile import (
     is_in_edge,
     slot_number,
 )
-from meshd.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from protocols.errors import InputError
 from protocols.types import HOUR, SECOND
 from sim.research.round_trips import RoundTrips

@@ -6,14 +6,14 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meshd.contacts.access_profile import (
+from meshd.orbits.contacts.access_profile import (
     STARLINK_PHASE_NS,
     STARLINK_SLOT_NS,
     TICK_NS,
     AccessProfile,
     slot_number,
 )
-from meshd.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from protocols.errors import InputError
 from protocols.types import SECOND
 from sim.report.paper_figures import (

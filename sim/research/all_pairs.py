@@ -9,9 +9,9 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from meshd.contacts.trajectory import FloatArray, IntArray
-from meshd.kernels.graph import ContactMultigraph, snapshot_at
-from meshd.kernels.next_hops import UNREACHED, Table, all_next_hops
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.kernels.graph import ContactMultigraph, snapshot_at
+from meshd.orbits.kernels.next_hops import UNREACHED, Table, all_next_hops
 from protocols.types import MILLISECOND, Instant
 
 _MULTIPLIER = 1_000_003

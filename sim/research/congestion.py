@@ -12,8 +12,8 @@ from typing import Any
 
 import numpy as np
 
-from meshd.contacts.plan import plan_with_rows
-from meshd.contacts.trajectory import FloatArray
+from meshd.orbits.contacts.plan import plan_with_rows
+from meshd.orbits.contacts.trajectory import FloatArray
 from protocols.errors import InputError
 from protocols.types import SECOND
 from sim.report.paper_figures import GREY, Axes, PaperFigure, add_legend, line_style

@@ -15,14 +15,14 @@ from typing import Any
 
 import numpy as np
 
-from meshd.adapters.terminal import print_warning
-from meshd.adapters.user_files import read_user_text
-from meshd.contacts.trajectory import FloatArray, IntArray
-from meshd.intake.tables import TableRow, read_table
-from meshd.names import fold
-from meshd.sky import GroundStation, Sky
-from meshd.sky.places import place_in
-from meshd.sky.stations import EARTH_MEAN_RADIUS_KM, zenith
+from meshd.base.intake.tables import TableRow, read_table
+from meshd.base.names import fold
+from meshd.host.adapters.terminal import print_warning
+from meshd.host.adapters.user_files import read_user_text
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.sky import GroundStation, Sky
+from meshd.orbits.sky.places import place_in
+from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM, zenith
 from protocols.errors import InputError, NotFound
 from protocols.types import SECOND, Instant
 from sim.research.inputs import (

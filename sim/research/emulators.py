@@ -11,8 +11,8 @@ from pathlib import Path
 
 import numpy as np
 
-from meshd.adapters.user_files import read_user_text
-from meshd.names import not_found
+from meshd.base.names import not_found
+from meshd.host.adapters.user_files import read_user_text
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.report.study_folder import Findings

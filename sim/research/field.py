@@ -19,12 +19,12 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from meshd.adapters.user_files import read_user_text
-from meshd.contacts.trajectory import FloatArray
-from meshd.names import not_found
-from meshd.offline import OfflineSource
-from meshd.sky.frames import latitudes_deg
-from meshd.sky.hypatia_presets import HYPATIA_SHELLS, hypatia_plus_grid, shell_tle
+from meshd.base.names import not_found
+from meshd.host.adapters.user_files import read_user_text
+from meshd.host.offline import OfflineSource
+from meshd.orbits.contacts.trajectory import FloatArray
+from meshd.orbits.sky.frames import latitudes_deg
+from meshd.orbits.sky.hypatia_presets import HYPATIA_SHELLS, hypatia_plus_grid, shell_tle
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.report.study_folder import Findings, joined

@@ -11,7 +11,7 @@ import numpy as np
 from scipy.optimize import OptimizeWarning, linprog
 from scipy.sparse import csr_array, hstack, vstack
 
-from meshd.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from protocols.errors import InputError
 from sim.research.network import Network, PathSet
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from meshd.contacts import ContactPlan
-from meshd.sky import format_time
+from meshd.orbits.contacts import ContactPlan
+from meshd.orbits.sky import format_time
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 from sim.experiment import run_experiment
 from sim.outcomes.outcome import PacketOutcome

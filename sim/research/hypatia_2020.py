@@ -14,14 +14,14 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from meshd.contacts.trajectory import FloatArray
-from meshd.kernels.graph import snapshot_at
-from meshd.kernels.shortest_path import bucket_search
-from meshd.offline import OfflineSource
+from meshd.host.offline import OfflineSource
+from meshd.orbits.contacts.trajectory import FloatArray
+from meshd.orbits.kernels.graph import snapshot_at
+from meshd.orbits.kernels.shortest_path import bucket_search
+from meshd.orbits.sky import GroundStation, great_circle_km
+from meshd.orbits.sky.stations import zenith
+from meshd.queries.timeline import samples_of, timeline_of
 from meshd.routing.shortest_path import SnapshotTree, snapshot_tree
-from meshd.routing.timeline import samples_of, timeline_of
-from meshd.sky import GroundStation, great_circle_km
-from meshd.sky.stations import zenith
 from protocols.types import MILLISECOND, SECOND, SPEED_OF_LIGHT_KM_S, Instant
 from sim.report.paper_figures import (
     COLOURS,

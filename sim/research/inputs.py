@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from meshd.adapters.user_files import read_user_function
-from meshd.intake.tables import AmbiguousNumber, TableRow
-from meshd.sky.timescale import parse_ccsds_time
+from meshd.base.intake.tables import AmbiguousNumber, TableRow
+from meshd.host.adapters.user_files import read_user_function
+from meshd.orbits.sky.timescale import parse_ccsds_time
 from protocols.errors import InputError
 from protocols.types import Instant
 

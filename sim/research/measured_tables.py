@@ -19,9 +19,9 @@ from typing import NamedTuple, TypeVar
 
 import numpy as np
 
-from meshd.contacts.trajectory import FloatArray
-from meshd.intake.tables import TableRow
-from meshd.names import fold
+from meshd.base.intake.tables import TableRow
+from meshd.base.names import fold
+from meshd.orbits.contacts.trajectory import FloatArray
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.research.inputs import (
     IN_MS,

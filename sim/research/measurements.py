@@ -14,8 +14,8 @@ from pathlib import Path
 import msgspec
 import numpy as np
 
-from meshd.adapters.user_files import read_user_text
-from meshd.intake.text import describe
+from meshd.base.intake.text import describe
+from meshd.host.adapters.user_files import read_user_text
 from protocols.types import MILLISECOND
 from sim.research.inputs import parse_instant, reading
 from sim.research.measured_tables import database_probes, table_probes

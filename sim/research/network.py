@@ -9,13 +9,13 @@ from itertools import chain, pairwise
 import numpy as np
 from scipy.sparse import csr_array
 
-from meshd.contacts import ContactPlan
-from meshd.contacts.trajectory import FloatArray, IntArray
-from meshd.kernels.graph import FAR, BoolArray, Snapshot
-from meshd.kernels.shortest_path import Labels, bucket_search
+from meshd.orbits.contacts import ContactPlan
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.kernels.graph import FAR, BoolArray, Snapshot
+from meshd.orbits.kernels.shortest_path import Labels, bucket_search
+from meshd.orbits.sky.stations import zenith
 from meshd.routing.own_rule import OwnRule
 from meshd.routing.shortest_path import NS_PER_KM
-from meshd.sky.stations import zenith
 from protocols.types import Instant
 from sim.research.rain import Rain, SlantPath
 from sim.research.study import Study

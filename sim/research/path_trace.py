@@ -11,13 +11,13 @@ from pathlib import Path
 
 import numpy as np
 
-from meshd.adapters.user_files import read_user_text
-from meshd.contacts.access_profile import AccessLink, AccessProfile, one_way_loss
-from meshd.contacts.trajectory import FloatArray, IntArray
-from meshd.intake.tables import read_table
+from meshd.base.intake.tables import read_table
+from meshd.host.adapters.user_files import read_user_text
+from meshd.orbits.contacts.access_profile import AccessLink, AccessProfile, one_way_loss
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
+from meshd.queries.rule_answers import timeline_by_rule
+from meshd.queries.timeline import PathInterval, Timeline, samples_of, timeline_of
 from meshd.routing.own_rule import rule_of
-from meshd.routing.rule_answers import timeline_by_rule
-from meshd.routing.timeline import PathInterval, Timeline, samples_of, timeline_of
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 from sim.report.paper_figures import PaperFigure, draw_series

@@ -6,8 +6,8 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-from meshd.adapters.user_files import read_user_text
-from meshd.sky import GroundStation
+from meshd.host.adapters.user_files import read_user_text
+from meshd.orbits.sky import GroundStation
 from protocols.errors import InputError
 
 CITIES_MAX = 4_000

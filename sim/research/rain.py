@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from meshd.contacts.trajectory import FloatArray
-from meshd.names import did_you_mean, fold
-from meshd.sky import GroundStation
+from meshd.base.names import did_you_mean, fold
+from meshd.orbits.contacts.trajectory import FloatArray
+from meshd.orbits.sky import GroundStation
 from protocols.errors import InputError
 from sim.research.inputs import parse_number, reading
 

@@ -10,9 +10,9 @@ from typing import Any
 
 import numpy as np
 
-from meshd.contacts import ContactPlan, plan_from_contacts
-from meshd.contacts.trajectory import FloatArray, IntArray
-from meshd.kernels.graph import BoolArray
+from meshd.orbits.contacts import ContactPlan, plan_from_contacts
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.kernels.graph import BoolArray
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 from sim.report.paper_figures import PaperFigure, draw_series

@@ -9,7 +9,7 @@ from typing import NamedTuple, TypeAlias
 
 import numpy as np
 
-from meshd.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from protocols.types import SECOND, Duration, Instant
 
 DISH = "Starlink dish"

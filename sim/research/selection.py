@@ -15,10 +15,10 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from meshd.contacts.trajectory import FloatArray, IntArray
-from meshd.intake.functions import is_function_name
-from meshd.kernels.graph import BoolArray
-from meshd.names import not_found
+from meshd.base.intake.functions import is_function_name
+from meshd.base.names import not_found
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.kernels.graph import BoolArray
 from protocols.errors import InputError
 from protocols.types import SPEED_OF_LIGHT_KM_S
 from sim.research.inputs import load_function

@@ -12,17 +12,17 @@ from typing import TypeAlias
 
 import numpy as np
 
-from meshd.contacts import ContactPlan, LinkPolicy
-from meshd.contacts.trajectory import FloatArray
-from meshd.kernels.graph import ContactMultigraph
-from meshd.names import fold
-from meshd.offline import OfflineContext, OfflineSource
-from meshd.routing.answer import links_span
+from meshd.base.names import fold
+from meshd.host.offline import OfflineContext, OfflineSource
+from meshd.orbits.contacts import ContactPlan, LinkPolicy
+from meshd.orbits.contacts.trajectory import FloatArray
+from meshd.orbits.kernels.graph import ContactMultigraph
+from meshd.orbits.sky import GroundStation, Sky, parse_duration, parse_time
+from meshd.orbits.sky.frames import latitudes_deg
+from meshd.orbits.sky.places import place_in
+from meshd.orbits.sky.stations import to_fixed
+from meshd.queries.answer import links_span
 from meshd.routing.graph import graph_of
-from meshd.sky import GroundStation, Sky, parse_duration, parse_time
-from meshd.sky.frames import latitudes_deg
-from meshd.sky.places import place_in
-from meshd.sky.stations import to_fixed
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
 

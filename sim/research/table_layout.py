@@ -7,9 +7,9 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from meshd.intake.tables import TITLE_LINES_MAX, TableRow, read_table, split_row
-from meshd.intake.text import plain_blanks
-from meshd.names import fold
+from meshd.base.intake.tables import TITLE_LINES_MAX, TableRow, read_table, split_row
+from meshd.base.intake.text import plain_blanks
+from meshd.base.names import fold
 
 _VALUE = re.compile(r"[+\-\u2212]?\.?\d|#N/A|#[A-Z/0]+[!?]")
 """Pattern for the start of a number, a time or a spreadsheet's error, as opposed to a heading."""

@@ -12,8 +12,8 @@ from typing import Any
 
 import numpy as np
 
-from meshd.contacts.trajectory import FloatArray, IntArray
-from meshd.sky.stations import EARTH_MEAN_RADIUS_KM
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM
 from protocols.errors import InputError
 from protocols.types import HOUR, SECOND
 from sim.report.paper_figures import PaperFigure, draw_distributions, draw_series

@@ -18,12 +18,12 @@ import msgspec
 import numpy as np
 from defusedxml import DefusedXmlException, ElementTree
 
-from meshd.adapters.terminal import print_warning
-from meshd.adapters.user_files import read_user_text
-from meshd.intake.places import parse_point
-from meshd.intake.tables import TableRow, read_table
-from meshd.sky import GroundStation
-from meshd.sky.stations import check_station, great_circle_km, zenith
+from meshd.base.intake.places import parse_point
+from meshd.base.intake.tables import TableRow, read_table
+from meshd.host.adapters.terminal import print_warning
+from meshd.host.adapters.user_files import read_user_text
+from meshd.orbits.sky import GroundStation
+from meshd.orbits.sky.stations import check_station, great_circle_km, zenith
 from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, SECOND, Instant
 from sim.research.inputs import (

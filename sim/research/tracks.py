@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meshd.contacts.trajectory import FloatArray, IntArray
-from meshd.sky import GroundStation
-from meshd.sky.stations import EARTH_MEAN_RADIUS_KM, ecef_km, zenith
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.sky import GroundStation
+from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM, ecef_km, zenith
 from protocols.errors import InputError
 from protocols.types import HOUR, Instant
 from sim.research.population import CITIES_MAX, largest_cities

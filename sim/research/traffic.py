@@ -12,9 +12,9 @@ from typing import Any, Literal, TypeAlias
 
 import numpy as np
 
-from meshd.adapters.terminal import print_warning
-from meshd.contacts.plan_builder import laser_counts
-from meshd.contacts.trajectory import FloatArray, IntArray
+from meshd.host.adapters.terminal import print_warning
+from meshd.orbits.contacts.plan_builder import laser_counts
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from meshd.routing.own_rule import rule_of
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND, Instant

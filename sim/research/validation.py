@@ -13,20 +13,13 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from meshd.contacts.access_profile import STARLINK_SLOT_NS, AccessProfile
-from meshd.contacts.trajectory import FloatArray, IntArray
-from meshd.routing.query import FIBRE_INDEX
-from meshd.sky import GroundStation, format_time, great_circle_km
+from meshd.orbits.contacts.access_profile import STARLINK_SLOT_NS, AccessProfile
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.sky import GroundStation, format_time, great_circle_km
+from meshd.queries.query import FIBRE_INDEX
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND
-from sim.report.paper_figures import (
-    GREY,
-    Axes,
-    PaperFigure,
-    add_legend,
-    draw_series,
-    line_style,
-)
+from sim.report.paper_figures import GREY, Axes, PaperFigure, add_legend, draw_series, line_style
 from sim.report.study_folder import Columns, Findings
 from sim.research.access import AccessModel, slot_edges, slots_of
 from sim.research.access_fit import group_medians

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from meshd.adapters.access_files import read_access
-from meshd.contacts.access_profile import AccessProfile
+from meshd.host.adapters.access_files import read_access
+from meshd.orbits.contacts.access_profile import AccessProfile
 from protocols.errors import MeshError
 from sim.scenario.errors import ScenarioError
 from sim.scenario.node_selection import select_nodes

@@ -10,7 +10,7 @@ from random import Random
 
 import msgspec
 
-from meshd.sky import format_time, parse_duration
+from meshd.orbits.sky import format_time, parse_duration
 from protocols.types import SECOND
 from sim.engine.random_streams import random_stream
 from sim.scenario.actions import Disturb, Serve, Submit

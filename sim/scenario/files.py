@@ -19,12 +19,12 @@ from typing import Any, Literal, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from meshd.adapters.user_files import expand_station_files, read_user_settings, read_user_text
-from meshd.intake.places import is_station_file
-from meshd.jobfiles.parser import toml_key_lines
-from meshd.names import did_you_mean
-from meshd.power.spacecraft import spacecraft_named
-from meshd.sky import parse_duration, parse_time
+from meshd.base.intake.places import is_station_file
+from meshd.base.names import did_you_mean
+from meshd.host.adapters.user_files import expand_station_files, read_user_settings, read_user_text
+from meshd.host.jobfiles.parser import toml_key_lines
+from meshd.orbits.sky import parse_duration, parse_time
+from meshd.scheduler.power.spacecraft import spacecraft_named
 from protocols.errors import MeshError
 from sim.scenario.actions import Action, FaultAction, Submit
 from sim.scenario.dishes import with_access

@@ -10,11 +10,17 @@ from contextlib import suppress
 
 import numpy as np
 
-from meshd.contacts import policy_for
-from meshd.contacts.plan import ContactColumns, ContactPlan, PlanHeader, assemble, plan_digest
-from meshd.contacts.trajectory import make_trajectory
-from meshd.lattice import Lattice
-from meshd.sky import sky_from_preset
+from meshd.orbits.contacts import policy_for
+from meshd.orbits.contacts.plan import (
+    ContactColumns,
+    ContactPlan,
+    PlanHeader,
+    assemble,
+    plan_digest,
+)
+from meshd.orbits.contacts.trajectory import make_trajectory
+from meshd.orbits.lattice import Lattice
+from meshd.orbits.sky import sky_from_preset
 from protocols.errors import MeshError
 from protocols.types import Instant
 from sim.scenario.errors import ScenarioError

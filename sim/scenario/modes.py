@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from meshd.intake.functions import is_function_name
-from meshd.sky import parse_duration
+from meshd.base.intake.functions import is_function_name
+from meshd.orbits.sky import parse_duration
 from sim.scenario import actions
 from sim.scenario.errors import ScenarioError
 from sim.scenario.lattice_plan import has_lattice

@@ -8,8 +8,8 @@ from contextlib import suppress
 from fnmatch import fnmatchcase, translate
 from itertools import chain
 
-from meshd.names import fold, not_found
-from meshd.sky import Sky
+from meshd.base.names import fold, not_found
+from meshd.orbits.sky import Sky
 from protocols.errors import NotFound
 from sim.scenario.actions import NodeSelector
 from sim.scenario.errors import ScenarioError

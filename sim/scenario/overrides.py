@@ -9,7 +9,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from meshd.names import did_you_mean
+from meshd.base.names import did_you_mean
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import scenario_from_mapping
 from sim.scenario.schema import Scenario

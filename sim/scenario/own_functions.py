@@ -13,12 +13,12 @@ from typing import Any, get_args
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from meshd.adapters.user_files import read_user_function
-from meshd.contacts.link_policy import BUILT_IN_ROUTING, Lasers
-from meshd.intake.functions import UserFunction, is_function_name, split_function_name
-from meshd.names import did_you_mean
-from meshd.placement.own_rule import check_placement
-from meshd.sky import parse_duration
+from meshd.base.intake.functions import UserFunction, is_function_name, split_function_name
+from meshd.base.names import did_you_mean
+from meshd.host.adapters.user_files import read_user_function
+from meshd.orbits.contacts.link_policy import BUILT_IN_ROUTING, Lasers
+from meshd.orbits.sky import parse_duration
+from meshd.scheduler.placement.own_rule import check_placement
 from protocols.errors import MeshError
 from sim.scenario.errors import ScenarioError
 from sim.scenario.schema import LinkRules, Scenario

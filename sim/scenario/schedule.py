@@ -8,7 +8,7 @@ from typing import get_args
 
 import msgspec
 
-from meshd.sky import Sky, parse_duration
+from meshd.orbits.sky import Sky, parse_duration
 from protocols.types import SECOND, Instant
 from sim.engine.random_streams import random_stream
 from sim.scenario.actions import (

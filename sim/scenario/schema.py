@@ -7,9 +7,9 @@ from typing import Annotated, Literal, TypeAlias, get_args
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from meshd.contacts.access_profile import AccessProfile
-from meshd.contacts.link_policy import Ground, Lasers
-from meshd.sky import parse_duration, parse_time
+from meshd.orbits.contacts.access_profile import AccessProfile
+from meshd.orbits.contacts.link_policy import Ground, Lasers
+from meshd.orbits.sky import parse_duration, parse_time
 from protocols.types import Duration, Instant
 from sim.scenario.actions import Action, LetterSize, NodeSelector, PayloadSize, Positive, Submit
 

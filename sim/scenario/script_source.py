@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeAlias
 
-from meshd.adapters.user_files import read_user_text
+from meshd.host.adapters.user_files import read_user_text
 from protocols.errors import MeshError
 from sim.scenario.schema import Scenario
 

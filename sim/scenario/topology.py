@@ -9,15 +9,21 @@ from pathlib import Path
 
 import msgspec
 
-from meshd.adapters.sky_files import check_memory, load_stations, read_sky_documents
-from meshd.contacts import ContactPlan, LinkPolicy, build_plan, plan_from_contacts, policy_with
-from meshd.contacts.link_policy import routing_of
-from meshd.intake.functions import UserFunction
+from meshd.base.intake.functions import UserFunction
+from meshd.host.adapters.sky_files import check_memory, load_stations, read_sky_documents
+from meshd.orbits.contacts import (
+    ContactPlan,
+    LinkPolicy,
+    build_plan,
+    plan_from_contacts,
+    policy_with,
+)
+from meshd.orbits.contacts.link_policy import routing_of
+from meshd.orbits.sky import Kind, Sky, parse_duration, sky_from_preset
+from meshd.orbits.sky.rules import SKY_RULES
+from meshd.orbits.sky.sources import LoadedSky, sky_from_documents
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.own_rule import check_rule
-from meshd.sky import Kind, Sky, parse_duration, sky_from_preset
-from meshd.sky.rules import SKY_RULES
-from meshd.sky.sources import LoadedSky, sky_from_documents
 from protocols.errors import MeshError
 from protocols.types import MINUTE, Duration
 from sim.scenario.errors import ScenarioError

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 
-from meshd.jobs.states import JobView, Phase
+from meshd.scheduler.jobs.states import JobView, Phase
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, Limits, ShardSpec, StageSpec
 from protocols.types import Cid, NodeId

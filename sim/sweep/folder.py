@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from meshd.adapters.atomic_file import draft_of
+from meshd.host.adapters.atomic_file import draft_of
 from protocols.errors import InputError
 from sim.report.atomic import check_writable, replace_file, unwritable
 from sim.report.run_folder import (

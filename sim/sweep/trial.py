@@ -16,8 +16,8 @@ from pathlib import Path, PurePath
 import msgspec
 from msgspec.structs import replace
 
-from meshd.distribution import installed_version
-from meshd.intake.functions import output_to_stderr
+from meshd.base.distribution import installed_version
+from meshd.base.intake.functions import output_to_stderr
 from protocols.errors import MeshError
 from sim.experiment import DriverName, ScriptFailed, prepare, run_experiment
 from sim.invariants.checker import Violation

@@ -24,8 +24,8 @@ from multiprocessing.context import ForkServerContext, SpawnContext
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
-from meshd.adapters.processes import usable_cores
-from meshd.distribution import installed_version
+from meshd.base.distribution import installed_version
+from meshd.host.adapters.processes import usable_cores
 from protocols.errors import InputError
 from sim.report.run_folder import rescue_run, write_run
 from sim.sweep.folder import aside_of, is_finished, locked, save_run

@@ -22,8 +22,8 @@ from rich.console import Console
 from rich.table import Table
 
 from tests.bench.measure import ROOT
+from tests.node.recording.relayed_secrets import reaches
 from tests.patience import HUNG_S, until
-from tests.recording.relayed_secrets import reaches
 from tests.released.mixed_mesh import MixedMesh
 
 BLOB_MB = 32

@@ -12,14 +12,14 @@ from dataclasses import replace
 
 import numpy as np
 
-from meshd.contacts import policy_with
 from meshd.core import SendFrame
-from meshd.gossip.scope import NEIGHBOURHOOD_TTL_NS
-from meshd.jobs.shard_runner import WorkPolicy
+from meshd.network.gossip.scope import NEIGHBOURHOOD_TTL_NS
+from meshd.orbits.contacts import policy_with
+from meshd.orbits.sky import WALKER_EPOCH, sky_from_preset
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
 from meshd.routing.lattice_spec import LatticeSpec
-from meshd.sky import WALKER_EPOCH, sky_from_preset
-from meshd.zones.layout import ROUND_NS, ZoneLayout, layout_of
+from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.zones.layout import ROUND_NS, ZoneLayout, layout_of
 from protocols.types import HOUR, MINUTE, SECOND
 from protocols.zones import LivenessPage
 from sim.engine.host import Host

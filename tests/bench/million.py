@@ -22,13 +22,13 @@ import psutil
 from rich.console import Console
 from rich.table import Table
 
-from meshd.adapters.compiler import compile_lattice_kernels
-from meshd.contacts import policy_for
-from meshd.lattice import Lattice, PathFinder
-from meshd.routing.answer import ground_rtt_ms
-from meshd.sky import WALKER_EPOCH, sky_from_preset
-from meshd.sky.hypatia_presets import hypatia_stations
-from meshd.sky.timescale import DAY
+from meshd.host.adapters.compiler import compile_lattice_kernels
+from meshd.orbits.contacts import policy_for
+from meshd.orbits.lattice import Lattice, PathFinder
+from meshd.orbits.sky import WALKER_EPOCH, sky_from_preset
+from meshd.orbits.sky.hypatia_presets import hypatia_stations
+from meshd.orbits.sky.timescale import DAY
+from meshd.queries.answer import ground_rtt_ms
 from protocols.types import MILLISECOND
 from sim.cli.output import EXIT_UNMET
 from tests.bench.measure import ROOT
@@ -258,7 +258,7 @@ def _paths() -> dict[str, Any]:
 
 def _against(library: str) -> dict[str, Any]:
     """Compare the costs of meshd's paths with a library's, and time the library."""
-    from tests.lattice.whole_graph import WholeGraph
+    from tests.orbits.lattice.whole_graph import WholeGraph
 
     finder = _filed()
     lattice = finder.lattice

@@ -20,8 +20,8 @@ import psutil
 from rich.console import Console
 from rich.table import Table
 
-from meshd.models.architecture import read_config
-from tests.serving.tiny_decoders import LLAMA_8B, QWEN_7B, write_tokenizer
+from meshd.apps.serving.models.architecture import read_config
+from tests.apps.serving.tiny_decoders import LLAMA_8B, QWEN_7B, write_tokenizer
 
 SHAPES = {"Llama 3.1 8B": LLAMA_8B, "Qwen2.5 7B": QWEN_7B}
 """The configuration of each measured shape."""

@@ -10,10 +10,10 @@ import numpy as np
 from rich.console import Console
 from rich.table import Table
 
-from meshd.adapters.clock import parse_instant
-from meshd.config import Config
-from meshd.contacts.plan_builder import build_plan
 from meshd.daemon.planner import plan_source_of
+from meshd.host.adapters.clock import parse_instant
+from meshd.host.config import Config
+from meshd.orbits.contacts.plan_builder import build_plan
 from protocols.types import HOUR, MILLISECOND, Duration
 from sim.benchmarks.moving_clients import (
     ClientLoad,

@@ -12,7 +12,7 @@ from rich.table import Table
 from wasmtime import wat2wasm
 
 from meshd.client import Job, Mesh
-from meshd.jobfiles.schema import Limits
+from meshd.host.jobfiles.schema import Limits
 from tests.bench.line import Line, line
 from tests.bench.measure import in_a_process
 

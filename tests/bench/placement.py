@@ -9,15 +9,15 @@ from random import Random
 
 import networkx
 
-from meshd.contacts import ContactPlan, build_plan, policy_for
 from meshd.core import PlanLoaded, StatementAccepted
-from meshd.placement.broker import ResourceBroker
-from meshd.placement.constraints import PlacementConstraints
-from meshd.placement.node_loads import LoadTable
-from meshd.placement.request import USUAL, PlacementRequest
-from meshd.placement.transfer_cost import TransferCosts
+from meshd.orbits.contacts import ContactPlan, build_plan, policy_for
+from meshd.orbits.sky import parse_time, sky_from_preset
 from meshd.routing.plan_router import PlanRouter
-from meshd.sky import parse_time, sky_from_preset
+from meshd.scheduler.placement.broker import ResourceBroker
+from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.node_loads import LoadTable
+from meshd.scheduler.placement.request import USUAL, PlacementRequest
+from meshd.scheduler.placement.transfer_cost import TransferCosts
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.record import Beacon, Power, Presence
 from protocols.types import MINUTE, SECOND, Cid, JobId, NodeId

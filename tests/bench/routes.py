@@ -11,13 +11,13 @@ import rustworkx
 from scipy.sparse import csr_array
 from scipy.sparse.csgraph import dijkstra
 
-from meshd.contacts import ContactPlan, build_plan, policy_for
-from meshd.kernels.graph import snapshot_at
-from meshd.kernels.next_hops import all_next_hops
+from meshd.orbits.contacts import ContactPlan, build_plan, policy_for
+from meshd.orbits.kernels.graph import snapshot_at
+from meshd.orbits.kernels.next_hops import all_next_hops
+from meshd.orbits.sky import CITIES as CITIES_KNOWN
+from meshd.orbits.sky import Sky, find_city, parse_time, sky_from_preset
 from meshd.routing import earliest_arrival, snapshot_route, snapshot_tree
 from meshd.routing.graph import graph_of
-from meshd.sky import CITIES as CITIES_KNOWN
-from meshd.sky import Sky, find_city, parse_time, sky_from_preset
 from protocols.types import MINUTE
 from tests.bench.measure import Row, median_s
 

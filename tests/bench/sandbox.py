@@ -17,12 +17,12 @@ from rich.console import Console
 from rich.table import Table
 from wasmtime import wat2wasm
 
-from meshd.config import SandboxLevel
 from meshd.examples import DIGITS
-from meshd.workers.pool import WorkerPool
-from meshd.workers.sandbox.policy import Sandbox
+from meshd.host.config import SandboxLevel
+from meshd.host.workers.pool import WorkerPool
+from meshd.host.workers.sandbox.policy import Sandbox
 from tests.bench.small_jobs import ECHO
-from tests.workers.executor_harness import ExecutorHarness
+from tests.host.workers.executor_harness import ExecutorHarness
 
 ROUNDS = 300
 """Number of shards of each kind at each level. The levels take turns, so they share any noise."""

@@ -19,16 +19,16 @@ from rich.table import Table
 from scipy.sparse import csr_array
 from scipy.sparse.csgraph import dijkstra
 
-from meshd.contacts.policies.plus_grid import grid_pairs
-from meshd.kernels.earliest_arrival import NOBODY, ArrivalQuery, arrival_search
-from meshd.kernels.graph import FAR, ContactMultigraph, Snapshot, arcs_by_site, snapshot_at
-from meshd.kernels.light_time import TrajectoryKnots, cubics_from
-from meshd.kernels.shortest_path import bucket_search
+from meshd.orbits.contacts.policies.plus_grid import grid_pairs
+from meshd.orbits.kernels.earliest_arrival import NOBODY, ArrivalQuery, arrival_search
+from meshd.orbits.kernels.graph import FAR, ContactMultigraph, Snapshot, arcs_by_site, snapshot_at
+from meshd.orbits.kernels.light_time import TrajectoryKnots, cubics_from
+from meshd.orbits.kernels.shortest_path import bucket_search
+from meshd.orbits.sky import WALKER_EPOCH
+from meshd.orbits.sky.presets import shells_of
+from meshd.orbits.sky.secular import CircularJ2
 from meshd.routing.graph import NO_GRAPH, shift_of
 from meshd.routing.overlay import EMPTY
-from meshd.sky import WALKER_EPOCH
-from meshd.sky.presets import shells_of
-from meshd.sky.secular import CircularJ2
 from protocols.types import HOUR, SECOND
 from tests.bench.measure import in_a_process, median_s, memory_peak_mb, show
 

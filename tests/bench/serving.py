@@ -24,12 +24,12 @@ import trio
 from rich.console import Console
 from rich.table import Table
 
-from meshd.adapters.clock import MissionClock, format_epoch, parse_instant
 from meshd.client import Mesh
 from meshd.client.connection import Client
 from meshd.demo.constellation import EPOCH
 from meshd.demo.served_models import ask_chat, stream_demo
 from meshd.examples import DIGITS
+from meshd.host.adapters.clock import MissionClock, format_epoch, parse_instant
 from tests import patience
 from tests.bench.line import MESHD, Line, line
 from tests.cli.conftest import up

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import numpy as np
 
-from meshd.contacts import plan_from_contacts
 from meshd.core import BlobUnwanted, BlobWanted
+from meshd.orbits.contacts import plan_from_contacts
 from protocols.bounds import FILE_PART_BYTES
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.world import World

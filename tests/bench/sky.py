@@ -9,7 +9,7 @@ import numpy as np
 from sgp4 import omm
 from sgp4.api import WGS72, Satrec, SatrecArray
 
-from meshd.sky import (
+from meshd.orbits.sky import (
     WALKER_EPOCH,
     CircularJ2,
     format_time,
@@ -18,8 +18,8 @@ from meshd.sky import (
     sky_from_catalog,
     sky_from_preset,
 )
-from meshd.sky.propagate import EARTH_RADIUS_KM, j2_rates_rad_s, mean_motion_rad_s
-from meshd.sky.timescale import julian_dates
+from meshd.orbits.sky.propagate import EARTH_RADIUS_KM, j2_rates_rad_s, mean_motion_rad_s
+from meshd.orbits.sky.timescale import julian_dates
 from tests.bench.measure import Row, median_s
 
 READ = 8_325

@@ -16,14 +16,14 @@ import numpy as np
 from rich.console import Console
 from rich.table import Table
 
-from meshd.adapters.sky_files import load_sky
-from meshd.contacts import ContactPlan, build_plan, policy_for
-from meshd.contacts.plan_builder import update_plan
-from meshd.contacts.plan_file import encode_plan
-from meshd.contacts.policies.fitted import BLOCK_NS, select_pairs
-from meshd.contacts.topology_metrics import topology_metrics
+from meshd.host.adapters.sky_files import load_sky
+from meshd.orbits.contacts import ContactPlan, build_plan, policy_for
+from meshd.orbits.contacts.plan_builder import update_plan
+from meshd.orbits.contacts.plan_file import encode_plan
+from meshd.orbits.contacts.policies.fitted import BLOCK_NS, select_pairs
+from meshd.orbits.contacts.topology_metrics import topology_metrics
+from meshd.orbits.sky import CITIES, Sky, find_city
 from meshd.routing import snapshot_route
-from meshd.sky import CITIES, Sky, find_city
 from protocols.types import HOUR, MILLISECOND, MINUTE, Instant
 from tests.bench.measure import ROOT, in_a_process, memory_peak_mb
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from rich.console import Console
 from rich.table import Table
 
-from meshd.adapters.terminal import working
+from meshd.host.adapters.terminal import working
 from tests.bench.line import Line, line
 from tests.bench.simulated_transfers import side_by_side, simulated_s
 from tests.bench.slow_link import plain_copy_s, slow_link

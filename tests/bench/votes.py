@@ -16,12 +16,12 @@ from rich.console import Console
 from rich.table import Table
 
 import protocols
-from meshd.contacts import plan_from_contacts
 from meshd.core import Effect, JobSubmitted, PayloadOffered, PlanLoaded, StatementAccepted
 from meshd.core.revision import REVISION
-from meshd.jobs.coordinator import JobCoordinator
-from meshd.placement.node_loads import LoadTable
+from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
+from meshd.scheduler.jobs.coordinator import JobCoordinator
+from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.cid import cid_of
 from protocols.job import Finished, Leased, Offer, Renew, ResultReady, ResultStored
 from protocols.jobspec import JobSpec, ShardSpec

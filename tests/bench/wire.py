@@ -6,10 +6,10 @@ import base64
 import json
 
 import protocols
-from meshd.adapters.identity import Identity, SignatureCache, verify
-from meshd.adapters.packet_auth import PairwiseMac
-from meshd.adapters.packet_cipher import PairwiseCipher
-from meshd.sky import parse_time
+from meshd.host.adapters.identity import Identity, SignatureCache, verify
+from meshd.host.adapters.packet_auth import PairwiseMac
+from meshd.host.adapters.packet_cipher import PairwiseCipher
+from meshd.orbits.sky import parse_time
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.cipher import decrypt_packet, encrypt_packet
 from protocols.forward import Hop, Packet, authentic, is_authentic

@@ -83,11 +83,11 @@ def _server() -> tuple[Path, IO[bytes]]:
 
 def _serve(socket_path: str) -> None:
     import meshd.cli
-    from meshd.adapters.libp2p.slim_import import import_libp2p
+    from meshd.host.adapters.libp2p.slim_import import import_libp2p
 
     import_libp2p()  # Background daemons need this import, as in `meshd up`.
     import meshd.daemon.up
-    from meshd.routing.warm_up import load_compiled
+    from meshd.queries.warm_up import load_compiled
 
     for module in pkgutil.iter_modules(meshd.cli.__path__, "meshd.cli."):
         if not module.name.endswith("__main__"):
@@ -115,8 +115,8 @@ def _serve(socket_path: str) -> None:
 
 def _load_offline_kernels() -> None:
     """Answer two questions without a daemon, so that no fork has to load their kernels again."""
-    from meshd.offline import OfflineSource, offline_routes
-    from meshd.routing.query import RouteQuery
+    from meshd.host.offline import OfflineSource, offline_routes
+    from meshd.queries.query import RouteQuery
 
     iridium = OfflineSource("iridium", link=["min_elevation_deg=8.2"])
     for timeline in (None, "1m"):

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from meshd.config import load_config
 from meshd.daemon.planner import plan_source_of
-from meshd.sky import Elements, parse_time
-from meshd.sky.formats.tle import checksum
+from meshd.host.config import load_config
+from meshd.orbits.sky import Elements, parse_time
+from meshd.orbits.sky.formats.tle import checksum
 from tests.cli.conftest import meshd
-from tests.sky.orbit_tables import T0, grid, operator_text, sgp4_states
+from tests.orbits.sky.orbit_tables import T0, grid, operator_text, sgp4_states
 
 AT = "2026-01-01T00:10:00Z"
 """The fixed time at which the catalogs are queried."""

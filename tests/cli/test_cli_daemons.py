@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.adapters.identity import load_or_create
+from meshd.host.adapters.identity import load_or_create
 from tests import patience
 from tests.cli.conftest import MESHD, CommandRun, Homes, meshd
 

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 from typer.main import get_command
 
+from meshd.base.distribution import installed_version
 from meshd.cli import SECTIONS, app
 from meshd.client import Job, Mesh
-from meshd.distribution import installed_version
 from tests.cli.conftest import Homes, meshd, up
 
 SCRIPTS = {

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 from wasmtime import wat2wasm
 
-from meshd.api.socket_path import find_socket
 from meshd.client.connection import Client
+from meshd.daemon.api.socket_path import find_socket
 from protocols.errors import MeshError
 from tests.cli.conftest import Homes
 from tests.patience import until

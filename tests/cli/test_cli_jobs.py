@@ -13,11 +13,11 @@ import pytest
 import trio
 import typer
 
-from meshd.api.routes import Operation, control_app
 from meshd.cli.job import cancel
+from meshd.daemon.api.routes import Operation, control_app
 from meshd.examples import DIGITS
-from tests.api.test_control import serving
 from tests.cli.conftest import MESHD, Homes, meshd
+from tests.daemon.api.test_control import serving
 from tests.patience import until
 
 ECHO = """

@@ -15,7 +15,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from meshd.trust.invitations import format_token, parse_token
+from meshd.core.trust.invitations import format_token, parse_token
 from tests import patience
 from tests.cli.conftest import MESHD, WITHIN_S, meshd, up
 from tests.patience import until

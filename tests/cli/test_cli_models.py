@@ -14,9 +14,9 @@ import onnxruntime
 import pytest
 from onnx import TensorProto, helper, numpy_helper
 
-from meshd.jobfiles.onnx_split import split_model
-from meshd.workers.accelerators import serving_accelerators
-from meshd.workers.child import onnx as runner
+from meshd.host.jobfiles.onnx_split import split_model
+from meshd.host.workers.accelerators import serving_accelerators
+from meshd.host.workers.child import onnx as runner
 from protocols.errors import MeshError
 from tests.bench.line import Line, line
 from tests.cli.conftest import CommandRun, meshd, up

@@ -14,8 +14,8 @@ import pytest
 
 from meshd.cli import output
 from meshd.cli.array_formats import format_outputs
-from meshd.jobfiles import split_input
-from meshd.jobfiles.content import Content
+from meshd.host.jobfiles import split_input
+from meshd.host.jobfiles.content import Content
 from protocols.errors import InputError, MeshError, NotFound
 from tests import patience
 from tests.cli.conftest import meshd
@@ -65,7 +65,7 @@ def test_commands_without_a_daemon_load_nothing_heavy(arguments: tuple[str, ...]
 
 
 def test_naming_a_sky_needs_no_compiler() -> None:
-    script = "import sys, meshd.sky; sys.exit('numba' in sys.modules)"
+    script = "import sys, meshd.orbits.sky; sys.exit('numba' in sys.modules)"
     assert (
         subprocess.run(
             [sys.executable, "-c", script], check=False, timeout=patience.HUNG_S

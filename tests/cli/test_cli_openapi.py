@@ -10,7 +10,7 @@ from jsonschema import Draft202012Validator
 from openapi_spec_validator import validate
 
 from meshd.client.connection import Client
-from meshd.daemon.api import OPERATIONS, describe
+from meshd.daemon.operations import OPERATIONS, describe
 from tests.cli.conftest import Homes, meshd
 
 ECHO = 'name = "echo"\nkind = "command"\ncommand = ["echo", "hello"]\n'

@@ -14,7 +14,7 @@ from wasmtime import wat2wasm
 from meshd.client import Job, Mesh, Placement
 from meshd.client.connection import Client
 from meshd.client.upload import upload
-from meshd.jobfiles import content
+from meshd.host.jobfiles import content
 from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.manifest import FilePart, encode_manifest

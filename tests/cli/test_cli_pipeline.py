@@ -17,8 +17,8 @@ from onnx import TensorProto, helper, numpy_helper
 
 from meshd.client import Job, Mesh
 from meshd.client.connection import Client
-from meshd.jobfiles.onnx_split import split_model
-from meshd.jobfiles.schema import Limits
+from meshd.host.jobfiles.onnx_split import split_model
+from meshd.host.jobfiles.schema import Limits
 from tests.cli.conftest import meshd, up
 from tests.patience import Patience
 

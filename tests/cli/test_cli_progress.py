@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from meshd.adapters import terminal
 from meshd.cli import job
+from meshd.host.adapters import terminal
 from tests.patience import until
 
 STATE: dict[str, Any] = {

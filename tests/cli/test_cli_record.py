@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from meshd.adapters.identity import SignatureCache, load_or_create
-from meshd.recording import read
-from meshd.recording.stream import frame_entry
+from meshd.host.adapters.identity import SignatureCache, load_or_create
+from meshd.node.recording import read
+from meshd.node.recording.stream import frame_entry
 from sim.replay import replay_recording
 from tests import patience
 from tests.cli.conftest import CommandRun, meshd

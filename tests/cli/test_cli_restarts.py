@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from meshd.adapters.address import in_base58
 from meshd.cli import unit
 from meshd.examples import DIGITS
+from meshd.host.adapters.address import in_base58
 from tests.cli.conftest import meshd, up
 from tests.patience import until
 

@@ -18,8 +18,8 @@ import httpx
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from meshd.api.socket_path import find_socket
 from meshd.client import Mesh
+from meshd.daemon.api.socket_path import find_socket
 from protocols.errors import MeshError
 from tests import patience
 from tests.cli.conftest import MESHD, WITHIN_S, Homes, meshd

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.cli.conftest import meshd
-from tests.conjunctions.sample import MESSAGE
+from tests.queries.conjunctions.sample import MESSAGE
 
 pytestmark = pytest.mark.long
 

@@ -9,9 +9,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from meshd.base.watchdog import Watchdog
 from meshd.cli import detach
 from meshd.client.connection import Client
-from meshd.watchdog import Watchdog
 from protocols.errors import MeshError
 
 

@@ -10,7 +10,7 @@ import pytest
 import meshd.client
 import protocols
 
-UNNEEDED = {"meshd.config", "meshd.client.mesh", "protocols.codecs", "numpy", "trio"}
+UNNEEDED = {"meshd.host.config", "meshd.client.mesh", "protocols.codecs", "numpy", "trio"}
 """Modules that take 20 ms or more to import, and that a simple request does not need."""
 
 

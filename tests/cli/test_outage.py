@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.cli.conftest import meshd, up
-from tests.conjunctions.sample import MESSAGE
+from tests.queries.conjunctions.sample import MESSAGE
 
 pytestmark = pytest.mark.long
 

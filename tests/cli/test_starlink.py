@@ -11,10 +11,10 @@ import pytest
 from openapi_schema_validator import OAS30ReadValidator
 from typer.testing import CliRunner
 
-from meshd.adapters.sky_files import load_stations
-from meshd.adapters.starlink_api import API_ATTEMPTS_MAX, StarlinkAccount, Terminal
 from meshd.cli import build_app
-from meshd.sky import sky_from_preset
+from meshd.host.adapters.sky_files import load_stations
+from meshd.host.adapters.starlink_api import API_ATTEMPTS_MAX, StarlinkAccount, Terminal
+from meshd.orbits.sky import sky_from_preset
 from protocols.errors import MeshError
 
 DESCRIPTION = Path(__file__).parents[3] / "shared/data/starlink/public-api-v2.openapi.json"

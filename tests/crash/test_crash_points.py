@@ -30,8 +30,8 @@ from workload import (
     version_of,
 )
 
-from meshd.adapters.blob_store import BlobStore
-from meshd.adapters.store import Store
+from meshd.host.adapters.blob_store import BlobStore
+from meshd.host.adapters.store import Store
 from protocols import cid as cids
 from protocols.errors import MeshError
 from protocols.types import Cid

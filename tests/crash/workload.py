@@ -13,9 +13,9 @@ from pathlib import Path
 
 import trio
 
-from meshd.adapters.atomic_file import write_atomically
-from meshd.adapters.blob_store import BlobStore, name_file
-from meshd.adapters.store import Store
+from meshd.host.adapters.atomic_file import write_atomically
+from meshd.host.adapters.blob_store import BlobStore, name_file
+from meshd.host.adapters.store import Store
 from protocols.types import Cid
 
 WRITERS = 3

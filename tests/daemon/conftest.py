@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshd.config import Config
 from meshd.core import StandingLinkRequested
-from meshd.daemon import Daemon, DaemonEnvironment
+from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.demo.fleet import DaemonFleet, open_fleet
+from meshd.host.config import Config
 from tests import patience
 
 

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import trio
 
-from meshd.adapters.identity import write_key
-from meshd.api.job_schema import SubmitJobRequest
-from meshd.api.schema import BootstrapRequest, ConnectRequest, SendLetterRequest
-from meshd.config import Config
+from meshd.daemon.api.schema import BootstrapRequest, ConnectRequest, SendLetterRequest
+from meshd.daemon.api.schema.jobs import SubmitJobRequest
+from meshd.host.adapters.identity import write_key
+from meshd.host.config import Config
 from tests.daemon.conftest import open_daemons, until
 
 STORES = Path(__file__).parent / "earlier"

@@ -10,18 +10,18 @@ import httpx
 import msgspec
 import trio
 
-from meshd.api.job_schema import StartServiceRequest, SubmitJobRequest
-from meshd.api.routes import Operation, control_app
-from meshd.api.schema import BootstrapRequest, SendLetterRequest
-from meshd.api.serving_schema import ExposeRequest, SaveForwardsRequest, ServeRequest
-from meshd.config import Config
-from meshd.contacts import build_plan, policy_for
+from meshd.apps.serving.schema import ExposeRequest, SaveForwardsRequest, ServeRequest
 from meshd.core import StandingLinkRequested
-from meshd.daemon import Daemon
-from meshd.daemon.api import OPERATIONS
+from meshd.daemon.api.routes import Operation, control_app
+from meshd.daemon.api.schema import BootstrapRequest, SendLetterRequest
+from meshd.daemon.api.schema.jobs import StartServiceRequest, SubmitJobRequest
+from meshd.daemon.daemon import Daemon
+from meshd.daemon.operations import OPERATIONS
 from meshd.daemon.planner import PlanSource
 from meshd.demo.fleet import open_fleet
-from meshd.sky import find_city, parse_time, sky_from_preset
+from meshd.host.config import Config
+from meshd.orbits.contacts import build_plan, policy_for
+from meshd.orbits.sky import find_city, parse_time, sky_from_preset
 from protocols.types import MILLISECOND, MINUTE
 from sim.drivers.clocks import SimClock
 from sim.drivers.environment import SimulatedEnvironment

@@ -10,18 +10,19 @@ import pytest
 import trio
 from trio.to_thread import run_sync
 
-from meshd.api import server
-from meshd.api.schema import ConnectRequest, SendLetterRequest
-from meshd.api.socket_path import find_socket
-from meshd.api.waiting import FOLLOWERS_MAX
 from meshd.client import AsyncMesh, Mesh
 from meshd.client.connection import Client
 from meshd.client.upload import upload
-from meshd.config import Config
 from meshd.core import PayloadOffered
-from meshd.daemon import Daemon, driver
-from meshd.jobfiles.content import BlobSet, Content
-from meshd.letters import quotas
+from meshd.daemon import driver
+from meshd.daemon.api import server
+from meshd.daemon.api.schema import ConnectRequest, SendLetterRequest
+from meshd.daemon.api.socket_path import find_socket
+from meshd.daemon.api.waiting import FOLLOWERS_MAX
+from meshd.daemon.daemon import Daemon
+from meshd.host.config import Config
+from meshd.host.jobfiles.content import BlobSet, Content
+from meshd.network.letters import quotas
 from protocols.errors import MeshError
 from protocols.types import MINUTE
 from tests.daemon.conftest import DaemonGroup, until

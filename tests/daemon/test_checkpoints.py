@@ -10,13 +10,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from meshd.adapters.blob_store import BlobStore
-from meshd.api.job_schema import ExplainRequest
 from meshd.cli.job import _reassignments
-from meshd.config import Config
 from meshd.core import Event, RunShard, ShardCheckpointed, ShardLogged
-from meshd.workers.child.run_folder import RunFolder
-from meshd.workers.pool import CheckpointWatcher
+from meshd.daemon.api.schema.jobs import ExplainRequest
+from meshd.host.adapters.blob_store import BlobStore
+from meshd.host.config import Config
+from meshd.host.workers.child.run_folder import RunFolder
+from meshd.host.workers.pool import CheckpointWatcher
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, Limits, ShardSpec
 from protocols.types import SECOND

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from meshd.client import Mesh
 from meshd.client.connection import Client
-from meshd.config import Config
 from meshd.daemon.daemon import Daemon
-from meshd.jobs import splitter
-from meshd.sky.stations import ground_points_deg
-from meshd.zones import roll_call
+from meshd.host.config import Config
+from meshd.orbits.sky.stations import ground_points_deg
+from meshd.scheduler.jobs import splitter
+from meshd.scheduler.zones import roll_call
 from protocols.errors import MeshError
 from protocols.types import SECOND
 from tests.daemon.conftest import open_daemons, until

@@ -9,11 +9,11 @@ import numpy as np
 import pytest
 import trio
 
-from meshd.config import Config
-from meshd.daemon import Daemon
+from meshd.daemon.daemon import Daemon
 from meshd.demo.digits_job import labels_of, load_digits
 from meshd.examples import DIGITS
-from meshd.jobs.states import Phase
+from meshd.host.config import Config
+from meshd.scheduler.jobs.states import Phase
 from protocols.blob import Chunk
 from protocols.bounds import PUT_BYTES_MAX
 from protocols.cid import cid_of
@@ -32,8 +32,8 @@ from protocols.client import (
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import Cid, JobId, NodeId
 from tests import patience
-from tests.adapters.test_client_requests import call, chunks
 from tests.daemon.conftest import DaemonGroup
+from tests.host.adapters.test_client_requests import call, chunks
 
 STRANGER = NodeId("12D3KooWStranger")
 """The peer id of the test client, which is not a member of the mesh."""

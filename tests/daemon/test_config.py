@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from meshd.adapters.home_folder import home_folder
-from meshd.config import Config, load_config
+from meshd.host.adapters.home_folder import home_folder
+from meshd.host.config import Config, load_config
 from protocols.errors import InputError
 
 

@@ -9,14 +9,14 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from meshd.api.schema import NodeRequest, RouteEnds
-from meshd.config import Config
 from meshd.core import BlobStored, JobSubmitted, Note, PayloadArrived, PayloadOffered
-from meshd.daemon import Daemon
+from meshd.daemon.api.schema import NodeRequest, RouteEnds
+from meshd.daemon.daemon import Daemon
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers import routes
-from meshd.jobs.states import JobStatus, JobView, Phase
-from meshd.routing.query import RouteQuery
+from meshd.host.config import Config
+from meshd.queries.query import RouteQuery
+from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec, Limits, ShardSpec
 from protocols.types import SECOND, JobId, PacketId
@@ -254,7 +254,7 @@ def test_an_unknown_place_gets_the_nearest_as_a_suggestion(tmp_path: Path) -> No
 
 def test_a_malformed_epoch_is_refused() -> None:
     with pytest.raises(InputError) as refused:
-        from meshd.daemon import DaemonEnvironment
+        from meshd.daemon.daemon import DaemonEnvironment
 
         DaemonEnvironment.for_config(Config(epoch="yesterday"))
     assert refused.value.code == "bad-time"

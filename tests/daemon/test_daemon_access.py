@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.config import Config
+from meshd.host.config import Config
 from tests.daemon.conftest import DaemonGroup, until
 
 

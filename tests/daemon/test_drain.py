@@ -9,17 +9,17 @@ import numpy as np
 import pytest
 import trio
 
-from meshd.api.schema import DrainAnswer
-from meshd.api.serving_schema import ServeRequest
+from meshd.apps.serving.models.package import package_onnx
+from meshd.apps.serving.schema import ServeRequest
 from meshd.client import AsyncMesh
 from meshd.client.connection import Client
 from meshd.client.upload import upload
-from meshd.config import Config
-from meshd.daemon import Daemon
+from meshd.daemon.api.schema import DrainAnswer
+from meshd.daemon.daemon import Daemon
 from meshd.daemon.handlers.job_admission import check_candidates
 from meshd.examples import DIGITS
-from meshd.models.package import package_onnx
-from meshd.scene.schema import SceneRequest
+from meshd.host.config import Config
+from meshd.queries.scene.schema import SceneRequest
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
 from tests.daemon.conftest import DaemonGroup, until

@@ -19,7 +19,7 @@ from meshd.core import (
     RunShard,
 )
 from meshd.daemon.driver import INBOX_BYTES_MAX, INBOX_FRAMES_MAX, Driver, NodePorts
-from meshd.node import Node, NodeConfig
+from meshd.node.node import Node, NodeConfig
 from protocols.types import SECOND, Instant, LinkId, NodeId
 from sim.engine.host import MemoryBlobStore
 from sim.engine.identity import modelled_authenticator, modelled_signer, modelled_verifier

@@ -10,21 +10,21 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshd.api.schema import ElementsRequest, PlanSummary
-from meshd.config import Config
-from meshd.contacts import ContactPlan, build_plan, policy_for
-from meshd.daemon import Daemon, DaemonEnvironment
 from meshd.daemon import planner as planning
+from meshd.daemon.api.schema import ElementsRequest, PlanSummary
+from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.daemon.element_updates import UPDATES, read_updates
 from meshd.daemon.planner import PATCHED_MAX, ContactPlanner, PlanSource
 from meshd.demo.fleet import open_fleet
-from meshd.sky import Elements, format_time
-from meshd.sky.element_schedule import TICK_NS, ElementSchedule, ElementUpdate
+from meshd.host.config import Config
+from meshd.orbits.contacts import ContactPlan, build_plan, policy_for
+from meshd.orbits.sky import Elements, format_time
+from meshd.orbits.sky.element_schedule import TICK_NS, ElementSchedule, ElementUpdate
 from protocols.errors import InputError, MeshError
 from protocols.types import HOUR, MINUTE, SECOND, Instant
 from sim.drivers.clocks import SimClock, SimMissionClock
-from tests.contacts.skies import NOON, irregular_elements, sky_of
 from tests.daemon.conftest import DaemonGroup, until
+from tests.orbits.contacts.skies import NOON, irregular_elements, sky_of
 
 SETS = irregular_elements()[:120]
 """The orbital elements of the 120 satellites used in these tests."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.daemon.handlers.job_diagnosis import diagnose_job
-from meshd.jobs.states import JobRow, JobStatus, JobView, Phase, ShardRow
+from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, Phase, ShardRow
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import Cid, JobId, NodeId
 

@@ -6,9 +6,9 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from meshd.api.job_schema import JobPlan, SubmitJobRequest
-from meshd.config import Config
-from meshd.daemon import Daemon
+from meshd.daemon.api.schema.jobs import JobPlan, SubmitJobRequest
+from meshd.daemon.daemon import Daemon
+from meshd.host.config import Config
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.record import Beacon, Power
 from protocols.types import HOUR, SECOND

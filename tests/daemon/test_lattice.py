@@ -13,15 +13,15 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from meshd.adapters.clock import parse_instant
-from meshd.adapters.identity import verify
 from meshd.client import Mesh
 from meshd.client.connection import Client
-from meshd.config import Config
 from meshd.daemon.daemon import Daemon
 from meshd.daemon.planner import plan_source_of
 from meshd.demo.fleet import DaemonFleet
-from meshd.lattice import Avoid, Lattice, PathFinder
+from meshd.host.adapters.clock import parse_instant
+from meshd.host.adapters.identity import verify
+from meshd.host.config import Config
+from meshd.orbits.lattice import Avoid, Lattice, PathFinder
 from protocols.errors import MeshError
 from sim.replay import replay_recording
 from tests.daemon.conftest import open_daemons, until

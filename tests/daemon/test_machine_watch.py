@@ -10,11 +10,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshd.adapters.clock import MissionClock, parse_instant
-from meshd.adapters.interfaces import dialable, stand_in
-from meshd.api.schema import PingRequest
-from meshd.config import Config
 from meshd.daemon import up
+from meshd.daemon.api.schema import PingRequest
+from meshd.host.adapters.clock import MissionClock, parse_instant
+from meshd.host.adapters.interfaces import dialable, stand_in
+from meshd.host.config import Config
 from protocols.types import HOUR, MINUTE, SECOND
 from tests import patience
 from tests.cli.conftest import meshd

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.api.schema import BootstrapRequest, SendLetterRequest
-from meshd.config import Config
 from meshd.core import StatementAccepted, VerdictChanged
+from meshd.daemon.api.schema import BootstrapRequest, SendLetterRequest
 from meshd.daemon.node_names import NodeNames
+from meshd.host.config import Config
 from meshd.routing.plan_router import PlanRouter
 from protocols.errors import InputError
 from protocols.record import Presence

@@ -12,33 +12,33 @@ import msgspec
 import pytest
 import trio
 
-from meshd.adapters.certificate_authority import BOOK, CARD, KEY, CertificateAuthority
-from meshd.adapters.identity import load_or_create
-from meshd.adapters.trust_files import CERTIFICATE, certificate_text, read_trust
-from meshd.api.auth import CapabilityBounds, grant
-from meshd.api.schema import (
+from meshd.core import Note
+from meshd.daemon.api.auth import CapabilityBounds, grant
+from meshd.daemon.api.schema import (
     BootstrapRequest,
     ConnectRequest,
     ElementsRequest,
     RecordsAnswer,
     RecordsRequest,
 )
-from meshd.config import Config
-from meshd.core import Note
-from meshd.daemon import Daemon, DaemonEnvironment
+from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.demo.fleet import open_fleet
-from meshd.sky import Elements, format_time
-from meshd.sky.element_schedule import ORBIT_TTL_NS, TICK_NS, orbit_of
+from meshd.host.adapters.certificate_authority import BOOK, CARD, KEY, CertificateAuthority
+from meshd.host.adapters.identity import load_or_create
+from meshd.host.adapters.trust_files import CERTIFICATE, certificate_text, read_trust
+from meshd.host.config import Config
+from meshd.orbits.sky import Elements, format_time
+from meshd.orbits.sky.element_schedule import ORBIT_TTL_NS, TICK_NS, orbit_of
 from protocols.client import Kept, Permit, Status, Submit
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import HOUR, MINUTE, SECOND, JobId, NodeId
 from tests import patience
-from tests.adapters.test_client_requests import chunks
-from tests.contacts.skies import NOON
 from tests.daemon.conftest import DaemonGroup, until
 from tests.daemon.test_clients import ask
 from tests.daemon.test_element_updates import SETS, omm
+from tests.host.adapters.test_client_requests import chunks
+from tests.orbits.contacts.skies import NOON
 
 START = NOON + 2 * MINUTE
 """The mission time at which the daemons of these tests start."""

@@ -8,13 +8,13 @@ import numpy as np
 import pytest
 import trio
 
-from meshd.api.outage_schema import OutageCancellation, OutageRequest
-from meshd.api.serving_schema import ServeRequest
+from meshd.apps.serving.models.package import package_onnx
+from meshd.apps.serving.schema import ServeRequest
 from meshd.client import AsyncMesh
 from meshd.client.connection import Client
 from meshd.client.upload import upload
+from meshd.daemon.api.schema.outages import OutageCancellation, OutageRequest
 from meshd.examples import DIGITS
-from meshd.models.package import package_onnx
 from tests.daemon.conftest import DaemonGroup, until
 from tests.daemon.test_drain import star
 

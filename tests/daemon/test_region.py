@@ -8,13 +8,13 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from meshd.adapters.clock import parse_instant
-from meshd.api.job_schema import AskServiceRequest, StartServiceRequest
-from meshd.config import Config
+from meshd.daemon.api.schema.jobs import AskServiceRequest, StartServiceRequest
 from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.planner import plan_source_of
 from meshd.demo.fleet import HeldClock, open_fleet
-from meshd.workers.pool import WorkerPool
+from meshd.host.adapters.clock import parse_instant
+from meshd.host.config import Config
+from meshd.host.workers.pool import WorkerPool
 from tests import patience
 
 WITHIN_S = 90.0

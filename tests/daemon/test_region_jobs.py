@@ -9,18 +9,18 @@ import msgspec
 import pytest
 import trio
 
-from meshd.api.job_schema import SubmitJobRequest
-from meshd.api.outage_schema import OutageCancellation, OutageRequest
-from meshd.config import Config
-from meshd.contacts import build_plan, policy_for
-from meshd.contacts.coverage import coverage_of
+from meshd.daemon.api.schema.jobs import SubmitJobRequest
+from meshd.daemon.api.schema.outages import OutageCancellation, OutageRequest
 from meshd.daemon.handlers.regions import CatalogRequest
 from meshd.daemon.planner import PlanSource
 from meshd.demo.fleet import open_fleet
-from meshd.routing.region import RegionQuery
-from meshd.sky import parse_time, sky_from_preset
-from meshd.sky.regions import find_region
-from meshd.sky.timescale import format_time
+from meshd.host.config import Config
+from meshd.orbits.contacts import build_plan, policy_for
+from meshd.orbits.contacts.coverage import coverage_of
+from meshd.orbits.sky import parse_time, sky_from_preset
+from meshd.orbits.sky.regions import find_region
+from meshd.orbits.sky.timescale import format_time
+from meshd.queries.region import RegionQuery
 from protocols.errors import MeshError
 from protocols.types import HOUR, SECOND
 from sim.drivers.clocks import SimClock

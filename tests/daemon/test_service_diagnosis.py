@@ -8,10 +8,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from meshd.api.job_schema import AskServiceRequest, StartServiceRequest
-from meshd.config import Config
-from meshd.contacts.coverage import coverage_of
+from meshd.daemon.api.schema.jobs import AskServiceRequest, StartServiceRequest
 from meshd.demo.constellation import EPOCH
+from meshd.host.config import Config
+from meshd.orbits.contacts.coverage import coverage_of
 from protocols.errors import MeshError
 from protocols.jobspec import RegionSpec
 from protocols.types import MINUTE

@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from meshd.api.schema import DrainAnswer, StopAnswer
-from meshd.config import Config
 from meshd.core import JobSubmitted, ReportJob
 from meshd.daemon import shutdown
+from meshd.daemon.api.schema import DrainAnswer, StopAnswer
 from meshd.daemon.driver import Notification
-from meshd.jobs.states import Phase
+from meshd.host.config import Config
+from meshd.scheduler.jobs.states import Phase
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import JobId
 from tests import patience

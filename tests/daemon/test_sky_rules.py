@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.config import Config
 from meshd.daemon.planner import plan_source_of
 from meshd.daemon.sky_rules import agreed_since, describe_rules, features_with
+from meshd.host.config import Config
 from protocols.types import SECOND
 
 KNOWS = ("sky-rules.2",)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.api.job_schema import StartServiceRequest, SubmitJobRequest
-from meshd.config import Config
+from meshd.daemon.api.schema.jobs import StartServiceRequest, SubmitJobRequest
+from meshd.host.config import Config
 from protocols.errors import MeshError
 from protocols.types import MINUTE
 from tests.daemon.conftest import DaemonGroup, until

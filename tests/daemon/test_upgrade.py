@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from meshd.api.schema import MailRequest
-from meshd.distribution import installed_version
+from meshd.base.distribution import installed_version
+from meshd.daemon.api.schema import MailRequest
 from tests.daemon.conftest import open_daemons
 from tests.daemon.earlier_release import BOB, BOOTSTRAP_ADDRESS, STORES, restore
 

@@ -10,13 +10,13 @@ from threading import Event
 import numpy as np
 import pytest
 
-from meshd.config import Config
 from meshd.core import BlobStored, ShardFinished
 from meshd.daemon.upset_injector import UpsetInjector, flip
 from meshd.demo.digits_job import labels_of, load_digits
-from meshd.workers.child import arrays
-from meshd.workers.child.sketch import sketch_of
-from meshd.workers.pool import ShardExecutor
+from meshd.host.config import Config
+from meshd.host.workers.child import arrays
+from meshd.host.workers.child.sketch import sketch_of
+from meshd.host.workers.pool import ShardExecutor
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import HOUR, JobId
 from tests.daemon.conftest import DaemonGroup, until

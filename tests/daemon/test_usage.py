@@ -10,14 +10,14 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from meshd.api.auth import Capability, CapabilityBounds, grant
-from meshd.api.job_schema import ResultRequest, SubmitJobRequest
-from meshd.api.usage_schema import UsageRequest
 from meshd.cli.usage import as_csv
-from meshd.config import Config
+from meshd.daemon.api.auth import Capability, CapabilityBounds, grant
+from meshd.daemon.api.schema.jobs import ResultRequest, SubmitJobRequest
+from meshd.daemon.api.schema.usage import UsageRequest
 from meshd.daemon.daemon import Daemon
-from meshd.jobs import ledger
-from meshd.sky.regions import find_region
+from meshd.host.config import Config
+from meshd.orbits.sky.regions import find_region
+from meshd.scheduler.jobs import ledger
 from protocols.client import Permit, Submit
 from protocols.errors import InputError, NotFound
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
@@ -103,7 +103,7 @@ async def test_a_client_is_held_to_its_regions_and_entered_with_its_capability(
 async def test_a_full_sink_takes_new_results_and_says_which_it_has_evicted(
     group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("meshd.jobs.sink.RESULTS_MAX", 3)
+    monkeypatch.setattr("meshd.scheduler.jobs.sink.RESULTS_MAX", 3)
     a = await group.up("a", Config(name="a", allow_command=True))
     await run_job(a, "one")
     await run_job(a, "two")

@@ -10,11 +10,11 @@ import pytest
 from PIL import Image
 from playwright.sync_api import Browser, Page, expect
 
-from meshd.sky.propagate import EARTH_RADIUS_KM
-from meshd.sky.stations import to_fixed
+from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
+from meshd.orbits.sky.stations import to_fixed
 from protocols.types import SECOND
 from tests.dashboard.browser import click, daemon, find, under_sky, visit, wait
-from tests.lattice.whole_graph import lattice_of
+from tests.orbits.lattice.whole_graph import lattice_of
 
 pytestmark = pytest.mark.long
 

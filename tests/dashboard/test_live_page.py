@@ -15,8 +15,8 @@ from PIL import Image
 from playwright.sync_api import Browser, expect
 
 from meshd.dashboard.page import PAGE
-from meshd.sky import format_time, sky_from_preset
-from meshd.sky.stations import to_fixed
+from meshd.orbits.sky import format_time, sky_from_preset
+from meshd.orbits.sky.stations import to_fixed
 from tests.cli.conftest import meshd
 from tests.dashboard.browser import (
     click,

@@ -18,7 +18,7 @@ import pytest
 
 from meshd.cli.top import screen
 from meshd.dashboard.page import PAGE
-from meshd.scene import shard_history
+from meshd.queries.scene import shard_history
 from tests.cli.conftest import MESHD, meshd
 from tests.dashboard.browser import daemon
 

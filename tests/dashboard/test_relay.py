@@ -15,9 +15,9 @@ import trio
 from starlette.applications import Starlette
 from starlette.responses import Response, StreamingResponse
 
-from meshd.api.routes import Operation, control_app
-from meshd.api.server import serve_tcp
 from meshd.client.connection import Client
+from meshd.daemon.api.routes import Operation, control_app
+from meshd.daemon.api.server import serve_tcp
 from meshd.dashboard.proxy import proxy_app
 from protocols.errors import NotFound
 from tests.cli.conftest import meshd

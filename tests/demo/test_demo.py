@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshd.adapters.identity import SignatureCache
 from meshd.cli.demo import broken_promises, summary
 from meshd.demo.constellation import Demo, DemoFacts, run_demo
+from meshd.host.adapters.identity import SignatureCache
 from sim.replay import replay_recording
 
 

@@ -10,8 +10,8 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.adapters.libp2p.dial import hang_up
 from meshd.demo.interrupt import run_interruptibly
+from meshd.host.adapters.libp2p.dial import hang_up
 from tests import patience
 
 

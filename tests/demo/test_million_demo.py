@@ -7,13 +7,13 @@ from itertools import pairwise
 import pytest
 import trio
 
-from meshd.adapters.clock import parse_instant
 from meshd.cli.demo_million import broken_promises, summary
-from meshd.config import Config
 from meshd.daemon.planner import plan_source_of
 from meshd.demo.constellation import Demo
 from meshd.demo.million import CITIES, MillionFacts, run_million_demo
-from meshd.lattice import Lattice
+from meshd.host.adapters.clock import parse_instant
+from meshd.host.config import Config
+from meshd.orbits.lattice import Lattice
 from protocols.types import SECOND
 from tests.cli.conftest import meshd
 

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 from msgspec import inspect as types
 
-from meshd.config import LISTS, PREFIX, Config
+from meshd.host.config import LISTS, PREFIX, Config
 from tests.docs.markdown_tables import code, field_docs, page, table
 
 INTRODUCTION = """\
@@ -47,7 +47,7 @@ def render() -> str:
     ]
     return page(
         "Configuration",
-        "`meshd/config.py`",
+        "`meshd/host/config.py`",
         INTRODUCTION,
         table(("key", "flag", "default", "value", "meaning"), rows),
         f"The environment variable for a key is `{PREFIX}` followed by the key in upper case. In a "

@@ -7,21 +7,16 @@ from typing import Any, TypeAlias
 
 from msgspec.inspect import type_info
 
-from meshd.api import (
-    executor_schema,
-    job_schema,
-    outage_schema,
-    schema,
-    serving_schema,
-    usage_schema,
-    zone_schema,
-)
-from meshd.api.openapi import document
-from meshd.api.routes import Operation
-from meshd.daemon.api import OPERATIONS
+from meshd.apps.executor import schema as executor_schema
+from meshd.apps.serving import schema as serving_schema
+from meshd.daemon.api import schema
+from meshd.daemon.api.openapi import document
+from meshd.daemon.api.routes import Operation
+from meshd.daemon.api.schema import jobs, outages, usage, zones
 from meshd.daemon.handlers import regions
-from meshd.routing import region_capacity
-from meshd.scene import schema as scene_schema
+from meshd.daemon.operations import OPERATIONS
+from meshd.queries import region_capacity
+from meshd.queries.scene import schema as scene_schema
 from tests.docs.markdown_tables import anchor, code, field_docs, page, table
 
 Json: TypeAlias = dict[str, Any]
@@ -31,11 +26,11 @@ RECORDS = (
     | vars(region_capacity)
     | vars(executor_schema)
     | vars(scene_schema)
-    | vars(job_schema)
-    | vars(outage_schema)
+    | vars(jobs)
+    | vars(outages)
     | vars(serving_schema)
-    | vars(usage_schema)
-    | vars(zone_schema)
+    | vars(usage)
+    | vars(zones)
     | vars(schema)
 )
 """The combined namespaces of the schema modules, for looking up a record class by name."""
@@ -91,7 +86,7 @@ def render() -> str:
     records = sorted(described["components"]["schemas"].items())
     return page(
         "HTTP API",
-        "`meshd/daemon/api.py` and the types of `meshd/api`",
+        "`meshd/daemon/operations.py` and the types of `meshd/daemon/api`",
         INTRODUCTION,
         index,
         "## Requests",

@@ -13,7 +13,7 @@ class Limit(NamedTuple):
     what: str
     """Description of the quantity that is limited."""
     name: str
-    """The constant as `package:NAME`, such as `meshd.forwarding:HELD_MAX`, in any module of it."""
+    """The constant as `package:NAME`, such as `meshd.network:HELD_MAX`, in any module of it."""
     unit: str = ""
     """Unit of the constant, such as "bytes" or "ns"; empty for a count."""
     refusal: str = ""
@@ -33,73 +33,80 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         ),
         Limit(
             "payloads that wait for the node at a site of a lattice to answer",
-            "meshd.forwarding:WAITING_MAX",
+            "meshd.network.forwarding:WAITING_MAX",
             "",
             "store-full",
         ),
         Limit(
             "packets that a node stores for forwarding",
-            "meshd.forwarding:HELD_MAX",
+            "meshd.network.forwarding:HELD_MAX",
             "",
             "store-full",
         ),
         Limit(
             "total payload of the packets that a node stores",
-            "meshd.forwarding:HELD_BYTES_MAX",
+            "meshd.network.forwarding:HELD_BYTES_MAX",
             "bytes",
             "store-full",
         ),
         Limit(
             "unacknowledged data in flight to one neighbour, for each priority",
-            "meshd.forwarding:FLIGHT_BYTES_MAX",
+            "meshd.network.forwarding:FLIGHT_BYTES_MAX",
             "bytes",
         ),
         Limit("body of one letter", "protocols:LETTER_BYTES_MAX", "bytes", "letter-too-large"),
         Limit("lifetime of a letter", "meshd.daemon:LIFETIME_MAX_S", "s", "bad-request"),
         Limit(
             "unread letters from one sender at one port",
-            "meshd.letters:LANE_LETTERS_MAX",
+            "meshd.network.letters:LANE_LETTERS_MAX",
             "",
             "port-full",
         ),
         Limit(
             "total size of unread letters from one sender at one port",
-            "meshd.letters:LANE_BYTES_MAX",
+            "meshd.network.letters:LANE_BYTES_MAX",
             "bytes",
             "port-full",
         ),
         Limit(
             "unread letters from one sender, or at one port (`port-full`)",
-            "meshd.letters:SHARE_LETTERS_MAX",
+            "meshd.network.letters:SHARE_LETTERS_MAX",
             "",
             "share-full",
         ),
         Limit(
             "total size of unread letters from one sender, or at one port",
-            "meshd.letters:SHARE_BYTES_MAX",
+            "meshd.network.letters:SHARE_BYTES_MAX",
             "bytes",
             "share-full",
         ),
         Limit(
             "unread letters in a mailbox (all mailbox limits also apply to the outbox, with "
             "`letters-full`)",
-            "meshd.letters:BOX_LETTERS_MAX",
+            "meshd.network.letters:BOX_LETTERS_MAX",
             "",
             "mailbox-full",
         ),
         Limit(
             "total size of unread letters in a mailbox",
-            "meshd.letters:BOX_BYTES_MAX",
+            "meshd.network.letters:BOX_BYTES_MAX",
             "bytes",
             "mailbox-full",
         ),
     ),
     "Jobs": (
-        Limit("characters in a job file", "meshd.jobfiles:DOCUMENT_BYTES_MAX", "", "bad-job-file"),
+        Limit(
+            "characters in a job file", "meshd.host.jobfiles:DOCUMENT_BYTES_MAX", "", "bad-job-file"
+        ),
         Limit("stages in a job file", "protocols:STAGES_MAX", "", "bad-job-file"),
         Limit("shards in one job", "protocols:SHARDS_MAX", "", "bad-job"),
         Limit("independent shards in a lattice job", "protocols:SPLIT_SHARDS_MAX", "", "bad-job"),
-        Limit("specification of such a job", "meshd.jobs:SPLIT_BYTES_MAX", "bytes", "bad-job"),
+        Limit(
+            "specification of such a job",
+            "meshd.scheduler.jobs:SPLIT_BYTES_MAX",
+            "bytes",
+            "bad-job",
+        ),
         Limit(
             "stages in a `JobSpec`, in addition to the first", "protocols:STAGES_MAX", "", "bad-job"
         ),
@@ -112,16 +119,24 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "",
             "bad-job",
         ),
-        Limit("seconds for which a strict submission waits", "meshd.api:STRICT_S_MAX"),
-        Limit("ids that a node keeps of jobs that have left it", "meshd.jobs:DEPARTED_MAX"),
-        Limit("attempts at one job", "meshd.jobs:ATTEMPTS_MAX", "", "not-retryable"),
+        Limit("seconds for which a strict submission waits", "meshd.daemon.api:STRICT_S_MAX"),
+        Limit(
+            "ids that a node keeps of jobs that have left it", "meshd.scheduler.jobs:DEPARTED_MAX"
+        ),
+        Limit("attempts at one job", "meshd.scheduler.jobs:ATTEMPTS_MAX", "", "not-retryable"),
         Limit(
             "shards that are gang-scheduled as pipelines (larger jobs run stage by stage)",
-            "meshd.jobs:PARTS_MAX",
+            "meshd.scheduler.jobs:PARTS_MAX",
         ),
-        Limit("running jobs that one daemon has accepted", "meshd.jobs:JOBS_MAX", "", "book-full"),
         Limit(
-            "jobs whose state a node replicates for other nodes", "meshd.jobs:REPLICATED_JOBS_MAX"
+            "running jobs that one daemon has accepted",
+            "meshd.scheduler.jobs:JOBS_MAX",
+            "",
+            "book-full",
+        ),
+        Limit(
+            "jobs whose state a node replicates for other nodes",
+            "meshd.scheduler.jobs:REPLICATED_JOBS_MAX",
         ),
         Limit(
             "nodes that replicate the state of one job (guardians)",
@@ -131,52 +146,70 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         ),
         Limit(
             "shards that a node queues beyond its slots",
-            "meshd.placement:QUEUE_MAX",
+            "meshd.scheduler.placement:QUEUE_MAX",
             "",
             "queue-full",
         ),
-        Limit("failures of one shard before its job fails", "meshd.jobs:FAILURES_MAX"),
-        Limit("standard error retained for one job", "meshd.jobs:LOG_CHARS_MAX", "characters"),
-        Limit("results that one node stores", "meshd.jobs:RESULTS_MAX", "", "sink-full"),
-        Limit("ended jobs in a daemon's usage ledger", "meshd.jobs:LEDGER_ENTRIES_MAX"),
-        Limit("running services on one daemon", "meshd.jobs:SERVICES_MAX", "", "services-full"),
-        Limit("services that a daemon remembers, running or not", "meshd.jobs:SERVICES_KEPT_MAX"),
+        Limit("failures of one shard before its job fails", "meshd.scheduler.jobs:FAILURES_MAX"),
+        Limit(
+            "standard error retained for one job",
+            "meshd.scheduler.jobs:LOG_CHARS_MAX",
+            "characters",
+        ),
+        Limit("results that one node stores", "meshd.scheduler.jobs:RESULTS_MAX", "", "sink-full"),
+        Limit("ended jobs in a daemon's usage ledger", "meshd.scheduler.jobs:LEDGER_ENTRIES_MAX"),
+        Limit(
+            "running services on one daemon",
+            "meshd.scheduler.jobs:SERVICES_MAX",
+            "",
+            "services-full",
+        ),
+        Limit(
+            "services that a daemon remembers, running or not",
+            "meshd.scheduler.jobs:SERVICES_KEPT_MAX",
+        ),
         Limit(
             "files that one process of a command has open",
-            "meshd.workers:FILES_MAX",
+            "meshd.host.workers:FILES_MAX",
             "",
             "open-files-limit",
         ),
         Limit(
             "other files that one shard returns from `out/`",
-            "meshd.workers:OUT_FILES_BYTES_MAX",
+            "meshd.host.workers:OUT_FILES_BYTES_MAX",
             "bytes",
             "out-files-limit",
         ),
         Limit(
-            "a node's cache of compiled WebAssembly", "meshd.workers:COMPILED_BYTES_MAX", "bytes"
+            "a node's cache of compiled WebAssembly",
+            "meshd.host.workers:COMPILED_BYTES_MAX",
+            "bytes",
         ),
         Limit("wheels in a Python environment", "protocols:WHEELS_MAX", "", "bad-requirement"),
         Limit("platforms for which a job has wheels", "protocols:PLATFORMS_MAX"),
         Limit("a script for `meshd run`", "meshd.cli:SCRIPT_BYTES_MAX", "bytes", "bad-script"),
-        Limit("seconds to compile one module", "meshd.workers:COMPILE_S_MAX", "", "bad-module"),
+        Limit(
+            "seconds to compile one module", "meshd.host.workers:COMPILE_S_MAX", "", "bad-module"
+        ),
         Limit(
             "memory to compile one module",
-            "meshd.workers:COMPILER_BYTES_MAX",
+            "meshd.host.workers:COMPILER_BYTES_MAX",
             "bytes",
             "bad-module",
         ),
-        Limit("models that a worker process keeps loaded", "meshd.workers:MODELS_MAX"),
+        Limit("models that a worker process keeps loaded", "meshd.host.workers:MODELS_MAX"),
         Limit(
             "total size of the models that a worker process keeps loaded",
-            "meshd.workers:BYTES_MAX",
+            "meshd.host.workers:BYTES_MAX",
             "bytes",
         ),
     ),
     "Executors": (
         Limit("executors on one daemon", "meshd.daemon:EXECUTORS_MAX", "", "executors-full"),
-        Limit("workers of one executor", "meshd.api:WORKERS_MAX"),
-        Limit("workers that one call may kill", "meshd.executor:KILLS_MAX", "", "worker-killed"),
+        Limit("workers of one executor", "meshd.daemon.api:WORKERS_MAX"),
+        Limit(
+            "workers that one call may kill", "meshd.apps.executor:KILLS_MAX", "", "worker-killed"
+        ),
     ),
     "Blobs": (
         Limit("size of one blob", "protocols:BLOB_BYTES_MAX", "bytes", "blob-too-large"),
@@ -192,30 +225,47 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "bytes",
             "blob-too-large",
         ),
-        Limit("blobs pinned with `meshd blob keep`", "meshd.blobs:KEPT_MAX", "", "kept-full"),
-        Limit("blob downloads in progress", "meshd.blobs:FETCHES_MAX", "", "fetches-full"),
-        Limit("concurrent blob downloads from one node (others wait)", "meshd.blobs:FROM_ONE_MAX"),
+        Limit(
+            "blobs pinned with `meshd blob keep`", "meshd.network.blobs:KEPT_MAX", "", "kept-full"
+        ),
+        Limit("blob downloads in progress", "meshd.network.blobs:FETCHES_MAX", "", "fetches-full"),
+        Limit(
+            "concurrent blob downloads from one node (others wait)",
+            "meshd.network.blobs:FROM_ONE_MAX",
+        ),
     ),
     "Links and gossip": (
         Limit(
             "size of one frame on a link", "protocols:FRAME_BYTES_MAX", "bytes", "frame-too-long"
         ),
         Limit(
-            "links of one daemon", "meshd.adapters:TransportLimits.links_max", "", "too-many-links"
+            "links of one daemon",
+            "meshd.host.adapters:TransportLimits.links_max",
+            "",
+            "too-many-links",
         ),
         Limit(
-            "connections with one peer", "meshd.adapters:TransportLimits.connections_per_node_max"
+            "connections with one peer",
+            "meshd.host.adapters:TransportLimits.connections_per_node_max",
         ),
-        Limit("libp2p ping streams that keep a connection open", "meshd.adapters.libp2p:PINGS_MAX"),
-        Limit("libp2p streams with one peer", "meshd.adapters:STREAMS_PER_PEER_MAX"),
-        Limit("unread data received from one peer", "meshd.adapters:UNREAD_PER_PEER_MAX", "bytes"),
         Limit(
-            "standing links (`meshd connect`)", "meshd.forwarding:STANDING_MAX", "", "standing-full"
+            "libp2p ping streams that keep a connection open",
+            "meshd.host.adapters.libp2p:PINGS_MAX",
         ),
-        Limit("bootstrap nodes", "meshd.forwarding:BOOTSTRAP_MAX", "", "bootstrap-full"),
+        Limit("libp2p streams with one peer", "meshd.host.adapters:STREAMS_PER_PEER_MAX"),
+        Limit(
+            "unread data received from one peer", "meshd.host.adapters:UNREAD_PER_PEER_MAX", "bytes"
+        ),
+        Limit(
+            "standing links (`meshd connect`)",
+            "meshd.network.forwarding:STANDING_MAX",
+            "",
+            "standing-full",
+        ),
+        Limit("bootstrap nodes", "meshd.network.forwarding:BOOTSTRAP_MAX", "", "bootstrap-full"),
         Limit(
             "added addresses of one bootstrap node; a further one replaces the oldest",
-            "meshd.forwarding:SEED_ADDRESSES_MAX",
+            "meshd.network.forwarding:SEED_ADDRESSES_MAX",
         ),
         Limit(
             "received frames queued for processing, before backpressure pauses the links",
@@ -231,10 +281,12 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "meshd.daemon:UNCOMMITTED_BYTES_MAX",
             "bytes",
         ),
-        Limit("nodes that are remembered for dialling back", "meshd.forwarding:CALLERS_MAX"),
+        Limit(
+            "nodes that are remembered for dialling back", "meshd.network.forwarding:CALLERS_MAX"
+        ),
         Limit(
             "signed statements in the gossip table",
-            "meshd.gossip:TABLE_MAX",
+            "meshd.network.gossip:TABLE_MAX",
             "",
             "gossip-table-full",
         ),
@@ -242,16 +294,23 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
     "Requests": (
         Limit(
             "body of a control API request, other than a blob",
-            "meshd.api:BODY_BYTES_MAX",
+            "meshd.daemon.api:BODY_BYTES_MAX",
             "bytes",
             "body-too-large",
         ),
-        Limit("query string of a request", "meshd.api:QUERY_BYTES_MAX", "bytes", "bad-request"),
-        Limit("clients that follow the event log", "meshd.api:FOLLOWERS_MAX", "", "watchers-full"),
+        Limit(
+            "query string of a request", "meshd.daemon.api:QUERY_BYTES_MAX", "bytes", "bad-request"
+        ),
+        Limit(
+            "clients that follow the event log",
+            "meshd.daemon.api:FOLLOWERS_MAX",
+            "",
+            "watchers-full",
+        ),
         Limit(
             "clients blocked on each of mail, receipts, jobs and logs (at most an eighth of the "
             "open file limit)",
-            "meshd.api:WAITERS_MAX",
+            "meshd.daemon.api:WAITERS_MAX",
             "",
             "watchers-full",
         ),
@@ -263,39 +322,59 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         ),
         Limit("daemons of `meshd local up`", "meshd.cli:LOCAL_NODES_MAX", "", "usage"),
         Limit("events retained for `meshd events`", "meshd.daemon:ROWS_MAX"),
-        Limit("concurrent requests from libp2p clients", "meshd.adapters:REQUESTS_MAX", "", "busy"),
         Limit(
-            "concurrent requests from one libp2p client",
-            "meshd.adapters:REQUESTS_PER_PEER_MAX",
+            "concurrent requests from libp2p clients",
+            "meshd.host.adapters:REQUESTS_MAX",
             "",
             "busy",
         ),
-        Limit("concurrent blob uploads from libp2p clients", "meshd.adapters:PUTS_MAX", "", "busy"),
+        Limit(
+            "concurrent requests from one libp2p client",
+            "meshd.host.adapters:REQUESTS_PER_PEER_MAX",
+            "",
+            "busy",
+        ),
+        Limit(
+            "concurrent blob uploads from libp2p clients",
+            "meshd.host.adapters:PUTS_MAX",
+            "",
+            "busy",
+        ),
     ),
     "Constellations and routes": (
-        Limit("satellites in a constellation", "meshd.sky:SATELLITES_MAX", "", "bad-shell"),
-        Limit("distance of a screening", "meshd.conjunctions:DISTANCE_KM_MAX", "km", "usage"),
+        Limit("satellites in a constellation", "meshd.orbits.sky:SATELLITES_MAX", "", "bad-shell"),
+        Limit(
+            "distance of a screening", "meshd.queries.conjunctions:DISTANCE_KM_MAX", "km", "usage"
+        ),
         Limit("planned outages of one node", "protocols:OUTAGES_MAX", "", "outages-full"),
         Limit("reason for an outage", "protocols:REASON_BYTES_MAX", "bytes", "bad-outage"),
         Limit("nodes with planned outages", "meshd.routing:SCHEDULES_MAX", ""),
-        Limit("period of a screening", "meshd.conjunctions:SCREENING_DAYS_MAX", "days", "usage"),
         Limit(
-            "element sets in one file", "meshd.sky:CATALOG_ELEMENTS_MAX", "", "catalog-too-large"
+            "period of a screening",
+            "meshd.queries.conjunctions:SCREENING_DAYS_MAX",
+            "days",
+            "usage",
+        ),
+        Limit(
+            "element sets in one file",
+            "meshd.orbits.sky:CATALOG_ELEMENTS_MAX",
+            "",
+            "catalog-too-large",
         ),
         Limit(
             "state vectors in all ephemerides together",
-            "meshd.sky:STATES_MAX",
+            "meshd.orbits.sky:STATES_MAX",
             "",
             "ephemeris-too-large",
         ),
         Limit(
             "satellites up to which a constellation of several shells uses the `fitted` policy by "
             "default",
-            "meshd.contacts:FITTED_MAX",
+            "meshd.orbits.contacts:FITTED_MAX",
         ),
         Limit(
             "acquisition time under the `lattice` policy",
-            "meshd.contacts:LATTICE_ACQUISITION_MAX_NS",
+            "meshd.orbits.contacts:LATTICE_ACQUISITION_MAX_NS",
             "ns",
             "bad-policy",
         ),
@@ -313,13 +392,13 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         ),
         Limit(
             "period of `meshd topology` on a lattice",
-            "meshd.lattice:TOPOLOGY_SPAN_MAX_NS",
+            "meshd.orbits.lattice:TOPOLOGY_SPAN_MAX_NS",
             "ns",
             "bad-duration",
         ),
         Limit(
             "GeoJSON file of a region",
-            "meshd.adapters:GEOJSON_BYTES_MAX",
+            "meshd.host.adapters:GEOJSON_BYTES_MAX",
             "bytes",
             "unreadable-file",
         ),
@@ -329,37 +408,47 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "",
             "bad-region",
         ),
-        Limit("degrees of a region's border", "meshd.sky:BORDER_DEG_MAX", "", "bad-region"),
+        Limit("degrees of a region's border", "meshd.orbits.sky:BORDER_DEG_MAX", "", "bad-region"),
         Limit(
             "period of `meshd region show` on a lattice",
-            "meshd.lattice:REGION_SPAN_MAX_NS",
+            "meshd.orbits.lattice:REGION_SPAN_MAX_NS",
             "ns",
             "bad-duration",
         ),
         Limit(
             "satellites of a lattice over a queried region at once",
-            "meshd.lattice:OVERHEAD_MAX",
+            "meshd.orbits.lattice:OVERHEAD_MAX",
             "",
             "bad-region",
         ),
         Limit(
             "passes over a region that are listed on a lattice, by an estimate",
-            "meshd.lattice:PASSES_MAX",
+            "meshd.orbits.lattice:PASSES_MAX",
             "",
             "bad-duration",
         ),
-        Limit("contacts in one contact plan", "meshd.contacts:CONTACTS_MAX", "", "plan-too-large"),
-        Limit("lines in an ION contact plan", "meshd.interchange:LINES_MAX", "", "plan-too-large"),
-        Limit("time span of one query", "meshd.contacts:SPAN_MAX_NS", "ns", "bad-duration"),
+        Limit(
+            "contacts in one contact plan",
+            "meshd.orbits.contacts:CONTACTS_MAX",
+            "",
+            "plan-too-large",
+        ),
+        Limit(
+            "lines in an ION contact plan",
+            "meshd.queries.interchange:LINES_MAX",
+            "",
+            "plan-too-large",
+        ),
+        Limit("time span of one query", "meshd.orbits.contacts:SPAN_MAX_NS", "ns", "bad-duration"),
         Limit(
             "memory budgeted for a contact plan, per site and hour",
-            "meshd.adapters:SITE_HOUR_BYTES",
+            "meshd.host.adapters:SITE_HOUR_BYTES",
             "bytes",
             "plan-too-large",
         ),
         Limit(
             "size of an orbit file after decompression",
-            "meshd.adapters:FILE_BYTES_MAX",
+            "meshd.host.adapters:FILE_BYTES_MAX",
             "bytes",
             "unreadable-file",
         ),
@@ -384,7 +473,7 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit("alternative routes (`--k`)", "meshd.routing:ALTERNATIVES_MAX", "", "bad-count"),
         Limit(
             "how far in the future new orbital elements may take effect",
-            "meshd.sky:AHEAD_MAX_NS",
+            "meshd.orbits.sky:AHEAD_MAX_NS",
             "ns",
             "bad-time",
         ),
@@ -393,9 +482,16 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit("models that one daemon controls", "meshd.daemon:MODELS_MAX", "", "services-full"),
         Limit("standby controllers of one model", "protocols:STANDBYS_MAX"),
         Limit("models for which one daemon is a standby controller", "meshd.daemon:GROUPS_MAX"),
-        Limit("ended models that one daemon remembers", "meshd.serving:TOMBSTONES_MAX"),
-        Limit("places over which one model is served", "meshd.api:PLACES_MAX", "", "bad-request"),
-        Limit("daemons that use one model", "meshd.serving:CLIENTS_MAX", "", "not-running"),
+        Limit("ended models that one daemon remembers", "meshd.apps.serving.logic:TOMBSTONES_MAX"),
+        Limit(
+            "places over which one model is served",
+            "meshd.daemon.api:PLACES_MAX",
+            "",
+            "bad-request",
+        ),
+        Limit(
+            "daemons that use one model", "meshd.apps.serving.logic:CLIENTS_MAX", "", "not-running"
+        ),
         Limit("pipeline stages of a language model", "protocols:MODEL_STAGES_MAX", "", "bad-model"),
         Limit(
             "size of an unsplit model, or of one stage",
@@ -419,7 +515,9 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "",
             "bad-request",
         ),
-        Limit("frames that one client has in flight", "meshd.api:WINDOW_MAX", "", "bad-request"),
+        Limit(
+            "frames that one client has in flight", "meshd.daemon.api:WINDOW_MAX", "", "bad-request"
+        ),
         Limit(
             "frame streams and chat responses in progress at one daemon",
             "meshd.daemon:SESSIONS_MAX",
@@ -435,15 +533,17 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit("requests queued at one replica", "meshd.daemon:QUEUED_MAX", "", "replica-busy"),
         Limit(
             "chat responses that one stage generates concurrently",
-            "meshd.serving:ANSWERS_MAX",
+            "meshd.apps.serving.logic:ANSWERS_MAX",
         ),
         Limit(
             "requests to one language model that wait at a daemon",
-            "meshd.serving:WAITING_ANSWERS_MAX",
+            "meshd.apps.serving.logic:WAITING_ANSWERS_MAX",
             "",
             "replica-busy",
         ),
-        Limit("KV caches at one stage, with retained prefixes", "meshd.serving:CACHES_MAX"),
+        Limit(
+            "KV caches at one stage, with retained prefixes", "meshd.apps.serving.logic:CACHES_MAX"
+        ),
         Limit(
             "choices in one request to a language model",
             "meshd.daemon:CHOICES_MAX",
@@ -465,7 +565,7 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit("unread data in one stream (the receive window)", "protocols:WINDOW_BYTES", "bytes"),
         Limit(
             "time without a response before a stream fails",
-            "meshd.streams:SILENCE_MAX_NS",
+            "meshd.network.streams:SILENCE_MAX_NS",
             "ns",
             "time-out",
         ),
@@ -514,7 +614,9 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit("lines in a Mahimahi trace", "sim.research:OPPORTUNITIES_MAX", "", "study-too-large"),
     ),
     "Operators": (
-        Limit("operators that one daemon trusts", "meshd.trust:OPERATORS_MAX", "", "bad-trust"),
+        Limit(
+            "operators that one daemon trusts", "meshd.core.trust:OPERATORS_MAX", "", "bad-trust"
+        ),
         Limit(
             "revoked certificates of one operator", "protocols:REVOKED_MAX", "", "revocations-full"
         ),

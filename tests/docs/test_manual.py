@@ -18,9 +18,9 @@ from typer.main import get_command
 
 import meshd.cli
 import sim.cli
-from meshd.adapters.trust_files import read_trust
-from meshd.config import Config
-from meshd.jobfiles.schema import Job
+from meshd.host.adapters.trust_files import read_trust
+from meshd.host.config import Config
+from meshd.host.jobfiles.schema import Job
 from sim.research.fleet.assumptions import parse_assumptions
 from sim.scenario.files import parse_scenario
 from tests.docs.blocks import BLOCKS, FENCE, PAGES, REASONS, ROOT

@@ -19,7 +19,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from meshd.adapters.terminal import NO_PROGRESS_VARIABLE
+from meshd.host.adapters.terminal import NO_PROGRESS_VARIABLE
 from tests import patience
 from tests.docs.blocks import BLOCKS, ROOT, Block, Step, blocks_in
 

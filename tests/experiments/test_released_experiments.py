@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.power import run_cost
+from meshd.scheduler.power import run_cost
 from protocols.types import SECOND, JobId
 from sim.experiment import load_script, open_scenario, run_experiment
 from sim.scenario.actions import Submit

@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from meshd.distribution import installed_version
+from meshd.base.distribution import installed_version
 from meshd.examples import DIGITS
-from meshd.kernels.cache import cache_folder
+from meshd.orbits.kernels.cache import cache_folder
 from tests import patience
 from tests.docs.blocks import BLOCKS, ROOT
 

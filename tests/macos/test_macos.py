@@ -69,7 +69,7 @@ def result_of(job: Job, home: Path, folder: Path) -> list[bytes]:
 def test_the_imitation_is_in_force() -> None:
     script = "import os, meshd.start as m; print(m.sys.platform, hasattr(os, 'fdatasync'))"
     assert run(sys.executable, "-c", script) == "darwin False"
-    script = "from meshd.workers.child import command; print(command._PEAK_UNIT_BYTES)"
+    script = "from meshd.host.workers.child import command; print(command._PEAK_UNIT_BYTES)"
     assert run(sys.executable, "-c", script) == "1"  # a constant that is set during the import
 
 

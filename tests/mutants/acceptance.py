@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from meshd.jobs.acceptance import Durability
-from meshd.jobs.checkpoints import Checkpoints
-from meshd.jobs.coordinator import JobCoordinator
-from meshd.jobs.incarnation import GuardianMemory
-from meshd.jobs.replicator import JobReplicator
-from meshd.jobs.scheduler import Scheduler
-from meshd.jobs.sink_failover import SinkFailover
-from meshd.replication.state import HardState
+from meshd.scheduler.jobs.acceptance import Durability
+from meshd.scheduler.jobs.checkpoints import Checkpoints
+from meshd.scheduler.jobs.coordinator import JobCoordinator
+from meshd.scheduler.jobs.incarnation import GuardianMemory
+from meshd.scheduler.jobs.replicator import JobReplicator
+from meshd.scheduler.jobs.scheduler import Scheduler
+from meshd.scheduler.jobs.sink_failover import SinkFailover
+from meshd.scheduler.replication.state import HardState
 from tests.mutants.registry import mutant, together_with
 
 

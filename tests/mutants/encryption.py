@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshd.forwarding.encryption import Encryption, Protection
+from meshd.network.forwarding.encryption import Encryption, Protection
 from tests.mutants.registry import mutant
 
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from meshd.power import energy_model as flow
-from meshd.power import solar_supply
-from meshd.power.energy_model import WorstCase
-from meshd.power.solar_supply import SolarSupply
+from meshd.scheduler.power import energy_model as flow
+from meshd.scheduler.power import solar_supply
+from meshd.scheduler.power.energy_model import WorstCase
+from meshd.scheduler.power.solar_supply import SolarSupply
 from tests.mutants.registry import mutant
 
 

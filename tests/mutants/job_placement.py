@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from meshd.placement.auction import Auctioneer
-from meshd.placement.slots import SlotSchedule
+from meshd.scheduler.placement.auction import Auctioneer
+from meshd.scheduler.placement.slots import SlotSchedule
 from tests.mutants.registry import mutant
 
 

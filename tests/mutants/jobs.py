@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from meshd.blobs import fetch as fetching
-from meshd.blobs.blobs import Blobs
-from meshd.blobs.fetch import BlobFetch
-from meshd.blobs.pins import PinSet
 from meshd.core import BlobUnwanted, Persist, ReportJob
-from meshd.jobs import coordinator as coordinating
-from meshd.jobs import leases as leasing
-from meshd.jobs import stages, verification
-from meshd.jobs.checkpoints import Checkpoints
-from meshd.jobs.coordinator import JobCoordinator
-from meshd.jobs.leases import Leases
-from meshd.jobs.shard_runner import ShardRunner
-from meshd.jobs.sink import Sink
-from meshd.jobs.states import Phase
-from meshd.jobs.store import JobStore
+from meshd.network.blobs import fetch as fetching
+from meshd.network.blobs.blobs import Blobs
+from meshd.network.blobs.fetch import BlobFetch
+from meshd.network.blobs.pins import PinSet
+from meshd.scheduler.jobs import coordinator as coordinating
+from meshd.scheduler.jobs import leases as leasing
+from meshd.scheduler.jobs import stages, verification
+from meshd.scheduler.jobs.checkpoints import Checkpoints
+from meshd.scheduler.jobs.coordinator import JobCoordinator
+from meshd.scheduler.jobs.leases import Leases
+from meshd.scheduler.jobs.shard_runner import ShardRunner
+from meshd.scheduler.jobs.sink import Sink
+from meshd.scheduler.jobs.states import Phase
+from meshd.scheduler.jobs.store import JobStore
 from protocols.bounds import WANT_BYTES_MAX
 from tests.mutants.registry import mutant
 

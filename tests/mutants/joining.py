@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from meshd.forwarding.planned_gaps import PlannedGaps
-from meshd.forwarding.seeds import Seeds
-from meshd.jobs.stealing import WorkStealing
+from meshd.network.forwarding.planned_gaps import PlannedGaps
+from meshd.network.forwarding.seeds import Seeds
+from meshd.scheduler.jobs.stealing import WorkStealing
 from tests.mutants.registry import mutant
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from meshd.core import Persist
-from meshd.letters.letters import Letters
-from meshd.letters.mailbox import Mailbox
-from meshd.letters.outbox import LetterOutbox
+from meshd.network.letters.letters import Letters
+from meshd.network.letters.mailbox import Mailbox
+from meshd.network.letters.outbox import LetterOutbox
 from tests.mutants.registry import mutant
 
 

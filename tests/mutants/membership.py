@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from meshd.core import LinkReady
-from meshd.forwarding.neighbours import Neighbours
-from meshd.membership.membership import Membership
+from meshd.network.forwarding.neighbours import Neighbours
+from meshd.network.membership.membership import Membership
 from meshd.routing.plan_router import PlanRouter
 from tests.mutants.registry import mutant
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from meshd.core import LinkReady, SendFrame
-from meshd.forwarding import forwarder as forwarding
-from meshd.forwarding.custody import CustodyStore
-from meshd.forwarding.dialing import DialBackoff
-from meshd.forwarding.forwarder import Forwarder
-from meshd.forwarding.neighbours import Neighbours
+from meshd.network.forwarding import forwarder as forwarding
+from meshd.network.forwarding.custody import CustodyStore
+from meshd.network.forwarding.dialing import DialBackoff
+from meshd.network.forwarding.forwarder import Forwarder
+from meshd.network.forwarding.neighbours import Neighbours
 from meshd.routing import router as routing
 from meshd.routing.router import Router
 from protocols.priority import Priority

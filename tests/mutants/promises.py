@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from meshd.core import Persist
-from meshd.jobs.sink import Sink
-from meshd.jobs.states import JobStatus
-from meshd.jobs.store import JobStore
-from meshd.letters import outbox
+from meshd.network.letters import outbox
+from meshd.scheduler.jobs.sink import Sink
+from meshd.scheduler.jobs.states import JobStatus
+from meshd.scheduler.jobs.store import JobStore
 from tests.mutants.registry import mutant
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from meshd.core import roster as rosters
-from meshd.gossip import gossip as gossiping
-from meshd.gossip.gossip import Gossip
-from meshd.gossip.peer import GossipPeer
-from meshd.gossip.table import TagIndex
+from meshd.network.gossip import gossip as gossiping
+from meshd.network.gossip.gossip import Gossip
+from meshd.network.gossip.peer import GossipPeer
+from meshd.network.gossip.table import TagIndex
 from protocols.tag import mark_of
 from tests.mutants.registry import mutant
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from meshd.jobs.replica import ReplicatedJob
-from meshd.replication.state import HardState
+from meshd.scheduler.jobs.replica import ReplicatedJob
+from meshd.scheduler.replication.state import HardState
 from tests.mutants.registry import mutant
 
 

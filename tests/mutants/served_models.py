@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from meshd.apps.serving.controller_groups import ControllerGroups
+from meshd.apps.serving.logic.failover import ControllerGroup
+from meshd.apps.serving.logic.frame_session import FrameSession
+from meshd.apps.serving.logic.tombstones import Tombstones
+from meshd.apps.serving.name_conflicts import NameConflicts
+from meshd.apps.serving.replicas import LoadedPart, ReplicaHost
 from meshd.daemon.applications import streams
-from meshd.daemon.applications.controller_groups import ControllerGroups
-from meshd.daemon.applications.name_conflicts import NameConflicts
-from meshd.daemon.applications.replicas import LoadedPart, ReplicaHost
-from meshd.power.solar_supply import SolarSupply
-from meshd.serving.failover import ControllerGroup
-from meshd.serving.frame_session import FrameSession
-from meshd.serving.tombstones import Tombstones
-from meshd.streams.admission import Admission
-from meshd.streams.connection import Connection
+from meshd.network.streams.admission import Admission
+from meshd.network.streams.connection import Connection
+from meshd.scheduler.power.solar_supply import SolarSupply
 from tests.mutants.registry import mutant
 
 

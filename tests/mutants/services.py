@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from meshd.jobs.services import Services
+from meshd.scheduler.jobs.services import Services
 from tests.mutants.registry import mutant
 
 

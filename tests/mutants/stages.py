@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from meshd.jobs import stages
-from meshd.jobs.states import Phase
+from meshd.scheduler.jobs import stages
+from meshd.scheduler.jobs.states import Phase
 from tests.mutants.registry import mutant
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from meshd.trust import certificates, trust
-from meshd.trust.trust import Trust
+from meshd.core.trust import certificates, trust
+from meshd.core.trust.trust import Trust
 from protocols.certificate import Revocations
 from protocols.errors import ProtocolError
 from protocols.record import Orbit, Presence

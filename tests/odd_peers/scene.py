@@ -18,11 +18,11 @@ from msgspec.msgpack import encode
 
 import protocols
 from meshd.core import FrameReceived, SendFrame
-from meshd.jobs.replicated_rows import JobEnd
-from meshd.jobs.states import JobRow, JobStatus, Phase, ShardRow
-from meshd.sky.element_schedule import TICK_NS, orbit_of
-from meshd.sky.elements import Elements
-from meshd.stored_rows import check_rows
+from meshd.node.stored_rows import check_rows
+from meshd.orbits.sky.element_schedule import TICK_NS, orbit_of
+from meshd.orbits.sky.elements import Elements
+from meshd.scheduler.jobs.replicated_rows import JobEnd
+from meshd.scheduler.jobs.states import JobRow, JobStatus, Phase, ShardRow
 from protocols import receipt, record
 from protocols.blob import BlobMessage
 from protocols.bounds import ROW_BYTES_MAX

@@ -10,17 +10,17 @@ import pytest
 import trio
 from msgspec.msgpack import decode, encode
 
-from meshd.adapters.packet_auth import PairwiseMac
 from meshd.client.connection import Client, job_path
-from meshd.config import Config
-from meshd.contacts import build_plan, policy_for
-from meshd.contacts.plan_builder import update_plan
 from meshd.core import FrameReceived
-from meshd.sky import find_city, format_time, sky_from_catalog
-from meshd.sky.element_schedule import elements_of
-from meshd.sky.elements import make_catalog
-from meshd.trust.policy import TrustPolicy
-from meshd.trust.trust import Trust
+from meshd.core.trust.policy import TrustPolicy
+from meshd.core.trust.trust import Trust
+from meshd.host.adapters.packet_auth import PairwiseMac
+from meshd.host.config import Config
+from meshd.orbits.contacts import build_plan, policy_for
+from meshd.orbits.contacts.plan_builder import update_plan
+from meshd.orbits.sky import find_city, format_time, sky_from_catalog
+from meshd.orbits.sky.element_schedule import elements_of
+from meshd.orbits.sky.elements import make_catalog
 from protocols.errors import MeshError
 from protocols.letter import Letter
 from protocols.link import Bye, Hello, Instance

@@ -11,10 +11,10 @@ import pytest
 from msgspec.msgpack import decode, encode
 
 from meshd.core import FrameReceived, SendFrame
-from meshd.jobs import coordinator, replicated_rows, states
-from meshd.jobs.replicator import JobReplicator
-from meshd.jobs.states import JobStatus
-from meshd.stored_rows import SET_ASIDE_ROW
+from meshd.node.stored_rows import SET_ASIDE_ROW
+from meshd.scheduler.jobs import coordinator, replicated_rows, states
+from meshd.scheduler.jobs.replicator import JobReplicator
+from meshd.scheduler.jobs.states import JobStatus
 from protocols import features, record
 from protocols.forward import Hop, Packet, authentic
 from protocols.gossip import Records

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.jobs.dispatcher import LOOK_AGAIN_NS
+from meshd.scheduler.jobs.dispatcher import LOOK_AGAIN_NS
 from protocols.types import MICROSECOND, MILLISECOND, SECOND, Duration
 from sim.drivers import discrete_event, simulated_time
 from sim.drivers.mesh import Mesh

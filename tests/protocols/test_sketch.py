@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshd.workers.child.sketch import signs, sketch_of
+from meshd.host.workers.child.sketch import signs, sketch_of
 from protocols.sketch import SKETCHED_ARRAYS_MAX, SUMS, Sketch, alike
 from tests.protocols.test_spec_vectors import VECTORS, plain
 

@@ -23,11 +23,11 @@ from message_types import WRITTEN_OUT, describe
 from msgspec.inspect import StructType, TupleType, UnionType, VarTupleType, type_info
 
 import protocols
-from meshd.adapters.identity import Identity, verify
-from meshd.adapters.packet_auth import KeyAgreement, PairwiseMac
-from meshd.adapters.packet_cipher import PairwiseCipher
-from meshd.trust.certificates import seal, verify_certificate
-from meshd.trust.policy import Operator, TrustPolicy
+from meshd.core.trust.certificates import seal, verify_certificate
+from meshd.core.trust.policy import Operator, TrustPolicy
+from meshd.host.adapters.identity import Identity, verify
+from meshd.host.adapters.packet_auth import KeyAgreement, PairwiseMac
+from meshd.host.adapters.packet_cipher import PairwiseCipher
 from protocols import certificate as certificates
 from protocols import client, join, receipt, record, serve, stream
 from protocols.certificate import Certificate, SignedCertificate, decode_certificate
@@ -320,8 +320,8 @@ def codes_in_use() -> set[str]:
     ]
     paths = [path for package in packages for path in (ROOT / package).glob("*.py")]
     answers = (
-        "adapters/libp2p/client_requests.py",
-        "api/auth.py",
+        "host/adapters/libp2p/client_requests.py",
+        "daemon/api/auth.py",
         "daemon/handlers/clients.py",
         "daemon/handlers/jobs.py",
         "daemon/node_names.py",

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import trio
 
+from meshd.base.distribution import installed_version
 from meshd.cli import app as meshd
-from meshd.distribution import installed_version
 from meshd.examples import DIGITS
 from sim.cli import app as meshsim
 from sim.drivers.clocks import SimClock
@@ -59,6 +59,16 @@ def write(folder: Path) -> None:
         for path in folder.rglob(pattern):
             path.unlink()
     (folder / "surface.txt").write_text("\n".join(surface()) + "\n", encoding="utf-8")
+    (folder / "modules.txt").write_text("\n".join(module_names()) + "\n", encoding="utf-8")
+
+
+def module_names() -> list[str]:
+    """The dotted name of every module of this release. Experiments are scripts, not modules."""
+    root = HERE.parents[1]
+    paths = (path for name in ("meshd", "protocols", "sim") for path in (root / name).rglob("*.py"))
+    words = (path.relative_to(root).with_suffix("").parts for path in paths)
+    modules = (each for each in words if not {"experiments", "web"}.intersection(each))
+    return sorted(".".join(each).removesuffix(".__init__") for each in modules)
 
 
 def write_home(target: Path) -> None:

@@ -10,8 +10,8 @@ import msgspec
 import protocols
 from meshd.core import Event, FrameReceived, LinkUp, Started
 from meshd.core.revision import REVISION
-from meshd.node import Node, NodeConfig
-from meshd.recording import MAGIC, BlockWriter, Journal, RecordingHeader
+from meshd.node.node import Node, NodeConfig
+from meshd.node.recording import MAGIC, BlockWriter, Journal, RecordingHeader
 from protocols.link import VERSION, Bye, Hello
 from protocols.types import SECOND, LinkId, NodeId
 from sim.engine.identity import modelled_authenticator, modelled_signer, modelled_verifier

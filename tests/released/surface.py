@@ -18,9 +18,9 @@ import meshd.cli
 import meshd.client
 import protocols.errors
 import sim.cli
-from meshd.config import Config
-from meshd.daemon.api import describe
-from meshd.jobfiles.schema import Job
+from meshd.daemon.operations import describe
+from meshd.host.config import Config
+from meshd.host.jobfiles.schema import Job
 from sim.experiment import ExperimentMesh
 from sim.scenario.schema import Scenario
 

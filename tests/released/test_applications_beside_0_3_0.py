@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from meshd.apps.serving.model_names import MODELS_FILE
 from meshd.daemon.applications.opening_log import OPENINGS_FILE
-from meshd.daemon.model_names import MODELS_FILE
 from meshd.examples import DIGITS
 from tests.cli.conftest import meshd
 from tests.patience import HUNG_S, until

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from protocols.errors import MeshError
+from tests.apps.serving.tiny_decoders import write_decoder
 from tests.cli.conftest import meshd
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh
-from tests.serving.tiny_decoders import write_decoder
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]
 

@@ -14,8 +14,8 @@ import pytest
 
 from meshd.client import Job
 from tests.cli.conftest import meshd
+from tests.node.recording.relayed_secrets import SECRETS, reaches, secrets_in, send_secrets
 from tests.patience import HUNG_S, until
-from tests.recording.relayed_secrets import SECRETS, reaches, secrets_in, send_secrets
 from tests.released.mixed_mesh import MixedMesh
 
 pytestmark = pytest.mark.long

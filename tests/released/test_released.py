@@ -11,13 +11,13 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
-from meshd.adapters.identity import verify
+from meshd.base.distribution import installed_version
 from meshd.cli import app as meshd
 from meshd.client import Mesh
 from meshd.client.connection import Client
-from meshd.distribution import installed_version
 from meshd.examples import DIGITS
-from meshd.recording import events_of, read
+from meshd.host.adapters.identity import verify
+from meshd.node.recording import events_of, read
 from protocols.cid import cid_of
 from protocols.features import NODE_FEATURES, V4
 from sim import released_wording

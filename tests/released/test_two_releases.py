@@ -12,16 +12,16 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from meshd.adapters.clock import MissionClock
 from meshd.client import Job
 from meshd.examples import DIGITS
-from meshd.sky import format_time
+from meshd.host.adapters.clock import MissionClock
+from meshd.orbits.sky import format_time
 from protocols.errors import MeshError
 from sim.scenario.files import EXPERIMENTS
+from tests.apps.serving.tiny_decoders import WORDS, reference_logits, write_decoder, write_tokenizer
 from tests.cli.conftest import meshd
 from tests.patience import until
 from tests.released.mixed_mesh import RELEASES, MixedMesh
-from tests.serving.tiny_decoders import WORDS, reference_logits, write_decoder, write_tokenizer
 
 pytestmark = pytest.mark.long
 

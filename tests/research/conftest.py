@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from meshd.offline import OfflineSource
+from meshd.host.offline import OfflineSource
 from sim.cli import app
 from sim.report.paper_figures import PaperFigure
 from sim.research.study import Study, open_study

@@ -11,8 +11,8 @@ import pytest
 from msgspec.structs import asdict, replace
 from scipy import stats
 
-from meshd.adapters.access_files import format_access, read_access
-from meshd.contacts.access_profile import TICK_NS, AccessLink, AccessProfile
+from meshd.host.adapters.access_files import format_access, read_access
+from meshd.orbits.contacts.access_profile import TICK_NS, AccessLink, AccessProfile
 from protocols.errors import InputError
 from protocols.types import HOUR, MILLISECOND, SECOND
 from sim.research.access_fit import fit_access, group_medians

@@ -15,20 +15,27 @@ import numpy as np
 import pytest
 from scipy.spatial.distance import cdist
 
-from meshd.contacts import build_plan
-from meshd.contacts.link_policy import policy_for
-from meshd.jobs.verification import majority_output, rule_of
-from meshd.power.energy_model import PowerLoad, PowerState, worst_case
-from meshd.power.radiation import upset_rate_factor
-from meshd.power.solar_supply import SolarSupply
-from meshd.power.spacecraft import Spacecraft
-from meshd.power.sunlight import SimulatedSun
-from meshd.sky import WALKER_EPOCH, GroundStation, Shell, parse_time, shells_of, sky_from_shells
-from meshd.sky.places import point_of
-from meshd.sky.propagate import EARTH_RADIUS_KM, sun_synchronous_deg
-from meshd.sky.secular import propagator_of_shells
-from meshd.sky.sun import sun_direction, sunlight_margin_km
-from meshd.sky.timescale import DAY, FloatArray
+from meshd.orbits.contacts import build_plan
+from meshd.orbits.contacts.link_policy import policy_for
+from meshd.orbits.sky import (
+    WALKER_EPOCH,
+    GroundStation,
+    Shell,
+    parse_time,
+    shells_of,
+    sky_from_shells,
+)
+from meshd.orbits.sky.places import point_of
+from meshd.orbits.sky.propagate import EARTH_RADIUS_KM, sun_synchronous_deg
+from meshd.orbits.sky.secular import propagator_of_shells
+from meshd.orbits.sky.sun import sun_direction, sunlight_margin_km
+from meshd.orbits.sky.timescale import DAY, FloatArray
+from meshd.scheduler.jobs.verification import majority_output, rule_of
+from meshd.scheduler.power.energy_model import PowerLoad, PowerState, worst_case
+from meshd.scheduler.power.radiation import upset_rate_factor
+from meshd.scheduler.power.solar_supply import SolarSupply
+from meshd.scheduler.power.spacecraft import Spacecraft
+from meshd.scheduler.power.sunlight import SimulatedSun
 from protocols.types import MINUTE, SECOND
 from sim.research.fleet import crowding, heat, lifetime, night_sky, power
 from sim.research.fleet.assumptions import DEFAULTS, AssumptionReader, with_value

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from meshd.sky.hypatia_presets import HYPATIA_PRESETS
-from meshd.sky.walker import check_shell
+from meshd.orbits.sky.hypatia_presets import HYPATIA_PRESETS
+from meshd.orbits.sky.walker import check_shell
 from protocols.errors import InputError
 from sim.cli import app
 from sim.research.fleet.assumptions import DEFAULTS, assumptions_toml, parse_assumptions

@@ -16,7 +16,7 @@ from fontTools.ttLib import TTFont
 from matplotlib.figure import Figure
 from scipy import stats
 
-from meshd.offline import OfflineSource
+from meshd.host.offline import OfflineSource
 from protocols.errors import InputError, NotFound
 from protocols.types import SECOND
 from sim import results

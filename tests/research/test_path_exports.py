@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from meshd.offline import OfflineSource
+from meshd.host.offline import OfflineSource
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND
 from sim.research.emulators import export_trace

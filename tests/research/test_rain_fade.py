@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from meshd.sky import find_city
+from meshd.orbits.sky import find_city
 from protocols.errors import InputError
 from sim.research.network import network_at
 from sim.research.rain import Rain, SlantPath, parse_rain, rain_height_km

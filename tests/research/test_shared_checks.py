@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.intake.tables import TableRow, read_table
+from meshd.base.intake.tables import TableRow, read_table
 from sim.research.inputs import (
     IN_KM,
     IN_MS,

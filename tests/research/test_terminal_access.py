@@ -13,8 +13,8 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from meshd.sky import GroundStation, find_city, great_circle_km, parse_time
-from meshd.sky.stations import ecef_km, geodetic
+from meshd.orbits.sky import GroundStation, find_city, great_circle_km, parse_time
+from meshd.orbits.sky.stations import ecef_km, geodetic
 from protocols.errors import InputError
 from protocols.types import HOUR, MILLISECOND, SECOND
 from sim.research.access import AccessModel, slot_edges, slots_of

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from meshd.sky import parse_time
+from meshd.orbits.sky import parse_time
 from protocols.errors import InputError
 from sim.research import track_files, traffic
 from sim.research.demand import read_demand

@@ -14,7 +14,7 @@ from typing import Any
 import networkx
 import pytest
 
-from meshd.offline import OfflineSource
+from meshd.host.offline import OfflineSource
 from protocols.types import SECOND
 from sim.report.study_folder import Findings
 from sim.research.study import Study

@@ -11,11 +11,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshd.contacts import ContactPlan, FixedLightTimes, build_plan, plan_from_contacts, policy_for
+from meshd.orbits.contacts import (
+    ContactPlan,
+    FixedLightTimes,
+    build_plan,
+    plan_from_contacts,
+    policy_for,
+)
+from meshd.orbits.sky import Kind, find_city, parse_time, sky_from_preset
 from meshd.routing import ArrivalHop, Overlay, earliest_arrival
 from meshd.routing.earliest_arrival import earliest_arrival_at
 from meshd.routing.graph import graph_of
-from meshd.sky import Kind, find_city, parse_time, sky_from_preset
 from protocols.types import HOUR, MINUTE, SECOND
 
 T0 = parse_time("2026-06-28T12:00:00Z")

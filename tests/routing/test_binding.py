@@ -5,9 +5,9 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.contacts import plan_from_contacts
 from meshd.core import PlanLoaded, RosterLoaded, StatementAccepted
 from meshd.core.roster import Member, Roster
+from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.node_index import NodeIndex, index_nodes, index_roster
 from meshd.routing.plan_router import PlanRouter
 from protocols.record import Presence

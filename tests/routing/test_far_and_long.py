@@ -11,20 +11,20 @@ import networkx
 import pytest
 from skyfield.api import EarthSatellite, load, wgs84
 
-from meshd.contacts import build_plan, plan_from_contacts, policy_for, policy_with
-from meshd.interchange.czml import write_czml
-from meshd.routing import answer
-from meshd.routing.query import RouteQuery, answer_instant, answer_timeline
-from meshd.sky import Elements, find_city, parse_time, sky_from_preset
-from meshd.sky.timescale import DAY
+from meshd.orbits.contacts import build_plan, plan_from_contacts, policy_for, policy_with
+from meshd.orbits.sky import Elements, find_city, parse_time, sky_from_preset
+from meshd.orbits.sky.timescale import DAY
+from meshd.queries import answer
+from meshd.queries.interchange.czml import write_czml
+from meshd.queries.query import RouteQuery, answer_instant, answer_timeline
 from protocols.errors import MeshError
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.experiment import run_experiment
 from sim.outcomes.result import summarize_run
 from sim.scenario.files import ScenarioFile, scenario_from_mapping
 from tests.cli.conftest import meshd
-from tests.sky.orbit_tables import LOW, OEM, T0, omm
-from tests.sky.test_files_as_saved import LINES, TLE, loaded
+from tests.orbits.sky.orbit_tables import LOW, OEM, T0, omm
+from tests.orbits.sky.test_files_as_saved import LINES, TLE, loaded
 
 START = "2025-09-23T07:00:00Z"
 """Start of the predictions, close to the epoch of the test catalogue."""

@@ -9,11 +9,11 @@ import pytest
 from scipy.sparse import csr_matrix
 from scipy.sparse.csgraph import dijkstra
 
-from meshd.contacts import ContactPlan, build_plan, policy_for
-from meshd.routing.query import FIBRE_INDEX
+from meshd.orbits.contacts import ContactPlan, build_plan, policy_for
+from meshd.orbits.sky import great_circle_km, sky_from_preset
+from meshd.orbits.sky.hypatia_presets import HYPATIA_EPOCH, hypatia_stations
+from meshd.queries.query import FIBRE_INDEX
 from meshd.routing.shortest_path import snapshot_route
-from meshd.sky import great_circle_km, sky_from_preset
-from meshd.sky.hypatia_presets import HYPATIA_EPOCH, hypatia_stations
 from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S
 
 pytestmark = pytest.mark.long

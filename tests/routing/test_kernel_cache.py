@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 import meshd
-from meshd import kernels
-from meshd.adapters import compiler
-from meshd.contacts import build_plan, policy_with
-from meshd.kernels import all_kernels, cache, kernel
-from meshd.routing.warm_up import WINDOW
-from meshd.sky import find_city, sky_from_preset
+from meshd.host.adapters import compiler
+from meshd.orbits import kernels
+from meshd.orbits.contacts import build_plan, policy_with
+from meshd.orbits.kernels import all_kernels, cache, kernel
+from meshd.orbits.sky import find_city, sky_from_preset
+from meshd.queries.warm_up import WINDOW
 
 ROOT = Path(meshd.__file__).parents[1]
 """Root of the repository, from which subprocesses import meshd."""
@@ -136,15 +136,15 @@ FIRST_ROUTES = """
 import sys
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
-from meshd.routing.warm_up import load_compiled
-from meshd.sky import WALKER_EPOCH, find_city, sky_from_preset
+from meshd.queries.warm_up import load_compiled
+from meshd.orbits.sky import WALKER_EPOCH, find_city, sky_from_preset
 from meshd.core import StatementAccepted, LinkReady, PlanLoaded
-from meshd.contacts import build_plan, policy_for
+from meshd.orbits.contacts import build_plan, policy_for
 from protocols.record import Presence
 from protocols.types import MINUTE, LinkId, NodeId
 
 def read():
-    from meshd.kernels import all_kernels
+    from meshd.orbits.kernels import all_kernels
     return sum(len(each.signatures) for each in all_kernels().values())
 
 load_compiled()
@@ -186,7 +186,7 @@ def paths():
 
 plain = paths()
 print("numba" in sys.modules)
-import meshd.kernels.jit
+import meshd.orbits.kernels.jit
 print(plain == paths(), sum(map(bool, plain)) > 1000)
 """
 """A script that searches a mesh of standing links without Numba, and then with it."""

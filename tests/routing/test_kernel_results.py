@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 from numba.core.registry import CPUDispatcher
 
-import meshd.kernels
+import meshd.orbits.kernels
 
 KERNELS = [
     function
-    for function in meshd.kernels.all_kernels().values()
+    for function in meshd.orbits.kernels.all_kernels().values()
     if function.targetoptions.get("_nrt", True)  # only other kernels call an inner kernel
 ]
 """The kernels that Python code calls, as opposed to inner kernels."""

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-import meshd.kernels
+import meshd.orbits.kernels
 
-KERNELS = sorted(Path(meshd.kernels.__file__).parent.glob("[a-z]*.py"))
+KERNELS = sorted(Path(meshd.orbits.kernels.__file__).parent.glob("[a-z]*.py"))
 """The source files of the kernels."""
 
 PLAIN = {"int", "float", "bool", "None", "Vector", "SitePosition", "np.uint64"}

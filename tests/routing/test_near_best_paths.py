@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from scipy.sparse import csr_matrix
 from scipy.sparse.csgraph import dijkstra
 
-from meshd.kernels.near_shortest_paths import Arcs, costs_to
+from meshd.orbits.kernels.near_shortest_paths import Arcs, costs_to
 
 
 @given(st.integers(0, 2**32), st.integers(2, 40), st.sampled_from([0.5, 3.0, np.inf]))

@@ -7,16 +7,16 @@ from random import Random
 import msgspec
 import pytest
 
-from meshd.adapters.identity import Identity, verify
-from meshd.contacts import plan_from_contacts
-from meshd.contacts.interruptions import Interruption, interrupted
 from meshd.core import StatementAccepted
 from meshd.core.roster import Member
+from meshd.core.trust.certificates import seal
+from meshd.core.trust.policy import Operator, TrustPolicy
+from meshd.core.trust.trust import Trust
+from meshd.host.adapters.identity import Identity, verify
+from meshd.orbits.contacts import plan_from_contacts
+from meshd.orbits.contacts.interruptions import Interruption, interrupted
+from meshd.queries.query import RouteQuery, answer_instant
 from meshd.routing.outages import Outages
-from meshd.routing.query import RouteQuery, answer_instant
-from meshd.trust.certificates import seal
-from meshd.trust.policy import Operator, TrustPolicy
-from meshd.trust.trust import Trust
 from protocols.certificate import Certificate
 from protocols.errors import InputError, ProtocolError
 from protocols.outage import OUTAGES_MAX, REASON_BYTES_MAX, OutageSchedule, PlannedOutage

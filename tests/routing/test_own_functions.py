@@ -16,14 +16,14 @@ import pytest
 from typer.testing import CliRunner
 
 import protocols
-from meshd.adapters.user_files import read_user_function
-from meshd.contacts import ContactPlan, build_plan, policy_with
-from meshd.forwarding.handshake import check_functions
-from meshd.intake.functions import UserFunction
+from meshd.base.intake.functions import UserFunction
+from meshd.host.adapters.user_files import read_user_function
+from meshd.network.forwarding.handshake import check_functions
+from meshd.orbits.contacts import ContactPlan, build_plan, policy_with
+from meshd.orbits.sky import parse_time, sky_from_preset
+from meshd.orbits.sky.cities import find_city
 from meshd.routing.earliest_arrival import earliest_arrival
 from meshd.routing.own_rule import OwnRule, check_rule
-from meshd.sky import parse_time, sky_from_preset
-from meshd.sky.cities import find_city
 from protocols.errors import InputError, ProtocolError
 from protocols.forward import ExtendedPacket, Packet, path_of, with_path
 from protocols.link import VERSION, Hello

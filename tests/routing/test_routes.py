@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from meshd.contacts import plan_from_contacts
 from meshd.core import LinkReady, PlanLoaded, StatementAccepted
+from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from protocols.record import Presence

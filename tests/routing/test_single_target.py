@@ -11,12 +11,18 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshd.contacts import ContactPlan, FixedLightTimes, build_plan, plan_from_contacts, policy_for
-from meshd.kernels.earliest_arrival import ArrivalQuery
-from meshd.kernels.graph import FAR
+from meshd.orbits.contacts import (
+    ContactPlan,
+    FixedLightTimes,
+    build_plan,
+    plan_from_contacts,
+    policy_for,
+)
+from meshd.orbits.kernels.earliest_arrival import ArrivalQuery
+from meshd.orbits.kernels.graph import FAR
+from meshd.orbits.sky import WALKER_EPOCH, find_city, sky_from_preset
 from meshd.routing import Overlay, earliest_arrival
 from meshd.routing.earliest_arrival import arrival_bounds_at, earliest_arrival_at, search_to
-from meshd.sky import WALKER_EPOCH, find_city, sky_from_preset
 from protocols.types import MILLISECOND, MINUTE, SECOND
 
 limits = import_module("meshd.routing.earliest_arrival")  # a function shadows this module

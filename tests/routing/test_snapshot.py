@@ -9,9 +9,8 @@ from pathlib import Path
 import networkx
 import pytest
 
-from meshd.contacts import ContactPlan, build_plan, plan_from_contacts, policy_for
-from meshd.routing import plan_links, plan_route, snapshot_route, valid_until
-from meshd.sky import (
+from meshd.orbits.contacts import ContactPlan, build_plan, plan_from_contacts, policy_for
+from meshd.orbits.sky import (
     find_city,
     great_circle_km,
     parse_catalog,
@@ -19,6 +18,9 @@ from meshd.sky import (
     sky_from_catalog,
     sky_from_preset,
 )
+from meshd.queries.answer import plan_links, plan_route
+from meshd.queries.timeline import valid_until
+from meshd.routing import snapshot_route
 from protocols.errors import NotFound
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, SPEED_OF_LIGHT_KM_S
 

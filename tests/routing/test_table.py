@@ -9,12 +9,18 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshd.contacts import ContactPlan, FixedLightTimes, build_plan, plan_from_contacts, policy_for
 from meshd.core import LinkLost, LinkReady, PlanLoaded, StatementAccepted
+from meshd.orbits.contacts import (
+    ContactPlan,
+    FixedLightTimes,
+    build_plan,
+    plan_from_contacts,
+    policy_for,
+)
+from meshd.orbits.sky import WALKER_EPOCH, find_city, sky_from_preset
 from meshd.routing import Overlay, earliest_arrival
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.table import ForwardingEntry, TableRequest
-from meshd.sky import WALKER_EPOCH, find_city, sky_from_preset
 from protocols.record import Presence
 from protocols.types import MINUTE, SECOND, Instant, LinkId, NodeId
 

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.contacts import ContactPlan, plan_from_contacts
-from meshd.routing.query import parse_bytes, transfer_json
+from meshd.orbits.contacts import ContactPlan, plan_from_contacts
+from meshd.queries.query import parse_bytes, transfer_json
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND
 

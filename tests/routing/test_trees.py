@@ -13,14 +13,20 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshd.contacts import ContactPlan, FixedLightTimes, build_plan, plan_from_contacts, policy_for
-from meshd.kernels.graph import FAR, snapshot_at
-from meshd.kernels.light_time import light_between
-from meshd.kernels.next_hops import NOWHERE, UNREACHED, all_next_hops
-from meshd.kernels.shortest_path import RING_MAX, bucket_search, shift_for
+from meshd.orbits.contacts import (
+    ContactPlan,
+    FixedLightTimes,
+    build_plan,
+    plan_from_contacts,
+    policy_for,
+)
+from meshd.orbits.kernels.graph import FAR, snapshot_at
+from meshd.orbits.kernels.light_time import light_between
+from meshd.orbits.kernels.next_hops import NOWHERE, UNREACHED, all_next_hops
+from meshd.orbits.kernels.shortest_path import RING_MAX, bucket_search, shift_for
+from meshd.orbits.sky import WALKER_EPOCH, find_city, sky_from_preset
 from meshd.routing import snapshot_route, snapshot_tree
 from meshd.routing.graph import graph_at, graph_of
-from meshd.sky import WALKER_EPOCH, find_city, sky_from_preset
 from protocols.types import MILLISECOND, MINUTE, SECOND
 
 CITIES = ("London", "Sydney", "Tokyo", "Nairobi", "Quito", "Honolulu")

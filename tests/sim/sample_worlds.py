@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from functools import cache
 
-from meshd.contacts import ContactPlan, build_plan, plan_from_contacts, policy_for
-from meshd.jobs.shard_runner import WorkPolicy
-from meshd.sky import WALKER_EPOCH, find_city, sky_from_preset
+from meshd.orbits.contacts import ContactPlan, build_plan, plan_from_contacts, policy_for
+from meshd.orbits.sky import WALKER_EPOCH, find_city, sky_from_preset
+from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import MILLISECOND, MINUTE, SECOND, JobId

@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from meshd.contacts import plan_from_contacts
 from meshd.core import BootstrapAddressChanged, DrainChanged, Draining
-from meshd.forwarding import bootstrap
-from meshd.forwarding.planned_gaps import JOINED_ROW
-from meshd.jobs.shard_runner import WorkPolicy
-from meshd.power.spacecraft import spacecraft_named
+from meshd.network.forwarding import bootstrap
+from meshd.network.forwarding.planned_gaps import JOINED_ROW
+from meshd.orbits.contacts import plan_from_contacts
+from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.power.spacecraft import spacecraft_named
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import SECOND
 from sim.world import World, WorldOptions

@@ -19,7 +19,7 @@ from meshd.core import (
     PayloadLost,
     PayloadOffered,
 )
-from meshd.gossip.scope import NEIGHBOURHOOD_TTL_NS
+from meshd.network.gossip.scope import NEIGHBOURHOOD_TTL_NS
 from protocols.bounds import PAYLOAD_BYTES_MAX
 from protocols.cipher import is_encrypted
 from protocols.features import NODE_FEATURES, V4

@@ -17,9 +17,9 @@ from meshd.core import (
     Started,
     TimerFired,
 )
-from meshd.jobs.shard_runner import WorkPolicy
-from meshd.power.solar_supply import SolarSupply
-from meshd.power.spacecraft import SPACECRAFT
+from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.power.solar_supply import SolarSupply
+from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.priority import Priority
 from protocols.types import MILLISECOND, MINUTE, SECOND, JobId, LinkId, NodeId, PacketId
 from sim.engine.host import IDLE_WAKES_MAX, Host, MemoryBlobStore

@@ -6,10 +6,10 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
-from meshd.jobs import leases, sink_failover
-from meshd.jobs.shard_runner import RunState
-from meshd.sky.stations import EARTH_MEAN_RADIUS_KM, ground_points_deg
-from meshd.sky.sun import sun_direction, sunlight_margin_km
+from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM, ground_points_deg
+from meshd.orbits.sky.sun import sun_direction, sunlight_margin_km
+from meshd.scheduler.jobs import leases, sink_failover
+from meshd.scheduler.jobs.shard_runner import RunState
 from protocols.cid import cid_of
 from protocols.jobspec import PlacementSpec, RegionSpec
 from protocols.types import SECOND, JobId

@@ -9,12 +9,12 @@ from random import Random
 
 import pytest
 
-from meshd.contacts import ContactPlan, policy_with
 from meshd.core import FindPath, FrameReceived, LivenessHinted, PayloadOffered
-from meshd.gossip.scope import NEIGHBOURHOOD_TTL_NS
-from meshd.lattice import Avoid, PathFinder
+from meshd.network.gossip.scope import NEIGHBOURHOOD_TTL_NS
+from meshd.orbits.contacts import ContactPlan, policy_with
+from meshd.orbits.lattice import Avoid, PathFinder
+from meshd.orbits.sky import WALKER_EPOCH, find_city, sky_from_preset
 from meshd.routing.lattice_spec import LatticeSpec
-from meshd.sky import WALKER_EPOCH, find_city, sky_from_preset
 from protocols import LINK
 from protocols.bounds import HOP_LIMIT_MAX
 from protocols.forward import Hop, RoutedPacket, site_address

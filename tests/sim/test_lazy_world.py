@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
-from meshd.zones.layout import ROUND_NS, layout_of
+from meshd.scheduler.zones.layout import ROUND_NS, layout_of
 from protocols.types import MICROSECOND, MINUTE, SECOND
 from sim import lazy_world
 from sim.drivers.discrete_event import build_world

@@ -6,7 +6,7 @@ from itertools import pairwise
 
 from sample_worlds import LIGHT, START
 
-from meshd.contacts import plan_from_contacts
+from meshd.orbits.contacts import plan_from_contacts
 from protocols.types import SECOND, LinkId
 from sim.engine.medium import CABLE_RATE_BPS, OUTBOX_BYTES_MAX, Link, Medium, Transmission
 

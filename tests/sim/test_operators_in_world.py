@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from meshd.core import BootstrapAddressChanged, ElementsReceived, Publish, RecordsLoaded
-from meshd.sky.element_schedule import ORBIT_TTL_NS, TICK_NS, orbit_of
-from meshd.sky.elements import Elements
+from meshd.orbits.sky.element_schedule import ORBIT_TTL_NS, TICK_NS, orbit_of
+from meshd.orbits.sky.elements import Elements
 from protocols.certificate import Revocations, decode_certificate
 from protocols.record import Body, Record, Statement, sign
 from protocols.types import HOUR, MINUTE, SECOND, NodeId

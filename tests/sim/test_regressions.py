@@ -9,9 +9,9 @@ import pytest
 from sample_worlds import START, cabled, planned, submit
 
 from meshd.core import BlobWanted, JobCancelled, ShardFinished
-from meshd.jobs.shard_runner import WorkPolicy
-from meshd.jobs.states import JobStatus
-from meshd.power.spacecraft import SPACECRAFT
+from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.states import JobStatus
+from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.engine.modelled_shards import HostExecutor
 from sim.scenario.actions import ClearDisk, FillDisk, Serve, Swallow

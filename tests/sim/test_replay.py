@@ -13,18 +13,18 @@ import trio
 from click.testing import Result
 from typer.testing import CliRunner
 
-from meshd.adapters.identity import verify
-from meshd.config import Config
-from meshd.contacts import build_plan, policy_for
 from meshd.core import BlobStored, Effect, Event, JobSubmitted, PayloadArrived, PayloadOffered
 from meshd.daemon.daemon import Daemon
 from meshd.demo.fleet import DaemonFleet, open_fleet
-from meshd.forwarding.echo import Echo
-from meshd.jobs.coordinator import JobCoordinator
-from meshd.node import Node
-from meshd.recording import MAGIC, BlockWriter, RecordedEvent, RecordingHeader, read
-from meshd.recording.stream import frame_entry
-from meshd.sky import find_city, parse_time, sky_from_preset
+from meshd.host.adapters.identity import verify
+from meshd.host.config import Config
+from meshd.network.forwarding.echo import Echo
+from meshd.node.node import Node
+from meshd.node.recording import MAGIC, BlockWriter, RecordedEvent, RecordingHeader, read
+from meshd.node.recording.stream import frame_entry
+from meshd.orbits.contacts import build_plan, policy_for
+from meshd.orbits.sky import find_city, parse_time, sky_from_preset
+from meshd.scheduler.jobs.coordinator import JobCoordinator
 from protocols.errors import InputError
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import MINUTE, SECOND, Instant, JobId, PacketId

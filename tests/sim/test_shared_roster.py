@@ -7,7 +7,7 @@ from sample_worlds import IDLE, WORKER, iridium, iridium_plan, submit
 
 import protocols
 from meshd.core import SendFrame
-from meshd.jobs.states import JobStatus
+from meshd.scheduler.jobs.states import JobStatus
 from protocols.gossip import Digest, Records, Span
 from protocols.types import MICROSECOND, SECOND
 from sim.world import World, WorldOptions

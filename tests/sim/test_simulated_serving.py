@@ -10,8 +10,8 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from meshd.daemon.applications import controller_groups
-from meshd.power.spacecraft import spacecraft_named
+from meshd.apps.serving import controller_groups
+from meshd.scheduler.power.spacecraft import spacecraft_named
 from protocols.serve import ControlState
 from protocols.types import SECOND
 from sim.drivers.discrete_event import NodeMesh, run_mesh

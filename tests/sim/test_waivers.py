@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from meshd.replication.raft import RaftNode
+from meshd.scheduler.replication.raft import RaftNode
 from protocols.types import MINUTE, SECOND
 from sim.cli import app
 from sim.engine.random_streams import random_stream
@@ -23,7 +23,7 @@ from sim.invariants import liveness
 from sim.invariants.invariant import Violation
 from sim.invariants.waivers import Waiver, waivers_in
 from sim.world import World
-from tests.jobs.guarded_jobs import full_mesh, spec_of
+from tests.scheduler.jobs.guarded_jobs import full_mesh, spec_of
 
 
 def with_a_durable_job(sink: str = "c") -> World:

@@ -11,7 +11,7 @@ import pytest
 from sample_worlds import CITIES, LIGHT, START, cabled, iridium, planned, submit
 
 from meshd.core import LinkUp
-from meshd.jobs.states import JobStatus, Phase
+from meshd.scheduler.jobs.states import JobStatus, Phase
 from protocols.types import MICROSECOND, MILLISECOND, SECOND
 from sim.engine.event_queue import EventQueue
 from sim.engine.random_streams import random_stream

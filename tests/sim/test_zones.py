@@ -8,14 +8,14 @@ from functools import cache
 import numpy as np
 import pytest
 
-from meshd.contacts import ContactPlan, policy_with
 from meshd.core import BlobStored, JobCancelled, JobRetried, ZonesWanted
-from meshd.jobs import child_host, sink_failover, splitter
-from meshd.jobs.shard_runner import WorkPolicy
-from meshd.jobs.states import Phase
+from meshd.orbits.contacts import ContactPlan, policy_with
+from meshd.orbits.sky import WALKER_EPOCH, sky_from_preset
 from meshd.routing.lattice_spec import LatticeSpec
-from meshd.sky import WALKER_EPOCH, sky_from_preset
-from meshd.zones.layout import ROUND_NS, layout_of
+from meshd.scheduler.jobs import child_host, sink_failover, splitter
+from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.states import Phase
+from meshd.scheduler.zones.layout import ROUND_NS, layout_of
 from protocols.types import MINUTE, SECOND, JobId
 from sim.invariants.invariant import Violation
 from sim.scenario.actions import Submit

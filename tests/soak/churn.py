@@ -12,10 +12,10 @@ from random import Random
 import psutil
 import trio
 
-from meshd.api.schema import MailRequest, SendLetterRequest
-from meshd.config import Config
-from meshd.daemon import Daemon
+from meshd.daemon.api.schema import MailRequest, SendLetterRequest
+from meshd.daemon.daemon import Daemon
 from meshd.demo.fleet import DaemonFleet
+from meshd.host.config import Config
 from protocols.errors import MeshError
 from tests.daemon.conftest import open_daemons
 

@@ -10,10 +10,10 @@ from typing import NamedTuple
 import psutil
 import trio
 
-from meshd.api.schema import ConnectRequest, NodeRequest
-from meshd.config import Config
-from meshd.daemon import Daemon
+from meshd.daemon.api.schema import ConnectRequest, NodeRequest
+from meshd.daemon.daemon import Daemon
 from meshd.demo.fleet import DaemonFleet
+from meshd.host.config import Config
 from tests.daemon.conftest import open_daemons, until
 
 WARM = 50

@@ -10,12 +10,12 @@ import msgspec
 import trio
 from wasmtime import wat2wasm
 
-from meshd.config import Config
 from meshd.core import BlobStored, JobSubmitted
 from meshd.daemon.daemon import Daemon
 from meshd.demo.constellation import CITIES, EPOCH, start_daemons
 from meshd.demo.measurements import FleetProbe
-from meshd.jobs.states import JobStatus, JobView, Phase
+from meshd.host.config import Config
+from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import JobId
 from tests.daemon.conftest import open_daemons

@@ -10,27 +10,27 @@ from source_files import SOURCES, name_of, text_of
 TEXTS = {name_of(path): text_of(path) for path in SOURCES}
 
 OWN_TEXTS = (
-    "meshd/api/socket_path.py",
+    "meshd/daemon/api/socket_path.py",
     "meshd/daemon/listeners.py",
     "meshd/daemon/sky_rules.py",
     "meshd/dashboard/page.py",
     "meshd/demo/digits_job.py",
-    "meshd/dependencies/resolve.py",
+    "meshd/host/dependencies/resolve.py",
     "meshd/examples/file_types.py",
-    "meshd/workers/environments.py",
+    "meshd/host/workers/environments.py",
     "sim/report/html.py",
     "sim/report/map_plot.py",
     "sim/research/fleet/page.py",
 )
-"""They read what a program wrote. All others call `meshd/adapters/user_files.py`."""
+"""They read what a program wrote. All others call `meshd/host/adapters/user_files.py`."""
 
 WAYS = {
     r"\b(typer|click)\.s?echo|sys\.std(out|err)(\.buffer)?\.write": {
-        "meshd/adapters/terminal.py": "for_terminal",
-        "meshd/workers/child/main.py": "",  # to the pipe of its daemon
+        "meshd/host/adapters/terminal.py": "for_terminal",
+        "meshd/host/workers/child/main.py": "",  # to the pipe of its daemon
     },
     r"rich\.console|\bText[(.]|from_markup|markup=True": {
-        "meshd/adapters/console.py": "for_terminal"
+        "meshd/host/adapters/console.py": "for_terminal"
     },
     r"rich\.(progress|table)": {},  # use ProgressLine, and the tables of meshd/cli/output.py
     r"csv\.(writer|DictWriter)|to_csv": dict.fromkeys(
@@ -43,22 +43,22 @@ WAYS = {
         ),
         "for_sheet",
     ),
-    r"<\?xml version|saxutils|&amp;": {"meshd/interchange/graph_files.py": "for_xml"},
-    r'f"# node ': {"meshd/interchange/ion.py": "for_plan"},
+    r"<\?xml version|saxutils|&amp;": {"meshd/queries/interchange/graph_files.py": "for_xml"},
+    r'f"# node ': {"meshd/queries/interchange/ion.py": "for_plan"},
     r'"Authorization"|putheader': dict.fromkeys(
-        ("meshd/adapters/starlink_api.py", "meshd/client/connection.py"), "for_header"
+        ("meshd/host/adapters/starlink_api.py", "meshd/client/connection.py"), "for_header"
     ),
     r"\.read_text\(|read_bytes\(\)\.decode|[. ]open\((encoding|\"rt?\")|(tomllib|json)\.load\(": (
         dict.fromkeys(OWN_TEXTS, "")
     ),
     r"csv\.(reader|DictReader)": {
-        "meshd/intake/tables.py": "plain_blanks",
+        "meshd/base/intake/tables.py": "plain_blanks",
     },
     r"(?m)^\s*(import|from) (onnxruntime|huggingface_hub)\b": dict.fromkeys(
-        ("meshd/workers/child/onnx_runtime.py", "meshd/models/hub_access.py"),
+        ("meshd/host/workers/child/onnx_runtime.py", "meshd/apps/serving/models/hub_access.py"),
         "disable_telemetry()",
     ),
-    r"fromisoformat|strptime": {"meshd/adapters/clock.py": ""},  # --epoch, read without NumPy
+    r"fromisoformat|strptime": {"meshd/host/adapters/clock.py": ""},  # --epoch, read without NumPy
 }
 """What only these files may do, and what each must use for it."""
 

@@ -8,17 +8,17 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from meshd.apps.serving.model_names import MODELS_FILE, TERMS_FILE, TOMBSTONES_FILE
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.model_names import MODELS_FILE, TERMS_FILE, TOMBSTONES_FILE
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
-    from meshd.daemon.applications.saved_forwards import SavedForwards
-    from meshd.daemon.applications.serving import Serving
+    from meshd.apps.executor.worker_pipe import WorkerPipe
+    from meshd.apps.serving.serving import Serving
+    from meshd.apps.tunnels.saved_forwards import SavedForwards
+    from meshd.apps.tunnels.tunnel_exit import TunnelExit
     from meshd.daemon.applications.streams import MeshStream, MeshStreams
-    from meshd.daemon.applications.tunnel_exit import TunnelExit
-    from meshd.daemon.worker_pipe import WorkerPipe
     from protocols.stream import Target
 
 EXPOSURES_FILE = "exposed.json"
@@ -82,7 +82,7 @@ class Applications:
 
     @cached_property
     def saved_forwards(self) -> SavedForwards:
-        from meshd.daemon.applications.saved_forwards import SavedForwards
+        from meshd.apps.tunnels.saved_forwards import SavedForwards
 
         path = self._context.home / FORWARDS_FILE
         saved_forwards = SavedForwards(self._context, path, self.streams, self.nursery)
@@ -91,7 +91,7 @@ class Applications:
 
     @cached_property
     def tunnel_exit(self) -> TunnelExit:
-        from meshd.daemon.applications.tunnel_exit import TunnelExit
+        from meshd.apps.tunnels.tunnel_exit import TunnelExit
 
         tunnel_exit = TunnelExit(self._context, self._context.home / EXPOSURES_FILE)
         tunnel_exit.restore()
@@ -99,7 +99,7 @@ class Applications:
 
     @cached_property
     def serving(self) -> Serving:
-        from meshd.daemon.applications.serving import Serving
+        from meshd.apps.serving.serving import Serving
 
         serving = Serving(self._context, self.streams, self.nursery)
         serving.start()

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import trio
 
-from meshd.adapters.atomic_file import fsync_path, unwritable_error, write_atomically
+from meshd.host.adapters.atomic_file import fsync_path, unwritable_error, write_atomically
 from protocols.types import NodeId
 
 OPENINGS_FILE = "streams.log"

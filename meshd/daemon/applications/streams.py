@@ -16,9 +16,9 @@ from meshd.core import Note, PayloadArrived, PayloadLost, PayloadOffered
 from meshd.core.refusals import refusal
 from meshd.daemon.applications.opening_log import OPENINGS_FILE, OpeningLog
 from meshd.daemon.context import DaemonContext
-from meshd.forwarding.batching import SMALL_BYTES
-from meshd.streams.admission import Admission, may_reopen
-from meshd.streams.connection import SILENCE_MAX_NS, Connection
+from meshd.network.forwarding.batching import SMALL_BYTES
+from meshd.network.streams.admission import Admission, may_reopen
+from meshd.network.streams.connection import SILENCE_MAX_NS, Connection
 from protocols.bounds import DEAD_LINKS_MAX, TEXT_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.errors import MeshError, ProtocolError

@@ -9,10 +9,9 @@ from typing import Literal
 
 import trio
 
-from meshd.adapters.blob_store import name_file
-from meshd.adapters.disk_space import blob_too_large, disk_full
-from meshd.api.http import Download
-from meshd.api.schema import (
+from meshd.core import BlobFailed, BlobKept, BlobStored, BlobUnwanted, BlobWanted
+from meshd.daemon.api.http import Download
+from meshd.daemon.api.schema import (
     BlobInfo,
     FetchReport,
     KeepBlobAnswer,
@@ -22,9 +21,10 @@ from meshd.api.schema import (
     PrepareBlobsRequest,
     StoredBlob,
 )
-from meshd.core import BlobFailed, BlobKept, BlobStored, BlobUnwanted, BlobWanted
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
+from meshd.host.adapters.blob_store import name_file
+from meshd.host.adapters.disk_space import blob_too_large, disk_full
 from protocols import cid as cids
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import InputError, MeshError, NotFound

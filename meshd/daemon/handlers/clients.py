@@ -8,17 +8,17 @@ from collections.abc import AsyncIterator, Iterator
 
 import msgspec
 
-from meshd.adapters.libp2p.client_requests import ClientIdentity
-from meshd.api.auth import AccessRequest, Capability
-from meshd.api.job_schema import JobSummary, ResultRequest, SubmitJobRequest
 from meshd.daemon.accounting import current_submitter
+from meshd.daemon.api.auth import AccessRequest, Capability
+from meshd.daemon.api.schema.jobs import JobSummary, ResultRequest, SubmitJobRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.daemon.handlers.jobs import JobsApi
 from meshd.daemon.security import read_capability
-from meshd.jobs.identity import given_id
-from meshd.jobs.ledger import Submitter
-from meshd.jobs.states import JobStatus, Phase
+from meshd.host.adapters.libp2p.client_requests import ClientIdentity
+from meshd.scheduler.jobs.identity import given_id
+from meshd.scheduler.jobs.ledger import Submitter
+from meshd.scheduler.jobs.states import JobStatus, Phase
 from protocols import cid as cids
 from protocols.blob import Chunk
 from protocols.bounds import CHUNK_BYTES_MAX, OUTPUTS_MAX, PUT_BYTES_MAX

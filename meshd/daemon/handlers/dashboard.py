@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from meshd.api.schema import DashboardAnswer, DashboardRequest, StopAnswer
+from meshd.daemon.api.schema import DashboardAnswer, DashboardRequest, StopAnswer
 from meshd.dashboard.server import PageServer
 
 if TYPE_CHECKING:

@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator
 from functools import partial
 from typing import Any
 
-from meshd.api.schema import FollowRequest, JsonObject
 from meshd.core import (
     BlobFailed,
     BlobStored,
@@ -23,12 +22,13 @@ from meshd.core import (
     PlanLoaded,
     ReportJob,
 )
+from meshd.daemon.api.schema import FollowRequest, JsonObject
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.job_lookup import visible_id
-from meshd.forwarding.neighbours import DUPLICATE
-from meshd.scene.schema import SceneEvent
-from meshd.sky.timescale import format_time
+from meshd.network.forwarding.neighbours import DUPLICATE
+from meshd.orbits.sky.timescale import format_time
+from meshd.queries.scene.schema import SceneEvent
 from protocols.types import SECOND, Instant, LinkId, NodeId
 
 ROWS_MAX = 1_000

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from meshd.api.schema.invitations import InvitationAnswer, InvitationReply, InvitationUpdate
+from meshd.daemon.api.schema.invitations import InvitationAnswer, InvitationReply, InvitationUpdate
 from protocols.client import Failure
 from protocols.errors import InputError, MeshError, NotFound, ProtocolError
 from protocols.join import JOIN_STREAM, Certified, Join

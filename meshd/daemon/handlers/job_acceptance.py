@@ -9,9 +9,9 @@ from meshd.core import JobRetried, JobSubmitted, ReportJob
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.job_admission import needs_one_accelerator
-from meshd.jobs.acceptance import Durability
-from meshd.jobs.identity import JOB_EXISTS, WITHDRAWN, given_id, is_void
-from meshd.jobs.states import JobStatus, JobView
+from meshd.scheduler.jobs.acceptance import Durability
+from meshd.scheduler.jobs.identity import JOB_EXISTS, WITHDRAWN, given_id, is_void
+from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
 from protocols.types import JobId

@@ -11,16 +11,16 @@ from collections import Counter
 import msgspec
 from msgspec.structs import replace
 
-from meshd.adapters.address import in_base58
-from meshd.api.schema import JsonObject
+from meshd.core.trust.policy import TrustPolicy
+from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.nodes import drained_nodes
 from meshd.daemon.node_names import NodeNames
-from meshd.jobfiles import validate
-from meshd.jobs.split import SPLIT_BYTES_MAX, can_split, is_divisible
-from meshd.jobs.verification import rule_of
-from meshd.placement.constraints import PlacementConstraints, missing_features
-from meshd.trust.policy import TrustPolicy
+from meshd.host.adapters.address import in_base58
+from meshd.host.jobfiles import validate
+from meshd.scheduler.jobs.split import SPLIT_BYTES_MAX, can_split, is_divisible
+from meshd.scheduler.jobs.verification import rule_of
+from meshd.scheduler.placement.constraints import PlacementConstraints, missing_features
 from protocols.bounds import SHARDS_MAX
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.features import accelerators_in, best_first, features_of

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from meshd.jobs.identity import given_id
-from meshd.jobs.states import JobStatus, JobView, Phase
+from meshd.scheduler.jobs.identity import given_id
+from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 
 
 def diagnose_job(view: JobView, gone: str = "") -> str:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from meshd.daemon.context import DaemonContext
-from meshd.jobs.attempts import first_id
-from meshd.jobs.identity import STEM_KEPT, given_id, is_void, untagged
-from meshd.jobs.states import JobView
+from meshd.scheduler.jobs.attempts import first_id
+from meshd.scheduler.jobs.identity import STEM_KEPT, given_id, is_void, untagged
+from meshd.scheduler.jobs.states import JobView
 from protocols.errors import InputError, NotFound
 from protocols.types import JobId, NodeId
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from random import Random
 
-from meshd.api.job_schema import (
+from meshd.daemon.api.schema.jobs import (
     ConsideredNode,
     ExcludedNode,
     ExplainRequest,
@@ -18,16 +18,16 @@ from meshd.api.job_schema import (
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import read_spec
 from meshd.daemon.handlers.job_lookup import find_job, visible_id
-from meshd.jobs.gangs import gangs_of, grouped
-from meshd.jobs.identity import given_id
-from meshd.jobs.verification import sample_copies
-from meshd.placement.candidates import NEVER_NS, Candidate, CandidateTable, table_of
-from meshd.placement.constraints import PlacementConstraints
-from meshd.placement.earliest_finish import PlacementRound, from_beacons, place_pipelines
-from meshd.placement.explain import IN_TIME
-from meshd.placement.node_loads import NEAREST_MAX, SchedulerDelays
-from meshd.placement.request import Lot, PlacementRequest
-from meshd.sky.timescale import format_time
+from meshd.orbits.sky.timescale import format_time
+from meshd.scheduler.jobs.gangs import gangs_of, grouped
+from meshd.scheduler.jobs.identity import given_id
+from meshd.scheduler.jobs.verification import sample_copies
+from meshd.scheduler.placement.candidates import NEVER_NS, Candidate, CandidateTable, table_of
+from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.earliest_finish import PlacementRound, from_beacons, place_pipelines
+from meshd.scheduler.placement.explain import IN_TIME
+from meshd.scheduler.placement.node_loads import NEAREST_MAX, SchedulerDelays
+from meshd.scheduler.placement.request import Lot, PlacementRequest
 from protocols.errors import NotFound
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec, StageSpec
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, JobId, NodeId

@@ -9,13 +9,13 @@ from dataclasses import dataclass
 
 import trio
 
-from meshd.api.schema import JsonObject
+from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import check_candidates, read_spec
-from meshd.jobs.states import JobView, Phase
-from meshd.routing.region_windows import Need, Window, first_window
-from meshd.sky.regions import SUNLIT, find_region
-from meshd.sky.timescale import format_time
+from meshd.orbits.sky.regions import SUNLIT, find_region
+from meshd.orbits.sky.timescale import format_time
+from meshd.queries.region_windows import Need, Window, first_window
+from meshd.scheduler.jobs.states import JobView, Phase
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import HOUR, SECOND, Instant

@@ -15,7 +15,9 @@ import trio
 from msgspec import UNSET
 from msgspec.structs import asdict, replace
 
-from meshd.api.job_schema import (
+from meshd.core import BlobStored, JobCancelled, JobRetried, JobSubmitted, ReportJob
+from meshd.daemon.api.schema import JsonObject
+from meshd.daemon.api.schema.jobs import (
     JobCheck,
     JobDetail,
     JobLogLine,
@@ -30,8 +32,6 @@ from meshd.api.job_schema import (
     SubmittedJob,
     WatchRequest,
 )
-from meshd.api.schema import JsonObject
-from meshd.core import BlobStored, JobCancelled, JobRetried, JobSubmitted, ReportJob
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.job_acceptance import (
@@ -53,11 +53,17 @@ from meshd.daemon.handlers.job_diagnosis import diagnose_job
 from meshd.daemon.handlers.job_lookup import find_job, find_results
 from meshd.daemon.handlers.job_start import check_retry_start, check_start
 from meshd.daemon.handlers.power import receipt_of
-from meshd.jobs.attempts import ATTEMPTS_MAX, RETRYABLE, attempt_number, first_id, next_attempt_id
-from meshd.jobs.identity import given_id, is_void
-from meshd.jobs.shard_runner import RunState
-from meshd.jobs.states import JobStatus, JobView, Phase, ResultRow, ShardView
-from meshd.sky.timescale import format_time
+from meshd.orbits.sky.timescale import format_time
+from meshd.scheduler.jobs.attempts import (
+    ATTEMPTS_MAX,
+    RETRYABLE,
+    attempt_number,
+    first_id,
+    next_attempt_id,
+)
+from meshd.scheduler.jobs.identity import given_id, is_void
+from meshd.scheduler.jobs.shard_runner import RunState
+from meshd.scheduler.jobs.states import JobStatus, JobView, Phase, ResultRow, ShardView
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec
 from protocols.types import MILLISECOND, SECOND, JobId, NodeId

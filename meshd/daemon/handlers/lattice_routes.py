@@ -6,24 +6,24 @@ from itertools import pairwise
 
 import trio
 
-from meshd.api.schema import JsonObject, PredictedContact, RouteEnds
-from meshd.contacts.interruptions import Interruption
+from meshd.daemon.api.schema import JsonObject, PredictedContact, RouteEnds
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.lattice_searches import LatticeSearches
-from meshd.routing.answer import lattice_links, link_json
-from meshd.routing.lattice_outages import InterruptedLattice
-from meshd.routing.lattice_query import (
+from meshd.orbits.contacts.interruptions import Interruption
+from meshd.orbits.sky.places import site_in
+from meshd.orbits.sky.timescale import format_time
+from meshd.queries.answer import lattice_links, link_json
+from meshd.queries.lattice_outages import InterruptedLattice
+from meshd.queries.lattice_query import (
     LOOKAHEAD_NS,
     check_lattice_query,
     finder_for,
     lattice_instant,
     lattice_timeline,
 )
-from meshd.routing.query import RouteQuery
+from meshd.queries.query import RouteQuery
+from meshd.queries.timeline import Progress
 from meshd.routing.router import Prediction
-from meshd.routing.timeline import Progress
-from meshd.sky.places import site_in
-from meshd.sky.timescale import format_time
 from protocols.errors import InputError, NotFound
 from protocols.types import Instant, NodeId
 

@@ -12,9 +12,10 @@ from msgspec.structs import replace
 
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.lattice_searches import LatticeSearches
-from meshd.lattice import Avoid, PathFinder
-from meshd.scene.lattice import lattice_frame, lattice_pair_reasons, next_span
-from meshd.scene.schema import (
+from meshd.orbits.lattice import Avoid, PathFinder
+from meshd.queries.scene.known_loads import count_zones, zone_loads
+from meshd.queries.scene.lattice import lattice_frame, lattice_pair_reasons, next_span
+from meshd.queries.scene.schema import (
     FrameRequest,
     PairReasons,
     PairRequest,
@@ -23,9 +24,8 @@ from meshd.scene.schema import (
     SceneRoute,
     SceneUpdate,
 )
-from meshd.zones.directory import ZoneSummary
-from meshd.zones.known_loads import count_zones, zone_loads
-from meshd.zones.layout import layout_of
+from meshd.scheduler.zones.directory import ZoneSummary
+from meshd.scheduler.zones.layout import layout_of
 from protocols.errors import NotFound
 from protocols.types import HOUR, SECOND, NodeId
 

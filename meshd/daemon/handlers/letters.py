@@ -9,7 +9,8 @@ from typing import cast
 
 import trio
 
-from meshd.api.schema import (
+from meshd.core import LetterArrived, LetterKept, LetterPosted, LetterSettled, LetterTaken
+from meshd.daemon.api.schema import (
     LetterState,
     LetterTakenAnswer,
     MailRequest,
@@ -20,11 +21,10 @@ from meshd.api.schema import (
     SentLetter,
     WaitRequest,
 )
-from meshd.core import LetterArrived, LetterKept, LetterPosted, LetterSettled, LetterTaken
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification, Subscription
-from meshd.letters.mailbox import StoredLetter
-from meshd.sky.timescale import format_time
+from meshd.network.letters.mailbox import StoredLetter
+from meshd.orbits.sky.timescale import format_time
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.forward import PacketIds

@@ -10,8 +10,9 @@ from typing import TypeAlias
 
 import trio
 
-from meshd.adapters.address import validate_address
-from meshd.api.schema import (
+from meshd.core import Note, PayloadArrived, PayloadLost, PayloadOffered, StandingLinkRequested
+from meshd.core.trust.certificates import CERTIFICATE_ERRORS
+from meshd.daemon.api.schema import (
     ConnectAnswer,
     ConnectRequest,
     DisconnectAnswer,
@@ -22,15 +23,14 @@ from meshd.api.schema import (
     TraceAnswer,
     TracedHop,
 )
-from meshd.core import Note, PayloadArrived, PayloadLost, PayloadOffered, StandingLinkRequested
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.problems import clock_mismatch
-from meshd.forwarding.echo import PING_PORT
-from meshd.forwarding.handshake import REFUSED
+from meshd.host.adapters.address import validate_address
+from meshd.network.forwarding.echo import PING_PORT
+from meshd.network.forwarding.handshake import REFUSED
+from meshd.orbits.sky.timescale import format_time
 from meshd.routing.router import Prediction
-from meshd.sky.timescale import format_time
-from meshd.trust.certificates import CERTIFICATE_ERRORS
 from protocols.errors import InputError, MeshError
 from protocols.forward import PacketIds, addressed_site
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId, PacketId

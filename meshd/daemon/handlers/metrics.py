@@ -15,14 +15,14 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
-from meshd.adapters.libp2p.links import Libp2pLinks
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.power import own_supply
-from meshd.jobs.shard_runner import RunState
-from meshd.jobs.states import JobStatus
-from meshd.power.spacecraft import ZERO_CELSIUS_K
+from meshd.host.adapters.libp2p.links import Libp2pLinks
+from meshd.scheduler.jobs.shard_runner import RunState
+from meshd.scheduler.jobs.states import JobStatus
+from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
 from protocols.types import SECOND, NodeId
 
 

@@ -9,8 +9,8 @@ from statistics import median
 
 from msgspec.structs import asdict
 
-from meshd.adapters.libp2p.links import Libp2pLinks, LinkInfo
-from meshd.api.schema import (
+from meshd.base.distribution import installed_version
+from meshd.daemon.api.schema import (
     DaemonIdentity,
     DaemonStatus,
     JsonObject,
@@ -30,12 +30,12 @@ from meshd.daemon.problems import problems_of, store_problem
 from meshd.daemon.sandbox import runnable_kinds, sandbox_status
 from meshd.daemon.security import trust_status
 from meshd.daemon.sky_rules import describe_rules
-from meshd.distribution import installed_version
-from meshd.forwarding.neighbours import Neighbour
-from meshd.jobs.shard_runner import RunState
-from meshd.jobs.states import JobStatus
-from meshd.sky.staleness import describe_stale_elements
-from meshd.sky.timescale import format_time
+from meshd.host.adapters.libp2p.links import Libp2pLinks, LinkInfo
+from meshd.network.forwarding.neighbours import Neighbour
+from meshd.orbits.sky.staleness import describe_stale_elements
+from meshd.orbits.sky.timescale import format_time
+from meshd.scheduler.jobs.shard_runner import RunState
+from meshd.scheduler.jobs.states import JobStatus
 from protocols.certificate import decode_certificate
 from protocols.errors import ProtocolError
 from protocols.features import DRAINED, accelerators_in, can_decrypt

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 
 import msgspec
 
-from meshd.api.outage_schema import (
+from meshd.core import Publish
+from meshd.daemon.api.schema.outages import (
     CatalogEntry,
     OutageCancellation,
     OutageChange,
@@ -15,10 +16,9 @@ from meshd.api.outage_schema import (
     OutageRequest,
     OutageRow,
 )
-from meshd.core import Publish
 from meshd.daemon.context import DaemonContext
+from meshd.orbits.sky.timescale import format_time, parse_duration, parse_time
 from meshd.routing.outages import REPLICA_LEAD_NS
-from meshd.sky.timescale import format_time, parse_duration, parse_time
 from protocols.errors import InputError, MeshError, NotFound, ProtocolError
 from protocols.outage import SCHEDULE_TTL_NS, PlannedOutage
 from protocols.types import SECOND, Instant, NodeId

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from meshd.api.job_schema import JobReceipt, ShardReceipt
-from meshd.api.schema import PowerReserve, PowerStatus
+from meshd.daemon.api.schema import PowerReserve, PowerStatus
+from meshd.daemon.api.schema.jobs import JobReceipt, ShardReceipt
 from meshd.daemon.node_names import NodeNames
-from meshd.jobs.states import JobView, ShardView
-from meshd.node import Node
-from meshd.placement.sunlight import sunlight_at_node
-from meshd.power.solar_supply import SolarSupply
-from meshd.power.sunlight import Sunlight
-from meshd.sky.timescale import format_time
+from meshd.node.node import Node
+from meshd.orbits.sky.timescale import format_time
+from meshd.scheduler.jobs.states import JobView, ShardView
+from meshd.scheduler.placement.sunlight import sunlight_at_node
+from meshd.scheduler.power.solar_supply import SolarSupply
+from meshd.scheduler.power.sunlight import Sunlight
 from protocols.receipt import read_receipt
 from protocols.record import Beacon
 from protocols.types import MILLISECOND, Instant, NodeId

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import msgspec
 
-from meshd.adapters.address import validate_address
-from meshd.api.schema import (
+from meshd.core import BootstrapAddressChanged, RecordsLoaded
+from meshd.core.roster import StatementEntry, decode_entry
+from meshd.daemon.api.schema import (
     BootstrapAnswer,
     BootstrapNode,
     BootstrapRequest,
     RecordsAnswer,
     RecordsRequest,
 )
-from meshd.core import BootstrapAddressChanged, RecordsLoaded
-from meshd.core.roster import StatementEntry, decode_entry
 from meshd.daemon.context import DaemonContext
+from meshd.host.adapters.address import validate_address
 from protocols.bounds import RECORDS_MAX
 from protocols.certificate import Revocations
 from protocols.errors import InputError, MeshError

@@ -11,17 +11,18 @@ from typing import Literal, TypeVar
 import msgspec
 import trio
 
-from meshd.api.job_schema import JobPlan, SubmitJobRequest
-from meshd.api.schema.base import Request
 from meshd.core import ZonesWanted
+from meshd.daemon.api.schema.base import Request
+from meshd.daemon.api.schema.jobs import JobPlan, SubmitJobRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import read_spec
 from meshd.daemon.handlers.job_lookup import find_job
 from meshd.daemon.handlers.job_placement import PlacementApi
 from meshd.daemon.handlers.job_start import forecast_start, longest_shard, next_shard
-from meshd.jobs.states import JobStatus
-from meshd.routing.region import RegionQuery
-from meshd.routing.region_capacity import (
+from meshd.orbits.sky.sky import Sky
+from meshd.orbits.sky.timescale import format_time, parse_time
+from meshd.queries.region import RegionQuery
+from meshd.queries.region_capacity import (
     Fleet,
     RegionCatalog,
     RegionForecast,
@@ -30,9 +31,8 @@ from meshd.routing.region_capacity import (
     region_catalog,
     region_forecast,
 )
-from meshd.sky.sky import Sky
-from meshd.sky.timescale import format_time, parse_time
-from meshd.zones.directory import ZoneSummary
+from meshd.scheduler.jobs.states import JobStatus
+from meshd.scheduler.zones.directory import ZoneSummary
 from protocols.errors import MeshError, NotFound
 from protocols.types import MILLISECOND, SECOND, Instant
 

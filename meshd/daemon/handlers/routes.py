@@ -10,8 +10,8 @@ from typing import Literal, NamedTuple, TypeVar
 import msgspec
 import trio
 
-from meshd.adapters.sky_files import check_memory
-from meshd.api.schema import (
+from meshd.base.intake.places import name_of_place
+from meshd.daemon.api.schema import (
     ContactsRequest,
     JsonObject,
     NearestSatellite,
@@ -23,25 +23,25 @@ from meshd.api.schema import (
     TableAnswer,
     TableEntry,
 )
-from meshd.contacts import Contact, ContactPlan, build_plan
-from meshd.contacts.explain import LinkGeometry
-from meshd.contacts.plan_builder import NO_PLAN
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.lattice_routes import LatticeRoutes
 from meshd.daemon.planner import WINDOW_SMALL_NS, PlanSource
-from meshd.intake.places import name_of_place
-from meshd.routing.answer import ROUTE_WINDOW_NS, link_json, links_span, predict_links, route_answer
-from meshd.routing.explain import why_no_route
+from meshd.host.adapters.sky_files import check_memory
+from meshd.orbits.contacts import Contact, ContactPlan, build_plan
+from meshd.orbits.contacts.explain import LinkGeometry
+from meshd.orbits.contacts.plan_builder import NO_PLAN
+from meshd.orbits.sky import Sky
+from meshd.orbits.sky.ephemeris_identity import id_in
+from meshd.orbits.sky.places import site_in
+from meshd.orbits.sky.timescale import format_time, parse_time
+from meshd.queries.answer import ROUTE_WINDOW_NS, link_json, links_span, predict_links, route_answer
+from meshd.queries.explain import why_no_route
+from meshd.queries.query import RouteQuery, answer_instant, answer_timeline
+from meshd.queries.region import RegionQuery, region_coverage
 from meshd.routing.overlay import EMPTY, without_failures
 from meshd.routing.own_rule import rule_of
-from meshd.routing.query import RouteQuery, answer_instant, answer_timeline
-from meshd.routing.region import RegionQuery, region_coverage
 from meshd.routing.router import Prediction
 from meshd.routing.table import VALID_NS, ForwardingTable, TableRequest
-from meshd.sky import Sky
-from meshd.sky.ephemeris_identity import id_in
-from meshd.sky.places import site_in
-from meshd.sky.timescale import format_time, parse_time
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.types import MILLISECOND, SECOND, SPEED_OF_LIGHT_KM_S, Instant, NodeId
 

@@ -1,4 +1,4 @@
-"""API handlers that supply a running daemon's dashboard with the data it draws (`meshd/scene`)."""
+"""API handlers that supply a running daemon's dashboard with the data it draws."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from meshd.api.schema import FaultRequest
+from meshd.daemon.api.schema import FaultRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.lattice_scene import LatticeScene
@@ -17,10 +17,8 @@ from meshd.daemon.handlers.nodes import drained_nodes
 from meshd.daemon.handlers.power import own_supply
 from meshd.daemon.handlers.routes import RoutesApi
 from meshd.daemon.work_log import WorkLog
-from meshd.jobs.shard_runner import RunState
-from meshd.power.spacecraft import ZERO_CELSIUS_K
-from meshd.scene.prediction import frame_of, pair_reasons, route_spans
-from meshd.scene.schema import (
+from meshd.queries.scene.prediction import frame_of, pair_reasons, route_spans
+from meshd.queries.scene.schema import (
     FrameRequest,
     PairReasons,
     PairRequest,
@@ -33,6 +31,8 @@ from meshd.scene.schema import (
     SceneState,
     SceneUpdate,
 )
+from meshd.scheduler.jobs.shard_runner import RunState
+from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
 from protocols.errors import MeshError
 from protocols.types import MILLISECOND, SECOND, Instant, LinkId, NodeId
 

@@ -12,7 +12,10 @@ import msgspec
 import trio
 from msgspec.structs import asdict
 
-from meshd.api.job_schema import (
+from meshd.apps.serving.routes import ModelsApi
+from meshd.apps.serving.schema import ServedModel
+from meshd.core import Note, ServiceEnded, ServiceRequested, ServiceWanted
+from meshd.daemon.api.schema.jobs import (
     AskServiceRequest,
     ServiceAnswer,
     ServiceDetail,
@@ -20,16 +23,13 @@ from meshd.api.job_schema import (
     ServiceTenure,
     StartServiceRequest,
 )
-from meshd.api.serving_schema import ServedModel
-from meshd.contacts import ContactPlan
-from meshd.contacts.coverage import CoverageTimes, coverage_of
-from meshd.core import Note, ServiceEnded, ServiceRequested, ServiceWanted
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.job_admission import admit
-from meshd.daemon.handlers.models import ModelsApi
-from meshd.jobs.services import SERVICES_MAX, Service, Tenure
-from meshd.sky.timescale import format_time
+from meshd.orbits.contacts import ContactPlan
+from meshd.orbits.contacts.coverage import CoverageTimes, coverage_of
+from meshd.orbits.sky.timescale import format_time
+from meshd.scheduler.jobs.services import SERVICES_MAX, Service, Tenure
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.types import MILLISECOND, SECOND, Cid, Instant
 

@@ -6,11 +6,16 @@ from functools import reduce
 
 import trio
 
-from meshd.api.usage_schema import JobUsage, UsageReport, UsageRequest, UsageTotals
+from meshd.daemon.api.schema.usage import JobUsage, UsageReport, UsageRequest, UsageTotals
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.power import J_PER_WH
-from meshd.jobs.ledger import LEDGER_ENTRIES_MAX, LedgerEntry, add_measured, ledger_entries
-from meshd.sky.timescale import format_time, parse_duration, parse_time
+from meshd.orbits.sky.timescale import format_time, parse_duration, parse_time
+from meshd.scheduler.jobs.ledger import (
+    LEDGER_ENTRIES_MAX,
+    LedgerEntry,
+    add_measured,
+    ledger_entries,
+)
 from protocols.errors import InputError
 from protocols.types import SECOND, Instant
 

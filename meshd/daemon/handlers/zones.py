@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from meshd.api.zone_schema import ZoneLoad, ZoneLoads, ZonesRequest
 from meshd.core import ZonesWanted
+from meshd.daemon.api.schema.zones import ZoneLoad, ZoneLoads, ZonesRequest
 from meshd.daemon.context import DaemonContext
-from meshd.zones.directory import ANSWER_NS, ZoneSummary
-from meshd.zones.layout import AGGREGATORS
+from meshd.scheduler.zones.directory import ANSWER_NS, ZoneSummary
+from meshd.scheduler.zones.layout import AGGREGATORS
 from protocols.errors import InputError, NotFound
 from protocols.types import SECOND
 

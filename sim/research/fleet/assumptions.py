@@ -12,10 +12,10 @@ from datetime import date
 from itertools import groupby
 from typing import Any, Literal, TypeAlias
 
-from meshd.names import did_you_mean
-from meshd.power.spacecraft import SPACECRAFT
-from meshd.sky import parse_time
-from meshd.sky.places import point_of
+from meshd.base.names import did_you_mean
+from meshd.orbits.sky import parse_time
+from meshd.orbits.sky.places import point_of
+from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.errors import InputError, MeshError
 from sim.scenario.files import key_lines_of, line_of
 

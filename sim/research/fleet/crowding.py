@@ -10,11 +10,11 @@ from typing import Any
 import numpy as np
 from scipy.spatial import cKDTree
 
-from meshd.sky import WALKER_EPOCH, Shell
-from meshd.sky.propagate import EARTH_RADIUS_KM, TROPICAL_YEAR_S
-from meshd.sky.secular import propagator_of_shells
-from meshd.sky.timescale import DAY
-from meshd.sky.walker import closest_approach_km
+from meshd.orbits.sky import WALKER_EPOCH, Shell
+from meshd.orbits.sky.propagate import EARTH_RADIUS_KM, TROPICAL_YEAR_S
+from meshd.orbits.sky.secular import propagator_of_shells
+from meshd.orbits.sky.timescale import DAY
+from meshd.orbits.sky.walker import closest_approach_km
 from sim.report.plotting import BLUE, Axes, Plot
 from sim.research.fleet.answer import Answer, AnswerTable, Claim, counted, format_distance, rounded
 from sim.research.fleet.assumptions import AssumptionReader

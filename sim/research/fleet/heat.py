@@ -8,9 +8,9 @@ from typing import Any
 
 import numpy as np
 
-from meshd.power.energy_model import HALVINGS, temperature_after
-from meshd.power.solar_supply import COLD_K, HEAT_RESERVE_K
-from meshd.power.spacecraft import SPACECRAFT, ZERO_CELSIUS_K, Spacecraft
+from meshd.scheduler.power.energy_model import HALVINGS, temperature_after
+from meshd.scheduler.power.solar_supply import COLD_K, HEAT_RESERVE_K
+from meshd.scheduler.power.spacecraft import SPACECRAFT, ZERO_CELSIUS_K, Spacecraft
 from sim.report.plotting import BLUE, INK, MUTED, ORANGE, RED, Axes, Plot, legend
 from sim.research.fleet.answer import Answer, AnswerTable, Claim, format_power, rounded, verdict_of
 from sim.research.fleet.assumptions import AssumptionReader

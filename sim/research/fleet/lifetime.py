@@ -13,13 +13,13 @@ from typing import Any
 import numpy as np
 from scipy.integrate import simpson
 
-from meshd.contacts.coverage import region_margin
-from meshd.jobs.verification import rule_of
-from meshd.power.radiation import ANOMALY, ANOMALY_STRENGTH, BELT_KM, upset_probability
-from meshd.sky import WALKER_EPOCH, Shell, shells_of
-from meshd.sky.propagate import EARTH_RADIUS_KM, TROPICAL_YEAR_S
-from meshd.sky.secular import propagator_of_shells
-from meshd.sky.timescale import DAY, FloatArray
+from meshd.orbits.contacts.coverage import region_margin
+from meshd.orbits.sky import WALKER_EPOCH, Shell, shells_of
+from meshd.orbits.sky.propagate import EARTH_RADIUS_KM, TROPICAL_YEAR_S
+from meshd.orbits.sky.secular import propagator_of_shells
+from meshd.orbits.sky.timescale import DAY, FloatArray
+from meshd.scheduler.jobs.verification import rule_of
+from meshd.scheduler.power.radiation import ANOMALY, ANOMALY_STRENGTH, BELT_KM, upset_probability
 from protocols.types import SECOND
 from sim.report.plotting import BLUE, GREY, Axes, Plot, legend
 from sim.research.fleet.answer import Answer, AnswerTable, format_power, rounded

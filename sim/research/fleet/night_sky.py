@@ -16,13 +16,13 @@ from typing import Any, NamedTuple
 import numpy as np
 from matplotlib.patches import Circle
 
-from meshd.sky import GroundStation, format_time, gmst, parse_time
-from meshd.sky.places import point_of
-from meshd.sky.propagate import EARTH_RADIUS_KM
-from meshd.sky.secular import propagator_of_shells
-from meshd.sky.stations import to_fixed, zenith
-from meshd.sky.sun import sun_direction, sunlight_margin_km
-from meshd.sky.timescale import DAY, FloatArray
+from meshd.orbits.sky import GroundStation, format_time, gmst, parse_time
+from meshd.orbits.sky.places import point_of
+from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
+from meshd.orbits.sky.secular import propagator_of_shells
+from meshd.orbits.sky.stations import to_fixed, zenith
+from meshd.orbits.sky.sun import sun_direction, sunlight_margin_km
+from meshd.orbits.sky.timescale import DAY, FloatArray
 from protocols.types import HOUR, SECOND, Instant
 from sim.report.plotting import BLUE, GREY, INK, MUTED, ORANGE, Axes, FigureSize, Plot, legend
 from sim.research.fleet.answer import Answer, AnswerTable, Claim, counted, rounded, verdict_of

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from html import escape
 from pathlib import Path
 
-from meshd.distribution import installed_version
+from meshd.base.distribution import installed_version
 from sim.report import html
 from sim.research.fleet.answer import Answer, AnswerTable, Claim
 from sim.research.fleet.assumptions import ORIGINS, Assumption

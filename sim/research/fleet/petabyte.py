@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from typing import Any
 
-from meshd.offline import OfflineSource
+from meshd.host.offline import OfflineSource
 from protocols.errors import InputError, MeshError
 from sim.research.fleet.answer import Answer, AnswerTable, Claim, rounded, verdict_of
 from sim.research.fleet.assumptions import AssumptionReader

@@ -1,7 +1,8 @@
 """Answers "How much power is delivered?" from the eclipses of every plane over a year.
 
 A satellite computes in sunlight, and then on its battery until that reaches its floor. This is the
-steady state of the daemons' admission control (`meshd.power.solar_supply`), solved in closed form.
+steady state of the daemons' admission control (`meshd.scheduler.power.solar_supply`), solved in
+closed form.
 """
 
 from __future__ import annotations
@@ -12,9 +13,9 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from meshd.power.spacecraft import Spacecraft
-from meshd.sky.propagate import sun_synchronous_deg
-from meshd.sky.timescale import DAY, FloatArray
+from meshd.orbits.sky.propagate import sun_synchronous_deg
+from meshd.orbits.sky.timescale import DAY, FloatArray
+from meshd.scheduler.power.spacecraft import Spacecraft
 from sim.report.plotting import BLUE, GREY, ORANGE, RED, Axes, Plot, legend
 from sim.research.fleet.answer import Answer, AnswerTable, Claim, format_power, rounded, verdict_of
 from sim.research.fleet.assumptions import AssumptionReader

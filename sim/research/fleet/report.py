@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from meshd.names import did_you_mean
+from meshd.base.names import did_you_mean
 from protocols.errors import InputError
 from sim.research.fleet.answer import Answer
 from sim.research.fleet.assumptions import DEFAULTS, Assumption, AssumptionReader

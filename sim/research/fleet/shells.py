@@ -14,13 +14,13 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meshd.names import not_found
-from meshd.sky import CONSTELLATIONS, WALKER_EPOCH, Shell, gmst, shells_of
-from meshd.sky.hypatia_presets import HYPATIA_PRESETS, HYPATIA_RULES
-from meshd.sky.propagate import EARTH_RADIUS_KM, TROPICAL_YEAR_S, Rates, j2_rates_rad_s
-from meshd.sky.sun import sun_direction
-from meshd.sky.timescale import DAY, FloatArray, IntArray
-from meshd.sky.walker import SATELLITES_MAX
+from meshd.base.names import not_found
+from meshd.orbits.sky import CONSTELLATIONS, WALKER_EPOCH, Shell, gmst, shells_of
+from meshd.orbits.sky.hypatia_presets import HYPATIA_PRESETS, HYPATIA_RULES
+from meshd.orbits.sky.propagate import EARTH_RADIUS_KM, TROPICAL_YEAR_S, Rates, j2_rates_rad_s
+from meshd.orbits.sky.sun import sun_direction
+from meshd.orbits.sky.timescale import DAY, FloatArray, IntArray
+from meshd.orbits.sky.walker import SATELLITES_MAX
 from protocols.errors import InputError
 from protocols.types import SECOND
 from sim.research.fleet.answer import counted

@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meshd.contacts.plan import Contact
-from meshd.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.contacts.plan import Contact
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from protocols.types import SECOND, Instant
 from sim.research.transfer.links import EndContacts
 from sim.research.transfer.schedule import ROUNDING

@@ -11,10 +11,10 @@ import numpy as np
 from scipy.sparse import csr_array
 from scipy.sparse.csgraph import dijkstra
 
-from meshd.contacts import build_plan
-from meshd.contacts.plan import Contact
-from meshd.lattice import Avoid, PathFinder
-from meshd.routing.answer import CHUNK_SITE_HOURS
+from meshd.orbits.contacts import build_plan
+from meshd.orbits.contacts.plan import Contact
+from meshd.orbits.lattice import Avoid, PathFinder
+from meshd.queries.answer import CHUNK_SITE_HOURS
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant
 from sim.research.network import Network, network_at
 from sim.research.study import Study

@@ -18,7 +18,7 @@ import numpy as np
 from scipy.optimize import linprog
 from scipy.sparse import coo_array
 
-from meshd.contacts import ContactPlan
+from meshd.orbits.contacts import ContactPlan
 from protocols.types import SECOND, Instant
 from sim.research.transfer.schedule import Leg
 

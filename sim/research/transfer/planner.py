@@ -9,12 +9,12 @@ from typing import Any
 
 import numpy as np
 
-from meshd.contacts import policy_with, rules_of
-from meshd.contacts.plan import SPAN_MAX_NS
-from meshd.offline import OfflineSource
-from meshd.sky import format_time
-from meshd.sky.rules import SKY_RULES
-from meshd.sky.timescale import DAY
+from meshd.host.offline import OfflineSource
+from meshd.orbits.contacts import policy_with, rules_of
+from meshd.orbits.contacts.plan import SPAN_MAX_NS
+from meshd.orbits.sky import format_time
+from meshd.orbits.sky.rules import SKY_RULES
+from meshd.orbits.sky.timescale import DAY
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.report.study_folder import Findings

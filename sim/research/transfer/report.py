@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 
 from meshd.cli.output import format_duration
-from meshd.contacts.trajectory import FloatArray
+from meshd.orbits.contacts.trajectory import FloatArray
 from protocols.types import SECOND, Instant
 from sim.report.paper_figures import PaperFigure, draw_series
 from sim.report.study_folder import Findings

@@ -19,7 +19,7 @@ from collections import defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from meshd.contacts.plan import Contact
+from meshd.orbits.contacts.plan import Contact
 from protocols.types import SECOND, Instant
 from sim.research.transfer.links import EndContacts, Link, TimedPath, TransferLinks, links_along
 

@@ -13,8 +13,8 @@ pytestmark = [pytest.mark.long, pytest.mark.extended]
 PROGRAM = """
 import sys
 from pathlib import Path
-from meshd.kernels import all_kernels
-from meshd.routing.warm_up import compile_for_demo
+from meshd.orbits.kernels import all_kernels
+from meshd.queries.warm_up import compile_for_demo
 from tests.sim.drivers.test_simulated_demo import run_once
 
 def loaded():

@@ -10,13 +10,13 @@ import pytest
 import trio
 
 from meshd.cli.demo import broken_promises
-from meshd.config import Config
-from meshd.contacts import build_plan
-from meshd.daemon import DaemonEnvironment
+from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.planner import TICK_NS, WINDOW_NS, plan_source_of
 from meshd.demo.constellation import EPOCH, Demo, DemoFacts, run_demo
-from meshd.recording import RecordedEvent, read
-from meshd.sky import parse_time
+from meshd.host.config import Config
+from meshd.node.recording import RecordedEvent, read
+from meshd.orbits.contacts import build_plan
+from meshd.orbits.sky import parse_time
 from protocols.types import Instant
 from sim.drivers.clocks import SimClock
 from sim.drivers.environment import EnvironmentOptions, SimulatedEnvironment

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 import trio
 
-from meshd.api.socket_path import find_socket
+from meshd.daemon.api.socket_path import find_socket
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND
 from sim.drivers.mesh import Mesh

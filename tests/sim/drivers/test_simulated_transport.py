@@ -9,7 +9,7 @@ import trio
 from libp2p.io.exceptions import ConnectionClosedError
 from multiaddr import Multiaddr
 
-from meshd.contacts import plan_from_contacts
+from meshd.orbits.contacts import plan_from_contacts
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.drivers.clocks import SimClock, SimMissionClock
 from sim.drivers.simulated_transport import (

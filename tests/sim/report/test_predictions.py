@@ -16,7 +16,7 @@ from sgp4.api import Satrec, jday
 from typer.testing import CliRunner
 
 import protocols
-from meshd.sky import find_city
+from meshd.orbits.sky import find_city
 from protocols.forward import Packet
 from protocols.frame import LENGTH_BYTES
 from protocols.types import MICROSECOND, SECOND, Instant

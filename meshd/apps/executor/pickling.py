@@ -1,0 +1,232 @@
+"""Serializes functions, arguments and stored values for a worker, with cloudpickle."""
+
+from __future__ import annotations
+
+import dis
+import io
+import operator
+import pickle
+import pkgutil
+import sys
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
+from functools import lru_cache, partial
+from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
+from typing import Any, NamedTuple, NoReturn
+
+import cloudpickle
+
+from meshd.apps.executor.worker.frames import ALIGNMENT, HEADER, PACKAGE, PLAIN_TYPES, FrameKind
+
+FUNCTIONS_MAX = 256
+"""Maximum number of functions whose pickles are cached."""
+
+CACHED_BYTES_MAX = 1 << 16
+"""Maximum size of a function's pickle that is cached."""
+
+INPUTS_MAX = 64
+"""Maximum number of values that a function may depend on if its pickle is to be cached."""
+
+_IMMUTABLE = PLAIN_TYPES | {str, bytes}
+"""The types whose values always have the same pickle."""
+
+_GLOBAL_GENERATORS = {"random": "_inst", "numpy.random.mtrand": "_rand"}
+"""The modules whose functions are methods of a hidden random generator, and that object's name."""
+
+_ABSENT = object()
+"""The placeholder for a name in a function's code that is not one of its globals."""
+
+
+@dataclass(frozen=True, eq=False)
+class StoredValue:
+    """A reference to a value that `MeshExecutor.put` has stored.
+
+    A worker receives the value itself wherever the reference occurs in a call: as an argument,
+    inside one, or in a closure. The value is released when its last reference is gone.
+    """
+
+    cid: str
+    """The content address of the pickled value."""
+    size_bytes: int
+    executor: str
+    """The id of the executor that stored the value."""
+    needs: tuple[StoredValue, ...] = ()
+    """The stored values that occur inside this one."""
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a stored value can be sent only in a call to the executor that stored it")
+
+    def __copy__(self) -> StoredValue:
+        return self
+
+    def __deepcopy__(self, memo: object) -> StoredValue:
+        return self
+
+
+class Pickled(NamedTuple):
+    """A pickle, and the stored values that a worker needs in order to load it."""
+
+    data: bytes
+    needs: tuple[StoredValue, ...] = ()
+
+
+def pickled(value: object, buffers: list[pickle.PickleBuffer] | None = None) -> Pickled:
+    """Pickle a value for a worker. If `buffers` is given, arrays are appended to it uncopied."""
+    file = io.BytesIO()
+    callback = None if buffers is None else buffers.append
+    pickler = _CallPickler(file, pickle.HIGHEST_PROTOCOL, callback)
+    pickler.needs = {}
+    script = sys.modules["__main__"]
+    pickler.globals_ref[id(vars(script))] = _WorkerCall("script_globals", script.__package__)
+    pickler.dump(value)
+    return Pickled(file.getvalue(), tuple(pickler.needs.values()))
+
+
+def pack_value(value: object) -> tuple[list[memoryview], tuple[StoredValue, ...]]:
+    """Return the pieces of the blob that stores a value, and the stored values inside it.
+
+    The blob holds the pickle and then its out-of-band buffers (PEP 574), so that a worker can use
+    arrays without copying them. `meshd/apps/executor/worker/state.py` reads it.
+    """
+    buffers: list[pickle.PickleBuffer] = []
+    body = pickled(value, buffers)
+    pieces = []
+    for piece in (memoryview(body.data), *(buffer.raw() for buffer in buffers)):
+        header = HEADER.pack(FrameKind.BLOB, len(piece)).ljust(ALIGNMENT, b"\0")
+        pieces += [memoryview(header), piece, memoryview(bytes(-len(piece) % ALIGNMENT))]
+    return [piece for piece in pieces if piece], body.needs
+
+
+class _CallPickler(cloudpickle.Pickler):  # type: ignore[misc]
+    """A pickler that replaces each `StoredValue` with a lookup on the worker."""
+
+    needs: dict[str, StoredValue]
+
+    def reducer_override(self, value: object) -> Any:
+        if type(value) is StoredValue:
+            self.needs.update({each.cid: each for each in (*value.needs, value)})
+            return _WorkerCall("stored_value", value.cid).__reduce__()
+        if name := _sampler_name(value):
+            return _Named(name).__reduce__()
+        return super().reducer_override(value)
+
+
+def _sampler_name(value: object) -> str:
+    """Return the importable name of an object that samples a global random generator, or "".
+
+    Pickling `random.random` or `scipy.stats.norm` by value would copy the generator's state, so
+    that every call would get the same numbers.
+    """
+    if isinstance(value, MethodType | BuiltinFunctionType):
+        for module, name in _GLOBAL_GENERATORS.items():
+            if value.__self__ is getattr(sys.modules.get(module), name, _ABSENT):
+                return f"{module}:{name}.{value.__name__}"
+    elif str(type(value).__module__).startswith("scipy.stats."):
+        name = type(value).__name__.removesuffix("_gen")
+        if getattr(sys.modules.get("scipy.stats"), name, None) is value:
+            return f"scipy.stats:{name}"
+    return ""
+
+
+@dataclass(frozen=True, eq=False)
+class _WorkerCall:
+    """An object that is unpickled as the result of a function of the worker's `state` module."""
+
+    function: str
+    argument: object
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return operator.call, (_Named(f"{PACKAGE}.state:{self.function}"), self.argument)
+
+
+@dataclass(frozen=True, eq=False)
+class _Named:
+    """An object that is unpickled as the object of this name, which the caller cannot import."""
+
+    name: str
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return pkgutil.resolve_name, (self.name,)
+
+
+class FunctionCache:
+    """Pickles functions, and reuses a pickle for as long as it cannot have changed.
+
+    Pickling a lambda takes longer than the rest of a tiny call. Its pickle is reused only if every
+    global, default and closure cell that it uses is immutable and is still the same object.
+    """
+
+    def __init__(self) -> None:
+        self._known: dict[CodeType, tuple[list[object], Pickled]] = {}
+
+    def pickled(self, function: Callable[..., Any]) -> tuple[Pickled, bool]:
+        """Return a function's pickle, and whether the function has no mutable state."""
+        inputs: list[object] = []
+        if type(function) is not FunctionType or not _collect_inputs(function, inputs):
+            return pickled(function), False
+        known = self._known.get(function.__code__)
+        if known and len(known[0]) == len(inputs) and all(map(operator.is_, known[0], inputs)):
+            return known[1], True
+        if len(self._known) >= FUNCTIONS_MAX:
+            self._known.clear()
+        fresh = pickled(function)
+        if len(fresh.data) <= CACHED_BYTES_MAX:
+            self._known[function.__code__] = (inputs, fresh)
+        return fresh, True
+
+
+def _collect_inputs(function: FunctionType, inputs: list[object]) -> bool:
+    """Append all that a function's pickle depends on, or return False if any of it is mutable."""
+    if function.__dict__ or function.__kwdefaults__:
+        return False
+    names = function.__globals__
+    code = function.__code__
+    inputs += (code, names, function.__qualname__, function.__name__, function.__doc__)
+    try:
+        values = [cell.cell_contents for cell in function.__closure__ or ()]
+    except ValueError:  # A cell is still empty.
+        return False
+    if values and _assigns_cells(code):
+        return False
+    values += function.__defaults__ or ()
+    values += [names.get(name, _ABSENT) for name in _names_in(code)]
+    for value in values:
+        if len(inputs) > INPUTS_MAX or not _collect_value(value, function, inputs):
+            return False
+    return True
+
+
+def _collect_value(value: object, owner: FunctionType, inputs: list[object]) -> bool:
+    inputs.append(value)
+    if type(value) is FunctionType:
+        return value is owner or _collect_inputs(value, inputs)
+    if type(value) is BuiltinFunctionType:
+        return isinstance(value.__self__, ModuleType)
+    if type(value) is ModuleType:
+        return sys.modules.get(value.__name__) is value
+    return type(value) in _IMMUTABLE or value is _ABSENT
+
+
+@lru_cache(FUNCTIONS_MAX)
+def _names_in(code: CodeType) -> tuple[str, ...]:
+    """Return the global and attribute names that code uses, including those of nested functions."""
+    nested = (_names_in(each) for each in code.co_consts if isinstance(each, CodeType))
+    return tuple(dict.fromkeys([*code.co_names, *(name for names in nested for name in names)]))
+
+
+@lru_cache(FUNCTIONS_MAX)
+def _assigns_cells(code: CodeType) -> bool:
+    """Return whether code may assign a `nonlocal` variable, which gives its function state."""
+    nested = (each for each in code.co_consts if isinstance(each, CodeType))
+    operations = {dis.opname[operation] for operation in code.co_code[::2]}
+    return bool(operations & {"STORE_DEREF", "DELETE_DEREF"}) or any(map(_assigns_cells, nested))
+
+
+def duration_key(function: object) -> Hashable:
+    """Return a key that is the same for calls that probably take about equally long."""
+    while isinstance(function, partial):
+        function = function.func
+    code = getattr(function, "__code__", None)
+    if isinstance(code, CodeType):
+        return code.co_filename, code.co_firstlineno, code.co_name
+    return type(function), str(getattr(function, "__name__", ""))

@@ -1,0 +1,40 @@
+"""Packs the worker's program into a zip application, which travels as a file of its job."""
+
+from __future__ import annotations
+
+import io
+import zipfile
+from functools import cache
+from pathlib import Path
+
+import cloudpickle
+
+from meshd.apps.executor import worker
+from meshd.apps.executor.worker.frames import PACKAGE
+
+PROGRAM_FILE = "meshd-worker.pyz"
+"""The name of the worker's program among the files of its job."""
+
+COMMAND = ("python", PROGRAM_FILE)
+"""The command of a worker's shard. The node replaces "python" with the version that is required."""
+
+_MAIN = f"from {PACKAGE}.main import main\nmain()\n"
+"""The source of the zip application's entry point."""
+
+
+@cache
+def worker_program() -> bytes:
+    """Return a zip application of the worker and cloudpickle.
+
+    The archive has no timestamps, so it keeps its CID and each node fetches it only once.
+    """
+    sources = {"__main__.py": _MAIN.encode()}
+    for name, package in ((PACKAGE, worker), ("cloudpickle", cloudpickle)):
+        assert package.__file__ is not None
+        for path in sorted(Path(package.__file__).parent.glob("*.py")):
+            sources[f"{name}/{path.name}"] = path.read_bytes()
+    archive = io.BytesIO()
+    with zipfile.ZipFile(archive, "w") as program:
+        for name, source in sources.items():
+            program.writestr(zipfile.ZipInfo(name), source, zipfile.ZIP_DEFLATED)
+    return archive.getvalue()

@@ -1,0 +1,157 @@
+"""API handlers for executors: their workers, the pipes to those workers, and stored values."""
+
+from __future__ import annotations
+
+import math
+import secrets
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from meshd.apps.executor.pool import ExecutorPool, PlacedWorker
+from meshd.apps.executor.schema import ExecutorReport, OpenExecutorRequest
+from meshd.daemon.api.http import Duplex
+from meshd.daemon.api.schema import JsonObject, StoredBlob
+from meshd.daemon.applications.loader import Applications
+from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.blobs import BlobsApi
+from meshd.daemon.handlers.job_admission import admit, check_candidates
+from meshd.daemon.tasks import task_group
+from protocols import cid as cids
+from protocols.errors import InputError, MeshError, NotFound
+
+if TYPE_CHECKING:
+    from meshd.apps.executor.worker_pipe import WorkerPipe
+    from meshd.daemon.applications.streams import MeshStream
+
+EXECUTORS_MAX = 64
+"""Maximum number of executors that are open on one daemon."""
+
+
+class ExecutorsApi:
+    """The handlers for `/v1/executors`. An executor lasts as long as the request that opened it."""
+
+    def __init__(self, context: DaemonContext, applications: Applications) -> None:
+        self._context = context
+        self._applications = applications
+        self._pools: dict[str, ExecutorPool] = {}
+        applications.on_worker_stream = self._on_stream
+
+    def open_executor(self, request: OpenExecutorRequest) -> AsyncIterator[ExecutorReport]:
+        """Keep workers placed and stream reports, until the executor is closed or the client left.
+
+        Raises:
+            InputError: "bad-job" or "blob-missing" if the worker's job is invalid.
+            MeshError: "no-candidates" if no node qualifies, or "executors-full".
+        """
+        spec = admit(self._context, request.spec)
+        if not spec.piped or len(spec.shards) != 1 or spec.guardians != 1 or spec.verify != "none":
+            message = "a worker's job must be piped, with one shard, one guardian and no 'verify'"
+            raise InputError("bad-job", message)
+        if len(self._pools) >= EXECUTORS_MAX:
+            message = f"a daemon has at most {EXECUTORS_MAX} open executors; shut one down first"
+            raise MeshError("executors-full", message)
+        # A worker causes at most three reports, and only the client's calls end workers quickly.
+        reports, rows = trio.open_memory_channel[ExecutorReport](math.inf)
+        name = f"x{secrets.token_hex(5)}"
+        pool = ExecutorPool(self._context, name, spec, request, reports.send_nowait)
+        if not request.wait_s:
+            check_candidates(self._context, spec)
+            pool.check_nodes()
+        return self._while_read(pool, reports, rows)
+
+    async def _while_read(
+        self,
+        pool: ExecutorPool,
+        reports: trio.MemorySendChannel[ExecutorReport],
+        rows: trio.MemoryReceiveChannel[ExecutorReport],
+    ) -> AsyncIterator[ExecutorReport]:
+        async def run() -> None:
+            with reports:
+                await pool.run()
+            del self._pools[pool.name]
+
+        self._pools[pool.name] = pool
+        self._applications.nursery.start_soon(run)
+        try:
+            async for row in rows:
+                yield row
+        finally:
+            pool.close()
+
+    def close_executor(self, executor: str) -> JsonObject:
+        """Release an executor's workers. Its stream of reports ends when their jobs have ended."""
+        self._find(executor).close()
+        return {}
+
+    async def put_value(self, executor: str, chunks: AsyncIterator[bytes]) -> StoredBlob:
+        """Store a blob, and protect it from eviction until it is dropped or the executor ends."""
+        pool = self._find(executor)
+        stored = await BlobsApi(self._context).put(chunks)
+        pool.pin(cids.check(stored.cid))
+        return stored
+
+    def drop_value(self, executor: str, cid: str) -> JsonObject:
+        """Allow the eviction of a blob that the executor has stored."""
+        self._find(executor).unpin(cids.check(cid, InputError))
+        return {}
+
+    def worker_pipe(self, executor: str, worker: int, body: AsyncIterator[bytes]) -> Duplex:
+        """Join the request's body and its response to a worker's pipe.
+
+        The end of the body releases the worker. An empty body only checks that the worker exists.
+
+        Raises:
+            NotFound: "unknown-executor", or "worker-lost" if the worker is not running or is taken.
+        """
+        pool = self._find(executor)
+        placed = pool.workers.get(worker)
+        if placed is None or placed.stream is None or placed.is_attached:
+            raise NotFound("worker-lost", f"executor {executor} has no free worker {worker}")
+        return Duplex(partial(_relay, pool, placed, body))
+
+    def _find(self, executor: str) -> ExecutorPool:
+        if executor not in self._pools:
+            raise NotFound("unknown-executor", f"no executor {executor!r} is open on this daemon")
+        return self._pools[executor]
+
+    def _on_stream(self, stream: MeshStream | WorkerPipe, run: str) -> None:
+        pool = self._pools.get(run.partition("-")[0])
+        if pool is None or not pool.on_stream(stream, run):
+            raise MeshError("unknown-executor", "no executor is waiting for this worker")
+
+
+async def _relay(
+    pool: ExecutorPool,
+    worker: PlacedWorker,
+    body: AsyncIterator[bytes],
+    write: Callable[[bytes], Awaitable[None]],
+) -> None:
+    """Copy bytes between a client and a worker until the worker has ended."""
+    stream = worker.stream
+    first = await anext(body, b"")
+    if stream is None or not first or worker.is_attached:
+        return
+    worker.is_attached = True
+
+    async def to_worker() -> None:
+        try:
+            with suppress(MeshError):  # The pool reports the stream's error.
+                await stream.send_all(first)
+            async for data in body:
+                with suppress(MeshError):
+                    await stream.send_all(data)
+        finally:
+            pool.release(worker)
+
+    with worker.life:
+        async with task_group() as tasks:
+            tasks.start_soon(to_worker)
+            with suppress(MeshError):
+                while data := await stream.receive_some():
+                    worker.has_spoken = True
+                    await write(data)
+                worker.has_exited = True

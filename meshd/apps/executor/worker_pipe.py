@@ -1,0 +1,100 @@
+"""The daemon's end of the pipe to an executor's worker, which supplies its stored values."""
+
+from __future__ import annotations
+
+import trio
+
+from meshd.apps.executor.fetches import FetchSplitter
+from meshd.apps.executor.worker.frames import HEADER, FrameKind, raw_frame
+from meshd.core import BlobFailed, BlobStored, BlobUnwanted, BlobWanted
+from meshd.daemon.context import DaemonContext
+from meshd.daemon.driver import Notification
+from meshd.scheduler.jobs.shard_runner import FETCH_NS
+from protocols.errors import MeshError
+from protocols.stream import SEGMENT_BYTES_MAX
+from protocols.types import Cid, NodeId
+
+_BLOB_CHUNK_BYTES = 1 << 20
+"""Size of the pieces in which a stored value is copied from the blob store to a pipe."""
+
+_BROKEN = (trio.BrokenResourceError, trio.ClosedResourceError)
+"""The exceptions that trio raises when a local socket has been reset or closed."""
+
+
+class WorkerPipe:
+    """The daemon's end of a worker's pipe, with those methods of a `MeshStream` that relays use.
+
+    A `FETCH` frame from the caller names a blob. The pipe fetches it unless this node has it, and
+    appends its bytes, so each value crosses the mesh once for each node and not for each worker.
+    """
+
+    def __init__(self, context: DaemonContext, pipe: trio.SocketStream, node: NodeId) -> None:
+        self.node = node
+        """The caller's node, from which stored values are fetched."""
+        self.error: MeshError | None = None
+        self.is_reset = trio.Event()
+        self._context = context
+        self._pipe = pipe
+        self._splitter = FetchSplitter()
+
+    async def receive_some(self) -> bytes:
+        """Wait for bytes from the worker and return them, or return b"" once it has exited."""
+        try:
+            return bytes(await self._pipe.receive_some(SEGMENT_BYTES_MAX))
+        except _BROKEN:  # The program has exited with unread input.
+            return b""
+
+    async def send_all(self, data: bytes) -> None:
+        """Write the caller's bytes to the worker, or discard them if it has exited.
+
+        Raises:
+            MeshError: "bad-cid" or "blob-missing" if a stored value cannot be appended.
+        """
+        try:
+            for piece, cid in self._splitter.feed(data):
+                await self._pipe.send_all(piece)
+                if cid is not None:
+                    await self._send_blob(cid)
+        except _BROKEN:  # `receive_some` reports the exit.
+            return
+        except MeshError as error:
+            self.reset(error)
+            raise
+
+    def reset(self, error: MeshError) -> None:
+        """Ask for the pipe to be closed, which releases the worker."""
+        self.error = self.error or error
+        self.is_reset.set()
+
+    async def _send_blob(self, cid: Cid) -> None:
+        blobs = self._context.blobs
+        driver = self._context.driver
+
+        def concerned(notification: Notification) -> bool:
+            return isinstance(notification, BlobFailed | BlobStored) and notification.cid == cid
+
+        is_pinned = True
+        with driver.subscribe(concerned) as subscription:
+            try:
+                driver.post(BlobWanted(cid, self.node, FETCH_NS))
+                while (size := blobs.size(cid)) is None:
+                    if isinstance(end := await subscription.next(), BlobFailed):
+                        is_pinned = False
+                        message = f"the node cannot fetch the stored value {cid} [{end.code}]"
+                        return await self._pipe.send_all(
+                            raw_frame(FrameKind.NO_BLOB, message.encode())
+                        )
+                await self._copy_blob(cid, size)
+            finally:
+                if is_pinned:
+                    driver.post(BlobUnwanted(cid))
+
+    async def _copy_blob(self, cid: Cid, size: int) -> None:
+        read = self._context.blobs.read
+        await self._pipe.send_all(HEADER.pack(FrameKind.BLOB, size))
+        for offset in range(0, size, _BLOB_CHUNK_BYTES):
+            length = min(_BLOB_CHUNK_BYTES, size - offset)
+            data = await trio.to_thread.run_sync(read, cid, offset, length)
+            if data is None or len(data) != length:
+                raise MeshError("blob-missing", f"the blob {cid} was removed while being read")
+            await self._pipe.send_all(data)

@@ -1,0 +1,325 @@
+"""Run this daemon's part in the failover of model controllers (see `logic/failover.py`).
+
+The module gives each sans-I/O `ControllerGroup` its view of the mesh, stores its term, and keeps a
+copy of the model's blobs, from which a new controller supplies its replicas.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+
+import msgspec
+from msgspec.structs import replace
+
+from meshd.apps.serving.logic.controller import Deployment, ModelController, Outgoing
+from meshd.apps.serving.logic.coverage import CoverageReader, Place
+from meshd.apps.serving.logic.failover import ControllerGroup, SavedGroup
+from meshd.apps.serving.logic.tombstones import (
+    NAME_CONFLICT,
+    REVOKED,
+    Tombstone,
+    Tombstones,
+    explanation_of,
+)
+from meshd.apps.serving.model_names import MODELS_MAX, TERMS_FILE, TOMBSTONES_FILE
+from meshd.apps.serving.model_workers import PATIENCE_NS, release_blobs
+from meshd.apps.serving.schema import PLACES_MAX, REPLICAS_MAX
+from meshd.core import BlobFailed, BlobWanted, Note
+from meshd.daemon.applications.streams import real_now
+from meshd.daemon.context import DaemonContext
+from meshd.host.adapters.atomic_file import write_atomically
+from protocols import cid as cids
+from protocols.certificate import decode_certificate
+from protocols.errors import MALFORMED, ProtocolError
+from protocols.features import JOBS_3
+from protocols.serve import ControlState, ControlTerm
+from protocols.types import SECOND, Cid, Duration, Instant, NodeId
+
+GROUPS_MAX = 256
+"""Maximum number of models for which a daemon is a standby or retransmits a tombstone."""
+
+REFETCH_NS = 30 * SECOND
+"""Real time after which a standby retries the fetch of a model's blob that has failed."""
+
+
+class ControllerGroups:
+    """The controller groups in which this daemon takes part, with their storage.
+
+    Args:
+        context: The daemon's shared state.
+        controllers: The controllers that run on this daemon, by model name.
+    """
+
+    def __init__(self, context: DaemonContext, controllers: Mapping[str, ModelController]) -> None:
+        self.by_model: dict[int, ControllerGroup] = {}
+        """The groups by model id."""
+        self.tombstones = Tombstones()
+        self.on_ended: Callable[[Tombstone], None] = lambda tombstone: None
+        """Callback for each model of whose end this daemon learns."""
+        self._context = context
+        self._controllers = controllers
+        self._path = context.home / TERMS_FILE
+        self._saved: list[SavedGroup] = []
+        self._tombstones_path = context.home / TOMBSTONES_FILE
+        self._pinned: dict[int, list[Cid]] = {}
+        self._retry_at: dict[Cid, Instant] = {}
+        self._failures = 0
+
+    def own(self) -> list[ControllerGroup]:
+        """Return the groups of the models that were served from this daemon and not stopped."""
+        me = self._context.me
+        return [
+            each for each in self.by_model.values() if each.is_member and each.term.origin == me
+        ]
+
+    def has_lost(self, name: str) -> bool:
+        """Return whether the last model served from here under a name has lost it to another."""
+        tombstone = self.tombstones.latest_named(name)
+        if tombstone is None or not tombstone.is_own or tombstone.reason != NAME_CONFLICT:
+            return False
+        return all(each.deployment.spec.name.lower() != name.lower() for each in self.own())
+
+    def restore(self, own: list[Deployment]) -> None:
+        """Rejoin the saved groups, given the saved deployments that were served from here."""
+        me = self._context.me
+        read_list = self._context.restore_failures.read_list
+        loss = "stopped models may return"
+        advice = "delete the file, and check which models are served: meshd model ls"
+        self._saved = read_list(self._path, list[SavedGroup], loss, advice)
+        self.tombstones.restore(read_list(self._tombstones_path, list[Tombstone], loss, advice))
+        own_ids = {deployment.spec.id for deployment in own}
+        for saved in self._saved:
+            if saved.term.is_stopped or saved.term.origin != me or saved.term.model in own_ids:
+                self.by_model[saved.term.model] = ControllerGroup(me, saved)
+        for deployment in own:
+            if deployment.spec.id not in self.by_model:
+                self.found(deployment)
+        for model, group in self.by_model.items():  # A crash may come between the files' writes.
+            if group.term.is_stopped:
+                self.bury(group.term, "")
+            elif self.tombstones.get(model):
+                group.stop()
+
+    def stop(self, group: ControllerGroup, reason: str = "") -> None:
+        """End a group's model for good, for a `Tombstone.reason`."""
+        group.stop()
+        self.bury(group.term, reason)
+
+    def bury(self, term: ControlTerm, reason: str) -> None:
+        """Record a model's tombstone if it is news, and report a cancellation to its group."""
+        context = self._context
+        tombstone = Tombstone(term, reason)
+        if (group := self.by_model.get(term.model)) is not None:
+            is_own = group.term.origin == context.me
+            tombstone = Tombstone(term, reason, group.deployment.spec.name, is_own)
+        if not self.tombstones.add(tombstone):
+            return
+        if group is not None and reason:
+            fields = {"model": tombstone.name, "origin": group.term.origin, "reason": reason}
+            message = explanation_of(reason)
+            context.driver.report(Note("model-cancelled", {**fields, "message": message}))
+        self.on_ended(tombstone)
+
+    def found(self, deployment: Deployment) -> None:
+        """Create the group of a model that is served from this daemon."""
+        me = self._context.me
+        term = ControlTerm(deployment.spec.id, 0, me, me)
+        self.by_model[term.model] = ControllerGroup(me, SavedGroup(deployment, term))
+
+    def on_state(self, node: NodeId, state: ControlState) -> Outgoing:
+        """Pass a peer's term to its group, or join the group, and return the reply.
+
+        Raises:
+            ProtocolError: If the message carries an invalid deployment.
+        """
+        context = self._context
+        term = state.term
+        if term.is_stopped:
+            self.bury(term, state.reason or "")
+        if term.model not in self.by_model:
+            if not term.is_stopped and (tombstone := self.tombstones.get(term.model)):
+                return [(node, tombstone.message)]
+            if context.me not in term.members:
+                return [] if state.is_reply else [(node, ControlState(term, is_reply=True))]
+            is_willing = context.config.accepts_remote_jobs or term.origin == context.me
+            if not (state.deployment and is_willing and self._make_room()):
+                return []
+            saved = SavedGroup(_parse_deployment(state), term)
+            self.by_model[term.model] = ControllerGroup(context.me, saved)
+        return self._with_reason(term.model, self.by_model[term.model].on_state(node, state))
+
+    def _with_reason(self, model: int, states: Outgoing) -> Outgoing:
+        """Add to a group's messages why its model was cancelled, if it was."""
+        tombstone = self.tombstones.get(model)
+        if tombstone is None or not tombstone.reason:
+            return states
+        return [(node, replace(state, reason=tombstone.reason)) for node, state in states]
+
+    def can_take_tombstones(self, node: NodeId) -> bool:
+        """Return whether a node is known to understand `ControlState`."""
+        member = self._context.node.router.members.get(node)
+        return member is not None and JOBS_3 in member.presence.features
+
+    def _is_origin_revoked(self, group: ControllerGroup) -> bool:
+        """Return whether a model's origin is revoked, and keep track of its certificate.
+
+        A node that has restarted never sees the presence of a revoked origin, so it relies on the
+        stored serial number. It does so only as the controller: until then the origin may still
+        appear with a newer certificate.
+        """
+        node = self._context.node
+        origin = group.term.origin
+        member = node.router.members.get(origin)
+        if member is not None and member.presence.certificate is not None:
+            shown = decode_certificate(member.presence.certificate)
+            latest = NodeId(shown.operator), shown.serial
+            group.deployment = replace(group.deployment, origin_certificate=latest)
+        if self._context.node.trust.is_revoked(origin):
+            return True
+        stored = group.deployment.origin_certificate
+        if stored is None or member is not None or not (group.is_controller and group.is_current):
+            return False
+        return stored[1] in node.trust.revoked.get(stored[0], ())
+
+    def _make_room(self) -> bool:
+        """Return whether another group fits, after evicting the oldest tombstone if necessary."""
+        retired = [model for model, group in self.by_model.items() if not group.is_member]
+        if retired and len(self.by_model) >= GROUPS_MAX:
+            del self.by_model[retired[0]]
+        return len(self.by_model) < GROUPS_MAX
+
+    def advance(self) -> Outgoing:
+        """Advance all groups, pin the blobs that they need, and return the messages to send."""
+        outgoing: Outgoing = []
+        for group in self.by_model.values():
+            view = _MeshView(self._context, group.deployment, self._controllers)
+            states = group.advance(view, real_now())
+            if group.is_member and self._is_origin_revoked(group):
+                self.stop(group, REVOKED)
+                states = group.advance(view, real_now())
+            outgoing += self._with_reason(group.term.model, states)
+            if group.is_member:
+                self._pin_blobs(group)
+        for model in list(self._pinned):
+            if model not in self.by_model or not self.by_model[model].is_member:
+                release_blobs(self._context, self._pinned.pop(model))
+        return outgoing
+
+    def save(self) -> None:
+        """Forget the finished groups, and store the tombstones and the groups that have peers.
+
+        Raises:
+            MeshError: "unwritable-file" if they cannot be written.
+        """
+        if not self.tombstones.is_saved:
+            write_atomically(self._tombstones_path, msgspec.json.encode(self.tombstones.all))
+            self._context.restore_failures.clear(self._tombstones_path)
+            self.tombstones.is_saved = True
+        for finished in [each.term for each in self.by_model.values() if each.is_finished]:
+            del self.by_model[finished.model]
+        groups = (group.saved for group in self.by_model.values())
+        saved = [each for each in groups if each.peers]
+        if saved != self._saved:
+            write_atomically(self._path, msgspec.json.encode(saved))
+            self._context.restore_failures.clear(self._path)
+            if not saved:  # Without the file, the next start does not import the serving code.
+                self._path.unlink()
+            self._saved = saved
+
+    async def watch_fetches(self) -> None:
+        """Handle the failed fetches of blobs, until cancelled."""
+        with self._context.driver.subscribe(lambda each: isinstance(each, BlobFailed)) as failures:
+            while True:
+                if isinstance(failed := await failures.next(), BlobFailed):
+                    self._on_blob_failed(failed.cid)
+
+    def _on_blob_failed(self, cid: Cid) -> None:
+        """Schedule a retry for a blob whose fetch has failed, which has also dropped its pins."""
+        now = real_now()
+        self._retry_at = {each: at for each, at in self._retry_at.items() if at > now}
+        for pinned in self._pinned.values():
+            if cid in pinned:
+                pinned.remove(cid)
+                self._retry_at[cid] = now + REFETCH_NS
+                self._failures += 1
+
+    def _pin_blobs(self, group: ControllerGroup) -> None:
+        """Pin a model's blobs. Fetch missing ones from the controller, or after a failure from the
+        other members in turn.
+        """
+        context = self._context
+        pinned = self._pinned.setdefault(group.term.model, [])
+        sources = [node for node in group.term.members if node != context.me] or [context.me]
+        for cid in group.deployment.spec.blobs:
+            if cid not in pinned and real_now() >= self._retry_at.get(cid, 0):
+                pinned.append(cid)
+                source = sources[self._failures % len(sources)]
+                context.driver.post(BlobWanted(cid, source, PATIENCE_NS * context.node.router.pace))
+
+
+def coverage_reader_of(context: DaemonContext) -> CoverageReader:
+    """Return a reader of the nodes that can host replicas, as this daemon's node sees them."""
+    source = context.plan_source
+    return CoverageReader(context.me, context.node.router, source.policy if source else None)
+
+
+@dataclass(frozen=True, slots=True)
+class _MeshView:
+    """The `MeshView` of one model's group, read from this daemon's node."""
+
+    context: DaemonContext
+    deployment: Deployment
+    controllers: Mapping[str, ModelController]
+
+    def may_control(self) -> bool:
+        if coverage_reader_of(self.context).is_drained(self.context.me):
+            return False
+        running = self.controllers.get(self.deployment.spec.name)
+        if running is None:
+            return len(self.controllers) < MODELS_MAX
+        return running.deployment.spec.id == self.deployment.spec.id
+
+    def can_stand_by(self, node: NodeId) -> bool:
+        if not coverage_reader_of(self.context).among([node], ()).delays:
+            return False
+        return JOBS_3 in self.context.node.router.members[node].presence.features
+
+    def candidates(self) -> Iterator[NodeId]:
+        """Yield the nodes of the replicas, which have the blobs, and then the nearest nodes.
+
+        A model that is restricted to certain nodes is not copied to others.
+        """
+        context = self.context
+        if running := self.controllers.get(self.deployment.spec.name):
+            yield from (node for node, _ in running.placement.ready)
+        if self.deployment.nodes:
+            yield from self.deployment.nodes
+        else:
+            here = Place(context.me, node=context.me)
+            yield from coverage_reader_of(context).coverage(here, (), context.clock.now()).delays
+
+    def round_trip_ns(self, node: NodeId) -> Duration | None:
+        context = self.context
+        if context.node.membership.verdict(node) in ("gone", "left"):
+            return None
+        delay_ns = context.node.router.peek_delays_from(context.me, context.clock.now()).get(node)
+        return None if delay_ns is None else round(2 * delay_ns / context.clock.speed)
+
+
+def _parse_deployment(state: ControlState) -> Deployment:
+    """Decode and validate the deployment that a peer has sent, or raise `ProtocolError`."""
+    try:
+        deployment = msgspec.msgpack.decode(state.deployment, type=Deployment)
+    except MALFORMED as error:
+        raise ProtocolError(
+            "bad-message", f"a model's deployment cannot be read: {error}"
+        ) from None
+    for cid in deployment.spec.blobs:
+        cids.check(cid, ProtocolError)
+    is_bounded = 1 <= deployment.replicas <= deployment.replicas_max <= REPLICAS_MAX
+    is_bounded &= len(deployment.places) <= PLACES_MAX and 0 <= deployment.begun_at < 1 << 63
+    is_bounded &= 0 <= (deployment.origin_certificate or ("", 0))[1] < 1 << 63
+    if not is_bounded or deployment.spec.id != state.term.model:
+        raise ProtocolError("bad-message", "a model's deployment is out of bounds")
+    return deployment

@@ -1,0 +1,126 @@
+"""The OpenAI-compatible HTTP endpoint, served on loopback with an API key that allows only
+inference.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+import trio
+
+from meshd.apps.serving.schema import EndpointAnswer, EndpointRequest
+from meshd.daemon.api.auth import Permission
+from meshd.daemon.api.server import CapabilityGuard, serve_tcp
+from meshd.daemon.applications.loader import Applications
+from meshd.daemon.context import DaemonContext
+from meshd.host.adapters.atomic_file import write_atomically
+from protocols.errors import MALFORMED, MeshError
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp
+    from trio_typing import TaskStatus
+
+FILE = "endpoint.json"
+"""Name of the file in the daemon's home that stores the port and API key of the inference
+endpoint.
+"""
+
+PORT = 7328
+"""Default port of the OpenAI-compatible endpoint; a free port is used if it is taken."""
+
+
+class _Saved(msgspec.Struct):
+    port: int
+    key: str
+
+
+class EndpointApi:
+    """The handler that opens a daemon's OpenAI-compatible endpoint.
+
+    The endpoint is off until the daemon's owner opens it. After that, its port and API key persist
+    across restarts.
+    """
+
+    def __init__(
+        self,
+        context: DaemonContext,
+        applications: Applications,
+        make_api: Callable[[], ASGIApp],
+        routes: list[tuple[str, str]],
+    ) -> None:
+        self._routes = routes
+        self._context = context
+        self._applications = applications
+        self._make_api = make_api
+        self._saved: _Saved | None = None
+        self._listening: trio.CancelScope | None = None
+        self._changing = trio.Lock()
+
+    async def restore(self) -> None:
+        """Reopen the endpoint at startup if it was open before, and record a failure to do so."""
+        path = self._context.home / FILE
+        try:
+            self._saved = msgspec.json.decode(path.read_bytes(), type=_Saved)
+            await self._listen(self._saved.port)
+        except FileNotFoundError:
+            pass
+        except (OSError, MeshError, *MALFORMED) as error:
+            code = "unreadable-file" if self._saved is None else "cannot-listen"
+            reason = error.message if isinstance(error, MeshError) else error
+            message = f"the endpoint for models in {path} was not reopened ({reason})"
+            advice = "open it again: meshd model endpoint"
+            self._context.restore_failures.add(path, code, message, advice)
+
+    async def open_endpoint(self, request: EndpointRequest) -> EndpointAnswer:
+        """Open the endpoint, or change its port or key, and return its base URL and API key.
+
+        Raises:
+            MeshError: "cannot-listen" if the requested port cannot be bound.
+        """
+        async with self._changing:
+            saved = self._saved
+            port = PORT if saved is None else saved.port
+            if request.port is not None and (request.port != port or self._listening is None):
+                port = await self._listen(request.port)
+            if self._listening is None:
+                with suppress(MeshError):
+                    await self._listen(port)
+            if self._listening is None:
+                port = await self._listen(0)
+            is_new = saved is None or request.new_key
+            key = saved.key if saved and not is_new else f"meshd-{secrets.token_urlsafe(24)}"
+            self._saved = _Saved(port, key)
+            write_atomically(self._context.home / FILE, msgspec.json.encode(self._saved))
+            self._context.restore_failures.clear(self._context.home / FILE)
+        return EndpointAnswer(f"http://127.0.0.1:{port}/v1", key)
+
+    async def _listen(self, port: int) -> int:
+        """Serve the endpoint on `port`, close the previous listener, and return the bound port."""
+        life = trio.CancelScope()
+        app = CapabilityGuard(self._make_api(), self._check, self._routes)
+
+        async def serve(*, task_status: TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
+            with life:
+                await serve_tcp(app, f"127.0.0.1:{port}", "--port", task_status=task_status)
+
+        bound: int = await self._applications.nursery.start(serve)
+        if self._listening is not None:
+            self._listening.cancel()
+        self._listening = life
+        return bound
+
+    def _check(self, token: str, operation: Permission) -> None:
+        if self._saved is None or not secrets.compare_digest(
+            token.encode(), self._saved.key.encode()
+        ):
+            raise MeshError(
+                "no-capability",
+                "the API key is wrong; to print the right one, run: meshd model endpoint",
+            )
+        if operation != "infer":
+            message = "this key allows only the OpenAI-compatible routes, such as /v1/models"
+            raise MeshError("capability-refused", message)

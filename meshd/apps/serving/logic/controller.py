@@ -1,0 +1,417 @@
+"""The controller of a served model, which decides on which nodes the model's replicas run.
+
+The controller runs on the node where `meshd serve` was called, or on a standby (see `failover`). It
+tells nodes to load and unload replicas, tells clients where the replicas are, and announces each
+handover in advance. Inference requests go directly from clients to replicas.
+
+All times are mission time. Intervals that wait for software are multiplied by `pace`, the speed of
+the mission clock, so that they stay the same in real time.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Container
+from dataclasses import dataclass
+from typing import TypeAlias
+
+import msgspec
+from msgspec.structs import replace
+
+from meshd.apps.serving.logic.assignments import Handover, ReplicaAssigner
+from meshd.apps.serving.logic.coverage import CoverageReader, Place, PlaceCoverage
+from meshd.network.forwarding.liveness import Liveness
+from protocols.bounds import TEXT_MAX
+from protocols.serve import (
+    ASSIGNMENTS_MAX,
+    Directory,
+    Load,
+    ModelSpec,
+    ReplicaAssignment,
+    ReplicaPlacement,
+    ReplicaState,
+    ServeMessage,
+    Unload,
+    Usage,
+)
+from protocols.types import SECOND, Instant, NodeId
+
+RENEW_NS = SECOND
+"""Interval at which the controller repeats its load request to each replica, as a heartbeat."""
+
+MISSED_MAX = 4
+"""Number of consecutive unanswered load requests after which a replica is considered lost."""
+
+LINGER_NS = 2 * SECOND
+"""Time for which a replica stays loaded after its assignment ends, for requests in flight."""
+
+EXCLUSION_NS = 30 * SECOND
+"""Time for which a node gets no new assignment after a replica fails, unless no other is left."""
+
+LOAD_RETRY_NS = 5 * SECOND
+"""Delay before a failed replica is reloaded, if no other node has taken its assignment."""
+
+CLIENT_NS = 10 * SECOND
+"""Time after a client's last `Locate` request at which the controller forgets the client."""
+
+CLIENTS_MAX = 1_024
+"""Maximum number of client daemons that may use one model at the same time."""
+
+HANDOVERS_MAX = 256
+"""Number of recent handovers that the controller keeps for status reports."""
+
+BUSY_HIGH = 0.7
+"""Mean utilisation of a place's replicas above which the controller adds a replica."""
+
+BUSY_LOW = 0.4
+"""Mean utilisation that a place's remaining replicas must stay below for one to be removed."""
+
+SETTLE_NS = 3 * SECOND
+"""Autoscaling cooldown: the minimum time between two changes of a place's replica count."""
+
+Outgoing: TypeAlias = list[tuple[NodeId, ServeMessage]]
+"""Messages for the caller to send, as pairs of destination node and message."""
+
+
+class Deployment(msgspec.Struct, frozen=True):
+    """The desired state of a served model: which model to serve, where, and with how many replicas.
+
+    If both `places` and `nodes` are empty, the model is served near each of its clients.
+    """
+
+    spec: ModelSpec
+    begun_at: Instant
+    """Mission time at which the model was first served."""
+    places: tuple[Place, ...] = ()
+    """The places over which replicas are kept (`--over`)."""
+    nodes: tuple[NodeId, ...] = ()
+    """The only nodes that may host replicas, in order of preference (`--on`)."""
+    replicas: int = 1
+    """Minimum number of replicas for each place."""
+    replicas_max: int = 1
+    """Maximum number of replicas for each place, which autoscaling may reach under load."""
+    avoids_old_nodes: bool = False
+    """Whether nodes before release 0.3.0 host replicas only if no other node can."""
+    origin_certificate: tuple[NodeId, int] | None = None
+    """The operator and serial number of the origin's latest known certificate, if it has one."""
+
+
+@dataclass(slots=True)
+class Replica:
+    """The controller's record of one replica: a model, or one of its stages, on one node."""
+
+    last: ReplicaState
+    """The state that the replica last reported; "loading" before its first report."""
+    wanted_at: Instant
+    """The most recent time at which the replica was the holder or successor of an assignment."""
+    renew_at: Instant = 0
+    """Time at which the next load request is due."""
+
+
+@dataclass(slots=True)
+class Subscriber:
+    """The controller's record of a client daemon, which receives the model's directory updates."""
+
+    usage: Usage
+    """The request and handover statistics that the client last reported."""
+    heard_at: Instant
+    """Time of the client's last `Locate` request."""
+    last_directory: Directory | None = None
+    """The directory last sent to the client, kept so that only changes are sent."""
+
+
+class ModelController:
+    """State machine that places, monitors and scales the replicas of one served model.
+
+    The controller does no I/O: its methods return the messages to send. Call `advance` several
+    times a second, and after each incoming message.
+
+    Args:
+        me: The node on which the controller runs.
+        deployment: The model to serve, and where to serve it.
+        coverage_reader: Finds the nodes that can serve each place.
+        pace: Speed of the mission clock as a multiple of real time.
+    """
+
+    def __init__(
+        self, me: NodeId, deployment: Deployment, coverage_reader: CoverageReader, pace: int
+    ) -> None:
+        self.deployment = deployment
+        self.replicas: dict[tuple[NodeId, int], Replica] = {}
+        """All replicas that have been asked to load, keyed by node and stage."""
+        self.clients: dict[NodeId, Subscriber] = {}
+        self.handovers: deque[Handover] = deque(maxlen=HANDOVERS_MAX)
+        self.handover_count = 0
+        """Total number of handovers so far, not counting first assignments."""
+        self.failure: tuple[NodeId, ReplicaState] | None = None
+        """The node and report of the latest replica failure, or None.
+
+        The failure is cleared when a replica of the same stage becomes ready.
+        """
+        self.term = 0
+        """The number of the term in which this node is the model's controller."""
+        self._me = me
+        self._liveness = Liveness[tuple[NodeId, int]](MISSED_MAX)
+        self._inherited: tuple[ReplicaAssignment, ...] = ()
+        self._coverage_reader = coverage_reader
+        self._pace = pace
+        self._spec = deployment.spec
+        self._assigners: dict[Place, ReplicaAssigner] = {}
+        self._resized_at: dict[Place, Instant] = {}
+        self._excluded: dict[NodeId, Instant] = {}
+
+    @property
+    def assignments(self) -> list[ReplicaAssignment]:
+        """The current replica assignments of all places."""
+        return [
+            assignment
+            for assigner in self._assigners.values()
+            for assignment in assigner.assignments
+        ]
+
+    @property
+    def placement(self) -> ReplicaPlacement:
+        """The assignments and the ready replicas, for another controller to inherit."""
+        ready = [key for key in self.replicas if self.is_loaded(*key)]
+        assignments = self.assignments[:ASSIGNMENTS_MAX]
+        return ReplicaPlacement(tuple(assignments), tuple(ready[:ASSIGNMENTS_MAX]))
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether every stage of the model has at least one ready replica."""
+        stages = {stage for node, stage in self.replicas if self.is_loaded(node, stage)}
+        return len(stages) == len(self._spec.parts)
+
+    def is_loaded(self, node: NodeId | None, stage: int) -> bool:
+        """Return whether a node has reported its replica of a stage as ready."""
+        replica = None if node is None else self.replicas.get((node, stage))
+        return replica is not None and replica.last.state == "ready"
+
+    def diagnosis(self) -> str:
+        """Return a human-readable reason why the model cannot serve requests, or "" if it can."""
+        if self.is_ready:
+            return ""
+        if self.failure is not None:
+            return self.failure[1].message
+        if self.replicas:
+            return "it is being loaded"
+        return "no node in reach offers a slot for it; see: meshd nodes"
+
+    # --- messages ---------------------------------------------------------------------------------
+
+    def inherit(self, placement: ReplicaPlacement, now: Instant) -> None:
+        """Take over the replicas of an earlier controller. Those that are not needed are unloaded.
+
+        The assignments are taken over too, unless this controller has made its own already.
+        """
+        for node, stage in placement.ready:
+            if stage < len(self._spec.parts):
+                ready = Replica(ReplicaState(self._spec.id, stage, "ready"), now)
+                self.replicas.setdefault((node, stage), ready)
+        if self._assigners:
+            return
+        self._inherited = placement.assignments
+        if not (self.deployment.places or self.deployment.nodes):  # Each place is a client.
+            for assignment in placement.assignments:
+                self.clients.setdefault(NodeId(assignment.place), Subscriber(Usage(), now))
+
+    def on_state(self, node: NodeId, state: ReplicaState, now: Instant) -> None:
+        """Record the state that a replica has reported, and exclude its node if the
+        replica failed.
+        """
+        replica = self.replicas.get((node, state.stage))
+        if replica is None:
+            return
+        replica.last = state
+        self._liveness.on_heard((node, state.stage))
+        if state.state == "failed":
+            self.failure = node, state
+            self._excluded[node] = now + EXCLUSION_NS * self._pace
+            replica.renew_at = now + LOAD_RETRY_NS * self._pace
+        elif state.state == "ready":
+            if self.failure is not None and self.failure[1].stage == state.stage:
+                self.failure = None
+            if not any(n == node and r.last.code for (n, _), r in self.replicas.items()):
+                self._excluded.pop(node, None)
+
+    def on_locate(self, node: NodeId, usage: Usage, now: Instant) -> Outgoing:
+        """Register or refresh a client, and return the reply that tells it where the replicas are.
+
+        A new client is refused if the model already has `CLIENTS_MAX` clients.
+        """
+        if node not in self.clients and len(self.clients) >= CLIENTS_MAX:
+            message = f"it has {CLIENTS_MAX:,} clients already"
+            return [(node, Directory(self._spec.name, None, message=message))]
+        self.clients[node] = Subscriber(usage, now, self.directory_for(node))
+        return [(node, self.directory_for(node))]
+
+    def stop(self, why: str) -> Outgoing:
+        """Return the messages that unload all replicas and tell all clients why serving ends."""
+        gone = Directory(self._spec.name, None, message=why)
+        unloads: Outgoing = [(node, Unload(self._spec.id, stage)) for node, stage in self.replicas]
+        return unloads + [(node, gone) for node in self.clients]
+
+    # --- time -------------------------------------------------------------------------------------
+
+    def advance(self, now: Instant) -> tuple[Outgoing, list[Handover]]:
+        """Update the replica assignments of every place for the current time.
+
+        Returns:
+            The messages to send (load and unload requests, and changed directories), and the
+                handovers that took place in this call.
+        """
+        self._excluded = {node: end for node, end in self._excluded.items() if end > now}
+        oldest = now - CLIENT_NS * self._pace
+        self.clients = {n: each for n, each in self.clients.items() if each.heard_at > oldest}
+        self._assigners = {p: self._assigners.get(p) or self._assigner(p) for p in self._places()}
+        self._inherited = ()
+        changes: list[Handover] = []
+        for place, assigner in self._assigners.items():
+            self._autoscale(place, assigner, now)
+            changes += assigner.advance(self._coverage(place, now), self.is_loaded, now)
+        is_drained = self._coverage_reader.is_drained
+        # A drained node serves until its successor is ready, so this is a planned handover.
+        changes = [c._replace(why="left") if is_drained(c.before) else c for c in changes]
+        self.handovers += changes
+        self.handover_count += sum(change.why != "begun" for change in changes)
+        return self._renew(now) + self._notify_clients(), changes
+
+    def _coverage(self, place: Place, now: Instant) -> PlaceCoverage:
+        """Return the nodes that may serve a place.
+
+        If all are excluded, the one whose last failure is longest ago gets another chance. Old
+        nodes that the deployment avoids come only after that.
+        """
+
+        def without(excluded: Container[NodeId]) -> PlaceCoverage:
+            if self.deployment.nodes:
+                return self._coverage_reader.among(self.deployment.nodes, excluded)
+            return self._coverage_reader.coverage(place, excluded, now)
+
+        old = self._coverage_reader.old_nodes() if self.deployment.avoids_old_nodes else set()
+        avoided = old if old and without(old).delays else set()
+        excluded = sorted(self._excluded, key=lambda node: (self._excluded[node], node))
+        while not (coverage := without({*avoided, *excluded})).delays and excluded:
+            del excluded[0]
+        return coverage
+
+    def _places(self) -> list[Place]:
+        """Return the places to serve: the configured ones, or else the location of each client."""
+        if self.deployment.places or self.deployment.nodes:
+            return list(self.deployment.places or [Place("")])
+        return [Place(node, node=node) for node in sorted(self.clients) or [self._me]]
+
+    def _assigner(self, place: Place) -> ReplicaAssigner:
+        is_chat = self._spec.kind == "chat"
+        stages = list(range(len(self._spec.parts))) if is_chat else [0] * self.deployment.replicas
+        assigner = ReplicaAssigner(place.name, stages, keeps_standbys=is_chat, pace=self._pace)
+        inherited = [each for each in self._inherited if each.place == place.name]
+        is_scaled = not is_chat and len(stages) < len(inherited) <= self.deployment.replicas_max
+        if [each.stage for each in inherited] == ([0] * len(inherited) if is_scaled else stages):
+            assigner.assignments = inherited
+        return assigner
+
+    def _autoscale(self, place: Place, assigner: ReplicaAssigner, now: Instant) -> None:
+        """Add or remove one replica of a place according to the utilisation that replicas report.
+
+        Language models are not scaled.
+        """
+        assignments = assigner.assignments
+        deployment = self.deployment
+        if self._spec.kind == "chat" or now < self._resized_at.get(place, 0):
+            return
+        held = [
+            assignment.holder
+            for assignment in assignments
+            if assignment.holder and self.is_loaded(assignment.holder, 0)
+        ]
+        busy = sum(self.replicas[node, 0].last.busy for node in held)
+        if len(held) == len(assignments) < deployment.replicas_max and busy > BUSY_HIGH * len(
+            assignments
+        ):
+            assignments.append(ReplicaAssignment(place.name, 0))
+        elif len(assignments) > deployment.replicas and busy < BUSY_LOW * (len(assignments) - 1):
+            assignments.pop()
+        else:
+            return
+        self._resized_at = {p: at for p, at in self._resized_at.items() if at > now}
+        self._resized_at[place] = now + SETTLE_NS * self._pace
+
+    def _renew(self, now: Instant) -> Outgoing:
+        """Return the load requests that are due, and unload requests for replicas no longer needed.
+
+        A replica that has lost its assignment stays loaded until the assigned replicas of its stage
+        are ready, so that clients always have one to use.
+        """
+        assigned = [
+            (n, assignment.stage)
+            for assignment in self.assignments
+            for n in (assignment.holder, assignment.successor)
+            if n
+        ]
+        for node, stage in assigned:
+            loading = Replica(ReplicaState(self._spec.id, stage, "loading"), now)
+            self.replicas.setdefault((node, stage), loading).wanted_at = now
+        wanted = self._needed(assigned)
+        outgoing: Outgoing = []
+        for (node, stage), replica in list(self.replicas.items()):
+            is_needed = (
+                replica.last.state == "ready" and stage in wanted and node not in self._excluded
+            )
+            if now > replica.wanted_at + LINGER_NS * self._pace and not is_needed:
+                del self.replicas[node, stage]
+                outgoing.append((node, Unload(self._spec.id, stage)))
+            elif now >= replica.renew_at:
+                replica.renew_at = now + RENEW_NS * self._pace
+                if self._liveness.on_heartbeat_due((node, stage)):
+                    self._excluded[node] = now + EXCLUSION_NS * self._pace
+                outgoing.append((node, Load(self._spec, stage, self.term)))
+        self._liveness.retain(self.replicas)
+        return outgoing
+
+    def _needed(self, assigned: list[tuple[NodeId, int]]) -> set[int]:
+        """Return the stages whose old replicas must stay because an assigned one is not
+        loaded yet.
+        """
+        if self._spec.kind == "chat":
+            return {stage for node, stage in assigned if not self.is_loaded(node, stage)}
+        return {
+            assignment.stage
+            for assignment in self.assignments
+            if not self.is_loaded(assignment.holder, assignment.stage)
+        }
+
+    def _notify_clients(self) -> Outgoing:
+        """Return a directory update for each client whose directory has changed."""
+        outgoing: Outgoing = []
+        for node, client in self.clients.items():
+            directory = self.directory_for(node)
+            if directory != client.last_directory:
+                client.last_directory = directory
+                outgoing.append((node, directory))
+        return outgoing
+
+    def directory_for(self, client: NodeId) -> Directory:
+        """Build the directory for a client: the assignments and ready replicas that it may use."""
+        own = self._assigners.get(Place(client, node=client))
+        assignments = [
+            self._as_loaded(assignment)
+            for assignment in (own.assignments if own else self.assignments)[:ASSIGNMENTS_MAX]
+        ]
+        ready = [key for key in self.replicas if self.is_loaded(*key)]
+        ready.sort(key=lambda key: (key[0] in self._excluded, -self.replicas[key].wanted_at, key))
+        message = self.diagnosis()[:TEXT_MAX]
+        shown = tuple(sorted(ready[:ASSIGNMENTS_MAX]))
+        return Directory(self._spec.name, self._spec, tuple(assignments), shown, message)
+
+    def _as_loaded(self, assignment: ReplicaAssignment) -> ReplicaAssignment:
+        """Return an assignment as clients see it, without nodes that have not loaded the
+        model yet.
+        """
+        if not self.is_loaded(assignment.successor, assignment.stage):
+            assignment = replace(assignment, successor=None, switch_at=None)
+        return (
+            assignment
+            if self.is_loaded(assignment.holder, assignment.stage)
+            else replace(assignment, holder=None)
+        )

@@ -1,0 +1,84 @@
+"""Lookup of the models served in the mesh, which controllers advertise in their presence
+records.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from meshd.base.names import did_you_mean
+from meshd.daemon.context import DaemonContext
+from protocols.errors import NotFound
+from protocols.features import MODEL, MODEL_NAME_MAX
+from protocols.types import NodeId
+
+MODELS_FILE = "models.json"
+"""Name of the file in the daemon's home that lists the models that were served from it."""
+
+TERMS_FILE = "model-terms.json"
+"""Name of the file in the daemon's home that says which nodes control its and others' models."""
+
+TOMBSTONES_FILE = "ended-models.json"
+"""Name of the file in the daemon's home that lists the models that it knows to have ended."""
+
+MODELS_MAX = 16
+"""Maximum number of models for which one daemon can be the controller."""
+
+
+class PublishedModel(NamedTuple):
+    """A served model as advertised by gossip: its name, its kind and its controller's node."""
+
+    name: str
+    kind: str
+    controller: NodeId
+
+
+def published_models(context: DaemonContext) -> list[PublishedModel]:
+    """Return the models served in the mesh, sorted by name, unless their controller is dead.
+
+    A controller that is suspected or in an outage is left out if another has taken its model over.
+    """
+    verdict = context.node.membership.verdict
+    models = [each for each in _advertised(context) if verdict(each.controller) != "gone"]
+    healthy = {each.name for each in models if not _is_doubtful(context, each.controller)}
+    return [m for m in models if m.name not in healthy or not _is_doubtful(context, m.controller)]
+
+
+def _is_doubtful(context: DaemonContext, node: NodeId) -> bool:
+    """Return whether another node is suspected, dead or in an outage, so its news may be stale."""
+    router = context.node.router
+    return node != context.me and (node in router.suspects or router.outages.is_leaving(node))
+
+
+def _advertised(context: DaemonContext) -> list[PublishedModel]:
+    """Return the models in the presences of all nodes that have not left, sorted by name."""
+    found = []
+    for node, member in context.node.router.members.items():
+        for feature in member.presence.features:
+            if feature.startswith(MODEL) and context.node.membership.verdict(node) != "left":
+                kind, _, name = feature.removeprefix(MODEL).partition(".")
+                if 0 < len(name) <= MODEL_NAME_MAX:
+                    found.append(PublishedModel(name, kind, node))
+    return sorted(found)
+
+
+def find_model(context: DaemonContext, text: str, *, orphaned: bool = False) -> PublishedModel:
+    """Find a served model by name, ignoring case, an "owner/" prefix and an ".onnx" suffix.
+
+    If several controllers serve that name, this node is preferred, then one that is not suspected.
+    With `orphaned`, a model whose controller is dead is found too, since a standby may take over.
+
+    Raises:
+        NotFound: "unknown-model" if no model matches.
+    """
+    models = _advertised(context) if orphaned else published_models(context)
+    wanted = text.rpartition("/")[2].lower()
+    matches = [each for each in models if wanted.removesuffix(".onnx") == each.name.lower()]
+    matches = [each for each in models if wanted == each.name.lower()] or matches
+    if not matches:
+        names = [each.name for each in published_models(context)]
+        hint = did_you_mean(text, names) or f"; served models: {', '.join(names[:10]) or 'none'}"
+        raise NotFound("unknown-model", f"no model {text!r} is served in this mesh{hint}")
+    return min(
+        matches, key=lambda m: (m.controller != context.me, _is_doubtful(context, m.controller))
+    )

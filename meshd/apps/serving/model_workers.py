@@ -1,0 +1,81 @@
+"""Fetch the blobs of a served model, and start a dedicated worker process that can read them."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable, Mapping
+from contextlib import asynccontextmanager
+
+from meshd.apps.serving.model_worker import ModelWorker, open_model_worker
+from meshd.core import BlobFailed, BlobStored, BlobUnwanted, BlobWanted
+from meshd.daemon.context import DaemonContext
+from meshd.daemon.driver import Notification
+from protocols import cid as cids
+from protocols.errors import MeshError, ProtocolError
+from protocols.types import MINUTE, Cid, NodeId
+
+FOLDER = "residents"
+"""Folder in the daemon's home that holds the working directories of model workers."""
+
+MODEL_FILE = "model.onnx"
+"""File name of the ONNX model in a model worker's directory."""
+
+PATIENCE_NS = 2 * MINUTE
+"""Time without receiving any data after which the fetch of a model's blob fails."""
+
+
+@asynccontextmanager
+async def model_worker_with(
+    context: DaemonContext, files: Mapping[str, Cid], source: NodeId
+) -> AsyncIterator[ModelWorker]:
+    """Fetch any missing blobs, then yield a worker process whose directory contains them as files.
+
+    On exit the worker is stopped and the blobs are released.
+
+    Args:
+        context: The daemon's shared state.
+        files: The blob to provide under each file name.
+        source: The node from which to fetch missing blobs.
+
+    Raises:
+        MeshError: If a blob cannot be fetched or the worker cannot be started.
+    """
+    names = [cids.check(cid, ProtocolError) for cid in files.values()]
+    wanted = dict.fromkeys(names)
+    try:
+        await _fetch(context, wanted, source)
+        with context.blobs.using(*names) as paths:
+            named = dict(zip(files, paths, strict=True))
+            if (open_modelled := context.laboratory.open_model_worker) is not None:
+                opening = open_modelled(named)
+            else:
+                opening = open_model_worker(context.home / FOLDER, named, context.sandbox)
+            async with opening as worker:
+                yield worker
+    finally:
+        release_blobs(context, wanted)
+
+
+def release_blobs(context: DaemonContext, names: Iterable[Cid]) -> None:
+    """Tell the node that these blobs are no longer needed, undoing one `BlobWanted` for each."""
+    for cid in names:
+        context.driver.post(BlobUnwanted(cid))
+
+
+async def _fetch(context: DaemonContext, wanted: dict[Cid, None], source: NodeId) -> None:
+    """Request blobs from `source`, and wait until all of them are in the local store.
+
+    If a fetch fails, remove that blob from `wanted`, so that the caller does not release it, and
+    raise `MeshError`.
+    """
+
+    def concerned(notification: Notification) -> bool:
+        return isinstance(notification, BlobFailed | BlobStored) and notification.cid in wanted
+
+    with context.driver.subscribe(concerned) as subscription:
+        for cid in wanted:
+            context.driver.post(BlobWanted(cid, source, PATIENCE_NS * context.node.router.pace))
+        while not all(map(context.blobs.has, wanted)):
+            if isinstance(failed := await subscription.next(), BlobFailed):
+                del wanted[failed.cid]
+                message = f"the model cannot be fetched from {context.names.name_of(source)}"
+                raise MeshError(failed.code, message)

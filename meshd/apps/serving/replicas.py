@@ -1,0 +1,471 @@
+"""Host model replicas on this node: load them when controllers ask, and serve their requests."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Literal, NamedTuple, TypeAlias
+
+import trio
+from msgspec.structs import replace
+
+from meshd.apps.serving.logic.kv_caches import ANSWERS_MAX, KvCache, KvCaches
+from meshd.apps.serving.logic.quota import RequestQuota
+from meshd.apps.serving.messenger import ModelMessenger
+from meshd.apps.serving.model_calls import (
+    ForkCache,
+    FreeCache,
+    OpenModel,
+    RunFrames,
+    RunStep,
+    WriteRows,
+)
+from meshd.apps.serving.model_worker import ModelWorker
+from meshd.apps.serving.model_workers import MODEL_FILE, model_worker_with
+from meshd.core import ReplicaLoadChanged
+from meshd.daemon.applications.streams import real_now
+from meshd.daemon.context import DaemonContext
+from meshd.host.jobfiles.onnx_weights import WEIGHTS_FILE
+from meshd.host.workers.accelerators import serving_accelerators
+from protocols.bounds import TEXT_MAX
+from protocols.errors import MeshError
+from protocols.features import accelerators_in
+from protocols.serve import (
+    CacheMiss,
+    CacheRows,
+    DropCache,
+    Infer,
+    Inferred,
+    Load,
+    Rejected,
+    ReplicaState,
+    SampledToken,
+    Step,
+    Unload,
+)
+from protocols.types import SECOND, Duration, Instant, NodeId
+
+REPLICAS_A_SLOT_MAX = 8
+"""Maximum number of replicas that a node hosts for each of its job slots.
+
+The stages of one language model count as one replica, so that a single node can run all of them.
+"""
+
+LEASE_S = 300.0
+"""Lease of a replica: it is unloaded if its controller sends no load request for this long."""
+
+METER_S = 1.0
+"""Interval at which the computing time of a node's replicas is reported to the node."""
+
+QUEUED_MAX = 1_024
+"""Maximum number of requests queued at one replica. Further ones are rejected as "replica-busy"."""
+
+QUEUED_BYTES_MAX = 256 << 20
+"""Maximum total payload size of the requests queued at one replica."""
+
+BATCH_MAX = 16
+"""Maximum number of frames passed to a model worker in one batch."""
+
+BATCH_BYTES_MAX = 16 << 20
+"""Maximum total input size of the frames in one batch."""
+
+COPY_TOKENS = 4
+"""Number of tokens after which a stage copies its new KV cache rows to its standby.
+
+After a failover, the standby recomputes the rows that it has not received.
+"""
+
+ENDED_ANSWERS_MAX = 256
+"""Number of finished sessions that a replica remembers as tombstones.
+
+A `DropCache` message can overtake the session's last step, which must not recreate the cache.
+"""
+
+Work: TypeAlias = Infer | Step | CacheRows | DropCache
+"""Any message that a replica processes through its request queue."""
+
+
+class _Queued(NamedTuple):
+    """A request in a replica's queue, with its sender and its arrival time."""
+
+    node: NodeId
+    work: Work
+    at: Instant
+
+    @property
+    def size(self) -> int:
+        match self.work:
+            case Infer(inputs=data) | Step(data=data) | CacheRows(rows=data):
+                return len(data)
+        return 0
+
+
+class LoadedPart:
+    """A replica on this node: a whole model, or one stage of a model, loaded in a worker process.
+
+    The replica queues its requests and processes them in arrival order.
+    """
+
+    def __init__(
+        self, context: DaemonContext, messenger: ModelMessenger, controller: NodeId, load: Load
+    ) -> None:
+        self.controller = controller
+        self.term = load.term
+        """The number of the term in which `controller` has last renewed the lease."""
+        self.lease = trio.move_on_at(trio.current_time() + LEASE_S)
+        """Cancel scope that stops the replica. Each load request extends its deadline."""
+        self.state: Literal["loading", "ready", "failed"] = "loading"
+        self._context = context
+        self._messenger = messenger
+        self._spec = load.spec
+        self._stage = load.stage
+        self._queue: deque[_Queued] = deque()
+        self._queued_bytes = 0
+        self._wakeup = trio.lowlevel.ParkingLot()
+        self._quota = RequestQuota(load.spec.quota)
+        self._caches = KvCaches()
+        self._ended: deque[int] = deque(maxlen=ENDED_ANSWERS_MAX)
+        self._batches: bool | None = None
+        self._busy_ns = self._reported_ns = 0
+        self._reported_at = real_now()
+        self._busy_since: Instant | None = None
+
+    @property
+    def computed_ns(self) -> Duration:
+        """The total time that the replica has spent on requests, including the current one."""
+        return self._busy_ns + (0 if self._busy_since is None else real_now() - self._busy_since)
+
+    async def run(self) -> None:
+        """Fetch and load the model, then process requests until cancelled by the end of the lease.
+
+        Raises:
+            MeshError: If the model cannot be fetched or loaded, or if its worker fails.
+        """
+        spec = self._spec
+        part = self._spec.parts[self._stage]
+        files = {MODEL_FILE: part.model} | ({WEIGHTS_FILE: part.weights} if part.weights else {})
+        advertised = accelerators_in(self._context.node.config.features)
+        offered = serving_accelerators(advertised, self._context.config.accelerator)
+        async with model_worker_with(self._context, files, self.controller) as worker:
+            path = str(worker.folder / MODEL_FILE)
+            takes_tokens = spec.vocabulary is not None
+            await worker.ask(
+                OpenModel(spec.kind, path, spec.memory_bytes, spec.context, offered, takes_tokens)
+            )
+            self.state = "ready"
+            self.report()
+            while True:
+                while not self._queue:
+                    await self._wakeup.park()
+                self._busy_since = real_now()
+                await self._work(worker)
+                self._busy_ns += real_now() - self._busy_since
+                self._busy_since = None
+
+    def report(self) -> None:
+        """Send the replica's state and utilisation to its controller, and free idle KV caches."""
+        now = real_now()
+        computed_ns = self.computed_ns
+        busy = min(1.0, (computed_ns - self._reported_ns) / max(1, now - self._reported_at))
+        self._reported_ns = computed_ns
+        self._reported_at = now
+        state = ReplicaState(self._spec.id, self._stage, self.state, busy, self._batches)
+        self._messenger.send(self.controller, state)
+        for session in self._caches.idle(now):
+            self.take(self.controller, DropCache(self._spec.id, session))
+
+    def take(self, node: NodeId, work: Work) -> None:
+        """Queue a request from a node, or reject it as "not-loaded", "replica-busy" or
+        "over-quota".
+        """
+        queued = _Queued(node, work, real_now())
+        if self.state != "ready" or isinstance(work, Infer) != (self._spec.kind == "onnx"):
+            return reject(self._messenger, node, work, "not-loaded", "the model is not loaded here")
+        if len(self._queue) >= QUEUED_MAX or self._queued_bytes + queued.size > QUEUED_BYTES_MAX:
+            return reject(self._messenger, node, work, "replica-busy", "the request queue is full")
+        is_first_step = isinstance(work, Step) and _is_first(work)
+        if (isinstance(work, Infer) or is_first_step) and (
+            wait := self._quota.admit(node, queued.at)
+        ):
+            message = f"the limit is {self._spec.quota:g} requests per second; retry in "
+            return reject(
+                self._messenger, node, work, "over-quota", f"{message}{wait / SECOND:.3f} s"
+            )
+        self._queue.append(queued)
+        self._queued_bytes += queued.size
+        self._wakeup.unpark_all()
+
+    def end_answer(self, node: NodeId, drop: DropCache) -> None:
+        """Free the KV cache of a finished session, and ignore any of its steps that
+        arrive later.
+        """
+        self._ended.append(drop.session)
+        self.take(node, drop)
+
+    def abandon(self) -> None:
+        """Reject all queued requests after the replica has stopped, so that clients retry
+        elsewhere.
+        """
+        self.state = "failed"
+        while self._queue:
+            self.take(*self._next()[:2])
+
+    def _next(self) -> _Queued:
+        queued = self._queue.popleft()
+        self._queued_bytes -= queued.size
+        return queued
+
+    async def _work(self, worker: ModelWorker) -> None:
+        """Process the request at the head of the queue.
+
+        The request is removed only when it is done, so that `abandon` rejects it if the worker
+        fails.
+        """
+        node, work, _ = self._queue[0]
+        match work:
+            case Infer():
+                return await self._infer(worker)
+            case Step() | CacheRows() if work.session in self._ended:
+                pass
+            case Step():
+                await self._step(worker, node, work)
+            case CacheRows():
+                cache = self._caches.open(work.session, real_now())
+                await self._free_caches(worker)
+                if cache is not None and work.position <= cache.held:
+                    reply = await worker.call(WriteRows(work.session, work.position, work.rows))
+                    cache.held = max(cache.held, work.position + reply.row_count)
+            case DropCache():
+                self._caches.end(work.session, real_now(), retain=bool(work.retain))
+                await self._free_caches(worker)
+        self._next()
+
+    async def _infer(self, worker: ModelWorker) -> None:
+        """Run a batch of frames from the head of the queue, and send each client its result."""
+        began = real_now()
+        frames = list[Infer]()
+        for queued in self._queue:
+            assert isinstance(queued.work, Infer)
+            is_full = sum(len(frame.inputs) for frame in frames) + queued.size > BATCH_BYTES_MAX
+            if frames and (self._batches is False or len(frames) == BATCH_MAX or is_full):
+                break
+            frames.append(queued.work)
+        reply = await worker.ask(RunFrames([frame.inputs for frame in frames]))
+        self._batches = reply.batches
+        before_ns = 0
+        for frame, result in zip(frames, reply.frames, strict=True):
+            node, _, at = self._next()
+            if result.code:
+                reject(self._messenger, node, frame, result.code, result.message)
+                continue
+            times = began - at + before_ns, result.compute_ns
+            self._messenger.send(node, Inferred(frame.session, frame.number, result.data, *times))
+            before_ns += 0 if reply.batches else result.compute_ns
+
+    async def _free_caches(self, worker: ModelWorker) -> None:
+        for session in self._caches.take_freed():
+            await worker.call(FreeCache(session))
+
+    async def _cache_for(self, worker: ModelWorker, step: Step) -> KvCache | None:
+        """Return the KV cache for a step, filled from its prefix, or None if the stage is full."""
+        cache = self._caches.admit(step.session, real_now(), step.prefix)
+        await self._free_caches(worker)
+        if cache and step.prefix and cache.held < (tokens := self._caches.reusable(step.prefix)):
+            reply = await worker.call(ForkCache(step.session, step.prefix.session, tokens))
+            cache.held = max(cache.held, reply.row_count)
+        return cache
+
+    async def _step(self, worker: ModelWorker, node: NodeId, step: Step) -> None:
+        """Run one step, and send the result to the next stage or the sampled token to the client.
+
+        Report a cache miss instead if earlier tokens are missing from the KV cache. When a copy is
+        due, also send the new cache rows to the standby.
+        """
+        if len(step.route) != len(self._spec.parts):
+            return reject(
+                self._messenger, node, step, "bad-input", "the route has the wrong length"
+            )
+        if (cache := await self._cache_for(worker, step)) is None:
+            message = f"this stage is already generating {ANSWERS_MAX} answers"
+            return reject(self._messenger, node, step, "replica-busy", message)
+        if step.position > cache.held:
+            return self._messenger.send(
+                step.client, CacheMiss(step.session, step.attempt, cache.held)
+            )
+        standby = step.route[step.stage][1]
+        end = step.position + step.tokens
+        copied = min(cache.copied, step.position) if standby == cache.standby else 0
+        is_due = standby is not None and (end % COPY_TOKENS == 0 or end - copied > COPY_TOKENS)
+        run = RunStep(
+            step.session,
+            step.position,
+            step.tokens,
+            step.data,
+            step.sampling,
+            copied if is_due else None,
+        )
+        reply = await worker.call(run)
+        if reply.code:
+            return reject(self._messenger, node, step, reply.code, reply.message)
+        cache.held = max(cache.held, end)
+        cache.standby = standby
+        cache.copied = copied + reply.row_count
+        compute_ns = step.compute_ns + reply.compute_ns
+        is_copied = step.is_copied and (standby is None or cache.copied == end)
+        if (stage := step.stage + 1) < len(step.route):
+            done = {"compute_ns": compute_ns, "is_copied": is_copied}
+            onward = replace(step, stage=stage, data=reply.data, **done)
+            self._messenger.send(step.route[stage][0], onward)
+        elif reply.tokens:
+            sampled = SampledToken(step.session, end, reply.tokens[0], compute_ns, is_copied)
+            self._messenger.send(step.client, sampled)
+        if standby is not None and is_due:
+            rows = CacheRows(step.model, step.session, step.stage, copied, reply.rows)
+            self._messenger.send(standby, rows)
+
+
+def _is_first(step: Step) -> bool:
+    """Return whether a step is the one that opens its response, which counts in the quota."""
+    start = step.prefix.tokens if step.prefix else 0
+    return step.position == start and not (step.stage or step.attempt)
+
+
+def reject(messenger: ModelMessenger, node: NodeId, work: Work, code: str, message: str) -> None:
+    """Send a rejection to the client of a frame or a generation step.
+
+    Other work is dropped silently: cache rows that a standby misses are recomputed when needed.
+    """
+    if isinstance(work, Infer):
+        messenger.send(node, Rejected(work.session, work.number, code, message[:TEXT_MAX]))
+    elif isinstance(work, Step):
+        messenger.send(work.client, Rejected(work.session, work.attempt, code, message[:TEXT_MAX]))
+
+
+class ReplicaHost:
+    """Loads and unloads the replicas on this node, and passes each request to the right one.
+
+    The node hosts replicas under the same conditions as jobs: it needs slots, and it must accept
+    remote jobs if the controller is another node.
+    """
+
+    def __init__(
+        self, context: DaemonContext, messenger: ModelMessenger, nursery: trio.Nursery
+    ) -> None:
+        self._context = context
+        self._messenger = messenger
+        self._nursery = nursery
+        self._parts: dict[tuple[int, int], LoadedPart] = {}
+        self._unloaded_ns = 0
+        """The total computing time of the replicas that have been unloaded."""
+        self._is_metering = False
+
+    def controllers(self) -> list[NodeId]:
+        """Return the controller of each replica on this node."""
+        return [part.controller for part in self._parts.values()]
+
+    def on_load(self, controller: NodeId, load: Load) -> None:
+        """Start a replica or renew its lease, and report its state or a refusal to the
+        controller.
+        """
+        part = self._parts.get((load.spec.id, load.stage))
+        config = self._context.config
+        if self._context.node.trust.is_revoked(controller):
+            return
+        if part is not None:
+            if part.controller == controller or (load.term, controller) > (
+                part.term,
+                part.controller,
+            ):
+                part.controller = controller
+                part.term = load.term
+                part.lease.deadline = trio.current_time() + LEASE_S
+                part.report()
+        elif self._context.node.is_drained:
+            self._fail(controller, load, MeshError("draining", "it is drained"))
+        elif controller != self._context.me and not config.accepts_remote_jobs:
+            self._fail(
+                controller, load, MeshError("remote-not-allowed", "it does not accept remote jobs")
+            )
+        elif (others := self._other_models(load.spec.id)) >= REPLICAS_A_SLOT_MAX * config.slots:
+            message = f"it holds {others} replicas; the limit is {REPLICAS_A_SLOT_MAX} per slot"
+            self._fail(controller, load, MeshError("replicas-full", message))
+        elif load.stage < len(load.spec.parts):
+            part = LoadedPart(self._context, self._messenger, controller, load)
+            self._parts[load.spec.id, load.stage] = part
+            self._nursery.start_soon(self._run, part, load)
+            if not self._is_metering:
+                self._is_metering = True
+                self._nursery.start_soon(self._meter)
+            part.report()
+
+    def _other_models(self, model: int) -> int:
+        """Return the number of models besides `model` of which this node hosts a stage."""
+        return len({other for other, _ in self._parts} - {model})
+
+    def on_unload(self, controller: NodeId, unload: Unload) -> None:
+        """Stop a replica, provided that the request comes from its present controller."""
+        part = self._parts.get((unload.model, unload.stage))
+        if part is not None and part.controller == controller:
+            part.lease.cancel()
+
+    def unload_model(self, model: int) -> None:
+        """Stop the replicas of a model that has ended."""
+        for (each, _), part in self._parts.items():
+            if each == model:
+                part.state = "failed"
+                part.lease.cancel()
+
+    def _unload_revoked(self) -> None:
+        """Stop the replicas whose controller is revoked. A rightful one may load them again."""
+        for part in self._parts.values():
+            if self._context.node.trust.is_revoked(part.controller):
+                part.lease.cancel()
+
+    def on_work(self, node: NodeId, work: Work) -> None:
+        """Pass a request to the replica that it addresses, or reject it as "not-loaded"."""
+        if isinstance(work, DropCache):
+            for (model, _), each in self._parts.items():
+                if model == work.model:
+                    each.end_answer(node, work)
+            return
+        if isinstance(work, Step):
+            self._messenger.streams.route_around(work.silent)
+        part = self._parts.get((work.model, 0 if isinstance(work, Infer) else work.stage))
+        if part is None or self._context.node.trust.is_revoked(part.controller):
+            return reject(self._messenger, node, work, "not-loaded", "the model is not loaded here")
+        part.take(node, work)
+
+    async def _run(self, part: LoadedPart, load: Load) -> None:
+        try:
+            with part.lease:
+                await part.run()
+        except MeshError as error:
+            self._fail(part.controller, load, error)
+        del self._parts[load.spec.id, load.stage]
+        self._unloaded_ns += part.computed_ns
+        part.abandon()
+
+    async def _meter(self) -> None:
+        """Tell the node how many slots its replicas keep busy, until the last one is unloaded.
+
+        The figure is rounded down to a hundredth, and the rest is carried over to the next one.
+        Each round also unloads the replicas of revoked controllers.
+        """
+        counted_ns = self._unloaded_ns
+        slots = 0.0
+        while self._parts or slots:
+            began = real_now()
+            await trio.sleep(METER_S)
+            self._unload_revoked()
+            elapsed_ns = real_now() - began
+            total_ns = self._unloaded_ns + sum(part.computed_ns for part in self._parts.values())
+            percent = 100 * (total_ns - counted_ns) // elapsed_ns
+            counted_ns += percent * elapsed_ns // 100
+            if percent / 100 != slots:
+                slots = percent / 100
+                self._context.driver.post(ReplicaLoadChanged(slots))
+        self._is_metering = False
+
+    def _fail(self, controller: NodeId, load: Load, error: MeshError) -> None:
+        message = f"{self._context.node.config.name}: {error.message}"[:TEXT_MAX]
+        state = ReplicaState(load.spec.id, load.stage, "failed", code=error.code, message=message)
+        self._messenger.send(controller, state)

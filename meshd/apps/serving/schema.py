@@ -1,0 +1,330 @@
+"""Request and response records of the control API for served models and tunnels.
+
+The conventions described in `meshd.daemon.api.schema` apply here too.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from meshd.daemon.api.schema import NonEmpty, Request
+from protocols.jobspec import Outline
+
+WINDOW_MAX = 64
+"""Maximum number of inference frames that one client may have in flight."""
+
+PLACES_MAX = 16
+"""Maximum number of places over which one model can be served."""
+
+REPLICAS_MAX = 16
+"""Maximum number of replicas that can be requested for each place of a model."""
+
+Port: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
+Replicas: TypeAlias = Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
+
+
+class ServeRequest(Request, frozen=True):
+    """A request to keep a model loaded for inference. If neither `over` nor `on` is given, replicas
+    are placed near the model's clients.
+    """
+
+    name: str
+    """The name by which clients address the model: 1 to 64 letters, digits, dots, underscores and
+    hyphens.
+    """
+    kind: Literal["onnx", "chat", "embedding"]
+    """`onnx` for a model that maps arrays to arrays, `chat` for a language model, `embedding` for
+    a model that maps texts to vectors.
+    """
+    parts: list[tuple[str, str | None]]
+    """One pair for each pipeline stage: the content id of its ONNX model, and that of its external
+    weights or null. An `onnx` model has exactly one part.
+    """
+    memory_mb: Annotated[int, Meta(ge=1, le=1 << 20)]
+    """Memory limit for a replica, in MiB."""
+    vocabulary: str | None = None
+    """Content id of the model's tokenizer and its settings; null for an `onnx` model."""
+    context: int = 0
+    """Context length of a chat model, in tokens."""
+    quota_hz: float = 0.0
+    """Rate limit for each client, in frames or chat responses per second; 0 for no limit."""
+    over: Annotated[list[NonEmpty], Meta(max_length=PLACES_MAX)] = msgspec.field(
+        default_factory=list
+    )
+    """The places that the model is served over: cities, coordinates or named regions. Cannot be
+    combined with `on`.
+    """
+    outlines: dict[str, Outline] = msgspec.field(default_factory=dict)
+    """The polygons of those names in `over` that the user defines, encoded as in a job."""
+    radius_km: float | None = None
+    """Radius around each place within which a serving satellite must be. If null, any satellite in
+    view of the place qualifies.
+    """
+    speed_km_h: float = 0.0
+    """Speed at which the places move, for example for a ship."""
+    heading_deg: float = 0.0
+    """Direction in which the places move, clockwise from north."""
+    on: Annotated[list[NonEmpty], Meta(max_length=64)] = msgspec.field(default_factory=list)
+    """The nodes on which the model is loaded, by name, site or id. Cannot be combined
+    with `over`.
+    """
+    replicas: Replicas = 1
+    """Minimum number of replicas for each place."""
+    replicas_max: Replicas = 4
+    """Maximum number of replicas to which each place scales up under load."""
+    avoids_old_nodes: bool = False
+    """Whether nodes before release 0.3.0 host replicas only if no other node can, because the
+    model's sampling defaults need a newer one.
+    """
+
+
+class ReplicaRow(msgspec.Struct):
+    """One replica: a model, or one pipeline stage of it, loaded on a node."""
+
+    node: str
+    """Id of the node that hosts the replica."""
+    node_name: str
+    """Name of the node that hosts the replica."""
+    stage: int
+    """Index of the pipeline stage, starting at 0."""
+    role: Literal["serving", "successor", "spare", "leaving"]
+    """`serving` handles requests, `successor` takes over at `switch_at`, `spare` is a standby that
+    takes over on failure, and `leaving` is no longer assigned.
+    """
+    state: Literal["loading", "ready", "failed"]
+    """Whether the replica is still loading, is ready, or has failed."""
+    place: str
+    """The place or node that the replica serves; empty for a replica that is leaving."""
+    switch_at: str | None
+    """Time at which this replica takes over if its role is "successor", and otherwise null."""
+    busy: float
+    """Fraction of time that the replica spent computing since its previous report, from 0 to 1."""
+    batches: bool | None
+    """Whether the replica runs queued frames together as one batch; null until it has measured
+    that.
+    """
+
+
+class ClientRow(msgspec.Struct):
+    """A daemon that uses a served model, with the statistics that it reports."""
+
+    node: str
+    """Id of the client's node."""
+    node_name: str
+    """Name of the client's node."""
+    answers: int
+    """Number of responses that the client has received."""
+    served_by: str | None
+    """Name of the node that most recently answered the client; null before the first response."""
+    hand_overs: int
+    """Number of handovers between replicas that the client has seen."""
+    gap_ms_max: float
+    """The longest extra delay that a handover caused the client, in real time."""
+
+
+class HandOverRow(msgspec.Struct):
+    """A change of the node that serves one stage of a model for one place."""
+
+    at: str
+    """Time of the handover."""
+    place: str
+    """The place or node for which the model is served."""
+    stage: int
+    """Index of the pipeline stage, starting at 0."""
+    before: str | None
+    """Name of the node that served before; null if there was none."""
+    after: str
+    """Name of the node that took over."""
+    why: Literal["begun", "left", "lost"]
+    """`begun` for the first assignment, `left` for a planned handover, `lost` for a failover."""
+
+
+class ServedModel(msgspec.Struct):
+    """The status of a served model. Only the daemon that controls the model knows the details;
+    other daemons report its name, kind and controller.
+    """
+
+    name: str
+    """The name by which clients address the model."""
+    kind: str
+    """`onnx` for a model that maps arrays to arrays, `chat` for a language model."""
+    keeper: str
+    """Name of the model's controller: the node at which it was served, which places its
+    replicas.
+    """
+    status: Literal["ready", "loading", "failed", "elsewhere", "stopped"]
+    """`ready` once every stage has a ready replica. `elsewhere` means that another daemon controls
+    the model.
+    """
+    over: list[str] = []
+    """The places that the model is served over; `everywhere` if it follows its clients, and empty
+    if it is served on fixed nodes.
+    """
+    stages: int | None = None
+    """Number of pipeline stages; null if another daemon controls the model."""
+    begun_at: str | None = None
+    """Time at which serving began; null if another daemon controls the model."""
+    code: str = ""
+    """Error code of the latest replica failure, or `name-conflict` if the model has replaced one
+    that was served from this daemon; otherwise empty.
+    """
+    message: str = ""
+    """Human-readable reason why the model is not fully available, or for `code`; else empty."""
+    replicas: list[ReplicaRow] = []
+    """The model's replicas, sorted by stage."""
+    clients: list[ClientRow] = []
+    """The daemons that currently use the model."""
+    hand_over_count: int = 0
+    """Total number of handovers since the controller started."""
+    hand_overs: list[HandOverRow] = []
+    """The latest 256 changes of serving node, oldest first."""
+
+
+class FramesRequest(Request, frozen=True):
+    """Flow control options for a stream of inference requests (frames)."""
+
+    window: Annotated[int, Meta(ge=1, le=WINDOW_MAX)] = 8
+    """Maximum number of frames in flight, from 1 to 64."""
+    latest: bool = False
+    """Whether a frame that is waiting for room in the window is dropped when a newer one
+    arrives.
+    """
+    wait_s: Annotated[float, Meta(gt=0, le=86_400)] = 60.0
+    """Time without a response after which the stream fails with `time-out`."""
+
+
+class FrameAnswer(msgspec.Struct, frozen=True):
+    """One message in the response stream of an inference request: a frame's result, or a final
+    error.
+    """
+
+    number: int | None
+    """Index of the frame, starting at 0; None for the error that ends the stream."""
+    outputs: bytes = b""
+    """The model's output arrays, encoded with `pack_tensors`; empty on error."""
+    node_name: str = ""
+    """Name of the node that processed the frame."""
+    light_ms: float = 0.0
+    """Predicted round-trip light time to the replica."""
+    queue_ms: float = 0.0
+    """Time that the frame waited at the replica."""
+    compute_ms: float = 0.0
+    """Time that the model took to process the frame."""
+    gap_ms: float | None = None
+    """Extra latency of the first response after a handover; None for other responses."""
+    code: str = ""
+    """Error code if the frame was rejected or the stream failed; otherwise empty."""
+    message: str = ""
+    """Human-readable description of the error; otherwise empty."""
+
+
+class EndpointRequest(Request, frozen=True):
+    """Options for the OpenAI-compatible endpoint on the loopback interface."""
+
+    port: Port | None = None
+    """Port to listen on. If null, the previous or default port is used if it is free, otherwise any
+    free port.
+    """
+    new_key: bool = False
+    """Whether to generate a new API key, which invalidates the old one."""
+
+
+class EndpointAnswer(msgspec.Struct):
+    """The settings that an OpenAI client library needs to use the daemon's endpoint."""
+
+    base_url: str
+    """Base URL of the endpoint, such as `http://127.0.0.1:7328/v1`."""
+    api_key: str
+    """Bearer token that allows inference requests and nothing else."""
+
+
+class ExposeRequest(Request, frozen=True):
+    """A request to change which targets other nodes may reach through tunnels that end here."""
+
+    targets: list[str]
+    """The targets, each written as `[HOST:]PORT[-PORT][/udp]`."""
+    nodes: list[NonEmpty] = msgspec.field(default_factory=list)
+    """The nodes that may connect to the targets; all nodes if empty."""
+    remove: bool = False
+    """Whether to stop exposing the targets, to `nodes` if any are given and otherwise to all."""
+
+
+class ExposedTarget(msgspec.Struct):
+    """A target that other nodes may reach through tunnels that end at this node."""
+
+    target: str
+    """The host and port or port range, as `[HOST:]PORT[-PORT][/udp]`."""
+    nodes: list[str]
+    """Names of the nodes that may connect to the target; all nodes if empty."""
+
+
+class ForwardRequest(Request, frozen=True):
+    """Query for forwarding local ports to other nodes, like `ssh -L`."""
+
+    forwards: NonEmpty
+    """The port forwards, one per line, each written as `[BIND:]PORT:NODE[:HOST]:PORT[/udp]`."""
+
+
+class SaveForwardsRequest(Request, frozen=True):
+    """A request to add or remove port forwards that the daemon reopens at every start."""
+
+    forwards: list[NonEmpty]
+    """The forwards, each written as `[BIND:]PORT:NODE[:HOST]:PORT[/udp]`."""
+    remove: bool = False
+    """Whether to remove the forwards, which may then be written as `[BIND:]PORT[/udp]`."""
+
+
+class SavedForward(msgspec.Struct, frozen=True):
+    """A port forward that the daemon reopens at every start."""
+
+    address: str
+    """The local address, as `HOST:PORT`."""
+    node: str
+    """Id of the node at the far end of the tunnel."""
+    node_name: str
+    """Name of the node at the far end of the tunnel, or its id if the name is not known."""
+    target: str
+    """The destination at the far end, as `HOST:PORT/PROTOCOL`."""
+    listening: bool
+    """Whether the local port is open. The daemon keeps trying to open a port that is taken."""
+    error: str
+    """The reason why the port is not open, or why the latest connection failed; otherwise empty."""
+
+
+class ProxyRequest(Request, frozen=True):
+    """Query for running a SOCKS5 proxy into the mesh, like `ssh -D`."""
+
+    bind: NonEmpty = "127.0.0.1"
+    """Local address on which the proxy listens."""
+    port: Port = 1080
+    """Local port on which the proxy listens; 0 for any free port."""
+    via: str = ""
+    """The exit node through which hosts outside the mesh are reached; empty for none."""
+
+
+class TunnelReport(msgspec.Struct, frozen=True):
+    """An event of a port forward or SOCKS5 proxy."""
+
+    event: Literal["listening", "closed", "failed"]
+    """`listening` when a local port has opened; `closed` or `failed` when a connection
+    has ended.
+    """
+    address: str
+    """The listening address for `listening`, otherwise the client's address, as `HOST:PORT`."""
+    node: str | None
+    """Id of the node at the far end of the tunnel; null if none has been determined."""
+    node_name: str | None
+    """Name of the node at the far end of the tunnel; null if none has been determined."""
+    target: str | None
+    """The destination at the far end, as `HOST:PORT/PROTOCOL`; null if none has been determined."""
+    sent_bytes: int = 0
+    """Number of bytes that a closed connection sent into the tunnel."""
+    received_bytes: int = 0
+    """Number of bytes that a closed connection received from the tunnel."""
+    code: str = ""
+    """Error code if `event` is `failed`; otherwise empty."""
+    message: str = ""
+    """Human-readable reason if `event` is `failed`; otherwise empty."""

@@ -1,0 +1,161 @@
+"""Loads user-written Python functions, which settings refer to as in `mine.py:four_nearest`.
+
+A `UserFunction` holds the source text of its file, so it can be sent to other processes and
+compared by content. None of the user's code runs until `load` is called. Call that code inside
+`UserFunction.running`, which reports its exceptions and keeps its output off standard output.
+"""
+
+from __future__ import annotations
+
+import ast
+import hashlib
+import inspect
+import sys
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from types import ModuleType
+from typing import Any
+
+from meshd.base.names import did_you_mean
+from protocols.errors import InputError
+
+CODE = "bad-function"
+"""The error code for any problem with a user-written function."""
+
+_IN_USER_CODE = ContextVar("in_user_code", default=False)
+"""Whether the current thread or task is inside `output_to_stderr`."""
+
+
+@dataclass(frozen=True, slots=True)
+class UserFunction:
+    """A function in a user's Python file, together with the source text of that file.
+
+    Two instances are equal if their names and source texts are equal, whatever their paths.
+    """
+
+    file: str = field(compare=False)
+    name: str
+    source: str = field(repr=False)
+
+    def __str__(self) -> str:
+        return f"{self.file}:{self.name}"
+
+    @property
+    def digest(self) -> str:
+        """A 16-digit hexadecimal hash of the function's name and the file's source text."""
+        return hashlib.sha256(f"{self.name}\n{self.source}".encode()).hexdigest()[:16]
+
+    def load(self, *parameters: str) -> Callable[..., Any]:
+        """Execute the file in a new module, and return the function.
+
+        Args:
+            *parameters: The names of the positional arguments that the function must accept.
+
+        Raises:
+            InputError: "bad-function" if the file raises an exception, or if the function is
+                missing or has the wrong signature.
+        """
+        module = ModuleType(f"meshd_user_{self.digest}")
+        module.__file__ = self.file
+        sys.modules[module.__name__] = module  # `dataclass` looks up the defining module here
+        with self.running("while the file was loaded"):
+            exec(compile(self.source, self.file, "exec", dont_inherit=True), vars(module))
+        function: Callable[..., Any] | None = getattr(module, self.name, None)
+        if not callable(function):
+            hint = did_you_mean(self.name, functions_in(self.file, self.source))
+            raise InputError(CODE, f"{self.file} has no function {self.name!r}{hint}")
+        try:
+            inspect.signature(function).bind(*parameters)
+        except (TypeError, ValueError):
+            raise self.error(f"must take ({', '.join(parameters)})") from None
+        return function
+
+    def error(self, message: str) -> InputError:
+        """Return a "bad-function" error whose message starts with this function's file and name."""
+        return InputError(CODE, f"{self} {message}")
+
+    @contextmanager
+    def running(self, when: str | Callable[[], str]) -> Iterator[None]:
+        """Convert any exception from user code into an `InputError` that gives the file and line.
+
+        Whatever the code prints goes to standard error, so that it cannot break `--json`.
+
+        Args:
+            when: A description of what was being done, for the error message, or a function that
+                returns such a description.
+        """
+        try:
+            with output_to_stderr():
+                yield
+        except (Exception, SystemExit) as error:
+            frames = traceback.extract_tb(error.__traceback__)
+            lines = [frame.lineno for frame in frames if frame.filename == self.file]
+            what = f"{type(error).__name__}: {error}"
+            if isinstance(error, SyntaxError) and error.filename == self.file:
+                lines = [error.lineno]
+                what = f"SyntaxError: {error.msg}"
+            where = f"{self.file}:{lines[-1]}" if lines else self.file
+            when = when if isinstance(when, str) else when()
+            raise InputError(CODE, f"{where}: {what} ({when})") from error
+
+
+@contextmanager
+def output_to_stderr() -> Iterator[None]:
+    """Send what the current thread or task writes to `sys.stdout` to standard error instead.
+
+    `contextlib.redirect_stdout` would also divert other threads, and a daemon runs link policies in
+    a worker thread while its main thread prints.
+    """
+    if sys.stdout is not None and not isinstance(sys.stdout, _DivertibleOutput):
+        sys.stdout = _DivertibleOutput(sys.stdout)
+    token = _IN_USER_CODE.set(True)
+    try:
+        yield
+    finally:
+        _IN_USER_CODE.reset(token)
+
+
+class _DivertibleOutput:
+    """A proxy for standard output that stands for standard error inside `output_to_stderr`."""
+
+    def __init__(self, stdout: object) -> None:
+        self._stdout = stdout
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(sys.stderr if _IN_USER_CODE.get() else self._stdout, name)
+
+
+def is_function_name(text: object) -> bool:
+    """Return whether a setting refers to a user's Python file rather than a built-in choice."""
+    return isinstance(text, str) and (text.endswith(".py") or ".py:" in text)
+
+
+def split_function_name(text: str) -> tuple[str, str]:
+    """Split `FILE.py:FUNCTION` into the file and the function name, which is "" if omitted."""
+    file, _, name = text.rpartition(":")
+    return (text, "") if text.endswith(".py") else (file, name.strip())
+
+
+def functions_in(file: str, source: str) -> dict[str, tuple[str, ...]]:
+    """Map each public top-level function in Python source to its required positional parameters.
+
+    The source is parsed but not executed.
+
+    Raises:
+        InputError: "bad-function" if the source has a syntax error.
+    """
+    try:
+        body = ast.parse(source, file).body
+    except (SyntaxError, ValueError) as error:
+        line = getattr(error, "lineno", 1)
+        what = getattr(error, "msg", error)
+        raise InputError(CODE, f"{file}:{line}: SyntaxError: {what}") from None
+    found = {}
+    for node in body:
+        if isinstance(node, ast.FunctionDef) and not node.name.startswith("_"):
+            names = [each.arg for each in (*node.args.posonlyargs, *node.args.args)]
+            found[node.name] = tuple(names[: len(names) - len(node.args.defaults)])
+    return found

@@ -1,0 +1,71 @@
+"""Pure functions that sign node certificates and check their authenticity and validity."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+import msgspec
+
+from meshd.core.trust.policy import TrustPolicy
+from protocols.certificate import DOMAIN, Certificate, SignedCertificate, decode_certificate
+from protocols.errors import ProtocolError
+from protocols.record import Signer, Verifier
+from protocols.types import Instant, NodeId
+
+CERTIFICATE_ERRORS = (
+    "no-certificate",
+    "bad-certificate",
+    "certificate-mismatch",
+    "not-trusted",
+    "not-allowed",
+    "certificate-not-yet",
+    "certificate-expired",
+    "certificate-revoked",
+)
+"""The error codes with which the trust check can refuse a node as a neighbour."""
+
+Revoked = Mapping[NodeId, Collection[int]]
+"""A map from each operator to the serial numbers of the certificates that it has revoked."""
+
+
+def seal(certificate: Certificate, signer: Signer) -> SignedCertificate:
+    """Encode a certificate and sign it with `signer`, which must hold the operator's key."""
+    data = msgspec.msgpack.encode(certificate)
+    return SignedCertificate(data, signer(DOMAIN + data))
+
+
+def verify_certificate(
+    sealed: SignedCertificate | None, node: NodeId, policy: TrustPolicy, verifier: Verifier
+) -> Certificate:
+    """Verify that a trusted operator signed a certificate for `node`, and return it decoded.
+
+    The validity period and revocations are not checked here; see `invalid_reason`.
+
+    Raises:
+        ProtocolError: "no-certificate" if `sealed` is None, "bad-certificate" if it is malformed or
+            its signature is wrong, "certificate-mismatch" if it is for another node, or
+            "not-trusted" if the policy does not trust its operator.
+    """
+    if sealed is None:
+        message = f"{node} shows no certificate, but this daemon requires one"
+        raise ProtocolError("no-certificate", message)
+    certificate = decode_certificate(sealed)
+    if certificate.node != node:
+        message = f"{node} shows the certificate of {certificate.node}"
+        raise ProtocolError("certificate-mismatch", message)
+    if not policy.trusts(certificate.operator):
+        message = f"{node} is certified by {certificate.operator}, which is not trusted here"
+        raise ProtocolError("not-trusted", message)
+    if not verifier(certificate.operator, DOMAIN + sealed.certificate, sealed.signature):
+        message = f"{certificate.operator} did not sign the certificate of {node}"
+        raise ProtocolError("bad-certificate", message)
+    return certificate
+
+
+def invalid_reason(certificate: Certificate, now: Instant, revoked: Revoked) -> str:
+    """Return an error code if a certificate is revoked, not yet valid or expired, or else ""."""
+    if certificate.serial in revoked.get(NodeId(certificate.operator), ()):
+        return "certificate-revoked"
+    if now < certificate.not_before:
+        return "certificate-not-yet"
+    return "certificate-expired" if now >= certificate.not_after else ""

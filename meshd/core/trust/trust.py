@@ -1,0 +1,251 @@
+"""The state machine that decides which nodes may be neighbours and which statements to accept."""
+
+from __future__ import annotations
+
+from meshd.core import (
+    Effect,
+    Event,
+    NodeForgotten,
+    Note,
+    RosterLoaded,
+    Started,
+    StatementAccepted,
+    TimerFired,
+    TrustRevoked,
+)
+from meshd.core.trust.certificates import invalid_reason, verify_certificate
+from meshd.core.trust.policy import TrustPolicy
+from meshd.orbits.sky.element_schedule import AHEAD_MAX_NS, TICK_NS, elements_of, epoch_error
+from meshd.orbits.sky.elements import check_elements
+from protocols.certificate import (
+    ELEMENTS,
+    Certificate,
+    Revocations,
+    SignedCertificate,
+    decode_certificate,
+)
+from protocols.errors import MeshError, ProtocolError
+from protocols.outage import OutageSchedule
+from protocols.record import CarriedStatement, Orbit, Presence, Statement, Verifier
+from protocols.types import Instant, NodeId
+
+UNKNOWN = "unknown-author"
+"""Error code for a statement whose author's certificate has not arrived yet, but still may."""
+
+
+class Trust:
+    """Checks the certificates of nodes and the authority of gossiped statements.
+
+    When a node's certificate expires or is revoked, the node is excluded, and `TrustRevoked` tells
+    the other state machines. In an open mesh, which has no trusted operators, whatever a node says
+    about itself is accepted.
+    """
+
+    def __init__(self, me: NodeId, policy: TrustPolicy, verifier: Verifier) -> None:
+        self._me = me
+        self.policy = policy
+        self._verifier = verifier
+        self._revoked: dict[NodeId, frozenset[int]] = {}
+        self._certificates: dict[NodeId, Certificate] = {}
+        """The latest certificate of each node, which was valid when the node presented it."""
+        self._excluded: dict[NodeId, str] = {}
+        """The error code for each node whose certificate has since expired or been revoked."""
+        self._next_expiry: Instant | None = None
+
+    # --- queries ----------------------------------------------------------------------------------
+
+    def check_neighbour(self, node: NodeId, sealed: SignedCertificate | None, now: Instant) -> None:
+        """Check that a node may be a neighbour, and remember the certificate that it presented.
+
+        Raises:
+            ProtocolError: The node is not on the allow-list or has no valid certificate. The code
+                is one of `CERTIFICATE_ERRORS`.
+        """
+        if self.policy.allow and node not in self.policy.allow:
+            raise ProtocolError("not-allowed", f"{node} is not in the allow-list of this daemon")
+        if not self.policy.open:
+            self._remember(node, self._valid_certificate(sealed, node, now))
+
+    def refusal(self, statement: Statement, now: Instant) -> str:
+        """Return the error code for rejecting a correctly signed statement, or "" to accept it.
+
+        As a side effect, the certificate in an accepted presence is recorded for its author.
+        """
+        try:
+            self._check(statement, now)
+        except MeshError as error:
+            return error.code
+        return ""
+
+    def operator_of(self, node: NodeId) -> NodeId | None:
+        """Return the operator that certified a node, or None if the node is unknown or excluded."""
+        if node == self._me and self.policy.certificate is not None:
+            return NodeId(decode_certificate(self.policy.certificate).operator)
+        known = self._certificates.get(node)
+        return (
+            NodeId(known.operator) if known is not None and not self.distrust_reason(node) else None
+        )
+
+    def distrust_reason(self, node: NodeId) -> str:
+        """Return the error code if a node's known certificate has expired or been
+        revoked, else "".
+        """
+        return self._excluded.get(node, "")
+
+    def is_revoked(self, node: NodeId) -> bool:
+        """Return whether the latest known certificate of a node, which may be this one, is revoked.
+
+        Unlike `distrust_reason`, this also covers a certificate that had expired before.
+        """
+        known = self._certificates.get(node)
+        return known is not None and known.serial in self._revoked.get(NodeId(known.operator), ())
+
+    @property
+    def revoked(self) -> dict[NodeId, tuple[int, ...]]:
+        """The serial numbers of the revoked certificates known to this node, sorted, by
+        operator.
+        """
+        return {node: tuple(sorted(serials)) for node, serials in sorted(self._revoked.items())}
+
+    # --- events -----------------------------------------------------------------------------------
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        if self.policy.open:
+            return []
+        match event:
+            case StatementAccepted(author=author, body=Revocations(serials=serials)):
+                self._revoked[author] = frozenset(serials)
+                return self._review(now)
+            case StatementAccepted(author=author, body=Presence(certificate=sealed)):
+                if sealed is not None:
+                    self._remember(author, decode_certificate(sealed))
+            case RosterLoaded(roster=roster):
+                for node, member in roster.members.items():
+                    if member.presence.certificate is not None:
+                        self._remember(node, decode_certificate(member.presence.certificate))
+            case NodeForgotten(node=node):
+                self._certificates.pop(node, None)
+                self._excluded.pop(node, None)
+            case Started():
+                if self.policy.certificate is not None:
+                    self._remember(self._me, decode_certificate(self.policy.certificate))
+                return self._review(now)
+            case TimerFired():
+                return self._review(now)
+            case _:
+                pass
+        return []
+
+    def next_deadline(self) -> Instant | None:
+        return self._next_expiry
+
+    def _remember(self, node: NodeId, certificate: Certificate) -> None:
+        self._certificates[node] = certificate
+        self._excluded.pop(node, None)
+        if self._next_expiry is None or certificate.not_after < self._next_expiry:
+            self._next_expiry = certificate.not_after
+
+    def _review(self, now: Instant) -> list[Effect]:
+        """Exclude the nodes whose certificates have expired or been revoked, and report
+        each one.
+        """
+        effects: list[Effect] = []
+        for node, certificate in sorted(self._certificates.items()):
+            code = invalid_reason(certificate, now, self._revoked)
+            if code in ("", "certificate-not-yet") or node in self._excluded:
+                continue
+            self._excluded[node] = code
+            effects.append(Note(code, {"node": node, "serial": certificate.serial}))
+            if node != self._me:
+                effects.append(TrustRevoked(node, code))
+        expiries = (
+            c.not_after for node, c in self._certificates.items() if node not in self._excluded
+        )
+        self._next_expiry = min(expiries, default=None)
+        return effects
+
+    # --- checks -----------------------------------------------------------------------------------
+
+    def _valid_certificate(
+        self, sealed: SignedCertificate | None, node: NodeId, now: Instant
+    ) -> Certificate:
+        """Verify a node's certificate and return it decoded.
+
+        Raises:
+            ProtocolError: The certificate is missing, not authentic, revoked, or not valid at
+                `now`.
+        """
+        certificate = verify_certificate(sealed, node, self.policy, self._verifier)
+        code = invalid_reason(certificate, now, self._revoked)
+        if code:
+            message = f"certificate {certificate.serial} of {node} is not valid: {code}"
+            raise ProtocolError(code, message)
+        return certificate
+
+    def _check(self, statement: Statement, now: Instant) -> None:
+        author = NodeId(statement.author)
+        body = statement.body
+        if isinstance(body, Orbit):
+            self._check_orbit(author, body, now)
+        elif isinstance(body, OutageSchedule):
+            self.check_schedule(author, body, now)
+        elif isinstance(body, Revocations):
+            if not self.policy.trusts(author):
+                raise ProtocolError("not-trusted", f"{author} is not a trusted operator")
+        elif self.policy.open or (
+            isinstance(statement, CarriedStatement) and self.policy.trusts(author)
+        ):
+            return
+        elif isinstance(body, Presence):
+            certificate = self._valid_certificate(body.certificate, author, now)
+            if certificate.site != body.site:
+                message = f"{author} says it is {body.site!r}, and is certified as "
+                raise ProtocolError("site-mismatch", message + repr(certificate.site))
+            self._remember(author, certificate)
+        elif author not in self._certificates:
+            raise ProtocolError(UNKNOWN, f"{author} has not shown its certificate")
+        elif code := invalid_reason(self._certificates[author], now, self._revoked):
+            raise ProtocolError(code, f"the certificate of {author} is not valid")
+
+    def check_schedule(self, author: NodeId, schedule: OutageSchedule, now: Instant) -> None:
+        """Check that an outage schedule comes from the node that it is about, or its operator.
+
+        An open mesh has no operators, so any node acts as one, as it does for orbital elements.
+
+        Raises:
+            ProtocolError: The schedule is invalid, or `author` may not publish it.
+        """
+        is_empty = any(outage.finish <= outage.begin for outage in schedule.outages)
+        if is_empty or schedule.version > now + AHEAD_MAX_NS:
+            raise ProtocolError("bad-time", "an outage schedule has an impossible time")
+        if self.policy.open:
+            return
+        certificate = self._valid_certificate(schedule.certificate, schedule.node, now)
+        if author not in (schedule.node, certificate.operator) or certificate.site != schedule.site:
+            message = f"only {schedule.node} itself or its operator may plan its outages"
+            raise ProtocolError("not-entitled", message)
+
+    def _check_orbit(self, author: NodeId, orbit: Orbit, now: Instant) -> None:
+        """Check that orbital elements are plausible and that `author` is entitled to publish them.
+
+        Raises:
+            ProtocolError: The time from which they apply or their epoch is invalid, or the author
+                may not publish elements for this satellite.
+            MeshError: `check_elements` rejects the orbit itself.
+        """
+        check_elements(elements_of(orbit))
+        if orbit.at % TICK_NS or orbit.at > now + AHEAD_MAX_NS:
+            message = "elements must take effect at a multiple of ten minutes, within a week"
+            raise ProtocolError("bad-time", message)
+        if fault := epoch_error(elements_of(orbit), orbit.at):
+            raise ProtocolError("epoch-ahead", f"{orbit.name}: {fault}")
+        if self.policy.open:
+            return
+        operator: NodeId | None = author
+        if not self.policy.trusts(author):
+            certificate = self._valid_certificate(orbit.certificate, author, now)
+            entitled = certificate.site == orbit.name or ELEMENTS in certificate.roles
+            operator = NodeId(certificate.operator) if entitled else None
+        if operator is None or operator != self.policy.owner_of(orbit.name):
+            message = f"{author} is not authorised to publish elements for {orbit.name}"
+            raise ProtocolError("not-entitled", message)

@@ -1,0 +1,83 @@
+"""Records of the control API for storing, pinning and fetching blobs."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from meshd.daemon.api.schema.base import Request
+from protocols.bounds import Count
+
+
+class BlobInfo(msgspec.Struct):
+    """A complete blob (a content-addressed file) in the daemon's store."""
+
+    cid: str
+    """The blob's content id."""
+    bytes: int
+    """Size of the blob in bytes."""
+    kept: bool
+    """Whether the blob is pinned. An unpinned blob may be evicted when space is needed."""
+
+
+class StoredBlob(msgspec.Struct):
+    """A blob that has just been uploaded."""
+
+    cid: str
+    """The blob's content id, computed from the uploaded bytes."""
+    bytes: int
+    """Size of the blob in bytes."""
+
+
+class PrepareBlobsRequest(Request, frozen=True):
+    """A list of blobs that the client is about to upload."""
+
+    blobs: dict[str, Count]
+    """The size of each blob in bytes, by content id."""
+
+
+class MissingBlobs(msgspec.Struct):
+    """The blobs that the client still has to upload. The store has room for them."""
+
+    missing: list[str]
+    """Content ids of the listed blobs that are not in the store."""
+
+
+class KeepBlobRequest(Request, frozen=True):
+    """A request to pin or unpin a blob."""
+
+    kept: bool
+    """True pins the blob; false allows it to be evicted."""
+
+
+class KeepBlobAnswer(msgspec.Struct):
+    """The state of a blob after it was pinned or unpinned."""
+
+    cid: str
+    """The blob's content id."""
+    kept: bool
+    """Whether the blob is now pinned."""
+    here: bool
+    """Whether the blob is in this daemon's store. A blob can be pinned before it arrives."""
+
+
+class FetchReport(msgspec.Struct):
+    """A progress report on the download of a blob from another node."""
+
+    cid: str
+    """The blob's content id."""
+    bytes: int | None
+    """Size of the blob in bytes; null while it is unknown."""
+    come: int
+    """Number of bytes received so far, including `resumed`."""
+    resumed: int
+    """Number of bytes that were already present from an earlier, interrupted download."""
+    rate_bytes_s: int | None
+    """Download rate over the last 5 seconds, in bytes per second; null in the first report."""
+    left_s: float | None
+    """Estimated time remaining; null if the size is unknown or no data is arriving."""
+    code: str
+    """Error code if `event` is `failed`; otherwise empty."""
+    event: Literal["progress", "stored", "failed"]
+    """`progress` during the download, then `stored` or `failed`."""

@@ -1,0 +1,550 @@
+"""Request and response records of the control API for jobs and services.
+
+The conventions described in `meshd.daemon.api.schema` apply here too.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec import Meta
+
+from meshd.daemon.api.schema import FollowRequest, JsonObject, Request
+from protocols.bounds import PUSHED_BYTES_MAX, TEXT_MAX
+
+STRICT_S_MAX = 3_600
+"""Maximum time, in seconds, for which a strict submission waits for the job's guardians."""
+
+
+class SubmitJobRequest(Request, frozen=True):
+    """A job to be submitted, checked or planned."""
+
+    spec: JsonObject
+    """The job specification (`protocols.jobspec.JobSpec`) as JSON. It refers to files by content
+    id.
+    """
+    id: str | None = None
+    """Client-chosen job id, which makes submission idempotent. If null, a random id is assigned."""
+    blobs: list[Annotated[bytes, msgspec.Meta(max_length=PUSHED_BYTES_MAX)]] = msgspec.field(
+        default_factory=list
+    )
+    """Contents of the job's small files (up to 16 KiB each) in base64, which saves uploading them
+    with `PUT /v1/blobs`.
+    """
+    input_names: list[Annotated[str, Meta(max_length=255)]] = msgspec.field(default_factory=list)
+    """Name of each shard's input file, for display; empty for a shard without one. Give one name
+    for every shard, or none at all.
+    """
+    strict_s: Annotated[float, Meta(gt=0, le=STRICT_S_MAX)] | None = None
+    """Makes the submission strict: no shard runs until the job is durable, and it is withdrawn if
+    that takes longer than this. If null, the job is accepted with the guardians that it has.
+    """
+
+
+class JobSummary(msgspec.Struct):
+    """The status and progress of a job."""
+
+    job: str
+    """The job's id."""
+    identity: str
+    """The id with a tag for this submission, if the id was chosen. It can be used in place of the
+    id, and tells apart jobs that were given the same id at different nodes.
+    """
+    name: str
+    """The name given in the job's specification."""
+    kind: str
+    """The kind of program that the job runs: `onnx`, `wasm` or `command`."""
+    status: Literal["running", "completed", "failed", "cancelled", "unknown"]
+    """The job's status. `unknown` means that too many of its guardians were lost to determine the
+    outcome.
+    """
+    code: str
+    """Error code that says why the job did not complete; otherwise empty."""
+    message: str
+    """Human-readable explanation of why the job failed or is stalled; otherwise empty."""
+    submitted_at: str
+    """Time at which the job was accepted."""
+    deadline: str
+    """Time at which the job fails if it has not completed."""
+    ended_at: str | None
+    """Time at which the job ended; null while it runs."""
+    took_ms: float | None
+    """Time from submission to the end of the job; null while it runs."""
+    sink: str
+    """Id of the node to which the results are delivered."""
+    sink_name: str
+    """Name of the node to which the results are delivered."""
+    shards: int
+    """Number of shards, not counting verification copies."""
+    counts: dict[str, int]
+    """Number of shards in each phase: `waiting`, `offered`, `held`, `finished` and `delivered`."""
+    running: int
+    """Number of `held` shards that occupy a slot; the others are queued. The count is exact for
+    this node and estimated for other nodes.
+    """
+    replaced: int
+    """Total number of times that the job's shards had to be placed again."""
+    guardians: list[str]
+    """Names of the nodes that are known to hold the job's state, starting with the leader."""
+    holders: int
+    """Number of distinct nodes that hold or have finished shards of the job."""
+    failed: int
+    """Number of shards that have failed for the last time. They count as `waiting` in a job with
+    `keep_going`.
+    """
+    attempt: int
+    """1 for a job that has not been retried, and one more for each retry. The job's times and
+    failures are those of this attempt.
+    """
+
+
+class RetriedJob(JobSummary):
+    """The status of a job that has just been retried."""
+
+    warnings: list[str]
+    """Human-readable warnings, for example that the job must wait for a pass over its region."""
+
+
+class SubmittedJob(JobSummary):
+    """The status of a job that has just been submitted."""
+
+    existing: bool
+    """Whether the same job had already been submitted with this id, so that no new job
+    was started.
+    """
+    warnings: list[str]
+    """Human-readable warnings, for example that too few guardians hold the job."""
+    disks: int
+    """Number of nodes that have the job and its files on disk."""
+    guardians_wanted: int
+    """Number of guardians that the job should have: as many as it asks for, or else three, or all
+    nodes of a smaller mesh.
+    """
+    durable: bool
+    """Whether a majority of `guardians_wanted` hold the job, and it survives the permanent loss of
+    any minority of its guardians. If not, and the job is still running, `warnings` says so.
+    """
+
+
+class JobCheck(msgspec.Struct):
+    """Confirmation that a job would be accepted if it were submitted."""
+
+    warnings: list[str]
+    """The warnings that submitting the job would produce."""
+
+
+class ResultRequest(Request, frozen=True):
+    """Query for the outputs of a job."""
+
+    partial: Literal["yes", "no"] = "no"
+    """`yes` returns the outputs available so far, even if the job has not completed. A missing
+    output has an empty `cid`.
+    """
+    data: Literal["yes", "no"] = "no"
+    """`yes` includes the bytes of outputs of up to 2 KiB in the response."""
+
+
+class WatchRequest(Request, frozen=True):
+    """Query for the stream of a job's progress events."""
+
+    steps: Literal["yes", "no"] = "yes"
+    """`no` omits the events of individual shards."""
+
+
+class LogsRequest(FollowRequest, frozen=True):
+    """Query for the log of a job."""
+
+    stdout: Literal["yes", "no"] = "no"
+    """`yes` also includes standard output, if the job has `live_output` set."""
+
+
+class ShardStatus(msgspec.Struct):
+    """The status of one shard of a job, or of a verification copy of that shard."""
+
+    shard: int
+    """Index of the shard within the job, starting at 0."""
+    copy: bool
+    """Whether this is a redundant run that verifies the shard's output."""
+    stage: str
+    """Name of the stage that the shard belongs to."""
+    phase: str
+    """`waiting` (for a node), `offered` (to a node), `held` (queued or running there), `finished`
+    (output computed) or `delivered` (output no longer awaited).
+    """
+    holder: str | None
+    """Id of the node to which the shard is assigned; null if there is none."""
+    holder_name: str | None
+    """Name of the node to which the shard is assigned; null if there is none."""
+    epoch: int
+    """Fencing token of the shard's lease. It increases with each offer, and results from earlier
+    epochs are rejected.
+    """
+    replaced: int
+    """Number of times that the shard had to be placed again."""
+    resumed_ms: float
+    """Run time contained in the checkpoint from which the current run resumed; 0 if it started from
+    the beginning.
+    """
+    saved_ms: float
+    """Run time contained in the latest checkpoint stored on this node; 0 if there is none."""
+    failures: int
+    """Number of failed runs of the shard."""
+    code: str
+    """Error code of the shard's latest failure; otherwise empty."""
+    message: str
+    """Human-readable description of the shard's latest failure; otherwise empty."""
+    wall_ms: float | None
+    """Wall-clock time of the run that produced the output; 0 until a run has finished."""
+    output: str | None
+    """Content id of the shard's output; null until it has finished."""
+    input: str | None
+    """Name of the file of which the shard reads all or a part; null if there is none or the client
+    did not give it.
+    """
+    failed: bool
+    """Whether the shard has failed for the last time, so that only a retry runs it again."""
+
+
+class JobDetail(JobSummary):
+    """The status of a job, including each of its shards."""
+
+    shard_list: list[ShardStatus]
+    """The job's shards in order, followed by their verification copies."""
+
+
+class JobOutput(msgspec.Struct):
+    """The output of one shard, which is stored as a blob."""
+
+    shard: int
+    """Index of the shard within the job, starting at 0."""
+    cid: str
+    """Content id of the output; empty if the output is missing from a partial result."""
+    bytes: int | None
+    """Size of the output in bytes; null if it is missing or no longer in the store."""
+    kind: str | None = None
+    """The kind of program that produced the output; null if it is unknown, as when a node of
+    release 0.1.0 coordinated the job.
+    """
+    data: str | msgspec.UnsetType = msgspec.UNSET
+    """The output in base64. Present only if it was requested with `data=yes` and is at
+    most 2 KiB.
+    """
+    files_cid: str | None = None
+    """Content id of a tar archive of the program's other files in `out/`; empty if it left none.
+    It is null for a model, or if a node of release 0.2.0 or earlier may have discarded them.
+    """
+
+
+class JobLogLine(msgspec.Struct):
+    """A piece of text that a shard wrote to standard error or standard output."""
+
+    number: int
+    """Sequence number of the entry in the job's log."""
+    at: str
+    """Time at which the entry was logged."""
+    shard: int | None
+    """Index of the shard that wrote the text; null if the entry belongs to no shard."""
+    copy: bool
+    """Whether a verification copy of the shard wrote the text."""
+    node: str | None
+    """Id of the node that ran the shard."""
+    node_name: str | None
+    """Name of the node that ran the shard."""
+    text: str
+    """The logged text."""
+    stdout_offset: int | None
+    """Null for standard error. For standard output, the byte offset at which `text` starts; the
+    bytes are decoded as Latin-1.
+    """
+
+
+class ShardReceipt(msgspec.Struct):
+    """The resources that one run of a shard used, as signed by the node that ran it."""
+
+    shard: int
+    """Index of the shard within the job, starting at 0."""
+    copy: bool
+    """Whether this was a redundant run that verified the shard's output."""
+    epoch: int
+    """Epoch of the lease under which the shard ran."""
+    node: str
+    """Id of the node that ran the shard and signed the receipt."""
+    node_name: str
+    """Name of the node that ran the shard."""
+    accelerator: str | None
+    """The execution provider that the model ran on; null if the job requested none and ran on the
+    CPU.
+    """
+    ended_at: str
+    """Time at which the run ended."""
+    wall_ms: float
+    """Wall-clock time of the run."""
+    energy_j: float | None
+    """Energy that the run used, in joules; null on mains power."""
+    battery_wh: float | None
+    """The part of the energy that came from the battery, in watt-hours; null on mains power."""
+    output_bytes: int
+    """Size of the output in bytes."""
+    input_byte_hops: int
+    """Network cost of fetching the inputs: bytes multiplied by the number of hops."""
+    result_byte_hops: int
+    """Network cost of delivering the output, in bytes multiplied by hops, as reported by the node
+    that received it.
+    """
+    receipt: str
+    """The encoded receipt that was signed, in hexadecimal."""
+    signature: str
+    """The node's signature, in hexadecimal. Anyone can verify it: see `SignedReceipt` in
+    docs/reference/protocol.md.
+    """
+
+
+class JobReceipt(msgspec.Struct):
+    """The resources used to produce a job's results. Runs that produced no result are not
+    included.
+    """
+
+    job: str
+    """The job's id."""
+    name: str
+    """The name given in the job's specification."""
+    shards: int
+    """Number of shards, not counting verification copies."""
+    receipts: list[ShardReceipt]
+    """One signed receipt for each run that produced a result."""
+    nodes: int
+    """Number of distinct nodes that signed the receipts."""
+    replaced: int
+    """Total number of times that the job's shards had to be placed again."""
+    wall_ms: float
+    """Sum of the wall-clock times of all receipts."""
+    energy_j: float | None
+    """Total energy in joules; null if all runs were on mains power."""
+    battery_wh: float | None
+    """Total energy drawn from batteries, in watt-hours; null if all runs were on mains power."""
+    byte_hops: int
+    """Total network cost of inputs and outputs: bytes multiplied by the number of hops."""
+
+
+class ExplainRequest(Request, frozen=True):
+    """Query for the explanation of a shard's placement."""
+
+    shard: int = 0
+    """Index of the shard within the job, starting at 0."""
+
+
+class ConsideredNode(msgspec.Struct):
+    """A node that the scheduler considered when it placed a shard."""
+
+    node: str
+    """Id of the candidate node."""
+    name: str
+    """Name of the candidate node."""
+    chosen: bool
+    """Whether the shard was placed on this node."""
+    arrives_ms: float | None
+    """Estimated time from placement until this node's result would have been delivered; null if
+    there was no estimate.
+    """
+    answered: bool
+    """Whether the estimate came from the node's own bid, rather than from its last gossiped load
+    report.
+    """
+    why: str
+    """Human-readable reason why the node was or was not chosen."""
+
+
+class ExcludedNode(msgspec.Struct):
+    """A node that is not currently a candidate for a shard."""
+
+    node: str
+    """Id of the excluded node."""
+    name: str
+    """Name of the excluded node."""
+    why: str
+    """Human-readable reason why the node is not a candidate."""
+
+
+class PlacementExplanation(msgspec.Struct):
+    """An explanation of the scheduler's most recent choice of node for a shard."""
+
+    job: str
+    """The job's id."""
+    shard: int
+    """Index of the shard within the job, starting at 0."""
+    placed_at: str
+    """Time at which the shard was last placed."""
+    resumed_ms: float
+    """Run time contained in the checkpoint from which the shard resumed on the chosen node; 0 if it
+    started from the beginning.
+    """
+    considered: list[ConsideredNode]
+    """The candidates that the scheduler compared."""
+    others: list[ExcludedNode]
+    """All other known nodes, each with the reason why it is not a candidate now."""
+
+
+class PlannedShard(msgspec.Struct, kw_only=True):
+    """The predicted placement of one shard in a dry run. Times are relative to the time of the
+    plan, and are null if no node would accept the shard.
+    """
+
+    shard: int
+    """Index of the shard within the job, starting at 0."""
+    copy: bool
+    """Whether this is a redundant run that verifies the shard's output."""
+    stage: str
+    """Name of the stage that the shard belongs to."""
+    node: str | None = None
+    """Id of the node that would run the shard; null if no node would accept it."""
+    name: str | None = None
+    """Name of the node that would run the shard; null if no node would accept it."""
+    starts_ms: float | None = None
+    """Estimated time until the shard would start."""
+    ends_ms: float | None = None
+    """Estimated time until the shard would finish."""
+    arrives_ms: float | None = None
+    """Estimated time until the shard's output would be delivered."""
+    energy_j: float | None = None
+    """Estimated energy in joules; null if the node does not advertise its power draw, as on mains
+    power.
+    """
+    why: str
+    """Human-readable reason for the choice of node."""
+
+
+class JobPlan(msgspec.Struct):
+    """The result of a dry run: where and when a job's shards would run if it were submitted now."""
+
+    name: str
+    """The name given in the job's specification."""
+    at: str
+    """Time at which the plan was made."""
+    took_ms: float | None
+    """Estimated duration of the job; null if some shard could not be placed."""
+    in_time: bool
+    """Whether the job would complete before its deadline."""
+    energy_j: float | None
+    """Estimated energy in joules, summed over the nodes that advertise their power draw; null if
+    none does.
+    """
+    remarks: list[str]
+    """Human-readable remarks on the plan, such as why the job would miss its deadline."""
+    shards: list[PlannedShard]
+    """The predicted placement of each shard and verification copy."""
+    others: list[ExcludedNode]
+    """The known nodes that the plan does not use, each with the reason."""
+    expected_start: str | None = None
+    """Time at which the first shard would start, after any wait for a satellite in the job's
+    region; null if none is expected to.
+    """
+
+
+# --- services -------------------------------------------------------------------------------------
+
+
+class StartServiceRequest(Request, frozen=True):
+    """A request to start a service: a stateful program that runs repeatedly over a region. Each
+    run, called a turn, reads the previous state and outputs the next.
+    """
+
+    service: str
+    """Name of the service: 1 to 24 lower-case letters, digits and hyphens."""
+    spec: JsonObject
+    """Specification of one turn, as a job with a single shard and no input or stages."""
+    every_s: float = 10.0
+    """Interval between turns; at least 0.1 seconds."""
+
+
+class ServiceSummary(msgspec.Struct):
+    """The status of a service (a stateful program that runs in repeated turns) or of a served
+    model.
+    """
+
+    service: str
+    """Name of the service or model."""
+    status: Literal["running", "stopped"]
+    """Whether the service is running or has been stopped."""
+    kind: str
+    """The kind of program, such as `wasm`; `model:onnx` or `model:chat` for a served model."""
+    region: JsonObject | None
+    """The region over which the service runs; null if it has none, and for a served model."""
+    every_s: float
+    """Interval between turns; 0 for a served model."""
+    begun_at: str
+    """Time at which the service was started."""
+    turns: int
+    """Number of completed turns. For a served model, the number of responses that its current
+    clients have received.
+    """
+    state: str | None
+    """Content id of the latest state; null if there is none."""
+    text: str | None
+    """The first 1,000 bytes of the latest state, if they are valid UTF-8; otherwise null."""
+    node: str | None
+    """Id of the node that currently hosts the service; null if there is none."""
+    node_name: str | None
+    """Name of the node that currently hosts the service; null if there is none."""
+    next: str | None
+    """Id of the node that is being prepared to take over; null if there is none."""
+    next_name: str | None
+    """Name of the node that is being prepared to take over; null if there is none."""
+    hand_overs: int
+    """Number of handovers from one node to another."""
+    gap_ms_max: float
+    """The longest interruption of service during a handover."""
+    code: str
+    """Error code of the latest failure; empty if there is none."""
+    message: str
+    """Human-readable reason why the service is stalled; empty while it makes progress."""
+
+
+class ServiceTenure(msgspec.Struct):
+    """A period during which one node ran consecutive turns of a service."""
+
+    node: str
+    """Id of the node that hosted the service."""
+    node_name: str
+    """Name of the node that hosted the service."""
+    begin: str
+    """Time at which the node took over the service."""
+    finish: str | None
+    """Time at which the state from the node's latest turn arrived; null before its first."""
+    turns: int
+    """Number of turns that the node completed."""
+    gap_ms: float
+    """Time for which a turn was overdue before this node took over."""
+    why: str
+    """Reason for the takeover: `begun`, `restarted` (the daemon), `left` (the previous node left
+    the region), `silent` (it stopped responding), or the error code of a lost turn.
+    """
+
+
+class ServiceDetail(ServiceSummary):
+    """The status of a service, including the history of the nodes that hosted it."""
+
+    tenures: list[ServiceTenure]
+    """The periods on each node since the daemon started, oldest first; empty for a served model."""
+
+
+class AskServiceRequest(Request, frozen=True):
+    """A request for a service to process in its next turn."""
+
+    text: Annotated[str, Meta(max_length=TEXT_MAX)]
+    """The request, which is passed to the program as its last argument."""
+    wait_s: float = 30.0
+    """Maximum time to wait for the turn. A request that times out may still be processed later."""
+
+
+class ServiceAnswer(msgspec.Struct):
+    """A service's response to a request, which is its state after the turn that processed it."""
+
+    service: str
+    """Name of the service."""
+    turn: int
+    """Number of the turn that processed the request."""
+    state: str
+    """Content id of the resulting state."""
+    text: str | None
+    """The first 1,000 bytes of the state, if they are valid UTF-8; otherwise null."""

@@ -1,0 +1,241 @@
+"""Serves the API on the Unix socket in the daemon's home and, optionally, on TCP ports.
+
+Only the daemon's own user can open the Unix socket. The TCP API is for other accounts and programs,
+so each request must carry a capability (`Authorization: Bearer ...`) that allows it. Only the
+metrics port needs no authentication.
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeAlias, cast
+
+import trio
+from starlette.applications import Starlette
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route, compile_path
+
+from meshd.daemon.api.auth import Permission
+from meshd.daemon.api.http import METRICS_TEXT, discard, error_response, not_found_response
+from meshd.daemon.api.local_http import serve_connection
+from meshd.daemon.api.socket_path import choose_socket, drop_socket
+from protocols.bounds import CAPABILITY_CHARS_MAX
+from protocols.errors import InputError, MeshError
+
+if TYPE_CHECKING:
+    from hypercorn.typing import ASGIFramework
+    from starlette.types import ASGIApp, Receive, Scope, Send
+    from trio_typing import TaskStatus
+
+BACKLOG = 4_096
+"""Listen backlog of the API's sockets."""
+
+GRACE_S = 0.2
+"""Time that in-flight TCP requests are given to finish when the server shuts down."""
+
+_INFERENCE = re.compile(r"POST /v1/(chat/completions|completions|embeddings)|GET /v1/models(/.*)?")
+"""Pattern for the method and path of the OpenAI-compatible routes."""
+
+_LOOPBACK = re.compile(r"(localhost|127\.0\.0\.1|\[::1\])(:\d+)?")
+"""Pattern for a loopback Host header. Any port matches, since `ssh -L` may forward another."""
+
+CapabilityCheck: TypeAlias = Callable[[str, Permission], None]
+"""A callback that raises `MeshError` unless the given token currently grants the permission."""
+
+
+async def serve_control_socket(
+    app: Starlette,
+    home: Path,
+    is_job: Callable[[trio.socket.SocketType], bool] = lambda _: False,
+    *,
+    task_status: TaskStatus[Path] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Serve the API on the home's Unix socket until cancelled.
+
+    The caller must hold the home's lock. `nursery.start` returns the socket's path. Every request
+    on a connection for which `is_job` returns True is refused.
+
+    Raises:
+        MeshError: "cannot-listen" if the socket cannot be bound, or "bad-runtime-folder" if the
+            home's path is too long and no private folder is available instead.
+    """
+
+    async def serve(stream: trio.SocketStream) -> None:
+        await serve_connection(_refuse_job if is_job(stream.socket) else app, stream)
+
+    with _listen_in(home) as (path, listener):
+        listeners = [trio.SocketListener(trio.socket.from_stdlib_socket(listener))]
+        task_status.started(path)
+        await trio.serve_listeners(serve, listeners)
+
+
+async def _refuse_job(scope: Scope, receive: Receive, send: Send) -> None:
+    request = Request(scope, receive)
+    await discard(request.stream())
+    message = "a job may not control the daemon that runs it, unless that has --sandbox off"
+    answer = await error_response(request, MeshError("sandboxed", message))
+    await answer(scope, receive, send)
+
+
+async def serve_tcp(
+    app: ASGIApp,
+    address: str,
+    flag: str,
+    *,
+    task_status: TaskStatus[int] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Serve an ASGI application on a TCP port until cancelled.
+
+    Args:
+        app: The application to serve.
+        address: The HOST:PORT to listen on.
+        flag: The command-line flag that supplied the address, for error messages.
+        task_status: Receives the bound port, which `nursery.start` returns.
+
+    Raises:
+        InputError: "bad-config" if the address is malformed.
+        MeshError: "cannot-listen" if it cannot be bound.
+    """
+    with _listen_at(address, flag) as listener:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(_serve, app, listener)
+            task_status.started(listener.getsockname()[1])
+
+
+def metrics_app(text: Callable[[], str]) -> Starlette:
+    """Build an application that serves only `GET /metrics` and ignores any query string."""
+
+    async def answer(request: Request) -> Response:
+        return Response(text(), media_type=METRICS_TEXT)
+
+    return Starlette(routes=[Route("/metrics", answer)])
+
+
+class CapabilityGuard:
+    """ASGI middleware that rejects HTTP requests unless their bearer token allows them.
+
+    Args:
+        app: The application to protect.
+        check: Decides whether a token grants a permission.
+        routes: If given, the method and path template of every route that exists. Any other
+            path gets status 404, since no token would help.
+    """
+
+    def __init__(
+        self, app: ASGIApp, check: CapabilityCheck, routes: Iterable[tuple[str, str]] = ()
+    ) -> None:
+        self._app = app
+        self._check = check
+        self._routes = [(method, compile_path(path)[0]) for method, path in routes]
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] == "http":
+            request = Request(scope, receive)
+            if (answer := await self._refusal(request)) is not None:
+                await discard(request.stream())
+                return await answer(scope, receive, send)
+        await self._app(scope, receive, send)
+
+    async def _refusal(self, request: Request) -> Response | None:
+        path = request.scope["path"]
+        methods = [method for method, pattern in self._routes if pattern.match(path)]
+        # Elsewhere the token is checked before the method, which dashboards use to probe a token.
+        is_inference = any(_INFERENCE.fullmatch(f"{method} {path}") for method in methods)
+        if self._routes and (not methods or (is_inference and request.method not in methods)):
+            return await not_found_response(request, HTTPException(405 if methods else 404))
+        try:
+            self._admit(request)
+        except MeshError as error:
+            return await error_response(request, error)
+        return None
+
+    def _admit(self, request: Request) -> None:
+        if _INFERENCE.fullmatch(f"{request.method} {request.scope['path']}"):
+            if not is_local_origin(request):
+                message = "address this host as localhost or 127.0.0.1 to use its models"
+                raise MeshError("foreign-origin", message + "; cross-origin requests are refused")
+            with suppress(MeshError):  # fall back to the `read` or `manage` permission
+                return self._check(bearer_of(request), "infer")
+        self._check(bearer_of(request), "read" if request.method == "GET" else "manage")
+
+
+def is_local_origin(request: Request) -> bool:
+    """Return whether a request has a loopback Host header and no foreign Origin header.
+
+    This blocks cross-origin requests from web pages, as well as DNS rebinding.
+    """
+    host = request.headers.get("host", "")
+    own = f"http://{host}"
+    return bool(_LOOPBACK.fullmatch(host)) and request.headers.get("origin", own) == own
+
+
+def bearer_of(request: Request) -> str:
+    """Return a request's bearer token, or "" if it is missing or too long."""
+    scheme, _, token = request.headers.get("authorization", "").partition(" ")
+    token = token.strip()
+    return token if scheme.lower() == "bearer" and len(token) <= CAPABILITY_CHARS_MAX else ""
+
+
+@contextmanager
+def _listen_in(home: Path) -> Iterator[tuple[Path, socket.socket]]:
+    """Bind the home's control socket, yield its path and listener, and remove it afterwards."""
+    path = choose_socket(home)
+    try:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as listener:
+            try:
+                listener.bind(str(path))
+                path.chmod(0o600)
+                listener.listen(BACKLOG)
+            except OSError as error:
+                message = f"cannot listen on {path}: {error.strerror}"
+                raise MeshError("cannot-listen", message) from error
+            listener.setblocking(False)
+            yield path, listener
+    finally:
+        drop_socket(home, path)
+
+
+def _listen_at(address: str, flag: str) -> socket.socket:
+    host, _, port = address.rpartition(":")
+    if not host or not port.isdecimal() or int(port) > 65_535:
+        message = f"{flag} {address} is not HOST:PORT, such as 127.0.0.1:9469"
+        raise InputError("bad-config", message)
+    try:
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        where = (host.strip("[]"), int(port))
+        listener = socket.create_server(where, family=family, backlog=BACKLOG)
+    except OSError as error:
+        message = f"cannot listen on {address} for {flag}: {error.strerror or error}"
+        raise MeshError("cannot-listen", message) from error
+    listener.setblocking(False)
+    return listener
+
+
+async def _serve(
+    app: ASGIApp,
+    listener: socket.socket,
+    *,
+    task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Run hypercorn on a listening socket, without logging and without a Server header."""
+    from hypercorn.config import Config, Sockets
+    from hypercorn.trio.run import worker_serve
+    from hypercorn.utils import wrap_app
+
+    config = Config()
+    config.errorlog = config.accesslog = None
+    config.include_server_header = False
+    config.backlog = BACKLOG
+    config.graceful_timeout = GRACE_S
+    wrapped = wrap_app(cast("ASGIFramework", app), 0, "asgi")
+    sockets = Sockets(secure_sockets=[], insecure_sockets=[listener], quic_sockets=[])
+    async with trio.open_nursery() as nursery:
+        await nursery.start(partial(worker_serve, wrapped, config, sockets=sockets))
+        task_status.started()

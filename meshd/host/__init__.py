@@ -1,0 +1,1 @@
+"""Everything that touches the machine: sockets, disks, child processes and users' files."""

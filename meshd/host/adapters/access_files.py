@@ -1,0 +1,75 @@
+"""Reads and writes access profiles, which are small TOML files of fitted numbers."""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Iterable
+from pathlib import Path
+
+import msgspec
+
+from meshd.base.names import did_you_mean
+from meshd.host.adapters.user_files import read_user_settings
+from meshd.orbits.contacts.access_profile import AccessProfile
+from protocols.errors import InputError
+
+BUNDLED = "starlink"
+"""Name of the bundled access profile. Any other name is the path of a file."""
+
+STARLINK_CREDIT = (
+    "Access profile `starlink`: fitted to and checked against the ping traces in "
+    "github.com/clarkzjw/mmsys24-starlink-livestreaming-data, CC BY-SA 4.0."
+)
+"""Attribution for the bundled profile, written to the `CITATION.md` of studies that use it."""
+
+_COMMENTS = {
+    "floor_ms": "Radio framing and processing.",
+    "slot_median_ms": "Delay that stays the same throughout a 15 s slot.",
+    "queue_median_ms": "Queueing delay.",
+    "edge_ms": "The first edge_ms of each slot have more delay, and their own loss.",
+    "loss": "Fraction of round trips that are lost at other times.",
+    "outages_per_h": "Outages, in which everything is lost.",
+}
+"""The comment above each group of keys in a written profile, by the first key of the group."""
+
+
+def read_access(name: str, folder: Path = Path()) -> AccessProfile:
+    """Read the bundled profile `starlink`, or the profile file at a path relative to `folder`.
+
+    Raises:
+        InputError: "bad-access" if there is no such profile or it is invalid, and
+            "unreadable-file" if the file cannot be read.
+    """
+    path = folder / Path(name).expanduser()
+    if name == BUNDLED:
+        path = Path(__file__).with_name("starlink_access.toml")
+    elif not path.exists():
+        advice = f"give {BUNDLED}, or a file that `meshsim validate --fit` wrote"
+        raise InputError("bad-access", f"there is no access profile {str(path)!r}: {advice}")
+    try:
+        values = tomllib.loads(read_user_settings(path))
+        keys = AccessProfile.__struct_fields__
+        for key in values:
+            if key not in keys:
+                raise ValueError(f"unknown key {key!r}{did_you_mean(key, keys)}")
+        if not values:
+            raise ValueError("it has no keys, such as floor_ms")
+        return msgspec.convert(values, AccessProfile)
+    except (ValueError, msgspec.ValidationError) as error:
+        raise InputError("bad-access", f"{path} is not a valid access profile: {error}") from None
+
+
+def credits_of(name: str | None) -> list[str]:
+    """Return the attributions that a study needs if it uses the named access profile."""
+    return [STARLINK_CREDIT] if name == BUNDLED else []
+
+
+def format_access(profile: AccessProfile, origin: Iterable[str]) -> str:
+    """Return a profile as commented TOML, below comment lines that say where it comes from."""
+    lines = ["# An access profile for --access: what a round trip takes beyond its light time."]
+    lines += (f"# {''.join(c if c.isprintable() else '?' for c in line)}" for line in origin)
+    for key, value in msgspec.structs.asdict(profile).items():
+        if key in _COMMENTS:
+            lines += ["", f"# {_COMMENTS[key]}"]
+        lines.append(f"{key} = {float(value)!r}")
+    return "\n".join(lines) + "\n"

@@ -1,0 +1,229 @@
+"""An operator's certificate authority, which issues and revokes the certificates of nodes."""
+
+from __future__ import annotations
+
+import fcntl
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import msgspec
+
+from meshd.core.trust.certificates import seal
+from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
+from meshd.host.adapters.identity import Identity, load, load_or_create
+from protocols.bounds import REVOKED_MAX
+from protocols.certificate import Certificate, Revocations, SignedCertificate
+from protocols.errors import InputError, MeshError, NotFound
+from protocols.record import Body, Record, Statement, sign
+from protocols.types import HOUR, Duration, Instant, NodeId
+
+KEY = "operator.key"
+"""The name of the file in the operator's folder that holds the private key."""
+
+CARD = "operator.toml"
+"""The name of the public trust file that nodes load in order to trust this operator."""
+
+BOOK = "certificates.json"
+"""The name of the file that records every certificate that the operator has issued."""
+
+REVOCATIONS_TTL_NS = 3_650 * 24 * HOUR
+"""Time to live of a revocation list: ten years, longer than any certificate should be valid."""
+
+
+class IssuedCertificate(msgspec.Struct, frozen=True):
+    """The operator's record of one certificate that it has signed, and whether it is revoked."""
+
+    serial: int
+    node: NodeId
+    site: str
+    roles: tuple[str, ...]
+    not_before: Instant
+    not_after: Instant
+    revoked: bool = False
+
+
+class IssuedCertificates(msgspec.Struct, frozen=True):
+    """The operator's persistent record, which ensures that no serial or sequence number
+    is reused.
+    """
+
+    name: str
+    sequence: int = 0
+    """The sequence number of the last gossip statement that the operator signed."""
+    certificates: tuple[IssuedCertificate, ...] = ()
+
+
+class CertificateAuthority:
+    """The certificate authority of one operator, whose key and records are in one folder.
+
+    Use `init` to create the folder, or `open` to load an existing one.
+    """
+
+    def __init__(self, folder: Path, identity: Identity, book: IssuedCertificates) -> None:
+        self.folder = folder
+        self._identity = identity
+        self.book = book
+
+    @property
+    def id(self) -> NodeId:
+        return self._identity.node_id
+
+    @classmethod
+    def init(cls, folder: Path, name: str, satellites: tuple[str, ...]) -> CertificateAuthority:
+        """Create a folder with a new operator key, a trust file and an empty certificate record.
+
+        Args:
+            folder: The folder to create or use.
+            name: The operator's display name.
+            satellites: Patterns for the names of the operator's satellites, for the trust file.
+
+        Raises:
+            MeshError: "operator-exists" if the folder already has a key, or "unwritable-file".
+        """
+        if (folder / KEY).exists():
+            message = f"{folder} holds an operator already; choose another folder"
+            raise MeshError("operator-exists", message)
+        try:
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            identity = load_or_create(folder / KEY)
+        except OSError as error:
+            raise unwritable_error(folder, error) from None
+        authority = cls(folder, identity, IssuedCertificates(name))
+        lines = ["[[operator]]", f"id = {_quoted(identity.node_id)}", f"name = {_quoted(name)}"]
+        lines.append(f"satellites = [{', '.join(map(_quoted, satellites))}]")
+        write_atomically(folder / CARD, "\n".join([*lines, ""]).encode(), 0o644)
+        authority._keep(authority.book)
+        return authority
+
+    @classmethod
+    def open(cls, folder: Path) -> CertificateAuthority:
+        """Load the operator from an existing folder.
+
+        Raises:
+            NotFound: "no-operator" if the folder has no operator key.
+            MeshError: "key-permissions" or "key-corrupt" if the key is unusable, or "bad-book" if
+                the certificate record cannot be read.
+        """
+        if not (folder / KEY).exists():
+            message = f"{folder} holds no operator; create one with meshd operator init"
+            raise NotFound("no-operator", message)
+        identity = load(folder / KEY)
+        try:
+            book = msgspec.json.decode((folder / BOOK).read_bytes(), type=IssuedCertificates)
+        except (OSError, msgspec.DecodeError) as error:
+            advice = "restore it from a backup, because serial numbers must never be reused"
+            message = f"cannot read {folder / BOOK}: {error}; {advice}"
+            raise MeshError("bad-book", message) from None
+        return cls(folder, identity, book)
+
+    @classmethod
+    @contextmanager
+    def locked(cls, folder: Path) -> Iterator[CertificateAuthority]:
+        """Load the operator like `open`, and keep other processes from signing during the block.
+
+        Commands that sign at the same time would otherwise use the same serial number.
+        """
+        cls.open(folder)  # This reports a missing or unusable key.
+        with (folder / KEY).open("rb") as key:
+            fcntl.flock(key, fcntl.LOCK_EX)
+            yield cls.open(folder)
+
+    def certify(
+        self, node: NodeId, site: str, roles: tuple[str, ...], begin: Instant, lifetime_ns: Duration
+    ) -> tuple[SignedCertificate, IssuedCertificate]:
+        """Issue a certificate for a node, and return it together with the operator's record of it.
+
+        The certificate is valid for `lifetime_ns` from `begin`. Its serial number is saved to disk
+        before it is signed.
+        """
+        check_claims(site, roles)
+        serial = max((issued.serial for issued in self.book.certificates), default=0) + 1
+        issued = IssuedCertificate(serial, node, site, roles, begin, begin + lifetime_ns)
+        certificates = (*self.book.certificates, issued)
+        self._keep(msgspec.structs.replace(self.book, certificates=certificates))
+        plain = Certificate(node, self.id, roles, site, begin, begin + lifetime_ns, serial)
+        return seal(plain, self._identity.sign), issued
+
+    def revoke(self, which: str, now: Instant) -> tuple[Record, tuple[IssuedCertificate, ...]]:
+        """Revoke one certificate, or all certificates of a node.
+
+        Args:
+            which: A serial number or a node id.
+            now: The issue time of the new revocation list.
+
+        Returns:
+            The signed revocation list, and the certificates that matched.
+
+        Raises:
+            NotFound: "unknown-certificate" if no certificate matches.
+            InputError: "revocations-full" if the list would be too long.
+        """
+        matching = [
+            issued
+            for issued in self.book.certificates
+            if which in (str(issued.serial), issued.node)
+        ]
+        if not matching:
+            message = f"no certificate {which!r}; meshd operator show lists them"
+            raise NotFound("unknown-certificate", message)
+        serials = {issued.serial for issued in matching}
+        certificates = tuple(
+            msgspec.structs.replace(issued, revoked=issued.revoked or issued.serial in serials)
+            for issued in self.book.certificates
+        )
+        self.book = msgspec.structs.replace(self.book, certificates=certificates)
+        return self.revocations(now), tuple(matching)
+
+    def revocations(self, now: Instant) -> Record:
+        """Sign and return a new revocation list of all revoked certificates that have not expired.
+
+        Raises:
+            InputError: "revocations-full" if there are more than `REVOKED_MAX` of them.
+        """
+        revoked_serials = (
+            issued.serial
+            for issued in self.book.certificates
+            if issued.revoked and now < issued.not_after
+        )
+        serials = tuple(sorted(revoked_serials))
+        if len(serials) > REVOKED_MAX:
+            message = f"{len(serials)} certificates are revoked; the limit is {REVOKED_MAX}"
+            raise InputError("revocations-full", message)
+        return self.sign_statements((Revocations(serials),), now, REVOCATIONS_TTL_NS)[0]
+
+    def sign_statements(
+        self, bodies: tuple[Body, ...], now: Instant, ttl_ns: Duration
+    ) -> tuple[Record, ...]:
+        """Sign gossip statements as the operator, after saving their sequence numbers to disk."""
+        first = self.book.sequence + 1
+        self._keep(msgspec.structs.replace(self.book, sequence=self.book.sequence + len(bodies)))
+        return tuple(
+            sign(Statement(self.id, number, now, ttl_ns, body), self._identity.sign)
+            for number, body in enumerate(bodies, first)
+        )
+
+    def seed(self) -> bytes:
+        """Return the operator's 32-byte private key seed, which is needed to issue capabilities."""
+        return self._identity.seed()
+
+    def _keep(self, book: IssuedCertificates) -> None:
+        write_atomically(self.folder / BOOK, msgspec.json.format(msgspec.json.encode(book)))
+        self.book = book
+
+
+def check_claims(site: str, roles: tuple[str, ...]) -> None:
+    """Check that a site and roles fit into a certificate.
+
+    Raises:
+        InputError: "usage" if nodes could not read such a certificate.
+    """
+    try:
+        msgspec.convert(["node", "operator", roles, site, 0, 0, 0], Certificate)
+    except msgspec.ValidationError as error:
+        message = f"--site or --role is too long, or there are too many roles: {error}"
+        raise InputError("usage", message) from None
+
+
+def _quoted(text: str) -> str:
+    return msgspec.json.encode(text).decode()  # a JSON string is also a valid TOML basic string

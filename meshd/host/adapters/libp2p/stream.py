@@ -1,0 +1,261 @@
+"""Sends and receives the frames of one link over a byte stream.
+
+This module limits the queues, batches small frames into larger writes, and can emulate light delay
+and bandwidth. It does not import libp2p: any object with `read`, `write` and `finish` will do.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Protocol
+
+import trio
+
+from meshd.host.adapters.libp2p.light_delay import LightDelayQueue
+from meshd.host.adapters.libp2p.outbox import Outbox
+from protocols.errors import ProtocolError
+from protocols.frame import FrameDecoder
+from protocols.priority import Priority
+
+READ_BYTES_MAX = 65_536
+"""Maximum number of bytes requested from a stream in one read."""
+
+WRITE_BYTES_MAX = 65_507
+"""Maximum size of one write, chosen so that it needs only one Noise message and one TCP send.
+
+A Noise message holds 65,519 bytes of plaintext, of which the yamux header takes 12.
+"""
+
+YAMUX_STALL_S = 5.0
+"""Seconds after which py-libp2p fails a write that flow control blocks. The library
+hard-codes it.
+"""
+
+BURST_S = 0.02
+"""Burst allowance of the emulated link's token bucket, in seconds. It makes up for late timers."""
+
+_FRAMES_PER_TURN = 64
+"""Number of frames delivered before yielding to other trio tasks."""
+
+
+class StreamLost(Exception):
+    """The error raised when a stream breaks without the peer having closed it cleanly."""
+
+
+class ByteStream(Protocol):
+    """A reliable, ordered byte stream. `read` returns b"" once the peer has closed its side."""
+
+    async def read(self, count: int) -> bytes: ...
+    async def write(self, data: bytes) -> None: ...
+    async def finish(self) -> None:
+        """Half-close the stream, telling the peer that nothing more will be written."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class LinkLimits:
+    """The queue limits and timeouts of one link.
+
+    A link whose send queue (outbox) overflows is closed. If the queue that holds incoming frames
+    for the emulated delay is full, the link is not read until there is room.
+    """
+
+    outbox_frames_max: int = 4096
+    outbox_bytes_max: int = 8_388_608
+    held_frames_max: int = 16_384
+    held_bytes_max: int = 16_777_216
+    write_seconds_max: float = 15.0
+    """Timeout for one write, after which the link is closed."""
+    close_seconds_max: float = 1.0
+    """Time allowed for sending the queued frames when a link is closed gracefully."""
+    silence_s: float = 5.0
+    """Time that it takes to notice a peer's close while the emulated link is cut."""
+    rate_mbps: float | None = None
+    """The emulated sending rate in Mbit/s, or None for no limit."""
+
+
+@dataclass(slots=True)
+class LinkCounts:
+    """The traffic counters of one link."""
+
+    frames_in: int = 0
+    frames_out: int = 0
+    frames_dropped: int = 0
+    bytes_in: int = 0
+    bytes_out: int = 0
+
+
+class LinkStream:
+    """The reader and writer of one link's frames.
+
+    The link closes exactly once, with a code that gives the reason, and delivers nothing
+    afterwards.
+
+    Args:
+        stream: The byte stream that carries the link.
+        deliver: Receives each incoming frame.
+        limits: The queue limits and timeouts.
+        delay: Returns the emulated delay in seconds for data that has just been read. Infinity
+            drops the data. With None, frames are delivered at once.
+        room: Awaited before each delivery, which applies backpressure to the sender.
+    """
+
+    def __init__(
+        self,
+        stream: ByteStream,
+        deliver: Callable[[bytes], None],
+        limits: LinkLimits,
+        delay: Callable[[], float] | None = None,
+        room: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        self.counts = LinkCounts()
+        self.code: str | None = None
+        """The reason why the link closed, or None while it is open."""
+        self.ended = trio.Event()
+        self._stream = stream
+        self._deliver = deliver
+        self._limits = limits
+        self._delay = delay
+        self._room = room
+        self._outbox = Outbox(limits.outbox_frames_max, limits.outbox_bytes_max)
+        self._outbox_changed = trio.Event()
+        self._held = LightDelayQueue(limits.held_frames_max, limits.held_bytes_max)
+        self._free_at = -math.inf
+        """The trio time at which the rate-limited link will have sent everything written so far."""
+        self._held_code = ""
+        """The code with which to close once all delayed frames are delivered, or "" if
+        not closing.
+        """
+        self._receiving = trio.CancelScope()
+        self._sending = trio.CancelScope()
+        self._write_timer = trio.CancelScope()
+        """The timeout of the current write. Moving a deadline is cheaper than making a scope."""
+
+    async def run(self) -> None:
+        """Read and write frames until the link closes and any graceful close has completed."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._send_outbox)
+            with self._receiving:
+                async with trio.open_nursery() as receiving:
+                    receiving.start_soon(self._receive)
+                    if self._delay is not None:
+                        receiving.start_soon(self._release_held)
+
+    def close(self, code: str, *, gracefully: bool = False) -> None:
+        """Close the link with a reason code, unless it is already closed.
+
+        With `gracefully`, queued frames are still sent for up to `close_seconds_max`.
+        """
+        if self.code is not None:
+            return
+        self.code = code
+        self.ended.set()
+        self._receiving.cancel()
+        if gracefully:
+            self._sending.deadline = trio.current_time() + self._limits.close_seconds_max
+            self._outbox_changed.set()
+        else:
+            self._sending.cancel()
+
+    # --- out --------------------------------------------------------------------------------------
+
+    def send(self, frame: bytes, priority: Priority = Priority.CONTROL) -> None:
+        """Queue a frame for sending at the given priority.
+
+        If the queue is full, the link closes with "outbox-full", so that no frame is lost silently.
+        """
+        if self.code is not None or self._held_code:
+            self.counts.frames_dropped += 1
+        elif self._outbox.put(frame, priority):
+            self._outbox_changed.set()
+        else:
+            self.counts.frames_dropped += 1 + len(self._outbox)
+            self.close("outbox-full")
+
+    async def _send_outbox(self) -> None:
+        with self._sending, self._write_timer:
+            while self._outbox or self.code is None:
+                if self._outbox:
+                    await self._send_batch()
+                else:
+                    self._outbox_changed = trio.Event()
+                    await self._outbox_changed.wait()
+            await self._stream.finish()
+        if self._write_timer.cancel_called:
+            self.close("write-timeout")
+
+    async def _send_batch(self) -> None:
+        batch, frames = self._outbox.take(WRITE_BYTES_MAX)
+        if self._limits.rate_mbps is not None:
+            begin = max(self._free_at, trio.current_time() - BURST_S)
+            self._free_at = begin + len(batch) * 8e-6 / self._limits.rate_mbps
+            await trio.sleep_until(self._free_at)
+        started = trio.current_time()
+        self._write_timer.deadline = started + self._limits.write_seconds_max
+        try:
+            await self._stream.write(batch)
+        except StreamLost:
+            stalled = trio.current_time() - started >= YAMUX_STALL_S
+            self._end_after_held("write-timeout" if stalled else "peer-closed")
+            # Outgoing frames are lost, but delayed incoming frames are still delivered.
+            self._outbox.clear()
+        else:
+            self.counts.bytes_out += len(batch)
+            self.counts.frames_out += frames
+        self._write_timer.deadline = math.inf
+
+    # --- in ---------------------------------------------------------------------------------------
+
+    async def _receive(self) -> None:
+        decoder = FrameDecoder()
+        code = "peer-closed"
+        try:
+            while data := await self._stream.read(READ_BYTES_MAX):
+                due = trio.current_time() + (self._delay() if self._delay else 0.0)
+                self.counts.bytes_in += len(data)
+                for frame in decoder.feed(data):
+                    await self._on_frame(frame, due)
+                decoder.check()
+            decoder.close()
+        except ProtocolError as error:
+            code = error.code
+        except StreamLost:
+            pass
+        self._end_after_held(code)
+
+    async def _on_frame(self, frame: bytes, due: float) -> None:
+        if due == math.inf:
+            self.counts.frames_dropped += 1
+            return
+        self.counts.frames_in += 1
+        if self._delay is not None:
+            await self._held.wait_for_room(len(frame))
+            self._held.put(frame, due)
+            return
+        if self._room is not None:
+            await self._room()
+        self._deliver_while_up(frame)
+        if self.counts.frames_in % _FRAMES_PER_TURN == 0:
+            await trio.lowlevel.checkpoint()
+
+    def _end_after_held(self, code: str) -> None:
+        """Close the link for a reason caused by the peer, after delivering its delayed frames."""
+        if self._delay is None:
+            self.close(code)
+        elif not self._held_code:
+            delay = self._delay()
+            if delay == math.inf:
+                code = "silent"
+                delay = self._limits.silence_s
+            self._held_code = code
+            self._held.put(None, trio.current_time() + delay)
+
+    async def _release_held(self) -> None:
+        await self._held.release_to(self._deliver_while_up, self._room)
+        self.close(self._held_code)
+
+    def _deliver_while_up(self, frame: bytes) -> None:
+        if self.code is None:
+            self._deliver(frame)

@@ -1,0 +1,117 @@
+"""Reads trust files, which list the operators that a node trusts, and node certificate files."""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import tomllib
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+
+import msgspec
+
+from meshd.core.trust.policy import OPERATORS_MAX, Operator, TrustPolicy
+from meshd.host.adapters.address import parse_node_id
+from meshd.host.adapters.user_files import read_user_settings
+from protocols.certificate import SignedCertificate, decode_certificate
+from protocols.errors import InputError, ProtocolError
+from protocols.types import NodeId
+
+CERTIFICATE = "node.cert"
+"""The name of the node's certificate file in its home folder, unless the settings give another."""
+
+HEAD = "meshd certificate"
+"""The first line of a certificate file, which identifies the file type."""
+
+
+class _Operator(msgspec.Struct, forbid_unknown_fields=True):
+    id: str
+    name: str = ""
+    satellites: tuple[str, ...] = ("*",)
+
+
+class _TrustFile(msgspec.Struct, forbid_unknown_fields=True):
+    operator: tuple[_Operator, ...] = ()
+    allow: tuple[str, ...] = ()
+
+
+def read_trust(paths: tuple[str, ...], certificate: Path | None) -> TrustPolicy:
+    """Merge trust files into one trust policy.
+
+    Args:
+        paths: The trust files, in TOML.
+        certificate: The file with this node's own certificate, or None if it has none.
+
+    Raises:
+        InputError: "bad-trust", "bad-certificate" or "unreadable-file".
+    """
+    files = (Path(name).expanduser() for name in paths)
+    policy = parse_trust({str(path): read_user_settings(path) for path in files})
+    own_certificate = read_certificate(certificate) if certificate is not None else None
+    return replace(policy, certificate=own_certificate)
+
+
+def parse_trust(texts: Mapping[str, str]) -> TrustPolicy:
+    """Merge the texts of trust files, keyed by their paths, into a policy without a certificate.
+
+    Raises:
+        InputError: "bad-trust" if a text is not a valid trust file.
+    """
+    operators: dict[NodeId, Operator] = {}
+    allow: dict[NodeId, None] = {}
+    for path, text in texts.items():
+        file = _parse_file(path, text)
+        if not (file.operator or file.allow):
+            message = f"{path} names no operator, so the mesh would be open to all"
+            raise InputError("bad-trust", f"{message}; meshd operator init writes such a file")
+        for entry in file.operator:
+            node = _node_id(entry.id, path)
+            operators[node] = Operator(node, entry.name, entry.satellites)
+        allow |= dict.fromkeys(_node_id(node, path) for node in file.allow)
+    if len(operators) > OPERATORS_MAX:
+        message = (
+            f"the trust files name {len(operators)} operators; at most {OPERATORS_MAX} are allowed"
+        )
+        raise InputError("bad-trust", message)
+    return TrustPolicy(tuple(operators.values()), tuple(allow))
+
+
+def _parse_file(path: str, text: str) -> _TrustFile:
+    try:
+        return msgspec.convert(tomllib.loads(text), _TrustFile)
+    except (tomllib.TOMLDecodeError, msgspec.ValidationError) as error:
+        raise InputError("bad-trust", f"{path}: {error}") from None
+
+
+def _node_id(node: str, path: str) -> NodeId:
+    try:
+        return parse_node_id(node)
+    except InputError as error:
+        raise InputError("bad-trust", f"{path}: {error.message}") from None
+
+
+def read_certificate(path: Path) -> SignedCertificate:
+    """Read a certificate file and check its format, without verifying the signature.
+
+    Raises:
+        InputError: "bad-certificate" or "unreadable-file".
+    """
+    head, _, body = read_user_settings(path).strip().partition("\n")
+    try:
+        if head.strip() != HEAD:
+            raise ValueError(f"it does not begin with {HEAD!r}")
+        sealed = msgspec.msgpack.decode(
+            base64.b64decode(body, validate=False), type=SignedCertificate
+        )
+        decode_certificate(sealed)
+    except (ValueError, binascii.Error, msgspec.DecodeError, ProtocolError) as error:
+        raise InputError("bad-certificate", f"{path} holds no certificate: {error}") from None
+    return sealed
+
+
+def certificate_text(sealed: SignedCertificate) -> str:
+    """Format a certificate as the text of a certificate file, which contains no secret."""
+    data = base64.b64encode(msgspec.msgpack.encode(sealed)).decode()
+    lines = [data[i : i + 76] for i in range(0, len(data), 76)]
+    return "\n".join([HEAD, *lines, ""])

@@ -1,0 +1,394 @@
+"""The settings of a daemon, and how they are loaded.
+
+The sources, in order of precedence, are the flags of `meshd up`, the `MESHD_*` environment
+variables, `config.toml` in the daemon's home, and the defaults.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import tomllib
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated, Any, Literal, get_args
+
+import msgspec
+from msgspec import Meta
+
+from meshd.base.intake.places import name_of_place, split_places
+from meshd.base.names import did_you_mean
+from meshd.host.adapters.address import host_and_port, split_address
+from meshd.host.adapters.home_age import predates_sandbox
+from meshd.host.adapters.user_files import read_user_settings
+from meshd.scheduler.power.spacecraft import spacecraft_named
+from protocols.errors import InputError
+from protocols.jobspec import Accelerator
+
+JOIN_VARIABLE = "MESHD_JOIN"
+"""Environment variable that gives the token of `meshd up --join`. It is not a setting."""
+
+PREFIX = "MESHD_"
+"""Prefix of the environment variables that override settings, as in `MESHD_SLOTS`."""
+
+FILE = "config.toml"
+"""Name of the configuration file in the daemon's home."""
+
+LISTS = (
+    "listen",
+    "announce",
+    "catalog",
+    "stations",
+    "trust",
+    "bootstrap",
+    "link",
+    "label",
+    "accelerator",
+    "python",
+)
+"""The settings that take a list of values. A single string is accepted as a list of one."""
+
+RIVALS = {
+    "constellation": "catalog",
+    "catalog": "constellation",
+    "satellite": "city",
+    "city": "satellite",
+}
+"""Mutually exclusive settings. A flag or variable for one overrides the other in config.toml."""
+
+Text = Annotated[str, Meta(max_length=1_024)]
+
+SandboxLevel = Literal["basic", "strict", "off"]
+"""The levels at which a daemon can confine jobs (see `meshd/host/workers/sandbox/policy.py`)."""
+
+
+class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """All settings of a daemon. Each is a flag, an environment variable and a key of
+    config.toml.
+    """
+
+    name: Annotated[str, Meta(max_length=64)] = ""
+    """Human-readable name of this node. Defaults to its site, or else to the end of its id."""
+    listen: Annotated[tuple[Text, ...], Meta(min_length=1, max_length=8)] = (
+        "/ip4/127.0.0.1/tcp/0",
+    )
+    """Addresses to listen on, as multiaddrs or HOST:PORT. Host 0.0.0.0 means all interfaces, and
+    port 0 any free port.
+    """
+    announce: Annotated[tuple[Text, ...], Meta(max_length=8)] = ()
+    """Addresses that other nodes should dial instead of the listen addresses, such as a port mapped
+    through NAT.
+    """
+    constellation: Text = ""
+    """The constellation, as the name of a preset or as a constellation code."""
+    catalog: Annotated[tuple[Text, ...], Meta(max_length=1_024)] = ()
+    """Files or folders of orbital elements or ephemerides, used instead of `constellation`."""
+    stations: tuple[Text, ...] = ()
+    """Ground stations, as cities, NAME=LAT,LON,METRES or CSV files. Every node must list the same
+    stations in the same order.
+    """
+    satellite: Text = ""
+    """The satellite that this node runs on. Cannot be combined with `city`."""
+    city: Text = ""
+    """The ground station that this node runs at, which must be one of `stations`."""
+    isl: Text = ""
+    """The policy for inter-satellite links: plus-grid, fitted, nearest, lattice or
+    FILE.py:FUNCTION. The default depends on the constellation.
+    """
+    routing: Text = ""
+    """A custom routing rule, as FILE.py:FUNCTION. By default, packets take the route with the
+    earliest arrival.
+    """
+    placement: Text = ""
+    """A custom rule for placing the shards of jobs that this node coordinates, as
+    FILE.py:FUNCTION. By default, each shard runs where its result arrives first.
+    """
+    terminals: Annotated[int, Meta(ge=1, le=8)] | None = None
+    """Number of laser terminals on each satellite. Defaults to 4, unless the constellation defines
+    another number.
+    """
+    min_elevation_deg: Annotated[float, Meta(ge=0, le=90)] | None = None
+    """Minimum elevation above the horizon at which a ground station can link to a satellite.
+    Defaults to the constellation's value.
+    """
+    cross_plane_latitude_max_deg: Annotated[float, Meta(ge=0, le=90)] | None = None
+    """Latitude beyond which laser links between orbital planes are switched off. Defaults to the
+    constellation's value.
+    """
+    ground: Text = ""
+    """The satellites that a ground station links to: `all` in view (the default), the `highest`, or
+    the ones that stay in view the `longest`.
+    """
+    antennas: Annotated[int, Meta(ge=1, le=64)] | None = None
+    """Number of antennas at each ground station. Ignored if stations link to all satellites in
+    view.
+    """
+    link: Annotated[tuple[Text, ...], Meta(max_length=32)] = ()
+    """Further link parameters that override the constellation's defaults, each as KEY=VALUE, such
+    as `isl_range_max_km=5000`.
+    """
+    slots: Annotated[int, Meta(ge=0, le=4_096)] = 1
+    """Number of shards that this node runs concurrently."""
+    craft: Text = "none"
+    """The spacecraft model that simulates this node's battery and radiator; `none` for
+    mains power.
+    """
+    label: Annotated[tuple[Annotated[str, Meta(max_length=64)], ...], Meta(max_length=16)] = ()
+    """Labels of this node, such as `gpu`, which jobs can require for placement."""
+    accelerator: Annotated[tuple[Accelerator, ...], Meta(max_length=8)] = ()
+    """ONNX execution providers to offer to jobs, such as `cuda`; `cpu` offers none. By default,
+    every provider that starts successfully is offered.
+    """
+    allow_command: bool = False
+    """Whether to run shards of kind `command`, which can execute any program as the daemon's user,
+    within the limits of `sandbox`.
+    """
+    python: Annotated[tuple[Text, ...], Meta(max_length=8)] = ()
+    """Paths of Python interpreters to offer to jobs, besides the daemon's own and those on its
+    PATH. Each takes the place of those with the same minor version.
+    """
+    environments_max_mb: Annotated[int, Meta(ge=1)] = 8_192
+    """Disk space for cached Python environments, in MiB. The least recently used are evicted."""
+    sandbox: SandboxLevel = "basic"
+    """Level of the jobs' sandbox. `basic` hides the daemon's home and other jobs' folders, `strict`
+    leaves a job only its own folder and no network, and `off` confines nothing. Defaults to `off`
+    in a home that release 0.1.0 or 0.2.0 has used.
+    """
+    accept_jobs: Literal["auto", "yes", "no"] = "auto"
+    """Whether to run work submitted by other nodes. `auto` does so only if all listen and announce
+    addresses are loopback addresses.
+    """
+    trust: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()
+    """The `operator.toml` file of each operator to trust. If there are none, any node may join the
+    mesh.
+    """
+    certificate: Text = ""
+    """Path of this node's certificate. Defaults to `node.cert` in the daemon's home."""
+    require_encryption: bool = False
+    """Whether to refuse payloads to and from nodes that cannot encrypt them end to end, which are
+    those of release 0.3.0 and earlier. Such nodes still serve as relays.
+    """
+    bootstrap: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()
+    """Addresses of nodes to dial whenever this node has no links."""
+    emulate_light: bool = False
+    """Whether to delay each frame by the light time of its contact, for experiments."""
+    emulate_rate_mbps: Annotated[float, Meta(ge=0.1)] | None = None
+    """Bandwidth limit on each link in Mb/s, for experiments. Unlimited by default."""
+    access: Text = ""
+    """Access profile whose delay and outages are added to all links, as if this node were behind a
+    user terminal: `starlink` or a file. It is for experiments, and implies `emulate_light`.
+    """
+    upsets: Annotated[float, Meta(ge=0)] = 0.0
+    """Rate of simulated radiation upsets, for experiments: corrupted results per hour of computing
+    in a quiet low orbit. The rate is higher in the South Atlantic Anomaly (see
+    `meshd/scheduler/power/radiation.py`).
+    """
+    epoch: Text = ""
+    """Mission time at startup, as `TIME`, or `TIME@REAL_TIME` to fix the mission time at a given
+    real time. Defaults to the current UTC time.
+    """
+    speed: Annotated[float, Meta(gt=0, le=10_000)] = 1.0
+    """Rate of the mission clock, in mission seconds per real second. It speeds up the orbits, not
+    computation.
+    """
+    blobs_max_mb: Annotated[int, Meta(ge=1)] | None = None
+    """Disk space for blobs, in MiB. Defaults to half of the space that would be free without
+    them at startup, but at least 2,048.
+    """
+    metrics: Text = ""
+    """HOST:PORT at which Prometheus can scrape `/metrics`, without authentication. Disabled by
+    default.
+    """
+    api: Text = ""
+    """Loopback HOST:PORT at which the control API is served to clients that present a capability
+    (an access token issued by an operator). Disabled by default.
+    """
+    log_json: bool = False
+    """Whether to write `daemon.log` as JSON lines instead of plain text."""
+    record: Text = ""
+    """Path of a file in which to record all events for `meshsim replay`. Disabled by default."""
+    record_max_mb: Annotated[int, Meta(ge=1)] = 1_024
+    """File size in MB at which recording stops."""
+
+    @property
+    def site(self) -> str:
+        """Name of the satellite or ground station that this node runs on; empty if it has none."""
+        return self.satellite or name_of_place(self.city)
+
+    @property
+    def accepts_remote_jobs(self) -> bool:
+        """Whether the node runs work from other nodes, with `accept_jobs = "auto"` resolved."""
+        if self.accept_jobs == "auto":
+            return all(
+                is_loopback(split_address(address)[1]) for address in self.listen + self.announce
+            )
+        return self.accept_jobs == "yes"
+
+    @property
+    def kinds(self) -> tuple[str, ...]:
+        """The kinds of shard that this node is allowed to run."""
+        return ("onnx", "wasm", "command") if self.allow_command else ("onnx", "wasm")
+
+
+def load_config(
+    home: Path, flags: Mapping[str, Any], environ: Mapping[str, str] | None = None
+) -> Config:
+    """Merge flags, environment variables and config.toml into a validated `Config`.
+
+    Args:
+        home: The daemon's home folder, which may contain config.toml.
+        flags: Command-line values by setting name. None means that a flag was not given.
+        environ: The environment variables; `os.environ` by default.
+
+    Raises:
+        InputError: "bad-config" if a setting is unknown, is invalid or conflicts with another;
+            "bad-address" or "unknown-craft" for a malformed address or an unknown spacecraft.
+    """
+    layers = _layers(home, flags, os.environ if environ is None else environ)
+    merged = {key: value for layer in layers for key, value in layer.items()}
+    if predates_sandbox(home):
+        merged.setdefault("sandbox", "off")
+    config = _convert(merged, "the command line")
+    if config.constellation and config.catalog:
+        raise InputError("bad-config", "give either a constellation or a catalog, not both")
+    _check_addresses(config)
+    _check_api(config)
+    spacecraft_named(config.craft)
+    if config.satellite and config.city:
+        raise InputError("bad-config", "give either a satellite or a city, not both")
+    if config.site and not (config.constellation or config.catalog):
+        raise InputError(
+            "bad-config",
+            f"{config.site!r} needs a constellation: add --constellation PRESET or --catalog FILE",
+        )
+    return config
+
+
+def up_command(home: Path, flags: Mapping[str, Any]) -> list[str]:
+    """Return the command line that runs `meshd up` in a home, with flags given by setting name."""
+    command = [sys.executable, "-P", "-m", "meshd.cli", "up", "--home", str(home)]
+    for key, value in flags.items():
+        name = key.replace("_", "-")
+        if isinstance(value, bool):
+            command.append(f"--{name}" if value else f"--no-{name}")
+        elif value is not None:
+            command += [f"--{name}={each}" for each in (value if key in LISTS else [value])]
+    return command
+
+
+def sources_of(home: Path, flags: Mapping[str, Any]) -> dict[str, str]:
+    """Return the source of each setting: "flag", a variable's name, "config.toml" or "default"."""
+    file, environment, given = _layers(home, flags, os.environ)
+    return (
+        dict.fromkeys(Config.__struct_fields__, "default")
+        | dict.fromkeys(file, FILE)
+        | {key: PREFIX + key.upper() for key in environment}
+        | dict.fromkeys(given, "flag")
+    )
+
+
+def _layers(
+    home: Path, flags: Mapping[str, Any], environ: Mapping[str, str]
+) -> list[dict[str, Any]]:
+    """Return the settings from the file, the environment and the flags, in increasing precedence.
+
+    File settings that a flag or variable overrides or excludes are omitted.
+    """
+    environment = _from_environment(environ)
+    given = {key: value for key, value in flags.items() if value is not None}
+    above = environment | given
+    replaced = {*above, *(rival for key, rival in RIVALS.items() if above.get(key))}
+    file = {key: value for key, value in read_settings(home).items() if key not in replaced}
+    _convert(file, str(home / FILE))
+    return [file, environment, given]
+
+
+def _check_addresses(config: Config) -> None:
+    """Validate the listen and announce addresses.
+
+    Raises:
+        InputError: "bad-address" if an address is malformed, or "bad-config" if an announced
+            address has a wildcard host or port 0.
+    """
+    for address in config.listen:
+        split_address(address)
+    for address in config.announce:
+        host, port = host_and_port(split_address(address)[1])
+        if host in ("0.0.0.0", "::") or not port:
+            message = f"no node can dial --announce {address}: name a host and its port"
+            raise InputError("bad-config", message)
+
+
+def _check_api(config: Config) -> None:
+    """Raise "bad-config" unless the shared API, if enabled, has an operator and uses loopback."""
+    if not config.api:
+        return
+    if not config.trust:
+        message = "--api needs an operator to issue its access tokens: name one with --trust"
+        raise InputError("bad-config", message)
+    if not config.api.startswith(("127.", "localhost:", "[::1]:")):
+        message = (
+            f"--api {config.api} is open to other machines, and capabilities would travel in the "
+            "clear: use a loopback port, such as 127.0.0.1:9470, behind a TLS proxy or SSH tunnel"
+        )
+        raise InputError("bad-config", message)
+
+
+def read_settings(home: Path) -> dict[str, Any]:
+    """Return the unvalidated contents of config.toml, or an empty dict if there is no such file.
+
+    Raises:
+        InputError: "bad-config" if the file cannot be read or is not valid TOML.
+    """
+    path = home / FILE
+    try:
+        return tomllib.loads(read_user_settings(path)) if path.exists() else {}
+    except InputError as error:
+        raise InputError("bad-config", error.message) from None
+    except (OSError, tomllib.TOMLDecodeError) as error:
+        raise InputError("bad-config", f"{path}: {error}") from None
+
+
+def _from_environment(environ: Mapping[str, str]) -> dict[str, Any]:
+    """Read the settings from `MESHD_*` variables, in which lists are separated by commas."""
+    settings: dict[str, Any] = {}
+    for name in Config.__struct_fields__:
+        text = environ.get(PREFIX + name.upper())
+        if text is not None and name == "stations":
+            settings[name] = split_places([text])
+        elif text is not None:
+            settings[name] = text.split(",") if name in LISTS else text
+    _convert(settings, "the environment")
+    return settings
+
+
+def check_key(key: str, source: str) -> None:
+    """Check that `key` is the name of a setting.
+
+    Raises:
+        InputError: "bad-config" if it is not. The message names `source` and suggests a similar
+            key.
+    """
+    if key not in Config.__struct_fields__:
+        hint = did_you_mean(key, Config.__struct_fields__)
+        raise InputError("bad-config", f"{source}: unknown key {key!r}{hint}")
+
+
+def _convert(data: dict[str, Any], source: str) -> Config:
+    for key in data:
+        check_key(key, source)
+    if data.get("sandbox", "basic") not in get_args(SandboxLevel):
+        message = f"sandbox must be basic, strict or off, not {data['sandbox']!r}"
+        raise InputError("bad-config", f"{source}: {message}")
+    for key in LISTS:
+        if isinstance(data.get(key), str):
+            data[key] = [data[key]] if data[key] else []
+    try:
+        return msgspec.convert(data, Config, strict=False)
+    except msgspec.ValidationError as error:
+        raise InputError("bad-config", f"{source}: {error}") from None
+
+
+def is_loopback(address: str) -> bool:
+    """Return whether a multiaddr can be reached only from this machine."""
+    return address.startswith(("/ip4/127.", "/ip6/::1/", "/dns/localhost/", "/dns4/localhost/"))

@@ -1,0 +1,145 @@
+"""Finds where the user gets packages from, so that uv uses the same indexes as their pip.
+
+uv reads its own settings, but not pip's. pip's index is used unless uv has one of its own, and
+the folders of wheels (`find-links`) of both are used.
+"""
+
+from __future__ import annotations
+
+import configparser
+import sys
+import tomllib
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import unquote
+
+from meshd.host.adapters.user_files import read_user_settings
+from protocols.errors import InputError
+
+_UV_INDEX_KEYS = ("index", "default-index", "index-url", "extra-index-url", "no-index")
+"""The settings of uv, any of which takes precedence over all of pip's indexes."""
+
+_TRUE = ("1", "true", "yes", "on", "y", "t")
+"""The values with which pip turns a switch on."""
+
+
+class IndexSettings(NamedTuple):
+    """The additions to a command of uv, and a description of the sources for a cache key."""
+
+    arguments: list[str]
+    environment: dict[str, str]
+    """The whole environment. URLs go here, where other users cannot read their passwords."""
+    fingerprint: str
+    """A text that changes when a setting, or a local folder of wheels, changes."""
+
+
+def index_settings(environ: Mapping[str, str], folder: Path) -> IndexSettings:
+    """Return the settings for running uv in a working directory.
+
+    Raises:
+        InputError: "bad-requirement" if a configuration file of pip cannot be parsed.
+    """
+    pip = _pip_settings(environ)
+    tables = list(_uv_tables(environ, folder))
+    own = {name: value for name, value in environ.items() if name.startswith("UV_")}
+    keys = {key for table in tables for key in table}
+    keys.update(_key_of(name) for name, value in own.items() if value)
+    added = {}
+    is_offline = environ.get("UV_NO_INDEX", "").lower() in _TRUE
+    if keys.isdisjoint(_UV_INDEX_KEYS):
+        is_offline = pip.get("no-index", "").lower() in _TRUE
+        added["UV_INDEX_URL"] = pip.get("index-url", "")
+        added["UV_EXTRA_INDEX_URL"] = " ".join(_existing(pip.get("extra-index-url", "")))
+        if added["UV_EXTRA_INDEX_URL"] and "index-strategy" not in keys:
+            added["UV_INDEX_STRATEGY"] = "unsafe-best-match"  # This is how pip combines indexes.
+    added["UV_INSECURE_HOST"] = " ".join(pip.get("trusted-host", "").split())
+    added["SSL_CERT_FILE"] = pip.get("cert", "")
+    links = [*environ.get("UV_FIND_LINKS", "").split(","), *_existing(pip.get("find-links", ""))]
+    environment = {name: value for name, value in added.items() if value} | dict(environ)
+    if any(links):
+        environment["UV_FIND_LINKS"] = ",".join(filter(None, links))
+    for table in tables:
+        with suppress(TypeError):  # uv reports a value of the wrong type.
+            links += map(str, table.get("find-links", ()))
+    stamps = [file_stamps(_local_path(link)) for link in links if link]
+    fingerprint = repr((sorted(own.items()), added, is_offline, tables, links, stamps))
+    return IndexSettings(["--no-index"] * is_offline, environment, fingerprint)
+
+
+def file_stamps(path: Path) -> list[tuple[str, int, int]]:
+    """Return the name, size and time of a file or of each file in a folder, or [] for neither."""
+    try:
+        files = sorted(path.iterdir()) if path.is_dir() else [path]
+        stats = ((file, file.stat()) for file in files if file.exists())
+        return [(str(file.absolute()), each.st_size, each.st_mtime_ns) for file, each in stats]
+    except (OSError, ValueError):
+        return []
+
+
+def _key_of(variable: str) -> str:
+    """Return the key of the setting that a variable such as PIP_INDEX_URL gives."""
+    return variable.partition("_")[2].lower().replace("_", "-")
+
+
+def _local_path(link: str) -> Path:
+    return Path(unquote(link.removeprefix("file://")) if "://" in link else link).expanduser()
+
+
+def _existing(links: str) -> Iterator[str]:
+    """Yield the links in a pip setting, without missing folders, which only uv would refuse."""
+    for link in links.split():
+        if "://" in link and not link.startswith("file://"):
+            yield link
+        elif _local_path(link).exists():
+            yield _local_path(link).absolute().as_uri()
+
+
+def _config_folder(environ: Mapping[str, str]) -> Path:
+    return Path(environ.get("XDG_CONFIG_HOME") or f"{environ.get('HOME', '')}/.config")
+
+
+def _pip_settings(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings of `pip install`, read in the order that pip documents."""
+    home = Path(environ.get("HOME", "/"))
+    named = environ.get("PIP_CONFIG_FILE", "")
+    users = [
+        home / ".pip",
+        home / "Library/Application Support/pip",
+        _config_folder(environ) / "pip",
+    ]
+    folders = ["/etc/xdg/pip", "/etc", *([] if Path(named).is_file() else users), sys.prefix]
+    parser = configparser.RawConfigParser(strict=False)
+    try:
+        if named != "/dev/null":
+            parser.read([*(f"{folder}/pip.conf" for folder in folders), named])
+    except (configparser.Error, UnicodeError) as error:
+        source = getattr(error, "source", "pip.conf")  # The faulty line may hold a password.
+        raise InputError("bad-requirement", f"pip's settings in {source} are invalid") from None
+    sections = (name for name in ("global", "install") if parser.has_section(name))
+    settings = {
+        key.replace("_", "-"): text for name in sections for key, text in parser.items(name)
+    }
+    variables = (name for name in environ if name.startswith("PIP_") and environ[name])
+    return settings | {_key_of(name): environ[name] for name in variables}
+
+
+def _uv_tables(environ: Mapping[str, str], folder: Path) -> Iterator[dict[str, Any]]:
+    """Yield the tables of settings in the files that uv may read."""
+    projects = [each / name for each in (folder, *folder.parents) for name in _PROJECT_FILES]
+    files = [*projects, _config_folder(environ) / "uv" / "uv.toml", Path("/etc/uv/uv.toml")]
+    if environ.get("UV_NO_CONFIG", "").lower() in _TRUE:
+        files = []
+    if environ.get("UV_CONFIG_FILE"):
+        files = [Path(environ["UV_CONFIG_FILE"])]
+    for file in files:
+        with suppress(InputError, ValueError, AttributeError, TypeError):  # uv reports faults.
+            table = tomllib.loads(read_user_settings(file))
+            if file.name == "pyproject.toml":
+                table = table.get("tool", {}).get("uv", {})
+            yield table | table.get("pip", {})
+
+
+_PROJECT_FILES = ("uv.toml", "pyproject.toml")
+"""The names of the files in the working directory, and above it, in which uv looks for settings."""

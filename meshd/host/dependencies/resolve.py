@@ -1,0 +1,235 @@
+"""Resolves requirements with uv for one Python and platform, and caches the wheels for the user."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import unquote
+
+import msgspec
+
+from meshd.host.adapters.atomic_file import write_atomically
+from meshd.host.dependencies.index_settings import IndexSettings, file_stamps, index_settings
+from meshd.host.dependencies.wheels import pack_wheel
+from meshd.host.jobfiles.content import BlobSet, Content
+from protocols.bounds import BLOB_BYTES_MAX
+from protocols.errors import InputError, MeshError
+from protocols.jobspec import WHEELS_MAX
+from protocols.types import Cid
+
+RESOLVED_S = 3_600
+"""Time for which a resolution is reused without asking the index for newer versions."""
+
+UNUSED_S = 14 * 86_400
+"""Time after which a wheel that has not been used is removed from the user's cache."""
+
+_NAMED = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*)\s*(?:\[[^\]]*\])?\s*([<>=!~(@][^;]*)?(?:;.*)?")
+"""Pattern of a requirement (PEP 508), with groups for its name and for its version or URL."""
+
+
+class ResolvedWheel(NamedTuple):
+    """One package of a resolution: the path of its wheel in the user's cache, and its CID."""
+
+    path: str
+    cid: Cid
+
+
+def check_requirements(requirements: Iterable[str] | str) -> list[str]:
+    """Return requirements as a list, without blank lines and comments. A string may hold several.
+
+    Raises:
+        InputError: "bad-requirement" if one is neither a requirement nor the path of a wheel.
+    """
+    given = [requirements] if isinstance(requirements, str | os.PathLike) else requirements
+    texts = (os.fspath(each) if isinstance(each, os.PathLike) else each for each in given)
+    lines = []
+    for text in texts:
+        if not isinstance(text, str):
+            raise InputError("bad-requirement", f"a requirement must be a string, not {text!r}")
+        lines += [re.sub(r"(^|\s)#.*", "", line).strip() for line in text.splitlines()]
+    for number, line in enumerate(lines):
+        if line.endswith(".whl") and "://" not in line and Path(line).expanduser().is_file():
+            lines[number] = Path(line).expanduser().absolute().as_uri()
+        elif line.endswith(".txt") and Path(line).is_file():
+            message = f"{line} is a file; pass its lines, as in Path({line!r}).read_text()"
+            raise InputError("bad-requirement", message)
+        elif line and not (_NAMED.fullmatch(line) and line.isprintable()):
+            message = f"{line!r} is neither a requirement such as 'numpy>=2' nor an existing wheel"
+            raise InputError("bad-requirement", message)
+    return [line for line in lines if line]
+
+
+def resolve(requirements: Sequence[str], python: str, platform: str) -> list[ResolvedWheel]:
+    """Return the wheels that satisfy checked requirements on a version of Python and a platform.
+
+    A requirement without a version gets the version that this process has installed, if any. The
+    installed versions of all other packages are preferred where they fit.
+
+    Raises:
+        InputError: "bad-requirement" if a package is unknown, has no wheel or conflicts.
+        MeshError: "no-uv" if uv is not installed, or "unwritable-file" if the cache cannot be used.
+    """
+    settings = index_settings(os.environ, Path.cwd())
+    installed = installed_versions()
+    files = [unquote(url) for url in re.findall(r"file://([^\s;#]+)", "\n".join(requirements))]
+    stamps = [file_stamps(Path(file)) for file in files]
+    inputs = (sorted(requirements), python, platform, installed, settings.fingerprint, stamps)
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "meshd", "wheels")
+    entry = cache / f"{hashlib.sha256(repr(inputs).encode()).hexdigest()[:32]}.json"
+    with suppress(OSError, msgspec.DecodeError):
+        if 0 <= time.time_ns() - entry.stat().st_mtime_ns < RESOLVED_S * 10**9:
+            wheels = msgspec.json.decode(entry.read_bytes(), type=list[ResolvedWheel])
+            if all(Path(wheel.path).is_file() for wheel in wheels):
+                return wheels
+    try:
+        cache.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=cache) as folder:
+            target = ["--python-version", python, "--python-platform", platform]
+            wheels = _fetch(requirements, installed, target, settings, Path(folder))
+        write_atomically(entry, msgspec.json.encode(wheels))
+    except OSError as error:
+        message = f"cannot keep wheels in {cache}: {error}; XDG_CACHE_HOME selects another folder"
+        raise MeshError("unwritable-file", message) from None
+    _remove_unused(cache)
+    return wheels
+
+
+def installed_versions() -> dict[str, str]:
+    """Return the version of each distribution that this process can import, by normalised name.
+
+    The names of the `.dist-info` folders are enough, and are much quicker to read than their files.
+    """
+    versions: dict[str, str] = {}
+    for folder in filter(lambda entry: isinstance(entry, str), sys.path):
+        with suppress(OSError):
+            for path in sorted(Path(folder).glob("*-*.*-info")):
+                name, version, *_ = path.stem.split("-")
+                if re.fullmatch(r"[0-9][0-9a-z.+!]*", version):
+                    versions.setdefault(_normalised(name), version)
+    return versions
+
+
+def _normalised(name: str) -> str:
+    return re.sub(r"[-_.]+", "-", name).lower()
+
+
+def _fetch(
+    requirements: Sequence[str],
+    installed: dict[str, str],
+    target: list[str],
+    settings: IndexSettings,
+    folder: Path,
+) -> list[ResolvedWheel]:
+    """Have uv resolve and install the requirements in a temporary folder, and pack the result."""
+    named = [match for match in map(_NAMED.fullmatch, requirements) if match]
+    versioned = {_normalised(match[1]) for match in named if match[2]}
+    bare = {_normalised(match[1]) for match in named} - versioned
+    pins = [f"{name}=={installed[name]}" for name in sorted(bare) if name in installed]
+    (folder / "pins.txt").write_text("\n".join(pins))
+    constraints = ["--constraints", (folder / "pins.txt").as_uri()] if pins else []
+    try:
+        lock = _lock(requirements, installed, [*constraints, *target], settings, folder)
+    except InputError as error:
+        at_fault = ", ".join(pin for pin in pins if pin in error.message)
+        hint = f"\nThe version in {at_fault} is the one installed here; name another to change it."
+        raise InputError(error.code, error.message + hint * bool(at_fault)) from None
+    packages = folder / "packages"
+    install = ["install", "--no-deps", "--requirements", "-", "--target", str(packages)]
+    _run_uv([*install, "--no-compile-bytecode", *target], settings, lock)
+    distributions = sorted(packages.glob("*.dist-info"))
+    if len(distributions) > WHEELS_MAX:
+        message = f"they need {len(distributions)} packages, and the limit is {WHEELS_MAX}"
+        raise InputError("bad-requirement", message)
+    with ThreadPoolExecutor(os.cpu_count()) as threads:  # zlib releases the interpreter's lock.
+        return list(threads.map(lambda each: _packed(each, folder.parent), distributions))
+
+
+def _lock(
+    requirements: Sequence[str],
+    preferred: dict[str, str],
+    options: list[str],
+    settings: IndexSettings,
+    folder: Path,
+) -> str:
+    """Return the exact version of every package that is needed, as a requirements file.
+
+    uv prefers the versions that its output file already lists. It looks for such a version only in
+    the first index that has it, which may lack this platform's wheel. The resolution is therefore
+    retried without the preferences for the packages that an error names.
+    """
+    lock = folder / "lock.txt"
+    command = ["compile", "-", "--output-file", str(lock), "--no-header", *options]
+    while True:
+        lock.write_text("".join(f"{name}=={version}\n" for name, version in preferred.items()))
+        try:
+            _run_uv(command, settings, "\n".join(requirements))
+        except InputError as error:
+            named = set(re.findall(r"([a-z0-9-]+)==", error.message)).intersection(preferred)
+            if not named:
+                raise
+            preferred = {name: version for name, version in preferred.items() if name not in named}
+        else:
+            return lock.read_text()
+
+
+def _packed(dist_info: Path, cache: Path) -> ResolvedWheel:
+    path = pack_wheel(dist_info, cache)
+    os.utime(path)
+    content = Content.of(path)
+    if content.size > BLOB_BYTES_MAX:
+        message = f"the wheel of {dist_info.stem} exceeds the limit of {BLOB_BYTES_MAX:,} bytes"
+        raise InputError("bad-requirement", message)
+    return ResolvedWheel(str(path), BlobSet().add(content))
+
+
+def _run_uv(arguments: list[str], settings: IndexSettings, stdin: str) -> None:
+    """Run a command of `uv pip`, which may neither build a package nor download a Python."""
+    fixed = ["--quiet", "--color", "never", "--only-binary", ":all:", "--no-python-downloads"]
+    run = subprocess.run(
+        [_uv_program(), "pip", *arguments, *fixed, "--python", sys.executable, *settings.arguments],
+        input=stdin,
+        env=settings.environment,
+        capture_output=True,
+        encoding="utf-8",
+        errors="replace",
+        check=False,
+    )
+    if run.returncode:
+        report = " ".join(run.stderr.removeprefix("error:").split())
+        if lacking := re.findall(r"Wheels are required for `([^`]+)`", report):
+            report = (
+                f"{', '.join(lacking)} has no suitable wheel, and nodes build nothing from source; "
+                "build one with `pip wheel` and give its path as a requirement. uv reports: "
+                + report.partition(" hint:")[0]
+            )
+        raise InputError("bad-requirement", report)
+
+
+def _uv_program() -> str:
+    """Return the path of the uv in this Python's environment, or else of the one on the PATH."""
+    with suppress(ImportError, FileNotFoundError):
+        from uv import find_uv_bin
+
+        return find_uv_bin()
+    if program := shutil.which("uv"):
+        return program
+    message = f"requirements are resolved with uv; install it: {sys.executable} -m pip install uv"
+    raise MeshError("no-uv", message)
+
+
+def _remove_unused(cache: Path) -> None:
+    for path in cache.iterdir():
+        with suppress(OSError):
+            if time.time_ns() - path.stat().st_mtime_ns > UNUSED_S * 10**9:
+                shutil.rmtree(path) if path.is_dir() else path.unlink()

@@ -1,0 +1,88 @@
+"""Reads a script's inline metadata (PEP 723), and chooses the Python that runs the script."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from packaging.specifiers import InvalidSpecifier, SpecifierSet
+
+from meshd.base.names import did_you_mean
+from protocols.errors import InputError
+
+_KEYS = ("dependencies", "requires-python", "tool")
+"""The keys that a header may have."""
+
+_PATCHES = range(50)
+"""The patch releases that are tried to decide whether a minor version satisfies a requirement."""
+
+
+class ScriptHeader(NamedTuple):
+    """The packages and the Python that a script declares."""
+
+    dependencies: Sequence[str]
+    requires_python: str
+
+    def share_allowed(self, version: str) -> float:
+        """Return the share of a minor version's patch releases that the script accepts."""
+        allowed = SpecifierSet(self.requires_python)
+        return sum(f"{version}.{patch}" in allowed for patch in _PATCHES) / len(_PATCHES)
+
+
+def parse_header(source: str, name: str) -> ScriptHeader:
+    """Return the metadata in a script's source, which is empty if it has no header.
+
+    Raises:
+        InputError: "bad-script" if the header is invalid or has settings that would be ignored.
+    """
+    try:
+        return _checked(tomllib.loads(_header_text(source)))
+    except InvalidSpecifier as error:
+        message = f"{name}: requires-python must be like '>=3.11': {error}"
+        raise InputError("bad-script", message) from None
+    except ValueError as error:
+        raise InputError("bad-script", f"{name}: the script's header is invalid: {error}") from None
+
+
+def _header_text(source: str) -> str:
+    """Return the TOML in the header, after blank lines that keep the script's line numbers."""
+    lines = [line.rstrip() for line in source.split("\n")]
+    starts = [number for number, line in enumerate(lines) if line == "# /// script"]
+    if not starts:
+        for number, line in enumerate(lines, 1):
+            if re.fullmatch(r"#\s*///\s*(script|pyproject)", line, re.IGNORECASE):
+                raise ValueError(f"line {number} must be exactly '# /// script'")
+        return ""
+    if len(starts) > 1:
+        raise ValueError(f"a second header starts at line {starts[1] + 1}")
+    first = starts[0] + 1
+    end = None
+    for number in range(first, len(lines)):
+        if lines[number] != "#" and not lines[number].startswith("# "):
+            break
+        if lines[number] == "# ///":
+            end = number
+    if end is None:
+        raise ValueError(f"from line {first}, each line must start with '# ', up to a line '# ///'")
+    return "\n" * first + "\n".join(line[2:] for line in lines[first:end])
+
+
+def _checked(table: dict[str, object]) -> ScriptHeader:
+    for key in table:
+        if key not in _KEYS:
+            raise ValueError(f"unknown key {key!r}{did_you_mean(key, _KEYS)}")
+    tool = table.get("tool")
+    if isinstance(tool, dict) and tool.get("uv"):
+        raise ValueError(
+            "[tool.uv] is not supported; put indexes and other settings in a uv.toml in the "
+            "working directory, and write a source as a dependency 'NAME @ URL'"
+        )
+    dependencies = table.get("dependencies", [])
+    if not isinstance(dependencies, list) or not all(type(each) is str for each in dependencies):
+        raise ValueError("'dependencies' must be a list of strings")
+    requires_python = table.get("requires-python", "")
+    if not isinstance(requires_python, str):
+        raise ValueError("'requires-python' must be a string such as '>=3.11'")
+    return ScriptHeader(dependencies, str(SpecifierSet(requires_python)))

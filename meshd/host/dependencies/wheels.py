@@ -1,0 +1,69 @@
+"""Packs the distributions that uv has installed into wheels again.
+
+uv has no command that only downloads wheels. Letting it install them, for the worker's platform,
+keeps its cache, its credentials and its checks of hashes. A packed wheel has no timestamps and no
+path of the caller's machine, so the same package always gets the same CID.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import shutil
+import zipfile
+from importlib.metadata import Distribution
+from pathlib import Path
+
+from meshd.host.adapters.atomic_file import replacing_file
+
+_LOCAL_FILES = ("INSTALLER", "REQUESTED", "RECORD", "direct_url.json", "uv_cache.json")
+"""The files in a `.dist-info` folder that describe one installation, and not the package."""
+
+_SHEBANG = re.compile(rb"\A#!(?:/bin/sh\n'''exec' .*\n' '''|.*/python[^/\n]*)\n")
+"""Pattern of the lines with which uv makes a script start the caller's Python."""
+
+_RELOCATABLE = b"""#!/bin/sh\n'''exec' "$(dirname -- "$0")/python" "$0" "$@"\n' '''\n"""
+"""The lines that make a script start the Python in its own folder."""
+
+
+def pack_wheel(dist_info: Path, cache: Path) -> Path:
+    """Return the wheel of an installed distribution, packing it unless `cache` already has it."""
+    local = {f"{dist_info.name}/{name}" for name in _LOCAL_FILES}
+    files = sorted({str(file) for file in Distribution.at(dist_info).files or ()} - local)
+    # The hashes in a RECORD are the package's own claim, and may be missing.
+    contents = [(name, _digest(dist_info.parent / name)) for name in files]
+    key = hashlib.sha256(repr(contents).encode()).hexdigest()[:32]
+    wheel = cache / f"{dist_info.stem}.{key}.zip"
+    if wheel.exists():
+        return wheel
+    # The lowest level is several times as quick as the default, and adds few bytes.
+    with (
+        replacing_file(wheel) as file,
+        zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive,
+    ):
+        record = []
+        for name in files:
+            source = dist_info.parent / name
+            if name.startswith("bin/") and name.count("/") == 1:
+                with archive.open(f"{dist_info.stem}.data/scripts/{source.name}", "w") as packed:
+                    packed.write(_SHEBANG.sub(_RELOCATABLE, source.read_bytes()))
+            else:
+                _add_file(archive, name, source)
+                record.append('"{}",,\n'.format(name.replace('"', '""')))
+        with archive.open(f"{dist_info.name}/RECORD", "w") as packed:
+            packed.write("".join(record).encode())
+    return wheel
+
+
+def _add_file(archive: zipfile.ZipFile, name: str, source: Path) -> None:
+    """Add a file with its executable bit, but without its time."""
+    status = source.stat()
+    is_large = status.st_size > 1 << 30
+    with source.open("rb") as content, archive.open(name, "w", force_zip64=is_large) as packed:
+        shutil.copyfileobj(content, packed)
+    archive.getinfo(name).external_attr = (0o755 if status.st_mode & 0o100 else 0o644) << 16
+
+
+def _digest(path: Path) -> bytes:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").digest()

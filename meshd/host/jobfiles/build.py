@@ -1,0 +1,230 @@
+"""Builds a job's specification: splits its inputs into shards and turns its files into blobs."""
+
+from __future__ import annotations
+
+import os
+from itertools import cycle
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+
+from meshd.host.jobfiles.content import BlobSet, Content
+from meshd.host.jobfiles.named_files import ARCHIVE_FILE, archive_of, collect_files, needs_archive
+from meshd.host.jobfiles.onnx_weights import WEIGHTS_FILE, PackedModel, pack_model_file
+from meshd.host.jobfiles.read import ParsedJob, shard_counts
+from meshd.host.jobfiles.region import placement_spec
+from meshd.host.jobfiles.schema import Job, Stage, WorkSpec
+from meshd.host.jobfiles.split_input import shard_command, split_for_model, split_inputs
+from meshd.host.jobfiles.validate import spec_faults
+from protocols.errors import InputError
+from protocols.jobspec import CPU, RETRIES, JobSpec, Limits
+
+INPUT_NAMES_CHARS_MAX = 400_000
+"""Maximum total length of a job's input names, which are replicated. Long names are cut."""
+
+MEMORY_BY_MODEL_SIZE = 2
+"""Memory added to the default limit for a large model, as a multiple of the model's size.
+
+The weights are held twice: as read from the file, and as packed for execution.
+"""
+
+LARGE_MODEL_BYTES = 128 << 20
+"""Model size above which the default memory limit of a shard is raised automatically."""
+
+
+class BuiltJob(NamedTuple):
+    """A job that is ready to submit: its specification and the blobs that it refers to."""
+
+    spec: dict[str, Any]
+    """The `JobSpec` as plain dicts and lists, with node names not yet resolved to ids."""
+    blobs: BlobSet
+    input_names: tuple[str, ...] = ()
+    """The name of each shard's input file, or "" if it has none. Empty if no shard has one."""
+
+
+def build(parsed: ParsedJob, stages: int = 1) -> BuiltJob:
+    """Build the specification and blobs of a parsed job.
+
+    Args:
+        parsed: The validated job file.
+        stages: Number of pipeline stages to split the job's ONNX model into; 1 leaves it whole.
+
+    Raises:
+        InputError: If an input or the model cannot be split, or "bad-job" if a daemon would reject
+            the specification.
+    """
+    job = parsed.job
+    folder = parsed.folder
+    blobs = BlobSet()
+    spec = _pipeline(job, folder, blobs, stages) if stages > 1 else _stages(job, folder, blobs)
+    if blobs.parts:
+        spec["parts"] = blobs.parts
+    if (accelerator := job.accelerator.lower().removesuffix("executionprovider")) != CPU:
+        spec["accelerator"] = accelerator
+    if job.keep_going:
+        spec["keep_going"] = True
+    if job.retries != RETRIES:
+        spec["retries"] = job.retries
+    try:  # leave out node names, which only the daemon can resolve
+        faults = spec_faults(msgspec.convert(spec | {"sink": None, "placement": {}}, JobSpec))
+    except msgspec.ValidationError as error:
+        faults = [str(error)]
+    if faults:
+        raise InputError("bad-job", f"the job cannot be accepted: {'; '.join(faults)}")
+    return BuiltJob(spec, blobs, _input_names(job, spec["shards"]))
+
+
+def _input_names(job: Job, shards: list[dict[str, Any]]) -> tuple[str, ...]:
+    """Return the name of each shard's input file as printable text, or () if no shard has one."""
+    names: list[str] = []
+    for stage, count in shard_counts(job).items():
+        work = job.works[stage]
+        names += work.inputs or [work.input] * count
+    length_max = min(255, INPUT_NAMES_CHARS_MAX // len(shards))
+    shown = []
+    for name, shard in zip(cycle(names), shards):  # Each stage of a split model repeats the names.
+        text = os.fsencode(name).decode(errors="backslashreplace") if shard["input"] else ""
+        shown.append(text if len(text) <= length_max else f"...{text[3 - length_max :]}")
+    return tuple(shown) if any(shown) else ()
+
+
+def _stages(job: Job, folder: Path, blobs: BlobSet) -> dict[str, Any]:
+    counts = shard_counts(job)
+    first: dict[str, int] = {}
+    shards: list[dict[str, Any]] = []
+    works = []
+    for number, (name, count) in enumerate(counts.items()):
+        work = job.stages[name] if name else job
+        first[name] = len(shards)
+        works.append({"name": name, **_work(work, folder, blobs, _model_of(work, folder))})
+        inputs = split_inputs(work, count, folder)
+        weights = work.weights([data.size if data else 0 for data in inputs])
+        for shard, data in enumerate(inputs):
+            shards.append(
+                {
+                    "input": None if data is None else blobs.add(data),
+                    "command": list(shard_command(work, shard, count)),
+                    "stage": number,
+                    "takes": _takes(work, shard, first, counts),
+                    "weight": weights[shard],
+                }
+            )
+    return _specification(job, folder, works, shards)
+
+
+def _specification(
+    job: Job, folder: Path, works: list[dict[str, Any]], shards: list[dict[str, Any]]
+) -> dict[str, Any]:
+    """Assemble the `JobSpec` dict, with the first stage at top level and the rest in "stages"."""
+    first, *others = works
+    return {
+        **first,
+        "name": job.name,
+        "stage": first["name"],
+        "stages": others,
+        "shards": shards,
+        "sink": job.sink,
+        "deadline_s": job.deadline_s,
+        "priority": job.priority,
+        "placement": placement_spec(job.placement, folder),
+        "verify": job.verify,
+        "tolerance": job.tolerance,
+        "guardians": job.guardians,
+    }
+
+
+def _pipeline(job: Job, folder: Path, blobs: BlobSet, count: int) -> dict[str, Any]:
+    """Build a job whose model is split into `count` stages, each with one shard per input piece."""
+    from meshd.host.jobfiles.onnx_split import split_model  # imports onnx, which only --split needs
+
+    if job.stages or job.kind != "onnx":
+        message = "a model can be split into stages only in an onnx job that defines no stages"
+        raise InputError("usage", message)
+    width = job.shards or len(job.inputs) or 1
+    pieces = [data for data in split_inputs(job, width, folder) if data is not None]
+    parts = split_model(folder / job.model, count, _shapes(job, folder, width))
+    flop = sum(part.flop for part in parts)
+    inputs = list(map(blobs.add, pieces))
+    works = []
+    shards = []
+    for stage, part in enumerate(parts):
+        share = job.seconds * (part.flop / flop if flop else 1 / count)
+        work = {"name": f"{stage + 1}/{count}", **_work(job, folder, blobs, part.packed)}
+        works.append({**work, "estimate_s": max(1e-3, share)})
+        for shard, cid in enumerate(inputs):
+            shards.append(
+                {
+                    "input": cid if part.reads_input else None,
+                    "command": [],
+                    "stage": stage,
+                    "takes": [taken * width + shard for taken in part.takes],
+                }
+            )
+    return _specification(job, folder, works, shards)
+
+
+def _shapes(job: Job, folder: Path, shards: int) -> dict[str, tuple[int, ...]]:
+    """Return the shapes of the first shard's arrays by name. The array of an .npy is named ""."""
+    from meshd.host.workers.child import arrays
+
+    first = arrays.read(folder / (job.input or job.inputs[0]), mapped=True)
+    if job.input and job.split != "whole":
+        first = split_for_model(first, shards, folder / job.model)[0]
+    return {name: array.shape for name, array in first.items()}
+
+
+def _model_of(work: WorkSpec, folder: Path) -> PackedModel | None:
+    if work.kind == "onnx":
+        return pack_model_file(folder / work.model)
+    return PackedModel(Content.of(folder / work.model)) if work.model else None
+
+
+def _work(
+    work: WorkSpec, folder: Path, blobs: BlobSet, model: PackedModel | None
+) -> dict[str, Any]:
+    limits = msgspec.to_builtins(work.limits)
+    if (
+        model is not None
+        and model.size > LARGE_MODEL_BYTES
+        and work.limits.memory_mb == Limits().memory_mb
+    ):
+        limits["memory_mb"] += MEMORY_BY_MODEL_SIZE * model.size >> 20
+    return {
+        "kind": work.kind,
+        "model": None if model is None else blobs.add(model.model),
+        "files": _files(work, folder, blobs, model),
+        "estimate_s": work.seconds,
+        "output_bytes": work.output_bytes,
+        "limits": limits,
+        **({"env": {name: str(value) for name, value in work.env.items()}} if work.env else {}),
+    }
+
+
+def _files(
+    work: WorkSpec, folder: Path, blobs: BlobSet, model: PackedModel | None
+) -> list[dict[str, Any]]:
+    """Return the `File` records of a stage: one for each file, or one for an archive of all."""
+    if model is not None and model.weights.size:  # an ONNX model reads no other files
+        return [{"path": WEIGHTS_FILE, "cid": blobs.add(model.weights)}]
+    found, faults = collect_files(folder, work.files)
+    if faults:
+        raise InputError("unreadable-file", f"the job's files have just changed: {faults[0]}")
+    entries = found.values()
+    if work.kind != "onnx" and needs_archive(folder, entries):
+        cid = blobs.add(archive_of(folder, entries))
+        return [{"path": ARCHIVE_FILE, "cid": cid, "archive": True}]
+    paths = [entry.path for entry in entries if not entry.is_folder]
+    return [{"path": path, "cid": blobs.add(Content.of(folder / path))} for path in paths]
+
+
+def _takes(work: WorkSpec, shard: int, first: dict[str, int], counts: dict[str, int]) -> list[int]:
+    """Return the job-wide indices of the shards whose outputs `shard` of `work` consumes.
+
+    `first` and `counts` give each stage's first shard index and its number of shards.
+    """
+    if not isinstance(work, Stage):
+        return []
+    if work.takes == "each":
+        return [first[before] + shard for before in work.after]
+    return [first[name] + index for name in work.after for index in range(counts[name])]

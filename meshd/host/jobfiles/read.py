@@ -1,0 +1,494 @@
+"""Reads and validates a job file, reporting all errors at once, each with its line number.
+
+`read_job` parses the text. `check_job` then checks the keys and their types, the dependencies
+between stages, conflicts between settings, and the files that the job names. Keys with a wrong name
+or type are removed before the later checks, so that each error is reported only once.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Literal, TypeVar, get_args, get_origin
+
+import msgspec
+from msgspec.structs import replace
+
+from meshd.base.names import did_you_mean
+from meshd.host.adapters.user_files import read_user_settings
+from meshd.host.jobfiles.named_files import (
+    collect_files,
+    expand_inputs,
+    expand_wildcards,
+    fits_file_list,
+    skipped_inputs,
+)
+from meshd.host.jobfiles.parser import DOCUMENT_BYTES_MAX, JobDocument, Place, parse_job_document
+from meshd.host.jobfiles.programs import placeholder_warnings, program_faults, program_warnings
+from meshd.host.jobfiles.region import region_faults
+from meshd.host.jobfiles.schema import Job, Stage, WorkSpec
+from meshd.host.jobfiles.validate import content_faults
+from protocols.bounds import (
+    FILE_BYTES_MAX,
+    FILES_MAX,
+    INPUTS_MAX,
+    SHARDS_MAX,
+    SPLIT_SHARDS_MAX,
+    STAGES_MAX,
+)
+from protocols.errors import InputError
+
+FAULTS_MAX = 50
+"""Maximum number of errors listed for one job file."""
+
+
+@dataclass(frozen=True, slots=True)
+class ParsedJob:
+    """A validated job and the folder against which its relative paths are resolved."""
+
+    job: Job
+    folder: Path
+    input_patterns: tuple[str, ...] = ()
+    """The `inputs` of all stages as they were written, before they were expanded."""
+
+    @property
+    def warnings(self) -> list[str]:
+        """Warnings about programs and files that a node may lack, and settings without effect."""
+        return [
+            line
+            for work in self.job.works.values()
+            for line in (*program_warnings(work, self.folder), *placeholder_warnings(work))
+        ] + list(skipped_inputs(self.folder, self.input_patterns))
+
+
+@dataclass(frozen=True, slots=True)
+class DocumentFault:
+    """One error in a job file: the path of the offending key, a message and an error code."""
+
+    place: Place
+    message: str
+    code: str = "bad-job-file"
+
+
+def read_job(path: Path, shards: int | None = None) -> ParsedJob:
+    """Read and validate a job file and the files that it names.
+
+    Args:
+        shards: If given, overrides the number of shards in the file.
+
+    Raises:
+        InputError: "unreadable-file" if the job file cannot be read, or as in `check_job`.
+    """
+    text = read_user_settings(path, 4 * DOCUMENT_BYTES_MAX)  # a character has up to four bytes
+    name = re.sub(r"(\.job)?(\.toml|\.json)?(\.gz|\.zip)?$", "", path.name)
+    document = parse_job_document(text, str(path))
+    if document.data == {}:
+        message = f"{path}: it is empty; a job names at least a command, a model or a wasm module"
+        raise InputError("bad-job-file", message)
+    if shards is not None and isinstance(document.data, dict):
+        document.data["shards"] = shards
+        document.lines.pop(("shards",), None)
+    return check_job(document, path.parent, str(path), name)
+
+
+def check_job(document: JobDocument, folder: Path, source: str, name: str) -> ParsedJob:
+    """Validate a parsed job document and return the job.
+
+    Args:
+        document: The job's data and line numbers.
+        folder: The folder against which relative paths are resolved.
+        source: The prefix of each error message, normally the file's path.
+        name: The default name of the job.
+
+    Raises:
+        InputError: "bad-job-file", or "missing-file" if missing files are the only errors. The
+            message lists every error with its line.
+    """
+    data = document.data
+    faults = shape_faults(data, Job)
+    job = None
+    patterns: tuple[str, ...] = ()
+    if isinstance(data, dict):
+        known = {fault.place for fault in faults}
+        job = msgspec.convert(_without(data, known), Job)
+        patterns = tuple(name for work in job.works.values() for name in work.inputs)
+        stages = {
+            key: _completed(stage, data["stages"][key], folder) for key, stage in job.stages.items()
+        }
+        job = replace(_completed(job, data, folder), stages=stages)
+        more = _job_faults(job, data, folder, known)
+        faults += [fault for fault in more if fault.place not in known]
+    if faults or job is None:
+        codes = {fault.code for fault in faults}
+        code = codes.pop() if len(codes) == 1 else "bad-job-file"
+        raise InputError(code, _report(faults, document, source))
+    return ParsedJob(replace(job, name=job.name or name), folder, patterns)
+
+
+_Work = TypeVar("_Work", bound=WorkSpec)
+
+
+def _completed(work: _Work, keys: Container[str], folder: Path) -> _Work:
+    """Return `work` with its wildcards expanded and, unless `keys` has "kind", its kind
+    inferred.
+    """
+    kind = work.kind
+    if "kind" not in keys and (work.wasm or work.model.lower().endswith(".wasm")):
+        kind = "wasm"
+    elif "kind" not in keys and work.command and not work.model:
+        kind = "command"
+    inputs = expand_inputs(folder, work.inputs)
+    files = expand_wildcards(folder, work.files)
+    return replace(work, kind=kind, model=work.model or work.wasm, inputs=inputs, files=files)
+
+
+def _report(faults: list[DocumentFault], document: JobDocument, source: str) -> str:
+    """Format the errors one per line, in the order in which they occur in the file."""
+    placed = [(document.line(fault.place) or 0, fault.message) for fault in faults]
+    placed.sort(key=lambda row: row[0])  # those without a line come first
+    lines = [
+        f"{source}, line {line}: {message}" if line else f"{source}: {message}"
+        for line, message in placed[:FAULTS_MAX]
+    ]
+    more = [f"and {len(placed) - FAULTS_MAX} more"] if len(placed) > FAULTS_MAX else []
+    return "\n".join([*lines, *more])
+
+
+# --- keys and their types -------------------------------------------------------------------------
+
+
+def shape_faults(data: Any, kind: type[msgspec.Struct], place: Place = ()) -> list[DocumentFault]:
+    """Return every unknown key and invalid value that prevents converting `data` to `kind`."""
+    if not isinstance(data, dict):
+        return [DocumentFault(place, f"expected keys and values, got {_type_name(data)}")]
+    fields = {field.name: field for field in msgspec.structs.fields(kind)}
+    faults = []
+    for key in data:
+        if key not in fields:
+            hint = did_you_mean(str(key), fields)
+            message = f"unknown key {_dotted((*place, key))!r}{hint}"
+            faults.append(DocumentFault((*place, key), message))
+    for name, field in fields.items():
+        if name in data:
+            faults += _value_faults(data[name], field.type, (*place, name))
+    return faults
+
+
+def _value_faults(value: Any, kind: Any, place: Place) -> Iterator[DocumentFault]:
+    record = _record_in(kind)
+    if record is not None and get_origin(kind) is dict:
+        if isinstance(value, dict):
+            for key, item in value.items():
+                yield from shape_faults(item, record, (*place, key))
+            return
+    elif record is not None and isinstance(value, str) and str in get_args(kind):
+        return
+    elif record is not None and value is not None:
+        yield from shape_faults(value, record, place)
+        return
+    choices = get_args(kind) if get_origin(kind) is Literal else ()
+    if choices and value not in choices:
+        known = ", ".join(repr(choice) for choice in choices if choice != "")
+        yield DocumentFault(place, f"{_dotted(place)}: {value!r} is not one of {known}")
+        return
+    try:
+        msgspec.convert(value, kind)
+    except msgspec.ValidationError as error:
+        if isinstance(value, str) and (description := _description(kind)):
+            yield DocumentFault(place, f"{_dotted(place)}: {value!r} is not {description}")
+            return
+        reason, _, inner = str(error).removesuffix(" - at `$`").partition(" - at `$")
+        reason = reason[:1].lower() + reason[1:]
+        yield DocumentFault(place, f"{_dotted(place)}{inner.rstrip('`')}: {reason}")
+
+
+def _record_in(kind: Any) -> type[msgspec.Struct] | None:
+    """Return the struct type in a field's annotation (bare, optional or in a dict), or None."""
+    for part in (kind, *get_args(kind)):
+        if isinstance(part, type) and issubclass(part, msgspec.Struct):
+            return part
+    return None
+
+
+def _description(kind: Any) -> str:
+    """Return the description of a string type, which errors show in place of its regex, or ""."""
+    metas = (part for part in getattr(kind, "__metadata__", ()) if isinstance(part, msgspec.Meta))
+    return next((meta.description for meta in metas if meta.description), "")
+
+
+def _type_name(value: Any) -> str:
+    if isinstance(value, list):
+        return "a list"
+    return "nothing" if value is None else f"{type(value).__name__} {str(value)[:40]!r}"
+
+
+def _dotted(place: Place) -> str:
+    return ".".join(map(str, place))
+
+
+def _without(data: dict[str, Any], places: Container[Place], place: Place = ()) -> dict[str, Any]:
+    """Return a copy of the nested dict `data` without the keys whose paths are in `places`."""
+    return {
+        key: _without(value, places, (*place, key)) if isinstance(value, dict) else value
+        for key, value in data.items()
+        if (*place, key) not in places
+    }
+
+
+# --- conflicting settings -------------------------------------------------------------------------
+
+
+def _job_faults(
+    job: Job, data: dict[str, Any], folder: Path, known: Container[Place]
+) -> Iterator[DocumentFault]:
+    """Yield the errors in a job's stages, settings, files and region.
+
+    `known` holds the paths of keys that were already reported and have been removed from `job`.
+    """
+    if job.stages or "stages" in data:
+        for key in data:
+            if key in WorkSpec.__struct_fields__:
+                message = f"{key!r} belongs to a stage: this job has stages, so move it into one"
+                yield DocumentFault((key,), message)
+        if not job.stages:
+            yield DocumentFault(("stages",), "there is no stage to run")
+        yield from stage_faults(job.stages)
+    yield from _python_faults(data)
+    counts = shard_counts(job)
+    for name, work in job.works.items():
+        place: Place = ("stages", name) if job.stages else ()
+        for key, file in _named_files(work):
+            if not (folder / file).is_file():
+                reason = _absence(folder / file, key)
+                message = f"cannot read the {key.rstrip('s')} {folder / file}: {reason}"
+                yield DocumentFault((*place, key), message, "missing-file")
+        faults = [*_file_faults(work, folder)]
+        if work.limits.checkpoint_s and job.verify != "none":
+            message = f"limits.checkpoint_s: cannot be combined with verify = {job.verify!r}"
+            faults.append(("limits", message))
+        if (*place, "kind") not in known:  # with an invalid kind, the required keys are unknown
+            faults += _work_faults(
+                work, f"stage {name!r}" if name else f"a job of kind {work.kind}"
+            )
+            # A stage in a dependency cycle has no shard count.
+            faults += content_faults(work, folder, counts.get(name, 1))
+        yield from (DocumentFault((*place, key), message) for key, message in faults)
+    for keys, message in region_faults(job.placement, folder):
+        yield DocumentFault(("placement", "region", *keys), message)
+
+
+def _python_faults(data: dict[str, Any]) -> Iterator[DocumentFault]:
+    """Yield an error for each key that only a `Job` in a Python program can have."""
+    for key in ("function", "items", "requirements"):
+        if key in data:
+            message = f"{key!r} is only for a Job in Python; run a script with `meshd run SCRIPT`"
+            yield DocumentFault((key,), message)
+
+
+def _work_faults(work: WorkSpec, label: str) -> Iterator[tuple[str, str]]:
+    """Yield (key, message) for each missing or conflicting setting of one job or stage."""
+    sources = [key for key in ("input", "inputs", "range") if getattr(work, key)]
+    if len(sources) > 1:
+        names = " and ".join(map(repr, sources))
+        yield sources[1], f"{names} cannot be combined: give only one of them"
+    if work.kind in ("onnx", "wasm"):
+        if not work.model:
+            yield "model", f"{label} needs 'model'"
+    elif work.model:
+        yield "model", "'model' applies only to kinds onnx and wasm, not to a command"
+    if work.kind == "command" and not work.command:
+        yield "command", f"{label} needs 'command', a list of arguments"
+    if work.kind == "onnx":
+        waits = isinstance(work, Stage) and work.after
+        if work.command:
+            yield "command", 'kind onnx takes no \'command\'; write kind = "command" or "wasm"'
+        if not work.input and not work.inputs and not waits:
+            yield "input", f"{label} needs 'input'"
+    splits = ("rows", "whole") if work.kind == "onnx" else ("lines", "bytes", "whole")
+    if work.split and work.split not in splits:
+        allowed = " or ".join(splits)
+        yield "split", f"split = {work.split!r} is not for kind {work.kind}: use {allowed}"
+    if work.estimate_s is not None and work.work_flop is not None:
+        yield "work_flop", "'estimate_s' and 'work_flop' give the run time twice: keep only one"
+    yield from _kind_faults(work)
+    yield from _count_faults(work)
+
+
+def _kind_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
+    if work.wasm and (work.kind, work.model) != ("wasm", work.wasm):
+        yield "wasm", "'wasm' already sets the program and its kind: remove 'model' and 'kind'"
+    if work.env and work.kind == "onnx":
+        yield "env", "'env' applies only to kinds wasm and command"
+    if work.limits.fuel and work.kind != "wasm":
+        yield "limits", "limits.fuel applies only to kind wasm"
+    if work.limits.checkpoint_s and work.kind == "onnx":
+        yield "limits", "limits.checkpoint_s needs kind wasm or command: models cannot save a state"
+
+
+def _count_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
+    if work.range is not None:
+        begin, end = work.range
+        if end <= begin:
+            yield "range", f"range ends at {end}, which is not after its start {begin}"
+        elif (work.shards or 1) > end - begin:
+            yield "shards", f"{work.shards} shards for a range of {end - begin} numbers"
+        if abs(begin) > 1 << 62 or abs(end) > 1 << 62:
+            yield "range", "the bounds of a range must be between -2^62 and 2^62"
+    if len(work.inputs) > SPLIT_SHARDS_MAX:
+        yield "inputs", f"there are more than {SPLIT_SHARDS_MAX} inputs, and each is one shard"
+    if work.inputs and work.shards not in (None, len(work.inputs)):
+        yield "shards", f"{work.shards} shards for {len(work.inputs)} inputs: each is one shard"
+    if isinstance(work.estimate_s, tuple):
+        estimates = len(work.estimate_s)
+        shards = work.shards or len(work.inputs) or 1
+        if estimates != shards:
+            message = (
+                f"{estimates} estimates for {shards} shards: give one for all, or one for each"
+            )
+            yield "estimate_s", message
+
+
+# --- stages ---------------------------------------------------------------------------------------
+
+
+def topological_order(stages: Mapping[str, Stage]) -> tuple[list[str], list[str]]:
+    """Sort stages so that each comes after its dependencies, otherwise keeping their order.
+
+    Returns:
+        The sorted stage names and a dependency cycle, which is empty if there is none. If there is
+            a cycle, the order is incomplete.
+    """
+    order: list[str] = []
+    path: list[str] = []
+
+    def visit(name: str) -> list[str]:
+        if name in order or name not in stages:
+            return []
+        if name in path:
+            return [*path[path.index(name) :], name]
+        path.append(name)
+        for before in stages[name].after:
+            if cycle := visit(before):
+                return cycle
+        path.pop()
+        order.append(name)
+        return []
+
+    for name in stages:
+        if cycle := visit(name):
+            return order, cycle
+    return order, []
+
+
+def shard_counts(job: Job) -> dict[str, int]:
+    """Return the number of shards of each stage, in topological order.
+
+    A job without stages has a single entry, whose key is the empty string.
+    """
+    if not job.stages:
+        return {"": job.shards or len(job.inputs) or 1}
+    return _stage_shard_counts(job.stages, topological_order(job.stages)[0])
+
+
+def _stage_shard_counts(stages: Mapping[str, Stage], order: list[str]) -> dict[str, int]:
+    """Return the number of shards of each stage in `order`.
+
+    Without `shards` or `inputs`, a stage with `takes = "each"` inherits the count of its first
+    dependency, and any other stage has one shard.
+    """
+    counts: dict[str, int] = {}
+    for name in order:
+        stage = stages[name]
+        before = [counts[other] for other in stage.after if other in counts]
+        follows = before[0] if before and stage.takes == "each" else 1
+        counts[name] = stage.shards or len(stage.inputs) or follows
+    return counts
+
+
+def stage_faults(stages: Mapping[str, Stage]) -> Iterator[DocumentFault]:
+    """Yield the errors between stages: bad dependencies, cycles and mismatched shard counts."""
+    for name, stage in stages.items():
+        place = ("stages", name, "after")
+        for before in stage.after:
+            if before not in stages:
+                hint = did_you_mean(before, [other for other in stages if other != name])
+                message = f"stage {name!r} waits for {before!r}, which does not exist{hint}"
+                yield DocumentFault(place, message)
+        if len(set(stage.after)) < len(stage.after):
+            yield DocumentFault(place, f"stage {name!r} lists the same stage twice in 'after'")
+    if len(stages) > STAGES_MAX:
+        yield DocumentFault(("stages",), f"there are {len(stages)} stages; at most {STAGES_MAX}")
+        return
+    order, cycle = topological_order(stages)
+    if cycle:
+        path = " -> ".join(reversed(cycle))
+        yield DocumentFault(("stages", cycle[0], "after"), f"stages wait for each other: {path}")
+        return
+    counts = _stage_shard_counts(stages, order)
+    for name in order:
+        for message in _takes_faults(name, stages[name], counts):
+            yield DocumentFault(("stages", name, "takes"), message)
+    if sum(counts.values()) > SHARDS_MAX:
+        message = f"the stages have {sum(counts.values())} shards; a job has at most {SHARDS_MAX}"
+        yield DocumentFault(("stages",), message)
+
+
+def _takes_faults(name: str, stage: Stage, counts: dict[str, int]) -> Iterator[str]:
+    before = {other: counts[other] for other in stage.after if other in counts}
+    if stage.takes == "each":
+        for other, count in before.items():
+            if count != counts[name]:
+                yield (
+                    f"stage {name!r} has {counts[name]} shards and {other!r} {count}: "
+                    f'they cannot be paired one by one; write takes = "all", or shards = {count}'
+                )
+    elif sum(before.values()) > INPUTS_MAX:
+        yield f"a shard of {name!r} would take {sum(before.values())} outputs; at most {INPUTS_MAX}"
+
+
+# --- files ----------------------------------------------------------------------------------------
+
+
+def _absence(path: Path, key: str) -> str:
+    if path.is_dir():
+        return "the folder has no files" if key == "inputs" else "it is a folder; see 'inputs'"
+    if "*" in str(path):
+        return "no file matches" if key == "inputs" else "no such file; wildcards are for 'inputs'"
+    return "no such file"
+
+
+def _named_files(work: WorkSpec) -> Iterator[tuple[str, str]]:
+    """Yield (key, file name) for the model and for each input file of a job or stage."""
+    for key, names in (("model", (work.model,)), ("input", (work.input,)), ("inputs", work.inputs)):
+        yield from ((key, name) for name in names if name)
+
+
+def _file_faults(work: WorkSpec, folder: Path) -> Iterator[tuple[str, str]]:
+    """Yield (key, message) for each file that is too large, not as declared, or cannot be sent."""
+    input_bytes = 0
+    for key, name in _named_files(work):
+        path = folder / name
+        if not path.is_file():
+            continue
+        size = path.stat().st_size
+        input_bytes += 0 if key == "model" else size
+        cut = key == "input" and work.split != "whole"
+        part = -(-size // (work.shards or 1)) if cut else size
+        if part > FILE_BYTES_MAX:
+            what = "a shard of it would be" if cut else "it is"
+            yield key, f"{path}: {what} {part} bytes; a file has at most {FILE_BYTES_MAX}"
+    if work.input_bytes is not None and input_bytes != work.input_bytes:
+        yield (
+            "input_bytes",
+            f"the input has {input_bytes} bytes, not {work.input_bytes} as declared",
+        )
+    if work.output_bytes > work.limits.output_mb << 20:
+        message = f"{work.output_bytes} bytes exceed limits.output_mb = {work.limits.output_mb}"
+        yield "output_bytes", message
+    files, faults = collect_files(folder, work.files)
+    yield from (("files", message) for message in faults)
+    if work.kind == "onnx" and not fits_file_list(files.values()):
+        yield "files", f"a model may have at most {FILES_MAX} files, with plain names"
+    yield from program_faults(work, folder, files)

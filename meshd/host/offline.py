@@ -1,0 +1,637 @@
+"""Computes the results of `meshd links`, `route`, `region`, `export` and `topology` offline.
+
+`OfflineSource.open` turns --constellation, --catalog or --plan into an `OfflineContext`, which
+predicts contacts without a daemon. The functions here use it to produce the same JSON as a daemon.
+This module loads NumPy and the compiled kernels, so import it only when a command needs it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field, replace
+from functools import cache, partial
+from pathlib import Path
+from statistics import median
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+
+from meshd.base.intake.places import name_of_place
+from meshd.host.adapters.atomic_file import write_atomically
+from meshd.host.adapters.clock import MissionClock
+from meshd.host.adapters.compiler import compile_kernels, compile_lattice_kernels
+from meshd.host.adapters.sky_files import check_memory, fits_memory, load_sky, load_stations
+from meshd.host.adapters.terminal import print_notice, print_warning, working
+from meshd.host.adapters.user_files import expand_station_files, read_user_text, with_user_functions
+from meshd.host.jobfiles.content import Content
+from meshd.orbits.contacts import ContactPlan, LinkPolicy, build_plan, policy_with, rules_of
+from meshd.orbits.contacts.explain import LinkGeometry
+from meshd.orbits.contacts.link_policy import routing_of
+from meshd.orbits.contacts.plan_builder import check_plannable
+from meshd.orbits.contacts.plan_diff import diff_plans
+from meshd.orbits.contacts.plan_file import NAME, decode_plan, encode_plan
+from meshd.orbits.contacts.shell_detection import CatalogStructure, FittedShell, structure_of
+from meshd.orbits.lattice import Lattice
+from meshd.orbits.sky import Sky, format_time, parse_time
+from meshd.orbits.sky.mean import mean_elements
+from meshd.orbits.sky.places import first_instant, with_places
+from meshd.orbits.sky.rules import SKY_RULES
+from meshd.orbits.sky.sources import LoadedSky, describe_rejections, sky_from_constellation
+from meshd.orbits.sky.staleness import ages
+from meshd.orbits.sky.timescale import DAY
+from meshd.queries.answer import lattice_links, link_json, links_span, plan_links, predict_links
+from meshd.queries.explain import LinkGeometrySource
+from meshd.queries.interchange.ion import ImportedPlan, read_ion
+from meshd.queries.lattice_query import (
+    check_lattice_query,
+    finder_for,
+    lattice_instant,
+    lattice_timeline,
+)
+from meshd.queries.query import RouteQuery, TimelineAnswer, answer_instant, answer_timeline
+from meshd.routing.own_rule import check_rule
+from protocols.errors import InputError, MeshError
+from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant
+
+# The topology metrics are imported lazily, because SciPy would add a quarter to a route's time.
+if TYPE_CHECKING:
+    from meshd.orbits.lattice.metrics import LatticeMetrics
+
+
+@dataclass(frozen=True, slots=True)
+class OfflineSource:
+    """The command-line options that select the orbits or contact plan for an offline query.
+
+    Exactly one of `constellation`, `catalog` and `plan` must be set.
+    """
+
+    constellation: str | None = None
+    """The name of a preset, or a constellation code."""
+    catalog: list[str] | None = None
+    """Paths of files or folders with orbital elements or ephemerides."""
+    plan: str | None = None
+    """The path of a contact plan in ION format."""
+    link: Sequence[str] | None = None
+    """Link rules that override the defaults, each as KEY=VALUE."""
+
+    @property
+    def name(self) -> str:
+        """The source as the user typed it, for labelling results."""
+        return self.constellation or self.plan or " ".join(self.catalog or ())
+
+    def open(self, places: Sequence[str], *, allow_lattice: bool = False) -> OfflineContext:
+        """Load the constellation or contact plan, and resolve the given place names in it.
+
+        Cities and coordinates among `places` are added to a constellation as ground stations.
+
+        Raises:
+            InputError: "usage" unless exactly one source is set, and "bad-policy" if the link
+                policy is `lattice`, which has no contact plan, unless `allow_lattice` is true.
+        """
+        if sum(map(bool, (self.constellation, self.catalog, self.plan))) != 1:
+            raise InputError("usage", "give one of --constellation, --catalog and --plan")
+        if not self.constellation:
+            compile_kernels(print_notice)
+        now = MissionClock().now()
+        rules = rules_of(self.link or ())
+        if self.plan:
+            if unused := sorted(rules.keys() - {"routing"}):
+                print_warning(f"link rule {unused[0]} changes nothing: --plan has fixed contacts")
+            with working("reading the plan"):
+                imported = read_ion(read_user_text(Path(self.plan)), now)
+            routing = routing_of(with_user_functions(rules).get("routing"))
+            plan = check_rule(replace(imported.plan, routing=routing))
+            imported = replace(imported, plan=plan)
+            names = tuple(plan.names[plan.index_of(name_of_place(place))] for place in places)
+            return OfflineContext(names, plan.start, imported=imported)
+        loaded = self.load(rules.get("rules", SKY_RULES))
+        sky, names = with_places(loaded.sky, list(expand_station_files(places)))
+        policy = policy_with(sky, with_user_functions(rules))
+        if not allow_lattice:
+            check_plannable(policy)
+        if self.constellation and policy.isl != "lattice":
+            compile_kernels(print_notice)
+            now = MissionClock().now()  # Compiling may have taken minutes.
+        return OfflineContext(names, first_instant(sky, now), replace(loaded, sky=sky), policy)
+
+    def load(self, rules: int) -> LoadedSky:
+        """Load the constellation or catalog, using version `rules` of `orbits/sky/rules.py`."""
+        with working("reading the sky"):
+            if self.constellation:
+                return sky_from_constellation(self.constellation)
+            return load_sky(self.catalog or (), rules=rules)
+
+
+def _lattice(sky: Sky, policy: LinkPolicy) -> Lattice:
+    """Build a lattice, and compile its kernels with a message if this is their first use."""
+    compile_lattice_kernels(print_notice)
+    return Lattice.from_sky(sky, policy)
+
+
+def _build(sky: Sky, policy: LinkPolicy, start: Instant, end: Instant) -> ContactPlan:
+    """Predict a contact plan while showing progress, after checking that it fits in memory."""
+    check_memory(sky.n_sites, end - start)
+    with working("predicting contacts"):
+        return check_rule(build_plan(sky, policy, start, end))
+
+
+def _check_ends(places: Sequence[str]) -> None:
+    """Raise InputError "usage" if an endpoint of a query is a file with several stations."""
+    for place in places:
+        if (count := len(list(expand_station_files([place])))) > 1:
+            message = f"{place} has {count} stations: name one, and add --stations {place}"
+            raise InputError("usage", message)
+
+
+@dataclass(frozen=True, slots=True)
+class OfflineContext:
+    """A loaded source of contacts: a constellation with its link policy, or an imported plan."""
+
+    names: tuple[str, ...]
+    """Canonical site names of the places passed to `OfflineSource.open`, in the same order."""
+    now: Instant
+    """The default start time of a query, and the base for relative times such as +20m."""
+    loaded: LoadedSky | None = field(default=None, repr=False)
+    """The constellation, or None for an imported plan."""
+    policy: LinkPolicy | None = None
+    """The constellation's link policy, or None for an imported plan."""
+    imported: ImportedPlan | None = field(default=None, repr=False)
+    """The contact plan read from `--plan`, or None for a constellation."""
+
+    @property
+    def is_lattice(self) -> bool:
+        """Whether links follow from the policy `lattice`, so that there is no contact plan."""
+        return self.policy is not None and self.policy.isl == "lattice"
+
+    def lattice(self) -> Lattice:
+        """Return the lattice of a context for which `is_lattice` is true."""
+        assert self.loaded is not None and self.policy is not None
+        return _lattice(self.loaded.sky, self.policy)
+
+    def at(self, text: str | None) -> Instant:
+        """Parse a time option such as `--at`, returning `now` if it was not given."""
+        return parse_time(text, self.now) if text else self.now
+
+    def with_named_stations(self) -> OfflineContext:
+        """Return a context with only the ground stations that the user named.
+
+        This drops the stations that come with some constellations, such as Hypatia's. If the user
+        named none, the context is returned unchanged.
+        """
+        if self.loaded is None or not self.names:
+            return self
+        sky = self.loaded.sky
+        own = {station.name: station for station in sky.stations}
+        stations = [own[name] for name in dict.fromkeys(self.names) if name in own]
+        return replace(self, loaded=replace(self.loaded, sky=sky.with_stations(stations)))
+
+    def end_of(self, start: Instant, length: Duration) -> Instant:
+        """Return `start + length`, limited to the end of the imported plan if there is one."""
+        end = start + length
+        return end if self.imported is None else min(end, self.imported.plan.end)
+
+    def plan(self, start: Instant, end: Instant) -> ContactPlan:
+        """Return a contact plan from `start` to `end`, either predicted or imported.
+
+        Raises:
+            InputError: "bad-window" if an imported plan ends at or before `start`.
+        """
+        if self.imported is None:
+            assert self.loaded is not None and self.policy is not None
+            return _build(self.loaded.sky, self.policy, start, end)
+        plan = self.imported.plan
+        if start >= plan.end:
+            message = f"the plan has no contacts then: its last ends at {format_time(plan.end)}"
+            raise InputError("bad-window", message)
+        return plan if plan.start <= start else replace(plan, start=start, cache={})
+
+    def geometry(self) -> LinkGeometrySource:
+        """Return a function that gives the link geometry at a time, to explain missing links.
+
+        For an imported plan, which has no positions, the function always returns None.
+        """
+        loaded = self.loaded
+        policy = self.policy
+        if loaded is None or policy is None:
+            return lambda at: None
+        return lambda at: LinkGeometry.of(loaded.sky, policy, at)
+
+    def report_source(self, at: Instant, length: Duration) -> dict[str, Any]:
+        """Print warnings about the source data, and return the fields that describe it in JSON.
+
+        The fields are the warnings, the rejected input entries, and the age of the orbital
+        elements, for the period of `length` that starts at `at`.
+        """
+        if self.imported is not None:
+            refused = self.imported.refused
+            age = None
+            warnings = [*describe_rejections(refused), *self.imported.cautions]
+        else:
+            assert self.loaded is not None
+            loaded = self.loaded.during(at, at + length)
+            refused = loaded.refused
+            warnings = loaded.warnings(at)
+            age = ages(loaded.sky.during(at, at + 1).elements, at)
+        for line in warnings:
+            print_warning(line)
+        elements = None
+        if age is not None:
+            elements = {
+                "count": age.count,
+                "median_age_s": age.median_ns / SECOND,
+                "oldest_age_s": age.oldest_ns / SECOND,
+                "oldest": age.oldest,
+            }
+        return {
+            "warnings": warnings,
+            "refused": [asdict(item) for item in refused],
+            "elements": elements,
+        }
+
+
+# --- meshd links ----------------------------------------------------------------------------------
+
+
+def offline_links(
+    places: Sequence[str], source: OfflineSource, start: str | None, duration: str | None
+) -> dict[str, Any]:
+    """Return the JSON result of `meshd links`: the predicted contacts of `places[0]`.
+
+    Any further places are added as ground stations. `start` and `duration` are the unparsed values
+    of `--from` and `--for`.
+    """
+    length = links_span(duration)
+    _check_ends(places[:1])
+    context = source.open(places, allow_lattice=True)
+    name = context.names[0]
+    begin = context.at(start)
+    end = context.end_of(begin, length)
+    about = context.report_source(begin, length)
+    if context.loaded is None or context.policy is None:
+        rows = plan_links(context.plan(begin, end), name, begin, end)
+    elif context.is_lattice:
+        lattice = context.lattice()
+        with working("predicting contacts"):
+            rows = lattice_links(lattice, lattice.index_of(name), begin, end)
+    else:
+        with working("predicting contacts") as advance:
+            rows = predict_links(context.loaded.sky, context.policy, name, (begin, end), advance)
+    now = format_time(context.now)
+    return {
+        "node": name,
+        "from": format_time(begin),
+        "until": format_time(end),
+        "links": [link_json(row, name, now) for row in rows],
+        **about,
+    }
+
+
+# --- meshd route ----------------------------------------------------------------------------------
+
+LONGER_NS = (HOUR, 6 * HOUR, DAY, 3 * DAY, 7 * DAY)
+"""Increasingly long search windows, tried in turn until a store-and-forward path is found."""
+
+SEARCHED_SITES_MAX = 200
+"""Maximum number of sites for which the search for a path looks more than one day ahead."""
+
+
+class FoundRoute(NamedTuple):
+    """The result of a route query for one pair of endpoints in one constellation or plan."""
+
+    answer: dict[str, Any]
+    """The result in the JSON form of `meshd route`."""
+    timelines: TimelineAnswer | None = None
+    """The paths over time for a `--timeline` query, or None for a single instant."""
+
+
+def offline_routes(
+    pairs: Sequence[tuple[str, str]],
+    stations: Sequence[str],
+    sources: Sequence[OfflineSource],
+    query: RouteQuery,
+) -> list[FoundRoute]:
+    """Compute the route for each pair of endpoints in each source.
+
+    Each result names its source under the key `sky`.
+
+    Raises:
+        MeshError: "no-route" if there is only one pair and one source, and no path exists. With
+            several, an unreachable pair gets a result with an empty path instead.
+    """
+    places = [place for pair in pairs for place in pair]
+    _check_ends(places)
+    contexts = [source.open((*places, *stations), allow_lattice=True) for source in sources]
+    if any(context.is_lattice for context in contexts):
+        check_lattice_query(query)
+    found: list[FoundRoute] = []
+    first = contexts[0].now
+    for source, context in zip(sources, contexts, strict=True):
+        if abs(context.now - first) < HOUR:  # Both are the current time, read a moment apart.
+            context = replace(context, now=first)
+        start = context.at(query.at)
+        about = {"sky": source.name, **context.report_source(start, query.window_ns())}
+        search = (_lattice_search if context.is_lattice else _plan_search)(context, start, query)
+        for number in range(len(pairs)):
+            names = context.names[2 * number], context.names[2 * number + 1]
+            try:
+                answer, timelines = search(names)
+            except MeshError as error:
+                if error.code != "no-route" or len(pairs) * len(sources) == 1:
+                    raise
+                answer = {"from": names[0], "to": names[1], "at": format_time(start), "path": []}
+                answer["why"] = error.message
+                timelines = None
+            found.append(FoundRoute({**answer, **about}, timelines))
+    return found
+
+
+_Search: TypeAlias = Callable[[tuple[str, str]], FoundRoute]
+"""A function that answers one query for a pair of site names."""
+
+
+def _plan_search(context: OfflineContext, start: Instant, query: RouteQuery) -> _Search:
+    """Return a search that predicts each contact plan only once for all pairs."""
+    predict = cache(partial(_predict, context, start))
+
+    def search(names: tuple[str, str]) -> FoundRoute:
+        if not query.timeline:
+            return FoundRoute(_instant(context, names, predict, query))
+        timelines = _timeline(context, names, predict(query.window_ns()), query)
+        return FoundRoute(timelines.answer, timelines)
+
+    return search
+
+
+def _lattice_search(context: OfflineContext, start: Instant, query: RouteQuery) -> _Search:
+    lattice = context.lattice()
+    finder = finder_for(lattice, query)
+    length = query.window_ns()
+
+    def search(names: tuple[str, str]) -> FoundRoute:
+        ends = lattice.index_of(names[0]), lattice.index_of(names[1])
+        with working("following paths") as advance:
+            if not query.timeline:
+                return FoundRoute(lattice_instant(finder, ends, start, query))
+            window = start, start + length
+            timelines = lattice_timeline(
+                finder, ends, window, query, lambda at: advance((at - start) / length)
+            )
+        return FoundRoute(timelines.answer, timelines)
+
+    return search
+
+
+class _Prediction(NamedTuple):
+    """A contact plan and the period for which it was requested."""
+
+    plan: ContactPlan
+    start: Instant
+    end: Instant
+
+    def ends(self, names: tuple[str, str]) -> tuple[int, int]:
+        """Return the plan's site indices for a pair of endpoint names."""
+        return self.plan.index_of(names[0]), self.plan.index_of(names[1])
+
+
+def _instant(
+    context: OfflineContext,
+    names: tuple[str, str],
+    predict: Callable[[Duration], _Prediction],
+    query: RouteQuery,
+) -> dict[str, Any]:
+    """Find the route at one instant, looking further ahead until a path is found."""
+    answer: dict[str, Any] = {}
+    sites = context.loaded.sky.n_sites if context.loaded else 1
+    longer = (span for span in LONGER_NS if span <= DAY or sites <= SEARCHED_SITES_MAX)
+    for length in (query.window_ns(), *(span for span in longer if fits_memory(sites, span))):
+        plan, start, end = prediction = predict(length)
+        answer = answer_instant(plan, prediction.ends(names), start, query, context.geometry())
+        if answer["path"] or _arrives(answer) or end < start + length:
+            break
+    return answer
+
+
+def _predict(context: OfflineContext, start: Instant, length: Duration) -> _Prediction:
+    end = context.end_of(start, length)
+    return _Prediction(context.plan(start, end), start, end)
+
+
+def _arrives(answer: dict[str, Any]) -> bool:
+    """Return whether a packet or transfer reaches its destination by waiting for contacts."""
+    rides = answer.get("explain", {}).get("rides", ())
+    return bool(rides) or answer.get("transfer", {}).get("arrive") is not None
+
+
+def _timeline(
+    context: OfflineContext, names: tuple[str, str], prediction: _Prediction, query: RouteQuery
+) -> TimelineAnswer:
+    plan, start, end = prediction
+    with working("following paths") as advance:
+        return answer_timeline(
+            plan,
+            prediction.ends(names),
+            (start, end),
+            query,
+            context.geometry(),
+            lambda at: advance((at - start) / (end - start)),
+        )
+
+
+# --- meshd topology -------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class TopologyReport:
+    """The data behind `meshd topology`: a constellation, its shells and its contact plan."""
+
+    source: OfflineSource
+    sky: Sky
+    structure: CatalogStructure
+    policy: LinkPolicy
+    plan: ContactPlan
+    seconds: float
+    """Wall-clock time taken to compute the plan and detect the shells, in seconds."""
+    warnings: list[str]
+    refused: list[dict[str, Any]]
+    """Entries of the input files that were rejected, as JSON objects."""
+    packed: bytes
+    """The contact plan in the binary format that `save` writes."""
+
+    def save(self, path: Path) -> None:
+        """Write the contact plan to a file atomically.
+
+        Raises:
+            MeshError: "unwritable-file" if the file cannot be written.
+        """
+        write_atomically(path, self.packed, 0o644)
+
+    def answer(self, against: Path | None) -> dict[str, Any]:
+        """Return the topology metrics in the JSON form of `meshd topology`.
+
+        Args:
+            against: A saved plan or other orbital elements to compare with, or None. If given, the
+                result also counts the contacts that disappeared, appeared or moved.
+        """
+        from meshd.orbits.contacts.topology_metrics import topology_metrics
+
+        plan = self.plan
+        structure = self.structure
+        answer: dict[str, Any] = {
+            "from": format_time(plan.start),
+            "until": format_time(plan.end),
+            "policy": self.policy.name,
+            "satellites": self.sky.n_satellites,
+            "shells": len(structure.shells),
+            "planes": structure.planes,
+            "strays": structure.unassigned,
+            **topology_metrics(plan, self.sky.n_satellites)._asdict(),
+            "plan_bytes": len(self.packed),
+            "seconds": round(self.seconds, 3),
+            "sites_failed": len(plan.sites_failed),
+            "fitted_shells": [asdict(shell) for shell in structure.shells],
+            "warnings": self.warnings,
+            "refused": self.refused,
+        }
+        if against is not None:
+            changes = diff_plans(self._plan_of(against), plan)
+            moved = changes.moved_ns
+            answer["changes"] = {
+                "gone": len(changes.gone),
+                "fresh": len(changes.fresh),
+                "moved": len(moved),
+                "moved_median_s": median(moved) / SECOND if moved else None,
+            }
+        return answer
+
+    def _plan_of(self, path: Path) -> ContactPlan:
+        """Load a saved plan, or predict one from other elements with the same policy and period."""
+        if not path.is_dir():
+            content = Content.of(path)
+            if bytes(content.between(0, len(NAME))) == NAME:
+                return self._saved_plan(bytes(content))
+        span = self.plan.start, self.plan.end
+        loaded = load_sky([str(path)], self.sky.stations, self.policy.rules).during(*span)
+        for line in (*describe_rejections(loaded.refused), *loaded.cautions):
+            print_warning(line)
+        return _build(loaded.sky, self.policy, *span)
+
+    def _saved_plan(self, data: bytes) -> ContactPlan:
+        """Decode a saved plan, falling back to the earlier rules of the sky that made it."""
+        try:
+            return decode_plan(data, self.sky)
+        except InputError as error:
+            for rules in range(self.policy.rules - 1, 0, -1) if error.code == "other-sky" else ():
+                with suppress(InputError):
+                    sky = self.source.load(rules).sky.with_stations(self.sky.stations)
+                    plan = decode_plan(data, sky)
+                    advice = f"--link rules={rules} predicts as it did"
+                    print_warning(f"that plan was predicted by rules {rules}: {advice}")
+                    return plan
+            raise
+
+
+@dataclass(frozen=True, slots=True)
+class LatticeReport:
+    """The data behind `meshd topology` for a lattice, which has no plan to save or compare."""
+
+    lattice: Lattice
+    span: tuple[Instant, Instant]
+    measured: LatticeMetrics
+    seconds: float
+    """Wall-clock time taken to measure the lattice, in seconds."""
+    warnings: list[str]
+
+    def answer(self) -> dict[str, Any]:
+        """Return the keys of `TopologyReport.answer`, and the sizes of the samples in `sampled`."""
+        shells = self.lattice.shells
+        fitted = [FittedShell(s.altitude_km, s.inclination_deg, s.total, s.planes) for s in shells]
+        return {
+            "from": format_time(self.span[0]),
+            "until": format_time(self.span[1]),
+            "policy": self.lattice.policy.name,
+            "satellites": self.lattice.n_satellites,
+            "relays": sum(shell.total for shell in shells if shell.relay),
+            "shells": len(shells),
+            "planes": sum(shell.planes for shell in shells),
+            "strays": 0,
+            **self.measured.metrics._asdict(),
+            "sampled": {"instants": self.measured.instants, "satellites": self.measured.followed},
+            "plan_bytes": 0,
+            "seconds": round(self.seconds, 3),
+            "sites_failed": 0,
+            "fitted_shells": [asdict(shell) for shell in fitted],
+            "warnings": self.warnings,
+            "refused": [],
+        }
+
+
+def _lattice_report(
+    lattice: Lattice, span: tuple[Instant, Instant], warnings: list[str]
+) -> LatticeReport:
+    from meshd.orbits.lattice.metrics import lattice_metrics
+
+    clock = MissionClock()
+    with working("measuring the mesh") as advance:
+        measured = lattice_metrics(lattice, *span, advance)
+    return LatticeReport(lattice, span, measured, (clock.now() - clock.epoch) / SECOND, warnings)
+
+
+def build_report(
+    source: OfflineSource,
+    rules: dict[str, Any],
+    start: str | None,
+    duration: str,
+    places: Sequence[str],
+    needs_plan: bool = False,
+) -> TopologyReport | LatticeReport:
+    """Predict the contact plan of a constellation and detect its shells, for `meshd topology`.
+
+    Args:
+        source: The catalog files or the preset to analyse.
+        rules: Link rules that override those in `source`. Values of None are ignored.
+        start: The value of `--from`, or None for the epoch of the newest elements.
+        duration: The length of the period, such as "2h".
+        places: Ground stations to add.
+        needs_plan: Whether the plan is to be saved or compared, which rules out a lattice.
+
+    Raises:
+        InputError: "usage" unless `source` has exactly one of a catalog and a constellation.
+    """
+    if bool(source.catalog) == bool(source.constellation):
+        raise InputError("usage", "give files of elements, or --constellation with a preset")
+    chosen = rules_of(source.link or ()) | {k: v for k, v in rules.items() if v is not None}
+    chosen = with_user_functions(chosen)
+    loaded = source.load(chosen.get("rules", SKY_RULES))
+    sky = loaded.sky.with_stations((*loaded.sky.stations, *load_stations(places)))
+    begin = _start(sky, start)
+    policy = policy_with(sky, chosen)
+    if policy.isl == "lattice":
+        if needs_plan:
+            message = "--save and --against need a contact plan, and a lattice has none: omit them"
+            raise InputError("usage", message)
+        span = begin, begin + links_span(duration)
+        return _lattice_report(_lattice(sky, policy), span, loaded.warnings(begin))
+    clock = MissionClock()
+    plan = _build(sky, policy, begin, begin + links_span(duration))
+    loaded = loaded.during(begin, plan.end)
+    structure = structure_of(mean_elements(sky.during(begin, begin + 1).satellites, begin))
+    return TopologyReport(
+        source=source,
+        sky=sky,
+        structure=structure,
+        policy=policy,
+        plan=plan,
+        seconds=(clock.now() - clock.epoch) / SECOND,
+        warnings=loaded.warnings(begin),
+        refused=[asdict(item) for item in loaded.refused],
+        packed=encode_plan(plan),
+    )
+
+
+def _start(sky: Sky, text: str | None) -> Instant:
+    """Parse `--from`, defaulting to the newest elements' epoch rounded down to a minute."""
+    now = MissionClock().now()
+    if text is not None:
+        return parse_time(text, now)
+    epochs = sky.satellites.epochs()
+    newest = now if epochs is None else int(epochs.max())
+    return newest - newest % MINUTE

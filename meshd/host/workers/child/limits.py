@@ -1,0 +1,147 @@
+"""Sets the resource limits and the environment of a worker and of the programs that it runs."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import os
+import resource
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from meshd.base.telemetry import telemetry_environment
+from meshd.core import RunShard
+from protocols.types import SECOND
+
+FILES_MAX = 10_240
+"""Maximum number of files that one process of a command may have open. macOS allows no more."""
+
+_FILES_HEADROOM = 4 if sys.platform == "linux" else 1
+"""Ratio of a command's RLIMIT_NOFILE to `FILES_MAX`.
+
+A process that passes `FILES_MAX` between two samples is thus refused nothing.
+"""
+
+_CPU_MARGIN_S = 60
+"""Time by which a busy daemon may be late in killing a command, before its CPU time runs out."""
+
+_NICE = 10
+"""The increment to a worker's nice value, which gives the daemon priority for the CPU."""
+
+_PR_SET_CHILD_SUBREAPER = 36
+"""The `prctl` option that makes a process adopt its orphaned descendants (linux/prctl.h)."""
+
+_STATUS = Path("/proc/self/status")
+"""The Linux file from which a process reads the size of its own data segment."""
+
+_NO_MEMORY = (
+    "memoryerror",
+    "bad_alloc",
+    "bad allocation",
+    "cannot allocate memory",
+    "failed to allocate memory",
+    "memory allocation of",
+    "memory exhausted",
+    "out of memory",
+)
+"""Phrases, in lower case, that programs and libraries print when an allocation fails."""
+
+
+def prepare_process() -> None:
+    """Lower this process's CPU priority and disable its core dumps.
+
+    On Linux, also make it a preferred victim of the OOM killer, and a subreaper that adopts
+    orphaned descendants, so that a command cannot leave processes behind.
+    """
+    os.nice(_NICE)
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+        with contextlib.suppress(OSError):
+            Path("/proc/self/oom_score_adj").write_text("500")
+
+
+def environment(folder: Path) -> dict[str, str]:
+    """Return the environment of a worker or a command whose files are in `folder`.
+
+    The daemon's environment may hold secrets, so only its telemetry settings are passed on.
+    """
+    homebrew = "/opt/homebrew/bin:" if sys.platform == "darwin" else ""
+    return {
+        "PATH": f"{homebrew}/usr/local/bin:/usr/bin:/bin",
+        "LANG": "C.UTF-8",
+        "HOME": str(folder),
+        "TMPDIR": str(folder),
+        **telemetry_environment(),
+    }
+
+
+@contextmanager
+def memory(size: int) -> Iterator[None]:
+    """Limit this process to allocating `size` more bytes while the context is active.
+
+    The limit is RLIMIT_DATA, which since Linux 4.7 counts private writable memory (getrlimit(2)).
+    RLIMIT_AS would also count reserved address space. On other systems this does nothing, and only
+    the pool's check of resident memory applies.
+    """
+    held = _data_bytes()
+    if held is None:
+        yield
+        return
+    before, hard = resource.getrlimit(resource.RLIMIT_DATA)
+    soft = held + size
+    resource.setrlimit(resource.RLIMIT_DATA, (soft if hard < 0 else min(soft, hard), hard))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_DATA, (before, hard))
+
+
+def open_files_max() -> int:
+    """Return the open-file limit of a command: `FILES_MAX`, or the system's limit if lower."""
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    return FILES_MAX if hard < 0 else min(FILES_MAX, hard)
+
+
+def for_command(shard: RunShard) -> dict[int, int]:
+    """Return the rlimits for a shard's command, which its subprocesses inherit.
+
+    No process can use up its CPU time within the wall-clock limit, so that rlimit only stops one
+    that has outlived its worker. Memory and files are limited by `watch.py`. The number of
+    processes is not limited, because RLIMIT_NPROC counts all of the user's processes, including
+    the daemon.
+    """
+    cores = os.cpu_count() or 1
+    return {
+        resource.RLIMIT_CPU: (shard.wall_ns // SECOND + _CPU_MARGIN_S) * cores,
+        resource.RLIMIT_NOFILE: FILES_MAX * _FILES_HEADROOM,
+    }
+
+
+def apply(rlimits: dict[int, int]) -> None:
+    """Set this process's soft and hard rlimits, capping each at the current hard limit."""
+    for name, value in rlimits.items():
+        hard = resource.getrlimit(name)[1]
+        value = value if hard < 0 else min(value, hard)
+        resource.setrlimit(name, (value, value))
+
+
+def out_of_memory(size: int) -> tuple[str, str]:
+    """Return the error code and message for a shard that needs more than `size` bytes."""
+    return "memory-limit", f"it needs more memory than its limit of memory_mb = {size >> 20}"
+
+
+def is_out_of_memory(text: str) -> bool:
+    """Return whether a program's error output mentions a failed memory allocation."""
+    lower = text.lower()
+    return any(sign in lower for sign in _NO_MEMORY)
+
+
+def _data_bytes() -> int | None:
+    """Return the memory that counts towards this process's RLIMIT_DATA, or None if unknown."""
+    if sys.platform != "linux":
+        return None
+    kilobytes = _STATUS.read_bytes().partition(b"VmData:")[2].partition(b"kB")[0]
+    return int(kilobytes) * 1024 if kilobytes else None

@@ -1,0 +1,224 @@
+"""The entry point of a worker process, which the pool starts and kills.
+
+The worker reads assignments from stdin, runs their shards one at a time, and replies on stdout (see
+`meshd/host/workers/pipe.py`). The pool enforces the wall-clock limit, and `watch.py` most others.
+"""
+
+from __future__ import annotations
+
+import os
+import queue
+import shutil
+import socket
+import sys
+import threading
+import time
+from contextlib import nullcontext, suppress
+from dataclasses import replace
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO
+
+import msgspec
+from msgspec import UNSET
+
+from meshd.core import RunShard, ShardFinished
+from meshd.host.workers.child import command, limits
+from meshd.host.workers.child.out_files import names_in_work, pack_out_files, report_stray_files
+from meshd.host.workers.child.run_folder import RUN_FOLDER, RunFolder
+from meshd.host.workers.child.shard_blobs import ShardBlobs
+from meshd.host.workers.child.staging import run_staged
+from meshd.host.workers.child.watch import FileWatch
+from meshd.host.workers.pipe import (
+    BROKER_OPTION,
+    COMMANDS_OPTION,
+    READY,
+    Assignment,
+    encode_message,
+    read_assignments,
+)
+from meshd.host.workers.sandbox.opened import DaemonFiles
+from protocols.bounds import PUSHED_BYTES_MAX
+from protocols.errors import MeshError
+from protocols.jobspec import CPU
+
+if TYPE_CHECKING:
+    from wasmtime import Module
+    from wasmtime.component import Component
+
+    from meshd.host.workers.child.onnx import OnnxRunner
+    from meshd.host.workers.child.wasm import WasmRunner
+
+MESSAGE_CHARS_MAX = 1000
+"""Maximum length of a failed shard's error message. A longer message keeps only its end."""
+
+
+def main() -> None:
+    """Report readiness, then run assignments until stdin is closed."""
+    limits.prepare_process()
+    # Reply on a copy of stdout and send descriptor 1 to stderr, so prints cannot corrupt replies.
+    stdout = os.fdopen(os.dup(1), "wb")
+    os.dup2(2, 1)
+    is_confined = sys.argv[1:2] == [BROKER_OPTION]
+    files = DaemonFiles(socket.socket(fileno=int(sys.argv[2])) if is_confined else None)
+    worker = Worker(Path.cwd(), files)
+    worker.clear_leftovers()
+    if COMMANDS_OPTION not in sys.argv:
+        worker.load_runtimes()
+    assignments: queue.SimpleQueue[Assignment] = queue.SimpleQueue()
+    _send(stdout, ShardFinished("", READY))
+    threading.Thread(target=_read_stdin, args=(assignments,), daemon=True).start()
+    while True:
+        task = assignments.get()
+        _send(stdout, run_staged(worker.run, task, files) if is_confined else worker.run(task))
+
+
+def _send(stdout: BinaryIO, finished: ShardFinished) -> None:
+    stdout.write(encode_message(finished))
+    stdout.flush()
+
+
+def _read_stdin(assignments: queue.SimpleQueue[Assignment]) -> None:
+    """Queue assignments from stdin; when it closes, kill all descendants and exit at once.
+
+    A closed stdin means that the daemon has died or is stopping this worker.
+    """
+    status = 1
+    try:
+        for assignment in read_assignments(sys.stdin.buffer):
+            assignments.put(assignment)
+        status = 0
+    except msgspec.DecodeError as error:
+        sys.stderr.write(f"an assignment cannot be read: {error}\n")
+    finally:  # exit on any error, because a worker that stops reading cannot be told to stop
+        command.kill_descendants()
+        os._exit(status)
+
+
+class Worker:
+    """Runs one shard at a time, and caches recently used models and WebAssembly modules."""
+
+    def __init__(self, scratch: Path, files: DaemonFiles) -> None:
+        self._run_folder = RunFolder(scratch / RUN_FOLDER)
+        self._files = files
+
+    def clear_leftovers(self) -> None:
+        """Remove the files that a program of a killed worker has made hard to delete."""
+        self._run_folder.clear()
+
+    def load_runtimes(self) -> None:
+        """Import onnxruntime and wasmtime now, so that no shard's limits have to cover that."""
+        _ = self._models, self._modules
+
+    @cached_property
+    def _models(self) -> OnnxRunner:
+        from meshd.host.workers.child.onnx import OnnxRunner  # a small worker forks commands faster
+
+        return OnnxRunner()
+
+    @cached_property
+    def _modules(self) -> WasmRunner:
+        from meshd.host.workers.child.wasm import WasmRunner
+
+        return WasmRunner()
+
+    def run(self, assignment: Assignment) -> ShardFinished:
+        """Run a shard and return its result, with an error code if it failed.
+
+        Any exception that escapes from here crashes the worker.
+        """
+        shard = assignment.shard
+        output = Path(assignment.output)
+        blobs = ShardBlobs(assignment.files, shard.options.parts, self._files)
+        begun = time.perf_counter_ns()
+        finished = ShardFinished(shard.run, "ok")
+        try:
+            if shard.kind == "onnx":
+                finished = self._run_model(assignment, blobs)
+            else:
+                self._run_program(assignment, blobs)
+            size = output.stat().st_size
+            data = None
+            if assignment.inline and size <= min(PUSHED_BYTES_MAX, shard.output_bytes_max):
+                data = output.read_bytes()
+                output.unlink()
+            finished = replace(finished, output_bytes=size, data=data)
+        except MeshError as error:
+            finished = ShardFinished(shard.run, error.code, error.message[-MESSAGE_CHARS_MAX:])
+        except OSError as error:  # a disk error, since malformed inputs raise MeshError
+            message = f"a worker cannot read or write: {error}"
+            finished = ShardFinished(shard.run, "store-failed", message)
+        except MemoryError:
+            finished = ShardFinished(shard.run, *limits.out_of_memory(shard.memory_bytes))
+        finished = replace(finished, wall_ns=time.perf_counter_ns() - begun)
+        self._run_folder.clear()
+        return finished
+
+    def _run_model(self, assignment: Assignment, blobs: ShardBlobs) -> ShardFinished:
+        from meshd.host.workers.child.onnx import choose_accelerators
+        from meshd.host.workers.child.sketch import sketch_of
+
+        shard = assignment.shard
+        folder = self._run_folder.folder
+        model = shard.model
+        wanted = shard.options.accelerator
+        if model is None or not shard.inputs:
+            raise MeshError("bad-input", "an onnx shard needs a model and an input")
+
+        def model_file() -> Path:
+            """Copy the model and its files to their own folder, since a model can read siblings."""
+            for path, cid in shard.files:
+                blobs.copy([cid], folder / "model" / path)
+            return blobs.copy([model], folder / "model" / f"{model}.onnx")
+
+        choices = choose_accelerators(wanted, assignment.accelerators)
+        # GPU drivers map far more than they use, so rely on the pool's check of resident memory.
+        with limits.memory(shard.memory_bytes) if choices == (CPU,) else nullcontext():
+            inputs = [blobs.whole(cid, folder) for cid in shard.inputs]
+            outputs = self._models.run((model, shard.files), model_file, inputs, choices)
+            outputs.write(Path(assignment.output), shard.output_bytes_max)
+            sketch = sketch_of(outputs.arrays) if shard.sketch else None
+        used = UNSET if wanted == CPU else outputs.accelerator
+        return ShardFinished(shard.run, "ok", sketch=sketch, accelerator=used)
+
+    def _run_program(self, assignment: Assignment, blobs: ShardBlobs) -> None:
+        """Run a command or a WebAssembly module in the run folder, and collect what it wrote."""
+        shard = assignment.shard
+        output = Path(assignment.output)
+        folder = self._run_folder
+        folder.prepare(shard, blobs)
+        prepared = names_in_work(folder)
+        files = FileWatch(shard, folder, output)
+        try:
+            if shard.kind == "command":
+                command.run(shard, folder, output, files, assignment.confinement)
+            else:
+                module = self._load_module(shard, blobs, assignment.compiled)
+                self._modules.run(module, shard, folder, output, files)
+        finally:
+            files.finish()  # a limit takes precedence over the failure that it caused
+        folder.collect(output)
+        folder.out_archive.unlink(missing_ok=True)
+        pack_out_files(folder)
+        report_stray_files(folder, prepared)
+
+    def _load_module(
+        self, shard: RunShard, blobs: ShardBlobs, compiled: str | None
+    ) -> Module | Component:
+        """Return a shard's WebAssembly module, reading its files only if it is not in memory."""
+        if shard.model is None:
+            raise MeshError("bad-module", "a wasm shard needs a module")
+        if (module := self._modules.loaded(shard)) is not None:
+            return module
+        folder = self._run_folder.folder
+        source = blobs.whole(shard.model, folder)
+        if compiled is not None and not self._files.are_visible:
+            copy = folder / "compiled"
+            with suppress(OSError), self._files.read(compiled) as code, copy.open("wb") as file:
+                shutil.copyfileobj(code, file)  # if this fails, `load` reports `UNLOADABLE`
+            compiled = str(copy)
+        return self._modules.load(shard, source, compiled)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,12 @@
+"""Imports onnxruntime with its telemetry turned off. No other module imports it directly."""
+
+from __future__ import annotations
+
+from meshd.base.telemetry import disable_telemetry
+
+disable_telemetry()
+
+import onnxruntime  # noqa: E402 - it reads the opt-out variable as it loads
+from onnxruntime.capi import onnxruntime_pybind11_state as bindings  # noqa: E402
+
+__all__ = ["bindings", "onnxruntime"]

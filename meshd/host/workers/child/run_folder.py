@@ -1,0 +1,191 @@
+"""Manages the folder in which a command or WebAssembly shard runs: its inputs and results."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import stat
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from meshd.core import RunShard
+from meshd.host.adapters.folder_archive import unpack
+from meshd.host.workers.child.shard_blobs import ShardBlobs
+
+RUN_FOLDER = "run"
+"""Name of the folder, inside a worker's scratch folder, that holds the current shard's files."""
+
+STDERR_FILE = "said"
+"""Name of the file, in a worker's scratch folder, that captures the program's stderr.
+
+The pool reads the file as it grows.
+"""
+
+RESERVED_NAMES = ("in", "files", "out")
+"""The subfolders that meshd creates in every program's working directory."""
+
+_PROGRAM_HEADS = (b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
+"""The magic bytes of executable files: `#!` scripts, and ELF and Mach-O binaries."""
+
+_COPIED_BYTES_MAX = 256 << 20
+"""Size above which a job's file is hard-linked into the working directory instead of copied."""
+
+_TAIL_BYTES = 2000
+"""Maximum number of bytes from the end of a program's stderr that an error message quotes."""
+
+_END_BYTES = 65_536
+"""Number of bytes at each end of a program's stderr that are searched for signs of a limit."""
+
+_TAIL_LINES = 5
+"""Maximum number of lines from the end of a program's stderr that an error message quotes."""
+
+
+@dataclass(frozen=True)
+class RunFolder:
+    """The files of one run of a program. Its working directory, `work`, has this layout:
+
+    - `in/0`, `in/1`, ...: the inputs.
+    - `in/state`: the checkpoint to resume from.
+    - `files/`: the job's files. A command also finds them at their own relative paths.
+    - `out/result`: the output, if the program writes it here instead of to stdout.
+    - `out/state`: the program's latest checkpoint, which it must replace atomically.
+    - `out/`: any other files to return with the output.
+    """
+
+    folder: Path
+
+    @cached_property
+    def work(self) -> Path:
+        return self.folder / "work"
+
+    @cached_property
+    def stdin(self) -> Path:
+        """The file that is the program's stdin: all of its inputs, concatenated."""
+        return self.folder / "stdin"
+
+    @cached_property
+    def stderr(self) -> Path:
+        """The file that captures the program's stderr.
+
+        It is outside the run folder, because the pool reads it after that folder has been cleared.
+        """
+        return self.folder.with_name(STDERR_FILE)
+
+    @cached_property
+    def out_archive(self) -> Path:
+        """The archive of the program's other files in `out/`, which the pool takes after a run."""
+        return self.folder.with_name("out.tar")
+
+    @cached_property
+    def state(self) -> Path:
+        """The path at which the running program saves its checkpoint."""
+        return self.work / "out" / "state"
+
+    @cached_property
+    def result(self) -> Path:
+        """The path at which the program may write its output instead of to stdout."""
+        return self.work / "out" / "result"
+
+    def prepare(self, shard: RunShard, blobs: ShardBlobs) -> None:
+        """Copy the shard's inputs, checkpoint and files here, so the program may modify them."""
+        for name in RESERVED_NAMES:
+            if not os.access(f"{self.work}/{name}", os.F_OK):
+                self.work.mkdir(mode=0o700, parents=True, exist_ok=True)
+                (self.work / name).mkdir(mode=0o700)
+        if shard.inputs or shard.kind == "command":
+            blobs.copy(shard.inputs, self.stdin)
+        if len(shard.inputs) == 1:
+            _duplicate(self.stdin, self.work / "in" / "0")
+        else:
+            for number, cid in enumerate(shard.inputs):
+                blobs.copy([cid], self.work / "in" / str(number))
+        if shard.state is not None:
+            blobs.copy([shard.state], self.work / "in" / "state")
+        for path, cid in shard.files:
+            if path in shard.options.archives:
+                self._unpack(blobs.whole(cid, self.folder), is_command=shard.kind == "command")
+                continue
+            file = blobs.copy([cid], self.work / "files" / path)
+            if shard.kind != "command":
+                continue
+            if is_program(file):
+                file.chmod(0o755)
+            if path.partition("/")[0] not in RESERVED_NAMES:
+                _duplicate(file, self.work / path)
+
+    def _unpack(self, archive: Path, *, is_command: bool) -> None:
+        """Unpack an archive of the job's files into `files/` and, for a command, beside it too."""
+        for target in (self.work / "files", *[self.work] * is_command):
+            with archive.open("rb") as source:
+                unpack(source, target, bytes_max=archive.stat().st_size)
+
+    def clear(self) -> None:
+        """Delete the run's files. The standard folders stay, since removing one can take 4 ms."""
+        try:
+            _clear(str(self.folder), {"work": {name: {} for name in RESERVED_NAMES}})
+        except (OSError, RecursionError):
+            # Links that stayed in place could redirect the files of the next run.
+            with contextlib.suppress(OSError):
+                self.folder.rename(self.folder.with_name(f"undeletable-{os.urandom(8).hex()}"))
+
+    def collect(self, target: Path) -> None:
+        """Copy `out/result`, if it is a regular file, over the program's stdout in `target`."""
+        result = self.result
+        # A symbolic link could lead outside the folder.
+        if result.is_file() and not result.is_symlink() and not result.parent.is_symlink():
+            shutil.copyfile(result, target, follow_symlinks=False)
+
+    def stderr_ends(self) -> bytes:
+        """Return the program's stderr, without its middle if it is long."""
+        try:
+            with self.stderr.open("rb") as file:
+                head = file.read(_END_BYTES)
+                file.seek(max(len(head), os.fstat(file.fileno()).st_size - _END_BYTES))
+                return head + file.read(_END_BYTES)
+        except FileNotFoundError:  # the program did not start
+            return b""
+
+    def stderr_tail(self) -> str:
+        """Return the last lines of stderr prefixed with ": " for an error message, or ""."""
+        with self.stderr.open("rb") as file:
+            file.seek(max(0, self.stderr.stat().st_size - _TAIL_BYTES))
+            lines = file.read().decode("utf-8", "replace").strip().splitlines()
+        return ": " + "\n".join(lines[-_TAIL_LINES:]) if lines else ""
+
+
+def _clear(folder: str, kept: dict[str, Any]) -> None:
+    """Empty `folder`, keeping the tree of subfolders in `kept` unless their modes have changed."""
+    for entry in list(os.scandir(folder)):
+        mode = entry.stat(follow_symlinks=False).st_mode
+        if entry.name in kept and mode & ~stat.S_ISGID == stat.S_IFDIR | 0o700:
+            _clear(entry.path, kept[entry.name])
+        elif stat.S_ISDIR(mode):
+            Path(entry).chmod(0o700)
+            _clear(entry.path, {})
+            Path(entry).rmdir()
+        else:
+            Path(entry).unlink()
+
+
+def is_program(path: Path) -> bool:
+    """Return whether a file starts like a script or binary that the kernel can execute.
+
+    The content decides because jobs carry no file modes, which release 0.1.0 would reject.
+    """
+    with path.open("rb") as file:
+        return file.read(4).startswith(_PROGRAM_HEADS)
+
+
+def _duplicate(file: Path, target: Path) -> None:
+    """Copy `file` to `target`, or hard-link it if it is too large to copy quickly.
+
+    A real copy lets a command such as `sort files/x > x` work.
+    """
+    target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if file.stat().st_size > _COPIED_BYTES_MAX:
+        target.hardlink_to(file)
+    else:
+        shutil.copy(file, target)

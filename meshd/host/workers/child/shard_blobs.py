@@ -1,0 +1,39 @@
+"""Gives a worker a shard's blobs as files, reassembling large files from their parts."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from meshd.host.workers.sandbox.opened import DaemonFiles
+from protocols.jobspec import Parts
+from protocols.types import Cid
+
+
+@dataclass(frozen=True, slots=True)
+class ShardBlobs:
+    """The paths of a shard's blobs, and the list of parts of each file that was split."""
+
+    paths: Mapping[Cid, str]
+    parts: Parts
+    files: DaemonFiles
+
+    def copy(self, cids: Iterable[Cid], target: Path) -> Path:
+        """Concatenate the files with these CIDs into `target`, and return `target`."""
+        target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with target.open("wb") as joined:
+            for part in (part for cid in cids for part in self.parts.get(cid, (cid,))):
+                with self.files.read(self.paths[part]) as source:
+                    shutil.copyfileobj(source, joined)
+        return target
+
+    def whole(self, cid: Cid, folder: Path) -> Path:
+        """Return a path from which the complete file can be read; the caller must not modify it.
+
+        This is the blob store's own file. If the file is split, or the sandbox hides the store, it
+        is a copy in `folder`.
+        """
+        is_usable = self.files.are_visible and cid not in self.parts
+        return Path(self.paths[cid]) if is_usable else self.copy([cid], folder / cid)

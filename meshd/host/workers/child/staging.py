@@ -1,0 +1,33 @@
+"""Runs a shard in a confined worker, which can write only to its own folder."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+from meshd.core import ShardFinished
+from meshd.host.workers.pipe import Assignment
+from meshd.host.workers.sandbox.opened import DaemonFiles
+
+STAGED_OUTPUT = "output"
+"""Name of the file, in a confined worker's folder, that receives a shard's output at first."""
+
+
+def run_staged(
+    run: Callable[[Assignment], ShardFinished], assignment: Assignment, files: DaemonFiles
+) -> ShardFinished:
+    """Run a shard with its output in the working directory, then copy that to the daemon's file."""
+    staged = Path.cwd() / STAGED_OUTPUT
+    staged.unlink(missing_ok=True)
+    finished = run(assignment._replace(output=str(staged)))
+    try:
+        if finished.code == "ok" and finished.data is None:
+            with staged.open("rb") as source, files.write(assignment.output) as target:
+                shutil.copyfileobj(source, target)
+    except OSError as error:
+        message = f"a worker cannot read or write: {error}"
+        finished = ShardFinished(finished.run, "store-failed", message, wall_ns=finished.wall_ns)
+    if finished.data is None and not assignment.shard.options.live_output:  # the pool reads that
+        staged.unlink(missing_ok=True)
+    return finished

@@ -1,0 +1,185 @@
+"""Enforces a program's limits on memory, output, scratch space and open files, in its worker.
+
+The limits are enforced by sampling, and a program that exceeds one is killed as a whole. An rlimit
+would make one write or one allocation fail instead. A shell script carries on after that, and ends
+with exit code 0 and half of its answer.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import stat
+import time
+from collections.abc import Collection
+from pathlib import Path
+
+from meshd.core import RunShard
+from meshd.host.workers.child import limits
+from meshd.host.workers.child.process_tree import (
+    open_files,
+    proportional_bytes,
+    resident_bytes,
+    written_bytes,
+)
+from meshd.host.workers.child.run_folder import RunFolder
+from protocols.errors import MeshError
+from protocols.jobspec import SCRATCH_MB
+
+SAMPLE_S = 0.05
+"""Interval between two samples of a running program's memory and output."""
+
+SCRATCH_BYTES_PER_FILE = 16_384
+"""Amount of scratch space for which a program may create one file or folder, as in ext4."""
+
+_FILES_MIN = 1_000
+"""Number of files and folders that a program may create however small its scratch space is."""
+
+_FILES_SAMPLE_S = 0.2
+"""Minimum interval between two measurements of a running program's files."""
+
+_REST = 20
+"""Ratio of the pause after a costly measurement to the CPU time that the measurement took."""
+
+_FULL_BYTES = 1 << 20
+"""Free space below which a disk counts as full."""
+
+
+class FileWatch:
+    """Checks the output, scratch space and open files of one run of a command or a module.
+
+    Create it after the run folder has been prepared, because the files that came with the job do
+    not count. Scratch space holds everything else in the working directory, and standard error.
+    """
+
+    def __init__(self, shard: RunShard, folder: RunFolder, stdout: Path) -> None:
+        self._shard = shard
+        self._folder = folder
+        self._stdout = stdout
+        default = max(SCRATCH_MB << 20, shard.output_bytes_max + shard.memory_bytes)
+        self._bytes_max = shard.scratch_bytes_max or default
+        self._given = _disk_usage(folder.work)
+        self._written_before = written_bytes()
+        self._was_short_of_descriptors = False
+        self._due = 0.0
+
+    def sample(self, pids: Collection[int] = ()) -> None:
+        """Check a running program, whose processes are `pids`. Call this every `SAMPLE_S`.
+
+        Raises:
+            MeshError: "output-limit", "scratch-limit" or "open-files-limit".
+        """
+        self._check_output()
+        if time.monotonic() < self._due:
+            return
+        begun = time.thread_time()
+        descriptors, unnamed_bytes = open_files(pids)
+        if descriptors >= limits.open_files_max():
+            raise _too_many_open_files()
+        self._was_short_of_descriptors |= 2 * descriptors >= limits.open_files_max()
+        self._check_scratch(unnamed_bytes)
+        self._due = time.monotonic() + max(_FILES_SAMPLE_S, _REST * (time.thread_time() - begun))
+
+    def finish(self) -> None:
+        """Check a program that has ended, whatever its exit code, and raise as `sample` does.
+
+        Only the kernel can refuse a descriptor or a disk block. If that happened between two
+        samples, the error's text is in the program's stderr. The text alone proves nothing, since
+        it may be a line of a log. It counts only if a process was seen with half of the permitted
+        descriptors, or if the program wrote enough to fill the space that is free now.
+        """
+        self._check_output()
+        self._check_scratch(0)
+        errors = self._folder.stderr_ends().lower()
+        if self._was_short_of_descriptors and b"too many open files" in errors:
+            raise _too_many_open_files()
+        if b"no space left on device" in errors:
+            self._check_disk(written_bytes() - self._written_before + _FULL_BYTES)
+
+    def _check_output(self) -> None:
+        size_max = self._shard.output_bytes_max
+        if max(_size(self._stdout), _size(self._folder.result)) > size_max:
+            limit = f"{size_max} bytes (output_mb = {size_max >> 20})"
+            raise MeshError("output-limit", f"its output is larger than its limit of {limit}")
+
+    def _check_scratch(self, unnamed_bytes: int) -> None:
+        files, size = _disk_usage(self._folder.work)
+        size += unnamed_bytes + _size(self._folder.stderr) - self._given[1]
+        limit = f"scratch_mb = {self._bytes_max >> 20}"
+        if size > self._bytes_max:
+            raise MeshError("scratch-limit", f"its files take more space than its limit of {limit}")
+        files_max = max(_FILES_MIN, self._bytes_max // SCRATCH_BYTES_PER_FILE)
+        if files - self._given[0] > files_max:
+            message = f"it created more than the {files_max} files that {limit} allows"
+            raise MeshError("scratch-limit", message)
+        if size > 0:
+            self._check_disk(_FULL_BYTES)
+
+    def _check_disk(self, needed_bytes: int) -> None:
+        if shutil.disk_usage(self._folder.folder).free < needed_bytes:
+            message = "the disk that holds the node's scratch space is full"
+            raise MeshError("scratch-limit", f"{message}; free some space, or set its TMPDIR")
+
+
+class MemoryWatch:
+    """Checks the resident memory of a command's processes, counting each shared page once."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self._due = 0.0
+        self._was_above = False
+
+    def sample(self, pids: Collection[int]) -> None:
+        """Raise MeshError "memory-limit" if the processes together hold more than the limit."""
+        resident = [resident_bytes(pid) for pid in pids]
+        if sum(resident) <= self._bytes_max:
+            self._was_above = False
+            return
+        self.check_process(max(resident))
+        if time.monotonic() < self._due:
+            return
+        begun = time.thread_time()
+        is_above = sum(map(proportional_bytes, pids)) > self._bytes_max
+        # One reading is not enough: between vfork and exec, two processes report the same pages.
+        if is_above and self._was_above:
+            raise MeshError(*limits.out_of_memory(self._bytes_max))
+        self._was_above = is_above
+        self._due = 0.0 if is_above else time.monotonic() + _REST * (time.thread_time() - begun)
+
+    def check_process(self, size: int) -> None:
+        """Raise MeshError "memory-limit" if one process that held `size` bytes broke the limit."""
+        if size > self._bytes_max:
+            raise MeshError(*limits.out_of_memory(self._bytes_max))
+
+
+def _too_many_open_files() -> MeshError:
+    message = f"a process reached the limit of {limits.open_files_max()} open files"
+    return MeshError("open-files-limit", f"{message} (Too many open files)")
+
+
+def _disk_usage(root: Path) -> tuple[int, int]:
+    """Return the number of files and folders below `root`, and the disk space of the files."""
+    count = 0
+    sizes: dict[int, int] = {}  # keyed by inode, so that hard links count once
+    folders = [str(root)]
+    while folders:
+        entries: list[os.DirEntry[str]] = []
+        with contextlib.suppress(OSError):  # the program has removed the folder
+            entries = list(os.scandir(folders.pop()))
+        count += len(entries)
+        for entry in entries:
+            with contextlib.suppress(OSError):
+                status = entry.stat(follow_symlinks=False)
+                if stat.S_ISDIR(status.st_mode):
+                    folders.append(entry.path)
+                else:
+                    sizes[status.st_ino] = status.st_blocks * 512
+    return count, sum(sizes.values())
+
+
+def _size(path: Path) -> int:
+    try:
+        return path.lstat().st_size
+    except OSError:
+        return 0

@@ -1,0 +1,103 @@
+"""Messages between the pool and a worker process, sent over the worker's stdin and stdout.
+
+The pool writes one `Assignment` at a time to stdin, and the worker replies to each with one
+`ShardFinished` on stdout. Both are msgpack with a four-byte big-endian length prefix. The worker's
+first message has the code `READY` and means that its libraries are loaded.
+
+Workers import this module, so it must not import trio or libp2p.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from typing import BinaryIO, NamedTuple
+
+import msgspec
+
+from meshd.core import RunShard, ShardFinished
+from meshd.host.workers.sandbox.confinement import Confinement
+from protocols.errors import MeshError
+from protocols.types import Cid
+
+READY = "ready"
+"""The code of a worker's first message, which reports that the worker has finished starting."""
+
+COMMANDS_OPTION = "--commands"
+"""The option of a worker that runs only commands, and so loads no runtime."""
+
+BROKER_OPTION = "--broker"
+"""The option that gives a confined worker the descriptor of its socket to the file broker."""
+
+UNLOADABLE = "unloadable"
+"""The code with which a worker reports that it cannot load a module's cached machine code."""
+
+BAD_MODULE_STATUS = 3
+"""The exit status with which the WebAssembly compiler reports an invalid module."""
+
+ANSWER_BYTES_MAX = 64 * 1024
+"""Maximum encoded size of a worker's reply. A longer reply is treated as a crash."""
+
+_LENGTH = struct.Struct(">I")
+"""The length prefix of a message on the pipe: four bytes, big-endian."""
+
+
+class Assignment(NamedTuple):
+    """The pool's request that a worker run a shard, with the paths to read and write."""
+
+    shard: RunShard
+    files: dict[Cid, str]
+    """The path of each blob that the shard needs, keyed by CID."""
+    output: str
+    """The path to which the worker writes the shard's output."""
+    accelerators: tuple[str, ...] = ()
+    """The names of the accelerators that the shard's daemon offers."""
+    inline: bool = False
+    """Whether a small output is returned in the reply instead of being left at `output`."""
+    compiled: str | None = None
+    """The path of a WebAssembly module's machine code, or None if the worker must compile it."""
+    confinement: Confinement | None = None
+    """The confinement of a command, or None if it runs without a sandbox."""
+
+
+_assignments = msgspec.msgpack.Decoder(Assignment)
+_answers = msgspec.msgpack.Decoder(ShardFinished)
+
+
+def encode_message(message: Assignment | ShardFinished) -> bytes:
+    """Encode a message as msgpack with its length prefix."""
+    data = msgspec.msgpack.encode(message)
+    return _LENGTH.pack(len(data)) + data
+
+
+def read_assignments(stdin: BinaryIO) -> Iterator[Assignment]:
+    """Yield assignments from `stdin` until the pool closes the pipe.
+
+    Raises:
+        msgspec.DecodeError: If a message is malformed.
+    """
+    while len(head := stdin.read(_LENGTH.size)) == _LENGTH.size:
+        (length,) = _LENGTH.unpack(head)
+        yield _assignments.decode(stdin.read(length))
+
+
+def take_answer(received: bytearray) -> ShardFinished | None:
+    """Remove the first reply from `received` and return it, or return None if it is incomplete.
+
+    Raises:
+        MeshError: "crashed" if the reply is too long or malformed.
+    """
+    if len(received) < _LENGTH.size:
+        return None
+    (length,) = _LENGTH.unpack_from(received)
+    end = _LENGTH.size + length
+    if length > ANSWER_BYTES_MAX:
+        raise MeshError("crashed", f"a worker's reply of {length} bytes is too long")
+    if len(received) < end:
+        return None
+    data = bytes(received[_LENGTH.size : end])
+    del received[:end]
+    try:
+        return _answers.decode(data)
+    except msgspec.DecodeError as error:
+        raise MeshError("crashed", f"a worker's reply cannot be read: {error}") from None

@@ -1,0 +1,635 @@
+"""Runs shards in a pool of worker processes and enforces their resource limits.
+
+A process has one `WorkerPool`, which the `ShardExecutor` of each daemon in that process shares. The
+pool starts its workers on demand (or in `start_all`) and reuses them. It kills and replaces a
+worker whose shard exceeds a limit. Each run ends in exactly one `ShardFinished`, with one of these
+codes:
+
+"ok", "stopped", "wall-limit", "memory-limit", "output-limit", "scratch-limit", "open-files-limit",
+"fuel-limit", "bad-model", "bad-module", "bad-input", "unknown-import", "wasm-failed",
+"out-files-limit", "command-failed", "no-accelerator", "command-not-allowed", "blob-missing",
+"environment-failed", "executor-full" or "crashed". If the output cannot be stored, the code is
+"store-full", "store-failed" or "blob-too-large".
+
+A `_Run` tracks one run from the queue until its output is in the blob store. While a program runs,
+a `CheckpointWatcher` copies the checkpoints that it saves.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import stat
+from collections import deque
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeAlias
+
+import trio
+
+from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished, ShardLogged
+from meshd.host.adapters.blob_store import BlobStore, name_file
+from meshd.host.adapters.processes import usable_cores
+from meshd.host.workers.child.limits import out_of_memory
+from meshd.host.workers.child.run_folder import RunFolder
+from meshd.host.workers.compiled_modules import CompiledModules
+from meshd.host.workers.environments import ENVIRONMENTS_FOLDER, EnvironmentCache
+from meshd.host.workers.interpreters import own_interpreter
+from meshd.host.workers.pipe import UNLOADABLE, Assignment
+from meshd.host.workers.process import WorkerProcess
+from meshd.host.workers.pythons import NodePythons
+from meshd.host.workers.sandbox.beneath import open_beneath
+from meshd.host.workers.sandbox.peers import descends_from
+from meshd.host.workers.sandbox.policy import Sandbox
+from meshd.host.workers.scratch import jobs_folders, scratch_folder, shared_scratch_folder
+from protocols.bounds import BLOB_BYTES_MAX, PUSHED_BYTES_MAX, STDERR_CHARACTERS_MAX
+from protocols.errors import MeshError
+from protocols.types import SECOND, Cid, Duration
+
+if TYPE_CHECKING:
+    from trio_typing import TaskStatus
+
+Post: TypeAlias = Callable[[Event], None]
+InjectUpset: TypeAlias = Callable[[Path, ShardFinished], ShardFinished]
+"""A fault-injection hook that simulates a radiation upset by corrupting a shard's output file.
+
+It runs in a thread before the output is hashed, and returns the `ShardFinished` to report.
+"""
+
+QUEUE_MAX = 1024
+"""Default maximum number of shards that wait for a worker. More fail with "executor-full"."""
+
+ENDING_MAX = 16
+"""Maximum number of finished runs whose outputs are still being stored.
+
+At this limit workers wait, so a slow disk applies backpressure.
+"""
+
+STDERR_BYTES_MAX = 65_536
+"""Maximum bytes of a run's stderr, and of its live stdout, posted as `ShardLogged` events."""
+
+COMPILED_FOLDER = "compiled"
+"""Name of the folder, next to a daemon's blob store, that caches compiled WebAssembly."""
+
+_CHECK_S = 0.05
+"""Interval between checks of a model's or a module's memory, and between pauses on a hot node.
+
+The processes of a command are watched by its worker, so they cost the daemon nothing.
+"""
+_STDERR_S = 0.5
+"""Interval at which a running program's stderr is polled for new output."""
+_GRACE_S = {"wasm": 0.5}
+"""Extra time past the wall-clock limit before the pool kills a worker, by kind of shard.
+
+A worker interrupts WebAssembly itself, which avoids restarting the worker and recompiling.
+"""
+_STOPPED = ("stopped", "it was stopped on request")
+"""The code and message of a run that was stopped on request."""
+
+
+class ShardExecutor:
+    """One daemon's `ExecutorPort`, which runs its shards on a shared `WorkerPool`.
+
+    Results, logs and checkpoints are reported as events through `post`.
+    """
+
+    def __init__(
+        self,
+        pool: WorkerPool,
+        blobs: BlobStore,
+        post: Post,
+        allow_commands: bool = False,
+        inject_upset: InjectUpset | None = None,
+        accelerators: tuple[str, ...] = (),
+        pythons: NodePythons | None = None,
+    ) -> None:
+        self.pool = pool
+        self.pythons = pythons or NodePythons(
+            own_interpreter(), EnvironmentCache(blobs.folder.with_name(ENVIRONMENTS_FOLDER))
+        )
+        self.modules = CompiledModules(
+            blobs.folder.with_name(COMPILED_FOLDER), sandbox=pool.sandbox
+        )
+        self.accelerators = accelerators
+        self.blobs = blobs
+        self.post = post
+        self.allow_commands = allow_commands
+        self.inject_upset = inject_upset
+        self._runs: dict[str, _Run] = {}
+
+    def run(self, shard: RunShard) -> None:
+        """Queue a shard. The call is ignored if the same run is already queued or running.
+
+        A forbidden command or a full queue is reported at once as a failed `ShardFinished`.
+        """
+        if shard.run in self._runs:
+            return
+        if shard.kind == "command" and not self.allow_commands:
+            message = "this daemon does not run commands; start it with --allow-command"
+            self.post(ShardFinished(shard.run, "command-not-allowed", message))
+            return
+        run = _Run(
+            shard,
+            self.blobs,
+            self.modules,
+            self.pythons,
+            self._post,
+            self._finish,
+            self.inject_upset,
+            self.accelerators,
+        )
+        if not self.pool.offer(run):
+            message = f"{self.pool.queue_max} shards are already queued"
+            self.post(ShardFinished(shard.run, "executor-full", message))
+            return
+        self._runs[shard.run] = run
+
+    def stop(self, run: str) -> None:
+        """Remove a run from the queue or kill its worker. Do nothing if the run has ended."""
+        if run in self._runs:
+            self.pool.cancel(self._runs[run])
+
+    def close(self) -> None:
+        """Stop every run without posting further events, because the daemon is shutting down."""
+        self.post = _discard
+        for run in list(self._runs):
+            self.stop(run)
+
+    def _post(self, event: Event) -> None:
+        self.post(event)  # looked up on each call, because `close` replaces it
+
+    def _finish(self, finished: ShardFinished) -> None:
+        del self._runs[finished.run]
+        self.post(finished)
+
+
+def _discard(_event: Event) -> None:
+    """Ignore an event that is posted while the daemon shuts down."""
+
+
+class WorkerPool:
+    """A fixed number of slots that run shards from a bounded FIFO queue.
+
+    Each slot has one worker process for ONNX and WebAssembly, and another for commands.
+
+    Args:
+        size: The number of slots. The default is one per usable CPU core.
+        queue_max: The maximum number of queued shards.
+        scratch: The parent of the workers' temporary folder; by default the system's.
+        busy: Returns a context manager that is held while a worker starts or runs a shard. A
+            simulation uses it to pause its clock.
+        sandbox: The sandbox of the pool's shards. By default they are not confined.
+    """
+
+    def __init__(
+        self,
+        size: int | None = None,
+        queue_max: int = QUEUE_MAX,
+        scratch: Path | None = None,
+        busy: Callable[[], AbstractContextManager[None]] = contextlib.nullcontext,
+        sandbox: Sandbox | None = None,
+    ) -> None:
+        self.sandbox = sandbox or Sandbox()
+        self.size = size or usable_cores()
+        self._busy = busy
+        self.queue_max = queue_max
+        self._scratch = scratch
+        self._queue: deque[_Run] = deque()
+        self._workers: list[WorkerProcess] = []
+        self._command_workers: list[WorkerProcess] = []
+        self._idle = trio.lowlevel.ParkingLot()
+        self._keep_started = False
+        self._started = trio.lowlevel.ParkingLot()
+        self._ending = trio.Semaphore(ENDING_MAX)
+        self._start_failure: MeshError | None = None
+
+    @property
+    def waiting(self) -> int:
+        """The number of queued shards that no worker has taken yet."""
+        return len(self._queue)
+
+    @property
+    def ready(self) -> int:
+        """The number of worker processes that are alive and have loaded their libraries."""
+        return sum(worker.alive for worker in self._workers)
+
+    def is_job(self, connection: trio.socket.SocketType) -> bool:
+        """Return whether a connection to a Unix socket comes from a job that is to be sandboxed."""
+        pids = {worker.pid for worker in (*self._workers, *self._command_workers) if worker.pid}
+        return self.sandbox.level != "off" and descends_from(connection, pids)
+
+    async def start_all(self) -> None:
+        """Start every worker for ONNX and WebAssembly now, and wait until all are ready.
+
+        Raises:
+            MeshError: "crashed" if a worker fails to start.
+        """
+        self._keep_started = True
+        self._start_failure = None
+        self._idle.unpark_all()
+        while not self._workers or self.ready < self.size:
+            await self._started.park()
+            if self._start_failure is not None:
+                raise self._start_failure
+
+    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Run queued shards until cancelled, then kill and reap all workers without posting."""
+        name = "meshd-workers"
+        root = self._scratch
+        with scratch_folder(name, root) if root else shared_scratch_folder(name) as folder:
+            self.sandbox.hide(folder, *jobs_folders())
+            try:
+                async with trio.open_nursery() as nursery:
+                    for number in range(self.size):
+                        worker = WorkerProcess(
+                            folder / f"r{number}", self.sandbox, for_commands=False
+                        )
+                        other = WorkerProcess(folder / str(number), self.sandbox, for_commands=True)
+                        self._workers.append(worker)
+                        self._command_workers.append(other)
+                        nursery.start_soon(self._serve_queue, worker, other, nursery)
+                    task_status.started()
+            finally:
+                self._workers = []
+                self._command_workers = []
+
+    def offer(self, run: _Run) -> bool:
+        """Add a run to the queue and return True, or return False if the queue is full."""
+        if len(self._queue) >= self.queue_max:
+            return False
+        self._queue.append(run)
+        self._idle.unpark()
+        return True
+
+    def cancel(self, run: _Run) -> None:
+        """Stop a run: at once if it is queued, and otherwise when its worker has been killed."""
+        run.stopped = True
+        if run in self._queue:
+            self._queue.remove(run)
+            run.finish(run.ended(*_STOPPED))
+        else:
+            run.scope.cancel()
+
+    async def _serve_queue(
+        self, runtimes: WorkerProcess, commands: WorkerProcess, nursery: trio.Nursery
+    ) -> None:
+        """Feed queued runs to one slot's workers, restarting one that dies or is unreliable."""
+        try:
+            while True:
+                if (self._keep_started or runtimes.starts) and not runtimes.alive:
+                    await self._start(runtimes)
+                if not self._queue:
+                    await self._idle.park()
+                    continue
+                run = self._queue.popleft()
+                worker = commands if run.shard.kind == "command" else runtimes
+                with contextlib.ExitStack() as cleanup:
+                    cleanup.enter_context(self._busy())
+                    cleanup.callback(run.remove_output)
+                    finished = await run.run_in(worker)
+                    is_own_memory = finished.code == "memory-limit" and run.shard.kind != "command"
+                    if is_own_memory or finished.code == "crashed":
+                        # A failed allocation can leave native libraries in an inconsistent state.
+                        await worker.kill()
+                    if finished.data is not None and run.archive is None:
+                        run.finish(run.hold_output(finished, finished.data))
+                        continue
+                    await self._ending.acquire()
+                    nursery.start_soon(self._end, run, finished, cleanup.pop_all())
+        finally:
+            await commands.kill()
+            await runtimes.kill()
+
+    async def _end(self, run: _Run, finished: ShardFinished, cleanup: contextlib.ExitStack) -> None:
+        """Store a run's output and post its result, while the worker starts its next run."""
+        with cleanup:
+            try:
+                finished = await run.store_output(finished)
+            finally:
+                self._ending.release()
+            run.finish(finished)
+
+    async def _start(self, worker: WorkerProcess) -> None:
+        try:
+            with self._busy():
+                await worker.start()
+        except (MeshError, OSError) as error:
+            # The next shard retries the start, and reports the error if that fails too.
+            self._start_failure = _worker_failure(error)
+        self._started.unpark_all()
+
+
+def _worker_failure(error: MeshError | OSError) -> MeshError:
+    """Convert an OSError, such as running out of file descriptors, to a "crashed" MeshError.
+
+    A MeshError is returned unchanged.
+    """
+    if isinstance(error, MeshError):
+        return error
+    return MeshError("crashed", f"the operating system cannot run a worker: {error}")
+
+
+@dataclass(slots=True, eq=False)
+class _Run:
+    """The state of one run of a shard, from the queue until its output is stored."""
+
+    shard: RunShard
+    blobs: BlobStore
+    modules: CompiledModules
+    pythons: NodePythons
+    post: Post
+    finish: Callable[[ShardFinished], None]
+    inject_upset: InjectUpset | None = None
+    accelerators: tuple[str, ...] = ()
+    stopped: bool = False
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    """The cancel scope of the current wait for the worker; cancelling it forces a check."""
+    output: Path | None = None
+    """The temporary path of the output until it is moved into the blob store."""
+    archive: Path | None = None
+    """The temporary path of the archive of the program's other files, if it left any."""
+    stderr_bytes: int = 0
+    """The number of bytes of the program's stderr that have been posted."""
+    stdout_bytes: int = 0
+    """The number of bytes of the program's live stdout that have been posted."""
+
+    def ended(self, code: str, message: str, wall_ns: Duration = 0) -> ShardFinished:
+        """Return a `ShardFinished` for this run with the given code and no output."""
+        return ShardFinished(self.shard.run, code, message, wall_ns=wall_ns)
+
+    async def run_in(self, worker: WorkerProcess) -> ShardFinished:
+        """Run the shard in `worker` and return its result, without storing the output."""
+        names = tuple(dict.fromkeys(self.shard.cids))
+        try:
+            await worker.start()
+            if not self.blobs.are_on_disk(names):
+                await trio.to_thread.run_sync(self.blobs.flush)
+            self.output = self.blobs.fresh_path()
+            is_plain = self.inject_upset is None and not self.shard.options.live_output
+            with self.blobs.using(*names) as paths:
+                files = dict(zip(names, map(str, paths), strict=True))
+                task = Assignment(self.shard, files, str(self.output), self.accelerators, is_plain)
+                finished = await self._assign(worker, task)
+            if finished.code != "ok" or self.shard.kind == "onnx":
+                return finished
+            return await self._take_archive(worker.run_folder.out_archive, finished)
+        except (MeshError, OSError) as error:
+            failure = _worker_failure(error)
+            return self.ended(failure.code, failure.message)
+
+    async def _assign(self, worker: WorkerProcess, task: Assignment) -> ShardFinished:
+        """Give the worker its task and return the reply.
+
+        WebAssembly is compiled first, so the time and memory for that are not the shard's.
+        """
+        shard = self.shard
+        if shard.kind == "command" and shard.options.python:
+            return await self._assign_python(worker, task)
+        if shard.kind == "wasm" and shard.model is not None:
+            cids = shard.options.parts.get(shard.model, (shard.model,))
+            parts = [Path(task.files[cid]) for cid in cids]
+            for _ in range(2):  # the second attempt replaces cached code that cannot be loaded
+                compiled = None
+                with trio.CancelScope() as self.scope:
+                    if not self.stopped:
+                        compiled = await self.modules.get(
+                            shard.model, parts, counted=shard.fuel > 0
+                        )
+                if self.stopped:
+                    return self.ended(*_STOPPED)
+                if compiled is None:
+                    break
+                await worker.send(task._replace(compiled=str(compiled)))
+                finished = await self._watch(worker)
+                if finished.code != UNLOADABLE:
+                    return finished
+                self.modules.discard(compiled)
+        await worker.send(task)
+        return await self._watch(worker)
+
+    async def _assign_python(self, worker: WorkerProcess, task: Assignment) -> ShardFinished:
+        """Run a command with the Python that it requires, building its environment if necessary."""
+        async with contextlib.AsyncExitStack() as in_use:
+            with trio.CancelScope() as self.scope:
+                if not self.stopped:
+                    prepared = self.pythons.prepared(self.shard, task.files)
+                    shard, exposed = await in_use.enter_async_context(prepared)
+            if self.stopped:
+                return self.ended(*_STOPPED)
+            await worker.send(task._replace(shard=shard), exposed)
+            return await self._watch(worker)
+
+    async def _take_archive(self, packed: Path, finished: ShardFinished) -> ShardFinished:
+        """Move the archive of a program's files, if any, out of the reach of the next program."""
+        if os.access(packed, os.F_OK):
+            self.archive = self.blobs.fresh_path()
+            try:
+                await trio.to_thread.run_sync(_move_by_copy, packed, self.archive)
+            except OSError as error:
+                return self.ended("store-failed", f"cannot store the files in out/: {error}")
+        return replace(finished, out_files=())
+
+    async def _watch(self, worker: WorkerProcess) -> ShardFinished:
+        """Wait for the worker's reply, while enforcing limits and posting logs and checkpoints.
+
+        If the run is stopped or exceeds a limit, kill the worker and return the reason instead.
+        """
+        shard = self.shard
+        begun = trio.current_time()
+        deadline = begun + shard.wall_ns / SECOND + _GRACE_S.get(shard.kind, 0.0)
+        checkpoints = CheckpointWatcher(shard, self.blobs, self.post, begun)
+        stderr_due = begun + _CHECK_S
+        while True:
+            now = trio.current_time()
+            if shard.checkpoint_ns:
+                await checkpoints.poll(worker.run_folder, now)
+            if now >= stderr_due:
+                self._post_logs(worker)
+                stderr_due = now + _STDERR_S
+            reason = await self._reason_to_kill(worker, now, begun, deadline)
+            if reason is not None:
+                self._post_logs(worker)
+                await worker.kill()
+                return self.ended(*reason, wall_ns=round((now - begun) * SECOND))
+            is_quiet = shard.kind == "command" and shard.speed >= 1
+            self.scope = trio.CancelScope(
+                deadline=min(deadline, stderr_due if is_quiet else trio.current_time() + _CHECK_S)
+            )
+            with self.scope:
+                finished = await worker.receive()
+            if not self.scope.cancelled_caught:
+                self._post_logs(worker)
+                return finished
+            if shard.speed < 1 and not self.stopped:
+                await worker.throttle(_CHECK_S * (1 / shard.speed - 1))
+
+    async def _reason_to_kill(
+        self, worker: WorkerProcess, now: float, begun: float, deadline: float
+    ) -> tuple[str, str] | None:
+        """Return a code and message if the run was stopped or exceeds a limit, or else None."""
+        shard = self.shard
+        is_measured = shard.kind != "command" and now >= begun + _CHECK_S / 2
+        if is_measured and await trio.to_thread.run_sync(worker.used_bytes) > shard.memory_bytes:
+            return out_of_memory(shard.memory_bytes)
+        if self.stopped:
+            return _STOPPED
+        if now >= deadline:
+            return "wall-limit", f"it was killed at its limit of {shard.wall_ns / SECOND:g} s"
+        return None
+
+    def _post_logs(self, worker: WorkerProcess) -> None:
+        """Post the program's new stderr and live stdout, up to `STDERR_BYTES_MAX` of each."""
+        if self.shard.options.live_output and self.output is not None:
+            self._post_stdout(worker, self.output)
+        while self.stderr_bytes < STDERR_BYTES_MAX:
+            data = worker.stderr(self.stderr_bytes, STDERR_CHARACTERS_MAX)
+            if not data:
+                return
+            self.stderr_bytes += len(data)
+            full = self.stderr_bytes >= STDERR_BYTES_MAX
+            note = "\n[what it writes from here on is not passed on]\n" if full else ""
+            text = data.decode("utf-8", "replace")[: STDERR_CHARACTERS_MAX - len(note)] + note
+            self.post(ShardLogged(self.shard.run, text))
+
+    def _post_stdout(self, worker: WorkerProcess, output: Path) -> None:
+        with contextlib.suppress(OSError), worker.open_stdout(output) as file:  # if it exists yet
+            file.seek(self.stdout_bytes)
+            while self.stdout_bytes < STDERR_BYTES_MAX and (
+                data := file.read(STDERR_CHARACTERS_MAX)
+            ):
+                self.post(ShardLogged(self.shard.run, data.decode("latin-1"), self.stdout_bytes))
+                self.stdout_bytes += len(data)
+
+    def hold_output(self, finished: ShardFinished, data: bytes) -> ShardFinished:
+        """Give the blob store an output that came inline in the reply, and return the result."""
+        self.output = None
+        try:
+            return replace(finished, output=self.blobs.hold(data))
+        except MeshError as error:
+            return self.ended(error.code, error.message)
+
+    async def store_output(self, finished: ShardFinished) -> ShardFinished:
+        """Hash the output file and move it into the blob store; return the run's final result."""
+        if finished.code != "ok" or self.output is None:
+            return finished
+        try:
+            if self.archive is not None:
+                files, _ = await trio.to_thread.run_sync(self._adopt, self.archive, BLOB_BYTES_MAX)
+                finished = replace(finished, out_files=(files,))
+            if finished.data is not None:
+                return replace(finished, output=self.blobs.hold(finished.data))
+            if self.inject_upset is not None:
+                finished = await trio.to_thread.run_sync(self.inject_upset, self.output, finished)
+            size_max = self.shard.output_bytes_max
+            cid, data = await trio.to_thread.run_sync(self._adopt, self.output, size_max)
+            return replace(finished, output=cid, data=data)
+        except MeshError as error:  # The node still releases an archive that was stored.
+            return replace(self.ended(error.code, error.message), out_files=finished.out_files)
+
+    def _adopt(self, output: Path, size_max: int) -> tuple[Cid, bytes | None]:
+        """Move an output into the blob store; return its CID, and its bytes if it is small.
+
+        This blocks on the disk, so it must run in a thread.
+        """
+        try:
+            cid, size = name_file(output)
+            data = output.read_bytes() if size <= PUSHED_BYTES_MAX else None
+        except OSError as error:
+            raise MeshError("store-failed", f"cannot store an output: {error}") from error
+        if size > size_max:
+            message = f"the output is {size} bytes; the limit is {size_max}"
+            raise MeshError("output-limit", message)
+        self.blobs.adopt(output, cid, size)
+        return cid, data
+
+    def remove_output(self) -> None:
+        """Delete the run's temporary files, unless they have been moved into the blob store."""
+        for path in filter(None, (self.output, self.archive)):
+            with contextlib.suppress(OSError):
+                path.unlink(missing_ok=True)
+
+
+def _move_by_copy(source: Path, target: Path) -> None:
+    """Move a file from a worker's folder. A copy shares no inode with what a program can reach."""
+    descriptor = os.open(source, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    with os.fdopen(descriptor, "rb") as file, target.open("wb") as copy:
+        source.unlink()
+        if not stat.S_ISREG(os.fstat(descriptor).st_mode):
+            raise OSError("their archive is not a regular file")
+        shutil.copyfileobj(file, copy, _COPY_BYTES)
+
+
+CHECKPOINT_PAUSE_MIN_S = 0.5
+"""Minimum interval between copies of a program's checkpoint, whatever its job requests."""
+
+_COPY_BYTES = 1 << 20
+"""Size of the chunks in which a checkpoint is copied."""
+
+
+class CheckpointWatcher:
+    """Copies a running program's checkpoints to the blob store, at most once per job interval.
+
+    A program saves a checkpoint by writing a temporary file and renaming it to `out/state`. A later
+    run of the shard receives the newest checkpoint as `in/state`. The program controls the file, so
+    symlinks are not followed and the size is limited to the shard's output limit.
+    """
+
+    def __init__(self, shard: RunShard, blobs: BlobStore, post: Post, begun: float) -> None:
+        self._shard = shard
+        self._blobs = blobs
+        self._post = post
+        self._pause_s = max(CHECKPOINT_PAUSE_MIN_S, shard.checkpoint_ns / SECOND)
+        self._due = begun + self._pause_s
+        self._last: tuple[int, int, int] | None = None
+        """The inode, modification time and size of the last checkpoint copied, or None."""
+
+    async def poll(self, folder: RunFolder, now: float) -> None:
+        """Store the checkpoint in `folder` and post `ShardCheckpointed`, if it is new and due.
+
+        A failure to store it is written to the shard's log, and the run continues.
+        """
+        if not self._shard.checkpoint_ns or now < self._due:
+            return
+        self._due = now + self._pause_s
+        target = self._blobs.fresh_path()
+        try:
+            if not await trio.to_thread.run_sync(self._copy, folder, target):
+                return
+            cid, size = await trio.to_thread.run_sync(name_file, target)
+            self._blobs.adopt(target, cid, size)
+        except (OSError, MeshError) as error:
+            text = f"[its checkpoint could not be saved: {error}]\n"
+            self._post(ShardLogged(self._shard.run, text))
+        else:
+            self._post(ShardCheckpointed(self._shard.run, Cid(cid)))
+        finally:
+            target.unlink(missing_ok=True)
+
+    def _copy(self, folder: RunFolder, target: Path) -> bool:
+        """Copy the checkpoint to `target` if it has changed, and return whether it was copied.
+
+        Raises:
+            MeshError: "output-limit" if the checkpoint is larger than the shard's output limit.
+        """
+        try:
+            file = open_beneath(folder.folder.parent, folder.state)
+        except FileNotFoundError:  # the program has saved nothing yet
+            return False
+        with file:
+            status = os.fstat(file.fileno())
+            version = (status.st_ino, status.st_mtime_ns, status.st_size)
+            if version == self._last:
+                return False
+            self._last = version
+            left = self._shard.output_bytes_max
+            with target.open("wb") as copy:
+                while data := file.read(_COPY_BYTES):
+                    left -= len(data)
+                    if left < 0:
+                        message = f"it exceeds the limit of {self._shard.output_bytes_max} bytes"
+                        raise MeshError("output-limit", message)
+                    copy.write(data)
+        return True

@@ -1,0 +1,1 @@
+"""Moving data between nodes: links, packets, gossip, membership, blobs, letters and streams."""

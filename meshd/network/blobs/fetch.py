@@ -1,0 +1,296 @@
+"""The state of one blob download: missing ranges, outstanding requests and their timeouts.
+
+`BlobFetch` only keeps the state, and `Blobs` sends the requests. Request windows (`paths.py`) are
+counted in pieces of `CHUNK_BYTES_MAX` bytes, and are halved when a request times out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from meshd.network.blobs.paths import WINDOW_FIRST, WINDOW_MAX, FetchPath
+from meshd.routing.route_cache import DeadLinks
+from protocols.bounds import CHUNK_BYTES_MAX, WANT_BYTES_MAX
+from protocols.types import SECOND, Cid, Duration, Instant, NodeId, PacketId
+
+Interval = tuple[int, int]
+"""A half-open byte range [start, end) within a blob."""
+
+WINDOW_BEFORE_REVISION_2 = 20
+"""Maximum request window, in pieces, when replaying a recording from before revision 2.
+
+In those revisions the window grows with every received piece, regardless of delay.
+"""
+
+REQUESTED_MAX = 48
+"""Budget of outstanding pieces that all running fetches share equally.
+
+Each fetch may have at least `WINDOW_FIRST` pieces outstanding, even if that exceeds the budget.
+"""
+
+PIECE_MARGIN_NS = 4 * SECOND
+"""Margin added to the expected response time of a piece request, once per attempt."""
+
+REQUEST_GAP_MIN_NS = 1 * SECOND
+"""Minimum interval between requests for the same piece when route changes trigger retries."""
+
+TRIES_COUNTED = 5
+"""Number of attempts after which the timeout of a piece request stops growing."""
+
+AVERAGE_SHARE = 8
+"""Smoothing divisor of the moving average of response times: each sample has a weight of 1/8."""
+
+
+@dataclass(slots=True)
+class RequestedPiece:
+    """A piece of a blob that has been requested and has not arrived yet."""
+
+    packet: PacketId
+    """Id of the packet that carried the request for this piece."""
+    length: int
+    asked_at: Instant
+    again_at: Instant
+    """Time at which the request times out and is retried."""
+    tries: int
+    path: FetchPath
+    place: int
+    """Number of pieces outstanding on the path when this one was requested, including itself.
+
+    It is 0 for a retry, whose response time is ambiguous and does not adjust the window.
+    """
+    lost: bool = False
+    """Whether the request packet was reported lost, so that no response will come."""
+
+
+@dataclass(frozen=True, slots=True)
+class FetchProgress:
+    """A snapshot of the progress of one blob fetch."""
+
+    cid: Cid
+    source: NodeId
+    size: int | None
+    """Total size of the blob in bytes, or None until the first piece has arrived."""
+    received_bytes: int
+    """Number of bytes of the blob that are on disk, including resumed ones."""
+    resumed: int
+    """Number of bytes that an earlier attempt had left on disk when this fetch began."""
+
+
+@dataclass(slots=True)
+class BlobFetch:
+    """The state of the download of one blob from one source.
+
+    Each byte range moves from `gaps` to `asked` to `writing`, and finally to disk. Only the first
+    piece is requested initially, because its response reveals the size of the blob.
+    """
+
+    cid: Cid
+    source: NodeId
+    patience_ns: Duration
+    """Idle timeout: the fetch fails if no piece arrives for this long."""
+    until: Instant
+    """Time at which the fetch times out, unless another piece arrives first."""
+    wants: int = 1
+    """Number of local requests for the blob. Each becomes a pin when the fetch completes."""
+    size: int | None = None
+    opened: bool = False
+    received_bytes: int = 0
+    resumed: int = 0
+    pushed: bool = False
+    """Whether the blob arrived unrequested, in which case its data may be bogus."""
+    byte_hops: int = 0
+    """Transfer cost so far: the sum over received pieces of size times number of links crossed."""
+    gaps: MissingRanges = field(default_factory=lambda: MissingRanges(0))
+    asked: dict[int, RequestedPiece] = field(default_factory=dict)
+    """The outstanding piece requests, by byte offset."""
+    writing: dict[int, int] = field(default_factory=dict)
+    """The length of each piece that has arrived but is not on disk yet, by byte offset."""
+    paths: list[FetchPath] = field(default_factory=lambda: [FetchPath()])
+    """The network paths over which pieces are requested, best first."""
+    paths_until: Instant = 0
+    follows_delay: bool = True
+    """Whether windows adapt to measured delay. False only in replays from before revision 2."""
+    response_ns: Duration = 0
+    """Moving average of the time from requesting a piece to receiving it."""
+
+    @property
+    def progress(self) -> FetchProgress:
+        return FetchProgress(self.cid, self.source, self.size, self.received_bytes, self.resumed)
+
+    @property
+    def busy(self) -> int:
+        """The number of pieces that are requested or are being written to disk."""
+        return len(self.asked) + len(self.writing)
+
+    def open(self, size: int | None, held: tuple[Interval, ...]) -> None:
+        """Start the fetch, skipping the byte ranges in `held`, which are already on disk."""
+        self.opened = True
+        self.size = size
+        self.received_bytes = self.resumed = sum(high - low for low, high in held)
+        self.gaps = MissingRanges(CHUNK_BYTES_MAX if size is None else size, held)
+
+    def on_pushed(self, size: int, until: Instant) -> None:
+        """Record that the whole blob has arrived unrequested, and allow until `until` to
+        write it.
+        """
+        self.pushed = self.opened = True
+        self.size = size
+        self.gaps = MissingRanges(0)
+        self.writing = {0: size}
+        self.until = max(self.until, until)
+
+    def may_be_stale(self, code: str) -> bool:
+        """Return whether the store's rejection of the blob may be due to pushed or resumed data.
+
+        If so, the current source may not be at fault, and the caller restarts the fetch.
+        """
+        return self.pushed or (self.resumed > 0 and code == "hash-mismatch")
+
+    def on_size(self, size: int) -> None:
+        """Record the blob size learned from the first piece, and mark the rest of the blob as
+        missing.
+        """
+        self.size = size
+        self.gaps = MissingRanges(size, ((0, min(size, CHUNK_BYTES_MAX)),))
+
+    def use_paths(self, avoided: list[DeadLinks]) -> None:
+        """Replace the fetch's paths, each given as the links it avoids. Retained paths keep their
+        windows.
+        """
+        known = {path.avoid: path for path in self.paths}
+        self.paths = [known.get(avoid) or FetchPath(avoid) for avoid in avoided]
+
+    def asked_on(self, path: FetchPath) -> int:
+        """Return the number of outstanding pieces that were requested over `path`."""
+        return sum(piece.path is path for piece in self.asked.values())
+
+    def next_request(self, path: FetchPath, share: int) -> Interval | None:
+        """Take the next byte range to request over `path`, or return None if none should be
+        requested.
+
+        A request costs as much to forward as a piece, so requests are batched: a busy path normally
+        waits until a quarter of its window is free.
+
+        Args:
+            share: This fetch's share of the node's budget of outstanding pieces.
+        """
+        asked = self.asked_on(path)
+        room = min(path.window, share) - self.busy
+        if self.follows_delay:
+            earned = WINDOW_FIRST + self.received_bytes // CHUNK_BYTES_MAX - len(self.asked)
+            room = min(path.window - asked, min(share, WINDOW_MAX) - self.busy, earned)
+        if not self.gaps or room < max(1, min(path.window // 4, asked)):
+            return None
+        return self.gaps.take(min(room * CHUNK_BYTES_MAX, WANT_BYTES_MAX))
+
+    def on_requested(
+        self,
+        packet: PacketId,
+        asked: Interval,
+        path: FetchPath,
+        trip_ns: Duration,
+        now: Instant,
+        tries: int = 1,
+    ) -> None:
+        """Record a request for the byte range `asked`, and set the timeout of each piece in it.
+
+        Args:
+            trip_ns: The predicted one-way delay to the source.
+        """
+        again_at = self._due_at(trip_ns, now, tries)
+        offsets = range(asked[0], asked[1], CHUNK_BYTES_MAX)
+        for place, low in enumerate(offsets, self.asked_on(path) + 1):
+            length = min(CHUNK_BYTES_MAX, asked[1] - low)
+            place = 0 if low in self.asked else place
+            self.asked[low] = RequestedPiece(packet, length, now, again_at, tries, path, place)
+
+    def stragglers(self) -> list[int]:
+        """Return the offsets of the final pieces to request again over the best path.
+
+        The list is empty until everything has been requested and the best path is idle, so that
+        only pieces on slower paths remain.
+        """
+        return [] if self.gaps or self.asked_on(self.paths[0]) else sorted(self.asked)
+
+    def on_source_heard(self, asked_at: Instant, now: Instant) -> None:
+        """Extend timeouts because the source has just answered a request made at `asked_at`.
+
+        Pieces requested at or after that time are presumed to be queued behind it, not lost.
+        """
+        for piece in self.asked.values():
+            if piece.asked_at >= asked_at and not piece.lost:
+                piece.again_at = max(piece.again_at, now + PIECE_MARGIN_NS)
+
+    def retry_soon(self, trip_ns: Duration, now: Instant) -> None:
+        """Shorten the request timeouts because the source is now reachable within `trip_ns`."""
+        for piece in self.asked.values():
+            if piece.lost:  # a lost request says nothing about response time, so reset its tries
+                piece.again_at = max(now, piece.asked_at + REQUEST_GAP_MIN_NS)
+                piece.tries = 0
+            piece.again_at = min(piece.again_at, self._due_at(trip_ns, now, piece.tries))
+
+    def on_request_lost(self, packet: PacketId, now: Instant) -> None:
+        """Mark the pieces of a lost request packet as lost, and schedule an early retry."""
+        for piece in self.asked.values():
+            if piece.packet == packet:
+                piece.lost = True
+                piece.again_at = min(piece.again_at, now + _margin_ns(piece.tries))
+
+    def _due_at(self, trip_ns: Duration, now: Instant, tries: int) -> Instant:
+        """Return the time at which a piece request sent now will time out."""
+        return now + 2 * trip_ns + _margin_ns(tries) + 4 * self.response_ns
+
+    def on_piece(self, offset: int, length: int, now: Instant) -> None:
+        """Record a received piece, and update the path's window and the average response time."""
+        piece = self.asked.pop(offset)
+        self.writing[offset] = length
+        self.until = now + self.patience_ns
+        self.response_ns += (now - piece.asked_at - self.response_ns) // AVERAGE_SHARE
+        if not self.follows_delay:
+            piece.path.window = min(WINDOW_BEFORE_REVISION_2, piece.path.window + 1)
+        elif piece.place:
+            piece.path.on_piece(now - piece.asked_at, piece.place)
+
+    def on_written(self, offset: int, length: int) -> None:
+        for low in [low for low in self.writing if offset <= low < offset + length]:
+            self.received_bytes += self.writing.pop(low)
+
+    def late(self, now: Instant) -> list[tuple[int, RequestedPiece]]:
+        """Return (offset, piece) for each request that has timed out, and halve its
+        path's window.
+        """
+        late = [(offset, piece) for offset, piece in self.asked.items() if piece.again_at <= now]
+        for path in dict.fromkeys(piece.path for _, piece in late):
+            path.window = max(WINDOW_FIRST, path.window // 2)
+        return late
+
+
+def _margin_ns(tries: int) -> Duration:
+    return PIECE_MARGIN_NS * min(tries, TRIES_COUNTED)
+
+
+class MissingRanges:
+    """The byte ranges of a blob that have not been requested yet, handed out in ascending order."""
+
+    def __init__(self, size: int, held: Iterable[Interval] = ()) -> None:
+        self._gaps: list[Interval] = []
+        """The disjoint missing ranges in descending order, so that `pop` returns the lowest."""
+        end = size
+        for low, high in sorted(held, reverse=True):
+            if high < end:
+                self._gaps.append((high, end))
+            end = min(end, low)
+        if end > 0:
+            self._gaps.append((0, end))
+
+    def __bool__(self) -> bool:
+        return bool(self._gaps)
+
+    def take(self, bytes_max: int) -> Interval:
+        """Remove and return the lowest missing range, truncated to at most `bytes_max` bytes."""
+        low, high = self._gaps.pop()
+        end = min(high, low + bytes_max)
+        if end < high:
+            self._gaps.append((end, high))
+        return low, end

@@ -1,0 +1,650 @@
+"""Store-and-forward packet delivery with hop-by-hop custody transfer.
+
+Every node asks its router for a packet's next hop, and keeps and retransmits the packet until that
+hop acknowledges it with `Accepted`. If a neighbour refuses the packet or does not answer, that link
+is marked as dead in the packet's header and the packet takes another route. `_route` decides where
+a packet goes next, and `_receive` decides whether to accept one.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Mapping
+from dataclasses import replace
+from itertools import pairwise
+from typing import NamedTuple
+
+import msgspec
+
+import protocols
+from meshd.core import (
+    DrainChanged,
+    Draining,
+    Effect,
+    Event,
+    LinkLost,
+    LinkReady,
+    MessageReceived,
+    Note,
+    PathFound,
+    PayloadArrived,
+    PayloadLost,
+    PayloadOffered,
+    RoutesChanged,
+    Started,
+    TimerFired,
+)
+from meshd.core.refusals import refusal
+from meshd.core.revision import REVISION
+from meshd.network.forwarding.batching import PayloadBatcher
+from meshd.network.forwarding.custody import (
+    Custody,
+    CustodyStore,
+    Key,
+    custody_row,
+    delete_custody_row,
+    is_durable_relay,
+    restore_packets,
+)
+from meshd.network.forwarding.encryption import Encryption, Protection
+from meshd.network.forwarding.neighbours import Neighbours
+from meshd.network.forwarding.presence_lookups import PresenceLookups
+from meshd.routing.router import NextHop, Router
+from protocols.bounds import DEAD_LINKS_MAX, HOP_LIMIT_MAX, PAYLOAD_BYTES_MAX
+from protocols.cipher import ENCRYPTION_REQUIRED
+from protocols.errors import InputError, ProtocolError
+from protocols.forward import REPORT_PORT as REPORT_PORT
+from protocols.forward import (
+    TAG_BYTES,
+    Accepted,
+    Hop,
+    Packet,
+    Refused,
+    RoutedPacket,
+    TransferHint,
+    Undelivered,
+    answer_id,
+    hop_limit_max,
+    with_dead_links,
+    with_path,
+)
+from protocols.priority import Priority
+from protocols.types import SECOND, Duration, Instant, NodeId, PacketId
+
+REPORT_LIFETIME_NS = 60 * SECOND
+"""Time to live of a packet that reports a delivery failure to the source."""
+
+SEEN_MAX = 16_384
+"""Number of recent packets remembered for duplicate detection, both per hop and on delivery."""
+
+ACK_MARGIN_NS = 2 * SECOND
+"""Minimum time, beyond the round-trip light time, to wait for a packet's acknowledgement.
+
+The margin is multiplied by the number of the transmission attempt.
+"""
+
+LATENESS_FACTOR = 2
+"""Factor applied to a neighbour's recent acknowledgement delay in the retransmission timeout.
+
+Without this adaptation, an overloaded neighbour would receive every packet twice and fall further
+behind.
+"""
+
+TRIES_MAX = 3
+"""Number of unacknowledged transmissions to one neighbour after which a packet is rerouted."""
+
+BUSY_NS = SECOND // 5
+"""Delay before retrying a bulk packet that the next hop refused as "busy" for lack of room."""
+
+BUSY_MAX = 25
+"""Number of retries after "busy" refusals before a bulk packet is rerouted."""
+
+HANDOVER_NS = 5 * SECOND
+"""Acknowledgement timeout for packets that a node passes to a neighbour while shutting down."""
+
+RETRY_NS = SECOND
+"""Interval at which routing is retried for a packet that has no usable route or link."""
+
+LINK_NEWS_NS = 2 * SECOND
+"""Time within which gossip is expected to tell every node that a link is down.
+
+After that, packets no longer need to carry the link in their own list of dead links.
+"""
+
+RETURNS_MAX = 3
+"""Number of times a packet turns back to a visited node before it pauses for routes to converge.
+
+Such a packet is in a transient routing loop: the nodes ahead of it have not yet heard of a link
+change that the nodes behind it know about. It would circle until its hop limit, so it waits once,
+for `LINK_NEWS_NS`. Backtracking several hops in a row counts as one turn.
+"""
+
+
+def _is_answer(offer: PayloadOffered) -> bool:
+    """Return whether a payload is an automatic reply: a loss report, a pong or a letter receipt.
+
+    No user chose the lifetime of these payloads, so it may be extended to fit the return route.
+    """
+    return offer.port in (REPORT_PORT, "pong") or (offer.port == "letter" and not offer.durable)
+
+
+class ForwarderTables(NamedTuple):
+    """Live references to a forwarder's internal state. The contents change with the next event."""
+
+    custody: CustodyStore
+    seen: Mapping[Key, None]
+    """Keys of recently accepted packets, used to recognise retransmissions."""
+    delivered: Mapping[PacketId, None]
+    """Ids of packets recently delivered at this node, used to suppress duplicates."""
+
+
+class Forwarder:
+    """State machine that routes packets and holds each one until the next hop acknowledges it."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        router: Router,
+        neighbours: Neighbours,
+        encryption: Encryption,
+        revision: int = REVISION,
+    ) -> None:
+        self._revision = revision
+        self._me = me
+        self._router = router
+        self._neighbours = neighbours
+        self.encryption = encryption
+        self._lookups = PresenceLookups(me, router)
+        self._custody = CustodyStore(revision)
+        self._batcher = PayloadBatcher(me, router.local_health, router.pace, revision)
+        self._seen: OrderedDict[Key, None] = OrderedDict()
+        self._delivered: OrderedDict[PacketId, None] = OrderedDict()
+        self._draining = False
+        self._late: dict[NodeId, Duration] = {}
+        """Decaying maximum of each neighbour's acknowledgement delay beyond light time."""
+        self._last_bulk: dict[NodeId, tuple[Instant, Instant]] = {}
+        """The due time and the arrival time of the latest bulk acknowledgement from each
+        neighbour.
+        """
+
+    def view(self) -> tuple[Custody, ...]:
+        """Return the packets in custody, sorted by packet id and hop count."""
+        return tuple(self._custody.packets[key] for key in sorted(self._custody.packets))
+
+    def tables(self) -> ForwarderTables:
+        return ForwarderTables(self._custody, self._seen, self._delivered)
+
+    # --- events -----------------------------------------------------------------------------------
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        match event:
+            case Started(rows=rows):
+                return self._restore(rows, now)
+            case PayloadOffered():
+                held_count = len(self._custody.packets)
+                leaving = [event] if self._draining else self._batcher.add(event, held_count, now)
+                return self._offer_all(leaving, now)
+            case MessageReceived(node=node, message=Packet() as packet):
+                return self._receive(node, packet, now)
+            case MessageReceived(node=node, message=Accepted() as accepted):
+                return self._on_accepted(node, (accepted.packet, accepted.hop), now)
+            case MessageReceived(node=node, message=Refused() as refused):
+                return self._on_refused(node, refused, now)
+            case LinkReady() | RoutesChanged() | PathFound():
+                effects = self._route_all(self._custody.waiting(), now)
+                return effects + self._offer_all(self._lookups.release(now), now)
+            case Draining():
+                return self._hand_over(now)
+            case DrainChanged(drained=drained):
+                self._draining = drained
+                return []
+            case LinkLost(node=node):
+                self._late.pop(node, None)
+                self._last_bulk.pop(node, None)
+                return self._route_all(self._custody.sent_to(node), now)
+            case PayloadArrived():
+                return self._on_report(event)
+            case _:
+                assert isinstance(event, TimerFired)
+                return self._wake(now)
+
+    def next_deadline(self) -> Instant | None:
+        times = (
+            self._custody.next_deadline(),
+            self._batcher.next_deadline(),
+            self._lookups.next_deadline(),
+        )
+        return min((at for at in times if at is not None), default=None)
+
+    def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
+        """Take custody of the durable packets stored before a restart, and route them."""
+        effects: list[Effect] = []
+        for packet in restore_packets(rows):
+            custody = self._custody.add(packet, now)
+            self._remember(self._seen, (packet.id, len(packet.hops) - 1))
+            effects += self._route(custody, now)
+        return effects
+
+    def _offer_all(self, offers: list[PayloadOffered], now: Instant) -> list[Effect]:
+        return [effect for offer in offers for effect in self._offer(offer, now)]
+
+    def _offer(self, offer: PayloadOffered, now: Instant) -> list[Effect]:
+        """Build a packet from a local payload and route it, or report why it cannot be sent."""
+        packet = Packet(
+            id=offer.packet,
+            source=self._me,
+            destination=offer.destination,
+            port=offer.port,
+            payload=offer.payload,
+            sent_at=now,
+            expires_at=now + offer.lifetime_ns,
+            hop_limit=HOP_LIMIT_MAX,
+            hops=(Hop(self._me, now),),
+            dead=offer.avoid or (),
+            durable=offer.durable,
+            priority=offer.priority,
+            haul=None if offer.haul_bytes is None else TransferHint(offer.haul_bytes),
+        )
+        if (packet.id, 1) in self._custody.packets:
+            return []
+        if len(offer.payload) > PAYLOAD_BYTES_MAX:
+            return self._give_up(packet, "payload-too-large", now)
+        if self._router.is_mine(offer.destination):
+            return self._deliver(packet, now)
+        protection = self.encryption.choose(packet)
+        if protection is Protection.REFUSED:
+            return self._give_up(packet, ENCRYPTION_REQUIRED, now)
+        if protection is not Protection.NEEDS_NODE:
+            return self._launch(offer, packet, protection, now)
+        offers = self._lookups.hold(offer, now)
+        if offers is None:
+            return self._give_up(packet, "store-full", now)
+        return self._offer_all(offers, now)
+
+    def _launch(
+        self, offer: PayloadOffered, packet: Packet, protection: Protection, now: Instant
+    ) -> list[Effect]:
+        """Seal a new packet and take it into custody, if there is room and a route in time."""
+        tag_bytes = TAG_BYTES if protection.encrypts else 0
+        if not self._custody.has_room(packet, tag_bytes):
+            return self._give_up(packet, "store-full", now)
+        hop = self._router.next_hop(offer.destination, now, (), len(packet.payload) + tag_bytes)
+        if hop is None:
+            known = offer.destination in self._router.members
+            return self._give_up(packet, "no-route" if known else "unknown-node", now)
+        if self._revision >= 2 and _is_answer(offer) and hop.arrive > now + offer.lifetime_ns // 2:
+            packet = msgspec.structs.replace(packet, expires_at=hop.arrive + offer.lifetime_ns)
+        if hop.arrive > packet.expires_at:
+            return self._give_up(packet, "expires-before-arrival", now)
+        sealed = self.encryption.seal(packet, protection)
+        if sealed is None:
+            return self._give_up(packet, "unknown-node", now)
+        if protection is Protection.ENCRYPTED_BLINDLY:
+            self._lookups.expect(packet.destination, now)
+        return self._route(self._custody.add(sealed, now), now)
+
+    def _receive(self, node: NodeId, packet: Packet, now: Instant) -> list[Effect]:
+        """Acknowledge or refuse a packet from a neighbour, and deliver or forward it if
+        it is new.
+        """
+        hops = len(packet.hops)
+        key = (packet.id, hops)
+        if not packet.hops or packet.hops[-1].node != node:
+            return self._neighbours.send(node, Refused(packet.id, hops, "bad-hops"))
+        accepted = self._neighbours.send(node, Accepted(packet.id, hops))
+        verified = self._verified(packet)
+        if verified is None:  # acknowledge to stop retransmissions, then discard it
+            fields: dict[str, str | int | float] = {
+                "packet": packet.id,
+                "source": packet.source,
+                "port": packet.port,
+                "via": node,
+            }
+            return [*accepted, Note("forged-source", fields)]
+        if key in self._seen:
+            return [*self._on_disk(packet, hops + 1), *accepted]
+        if (packet.id, hops + 1) in self._custody.packets:
+            return self._neighbours.send(node, Refused(packet.id, hops, "duplicate-id"))
+        is_transit = not self._router.is_mine(packet.destination)
+        if is_transit and self._draining:
+            return self._neighbours.send(node, Refused(packet.id, hops, "draining"))
+        if is_transit and not self._custody.has_room(packet):
+            full = "busy" if packet.priority is Priority.BULK else "store-full"
+            return self._neighbours.send(node, Refused(packet.id, hops, full))
+        self._remember(self._seen, key)
+        onward = self._carry(self._stamp(verified, now), now)
+        if not packet.durable:
+            return accepted + onward
+        # The packet is forwarded immediately. Only the acknowledgement waits for the disk write.
+        return [*onward, *self._on_disk(packet, hops + 1), *accepted]
+
+    def _verified(self, packet: Packet) -> Packet | None:
+        """Return a received packet, decrypted if it is for this node, or None if it is forged.
+
+        Packets in transit are never considered forged, because only their source and destination
+        have the key to check them.
+        """
+        if self._router.is_mine(packet.destination):
+            return self.encryption.open(packet)
+        is_forged = packet.source == self._me and self.encryption.open(packet) is None
+        return None if is_forged else packet
+
+    def _carry(self, packet: Packet, now: Instant) -> list[Effect]:
+        """Deliver or forward a newly accepted packet, or drop it if it has run out of
+        time or hops.
+        """
+        if packet.expires_at <= now:  # a neighbour could replay a packet after it has expired
+            return self._give_up(packet, "expired", now)
+        if self._router.is_mine(packet.destination):
+            if self.encryption.refuses(packet):
+                return self._give_up(packet, ENCRYPTION_REQUIRED, now)
+            return self._deliver(packet, now)
+        if len(packet.hops) - 1 > min(packet.hop_limit, hop_limit_max(packet) - 1):
+            return self._give_up(packet, "hop-limit", now)
+        return self._route(self._custody.add(packet, now), now)
+
+    def _on_disk(self, packet: Packet, hops: int) -> list[Effect]:
+        """Return the write that the acknowledgement of a durable packet must wait for.
+
+        The write stores the packet if it is still in custody, and otherwise deletes its row, which
+        acts as a write barrier. For a packet that is not durable, the list is empty.
+        """
+        if not packet.durable:
+            return []
+        custody = self._custody.packets.get((packet.id, hops))
+        return [
+            delete_custody_row((packet.id, hops))
+            if custody is None
+            else custody_row(custody.packet)
+        ]
+
+    def _on_accepted(self, node: NodeId, key: Key, now: Instant) -> list[Effect]:
+        """End custody of an acknowledged packet, and send packets that were waiting for
+        the window.
+        """
+        custody = self._custody.packets.get(key)
+        if custody is None or custody.sent_to != node:
+            return []
+        late_ns = now - custody.due_at
+        self._late[node] = max(late_ns, self._late.get(node, 0) * 7 // 8)
+        if custody.packet.priority is not Priority.BULK:
+            self._router.local_health.on_late_answer(late_ns)
+        elif self._revision >= 2:
+            self._last_bulk[node] = custody.due_at, now
+        dropped = self._drop(key)
+        effects: list[Effect] = []
+        if custody.packet.priority is Priority.BULK and key[1] == 1:
+            effects += self._batcher.on_accepted(key[0])
+        for waiting in self._custody.queued_for((node, custody.packet.priority)):
+            custody = self._custody.packets[waiting]
+            if self._custody.is_window_full(node, custody.packet):
+                break
+            effects += self._route(custody, now)
+        return effects + dropped
+
+    def _drop(self, key: Key) -> list[Effect]:
+        packet = self._custody.drop(key)
+        return [delete_custody_row(key)] if is_durable_relay(packet) else []
+
+    def _stamp(self, packet: Packet, now: Instant) -> Packet:
+        """Return a copy of a packet with this node appended to its hop list.
+
+        If the packet has been here before, the link by which it left has led it back, and is marked
+        as dead for this packet. Otherwise two nodes with different routing tables would bounce it
+        back and forth. A source-routed packet is exempt, because its repairs backtrack on purpose.
+        """
+        hops = (*packet.hops, Hop(self._me, now))
+        if isinstance(packet, RoutedPacket):
+            return msgspec.structs.replace(packet, hops=hops)
+        returned = [
+            (self._me, after.node)
+            for hop, after in pairwise(packet.hops)
+            if hop.node == self._me and (self._me, after.node) not in packet.dead
+        ]
+        dead = (*packet.dead, *returned)[-DEAD_LINKS_MAX:]
+        return msgspec.structs.replace(packet, hops=hops, dead=dead)
+
+    def _on_refused(self, node: NodeId, refused: Refused, now: Instant) -> list[Effect]:
+        key = (refused.packet, refused.hop)
+        custody = self._custody.packets.get(key)
+        if custody is None or custody.sent_to != node:
+            return []
+        if refused.code == "busy" and custody.busy_count < BUSY_MAX:
+            return self._requeue(replace(custody, busy_count=custody.busy_count + 1), now + BUSY_NS)
+        return self._avoid(custody, node, now)
+
+    def _route_all(self, keys: list[Key], now: Instant) -> list[Effect]:
+        packets = self._custody.packets
+        return [effect for key in keys for effect in self._route(packets[key], now)]
+
+    def _wake(self, now: Instant) -> list[Effect]:
+        effects = self._offer_all(self._batcher.flush_due(now) + self._lookups.pings_due(now), now)
+        for offer in self._lookups.abandon(now):
+            lost = PayloadLost(offer.packet, offer.port, offer.destination, "no-route", self._me)
+            effects += self._batcher.on_lost(lost)
+        for custody in self._custody.due(now):
+            if (until := self._behind_bulk_until(custody)) > now:
+                self._custody.update(replace(custody, wake_at=until))
+            elif custody.sent_to is not None and custody.tries >= TRIES_MAX:
+                effects += self._avoid(custody, custody.sent_to, now)
+            else:
+                effects += self._route(custody, now)
+        return effects
+
+    def _behind_bulk_until(self, custody: Custody) -> Instant:
+        """Return the time until which to postpone retransmitting a bulk packet, or 0 not to
+        postpone.
+
+        While a slow link is still acknowledging packets that were sent earlier, this packet is
+        presumed to be queued behind them rather than lost.
+        """
+        if custody.packet.priority is not Priority.BULK or custody.sent_to not in self._last_bulk:
+            return 0
+        due_at, accepted_at = self._last_bulk[custody.sent_to]
+        until = min(accepted_at + ACK_MARGIN_NS * self._router.pace, custody.packet.expires_at)
+        return until if due_at <= custody.due_at else 0
+
+    def _hand_over(self, now: Instant) -> list[Effect]:
+        """Start draining for shutdown: refuse further transit packets and pass on the waiting ones.
+
+        Each waiting packet goes to the neighbour that can deliver it earliest without this node. If
+        there is no such neighbour, the packet stays here.
+        """
+        self._draining = True
+        effects = self._offer_all(self._batcher.flush_due(now, all_of_them=True), now)
+        ready = [neighbour.node for neighbour in self._neighbours.view() if neighbour.ready]
+        for key in self._custody.waiting():
+            custody = self._custody.packets[key]
+            node = self._router.best_relay(ready, custody.packet.destination, now)
+            if node is not None and not self._custody.is_window_full(node, custody.packet):
+                self._custody.update(
+                    Custody(custody.packet, node, now + HANDOVER_NS, 1, due_at=now)
+                )
+                effects += self._neighbours.send(node, custody.packet)
+        return effects
+
+    # --- one packet -------------------------------------------------------------------------------
+
+    def _route(self, custody: Custody, now: Instant) -> list[Effect]:
+        """Send a packet to its next hop, hold it until it can be sent, or drop it if it has
+        expired.
+        """
+        packet = custody.packet
+        if packet.expires_at <= now:
+            dropped = self._drop(custody.key)
+            return self._give_up(packet, "expired", now) + dropped
+        if (until := self._circling_until(packet)) > now:
+            packet = msgspec.structs.replace(packet, dead=())  # most marks came from loops only
+            return self._requeue(replace(custody, packet=packet), until)
+        try:
+            routing = self._router.route(packet, now, self._custody.queued_bytes)
+        except InputError as error:
+            dropped = self._drop(custody.key)
+            note = Note(error.code, {"message": error.message})
+            return [note, *self._give_up(packet, error.code, now), *dropped]
+        if routing.packet is not packet:
+            custody = replace(custody, packet=routing.packet)
+        if routing.is_searching:
+            return [*self._requeue(custody, now + RETRY_NS * self._router.pace), *routing.effects]
+        return [*self._send(custody, routing.hop, now), *routing.effects]
+
+    def _circling_until(self, packet: Packet) -> Instant:
+        """Return the time until which a packet caught in a routing loop must pause, or 0 for no
+        pause.
+
+        A packet pauses only at the node where it turns back for the `RETURNS_MAX`-th time, and only
+        if enough of its lifetime remains. A source-routed packet never pauses.
+        """
+        if isinstance(packet, RoutedPacket):
+            return 0
+        if len(packet.hops) <= 2 * RETURNS_MAX or self._revision < 2:
+            return 0
+        nodes = [hop.node for hop in packet.hops]
+        if nodes.count(self._me) < 2:
+            return 0
+        is_known = (nodes.index(node) < number for number, node in enumerate(nodes))
+        returns = [after and not before for before, after in pairwise(is_known)]
+        if not returns[-1] or sum(returns) != RETURNS_MAX:
+            return 0
+        until = packet.hops[-1].arrived_at + LINK_NEWS_NS * self._router.pace
+        return until if until + LINK_NEWS_NS < packet.expires_at else 0
+
+    def _send(self, custody: Custody, hop: NextHop | None, now: Instant) -> list[Effect]:
+        """Transmit a packet to `hop` and set its retransmission timer, or requeue it if it must
+        wait.
+        """
+        packet = custody.packet
+        if hop is None and packet.dead:
+            # Every route uses a link marked dead. Clear the marks, as some may have recovered.
+            packet = msgspec.structs.replace(packet, dead=())
+            custody = replace(custody, packet=packet)
+        retry_at = now + RETRY_NS * self._router.pace
+        if hop is None:
+            return self._requeue(custody, retry_at)
+        if hop.depart > now:
+            return self._hold_for_contact(custody, hop.depart, now)
+        if self._neighbours.ready_link(hop.node) is None:
+            return self._requeue(custody, retry_at)
+        if custody.sent_to != hop.node and self._custody.is_window_full(hop.node, packet):
+            return self._requeue(custody, retry_at, hop.node)
+        tries = 1
+        due_at = now + 2 * hop.hop_ns
+        if custody.sent_to == hop.node:
+            tries = custody.tries + 1
+            due_at = custody.due_at
+        self._custody.update(
+            Custody(
+                packet=packet,
+                sent_to=hop.node,
+                wake_at=self._retransmit_at(packet, hop, tries, now),
+                tries=tries,
+                busy_count=custody.busy_count,
+                due_at=due_at,
+            )
+        )
+        if packet.haul is not None and tries == 1:
+            haul = self._router.link_load.announce(packet.haul, hop.node, now)
+            packet = msgspec.structs.replace(packet, haul=haul)
+        return self._neighbours.send(hop.node, with_path(packet, hop.path) if hop.path else packet)
+
+    def _retransmit_at(self, packet: Packet, hop: NextHop, tries: int, now: Instant) -> Instant:
+        """Return the time until which to wait for the acknowledgement of a transmission.
+
+        The wait is longer for a neighbour that has been late, but not beyond the packet's expiry,
+        when its source must learn of the loss.
+        """
+        due_at = now + 2 * hop.hop_ns
+        patient_until = due_at + LATENESS_FACTOR * self._late.get(hop.node, 0) * tries
+        if self._revision >= 3:
+            patient_until = min(patient_until, packet.expires_at)
+        return max(due_at + ACK_MARGIN_NS * self._router.pace * tries, patient_until)
+
+    def _hold_for_contact(self, custody: Custody, contact: Instant, now: Instant) -> list[Effect]:
+        """Hold a packet until its next contact begins at time `contact`.
+
+        If the packet carries dead-link marks, those links may recover long before the contact. The
+        marks are then cleared and the packet is rerouted earlier, after a delay that doubles with
+        each of its visits to this node.
+        """
+        packet = custody.packet
+        visits = sum(hop.node == self._me for hop in packet.hops)
+        news_at = now + (LINK_NEWS_NS << visits)
+        if not packet.dead or news_at >= contact:
+            return self._requeue(custody, contact)
+        packet = msgspec.structs.replace(packet, dead=())
+        return self._requeue(replace(custody, packet=packet), news_at)
+
+    def _requeue(
+        self, custody: Custody, until: Instant, queued_for: NodeId | None = None
+    ) -> list[Effect]:
+        wake_at = min(until, custody.packet.expires_at)
+        self._custody.update(
+            Custody(
+                packet=custody.packet,
+                sent_to=None,
+                wake_at=wake_at,
+                queued_for=queued_for,
+                busy_count=custody.busy_count,
+            )
+        )
+        return []
+
+    def _avoid(self, custody: Custody, node: NodeId, now: Instant) -> list[Effect]:
+        """Mark the link to `node` as dead for a packet that it did not accept, and reroute the
+        packet.
+        """
+        packet = with_dead_links(custody.packet, [(self._me, node)])
+        return self._route(Custody(packet, None, now), now)
+
+    def _deliver(self, packet: Packet, now: Instant) -> list[Effect]:
+        if packet.id in self._delivered:
+            return []
+        self._remember(self._delivered, packet.id)
+        news, writes = self._router.learn_from(packet, now)
+        return [*news, *self._batcher.unpack(packet), *writes]
+
+    def _give_up(self, packet: Packet, code: str, now: Instant) -> list[Effect]:
+        """Report an undeliverable packet to its source, with the error `code`.
+
+        The loss of a loss report is only noted locally, so that reports cannot cascade.
+        """
+        if packet.source == self._me:
+            lost = PayloadLost(packet.id, packet.port, packet.destination, code, self._me)
+            return self._batcher.on_lost(lost)
+        note = Note("packet-dropped", {"packet": packet.id, "code": code, "port": packet.port})
+        if packet.port == REPORT_PORT:
+            return [note]
+        report = Undelivered(packet.id, packet.port, packet.destination, code)
+        offer = PayloadOffered(
+            packet=answer_id(packet.id, "!"),
+            destination=packet.source,
+            port=REPORT_PORT,
+            payload=protocols.REPORT.encode(report),
+            lifetime_ns=REPORT_LIFETIME_NS,
+            priority=Priority.CONTROL,
+        )
+        news, writes = self._router.learn_from(packet, now)
+        return [note, *news, *self._offer(offer, now), *writes]
+
+    def _on_report(self, arrived: PayloadArrived) -> list[Effect]:
+        if arrived.port != REPORT_PORT:
+            return []
+        try:
+            lost = protocols.REPORT.decode(arrived.payload)
+        except ProtocolError as error:
+            return [refusal(arrived.source, error)]
+        return self._batcher.on_lost(
+            PayloadLost(
+                packet=lost.packet,
+                port=lost.port,
+                destination=lost.destination,
+                code=lost.code,
+                node=arrived.source,
+            )
+        )
+
+    @staticmethod
+    def _remember(memory: OrderedDict, key: Key | PacketId) -> None:  # type: ignore[type-arg]
+        memory[key] = None
+        if len(memory) > SEEN_MAX:
+            memory.popitem(last=False)

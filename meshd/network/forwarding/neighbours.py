@@ -1,0 +1,659 @@
+"""Link management: opening and closing links by the contact plan, and the handshake on each.
+
+Each end of a new link sends a `Hello`, and the link is ready once the peer has answered ours. The
+node's other state machines then receive `LinkReady`, and `LinkLost` when the link ends. After every
+event that can change which links are needed, `_review` reconciles the required links with the
+existing ones.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+import msgspec
+
+import protocols
+from meshd.core import (
+    AddressesChanged,
+    CloseLink,
+    Effect,
+    Event,
+    FrameReceived,
+    LinkDown,
+    LinkFailed,
+    LinkLost,
+    LinkReady,
+    LinkUp,
+    MessageReceived,
+    NodeForgotten,
+    Note,
+    OpenLink,
+    OutagesChanged,
+    PlanLoaded,
+    RosterLoaded,
+    SendFrame,
+    SkyRulesChanged,
+    StandingLinkRequested,
+    Started,
+    StatementAccepted,
+    TimerFired,
+    TrustRevoked,
+)
+from meshd.core.refusals import refusal
+from meshd.core.revision import REVISION
+from meshd.core.trust.trust import Trust
+from meshd.network.forwarding.callers import Callers
+from meshd.network.forwarding.dialing import (
+    NOT_DIALLED_NS,
+    DialBackoff,
+    DialRoles,
+    dial_timeout_ns,
+    light_allowance_ns,
+)
+from meshd.network.forwarding.failure_detector import FailureDetector, HandshakeResult
+from meshd.network.forwarding.handshake import (
+    REFUSED,
+    LinkRefusals,
+    bye_effects,
+    check_functions,
+    check_hello,
+    full_queue_ns,
+)
+from meshd.network.forwarding.standing_links import StandingLinks
+from meshd.routing.router import Router
+from protocols import LinkMessage
+from protocols.errors import BrokenProtocol, ProtocolError
+from protocols.forward import Packet
+from protocols.link import FEATURES, INSTANCE_FEATURE, VERSION, Bye, Heartbeat, Hello, Instance
+from protocols.priority import Priority
+from protocols.record import Presence
+from protocols.types import SECOND, Duration, Instant, LinkId, NodeId
+
+HANDSHAKE_NS = 10 * SECOND
+"""Time allowed for a link's handshake. A link that is not ready by then is closed."""
+
+EDGE_NS = 2 * SECOND
+"""Tolerated clock skew between the two ends of a link at the start and end of a contact.
+
+A link that goes down within this time of the contact's end is not treated as a failure.
+"""
+
+STANDING_MAX = 64
+"""Maximum number of nodes to which this node requests standing (unplanned) links."""
+
+DUPLICATE = "duplicate-key"
+"""Error code for two running daemons that use the same node key."""
+
+
+@dataclass(frozen=True, slots=True)
+class Neighbour:
+    """The state of one link to a neighbouring node. It is `ready` once the handshake is
+    complete.
+    """
+
+    link: LinkId
+    node: NodeId
+    dialled: bool
+    """Whether this node opened the link, as opposed to accepting it."""
+    opened_at: Instant
+    standing: bool = False
+    """Whether the link stays open regardless of the contact plan."""
+    ready: bool = False
+    delay_ns: Duration = 0
+    """One-way delay, measured by the handshake and, on standing links, updated by heartbeats."""
+    ahead_ns: Duration = 0
+    """Estimate of how far this node's clock was ahead of the peer's during the handshake."""
+    features: tuple[str, ...] = ()
+    """The optional protocol features that the peer advertised in its hello."""
+    instance: Instance | None = None
+    """The identity of the peer's daemon process, or None if the peer has not sent it."""
+    dialled_back: bool = False
+    """Whether this node dialled only because the peer previously had a standing link to it."""
+
+
+class Neighbours:
+    """State machine that opens and closes links according to the contact plan.
+
+    It performs the handshake on each link, and turns frames received on ready links into
+    `MessageReceived` events. A link that is silent for two heartbeat intervals (`beat_ns`) is
+    closed. An interval of 0 disables this failure detection.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        name: str,
+        router: Router,
+        trust: Trust,
+        beat_ns: Duration = 0,
+        instance: Instance | None = None,
+        revision: int = REVISION,
+    ) -> None:
+        self._revision = revision
+        self._instance = instance
+        self._me = me
+        self._name = name
+        self._router = router
+        self._trust = trust
+        self._detector = FailureDetector(beat_ns, router.local_health)
+        self._plan_ids = router.plan_ids
+        """The constellation digest and policy string of this node's plan, as sent in its hello."""
+        self._ids_by_rules: tuple[tuple[str, str], ...] = ()
+        """The (constellation digest, policy string) pair under each known set of constellation
+        rules.
+
+        A peer that presents any of these is not a mismatch, because gossip will settle which set of
+        rules applies.
+        """
+        self._links: dict[LinkId, Neighbour] = {}
+        self._ready: dict[NodeId, LinkId] = {}
+        self._seed_dials: set[NodeId] = set()
+        """The nodes that were last dialled only as seeds. They are not missed if that fails."""
+        self._opening: dict[NodeId, Instant] = {}
+        self._backoff = DialBackoff(router.pace)
+        self.refusals = LinkRefusals()
+        self._roles = DialRoles(me)
+        self._wanted = StandingLinks()
+        self._callers = Callers(router.pace)
+        self._required: dict[NodeId, tuple[str, ...]] = {}
+        """The nodes to which a link is currently needed, with the addresses to dial."""
+        self._open_sites: frozenset[int] = frozenset()
+        """Indices of the sites with which this node currently has a planned contact."""
+        self._next_change: Instant | None = None
+        self._admitted: set[NodeId] = set()
+        """The nodes that have had a brief link despite an outage, in case they bring its end."""
+        self._moved = True
+        self._deadline: Instant | None = None
+
+    # --- queries ----------------------------------------------------------------------------------
+
+    def ready_link(self, node: NodeId) -> LinkId | None:
+        """Return the link in use to a neighbour, or None if no link to it is ready."""
+        return self._ready.get(node)
+
+    def send(self, node: NodeId, message: LinkMessage) -> list[Effect]:
+        """Return the effect that sends a message to a neighbour, or [] if no link to it
+        is ready.
+        """
+        link = self._ready.get(node)
+        if link is None:
+            return []
+        priority = message.priority if isinstance(message, Packet) else Priority.CONTROL
+        return [SendFrame(link, protocols.LINK.encode(message), priority)]
+
+    def wants_standing_link(self, node: NodeId) -> bool:
+        """Return whether a standing link (one outside the contact plan) to `node` is requested."""
+        return node in self._wanted
+
+    def keeps_standing_link(self, node: NodeId) -> bool:
+        """Return whether a user has requested a standing link to `node`, which is stored."""
+        return self._wanted.is_persistent(node)
+
+    @property
+    def router(self) -> Router:
+        """The router whose contacts decide which links are opened."""
+        return self._router
+
+    @property
+    def me(self) -> NodeId:
+        return self._me
+
+    def view(self) -> tuple[Neighbour, ...]:
+        """Return all links, including those still in their handshake, sorted by link id."""
+        return tuple(self._links[link] for link in sorted(self._links))
+
+    def measured_delay_ns(self, link: LinkId) -> Duration | None:
+        """Return a link's one-way delay from recent heartbeat replies, or None before the first."""
+        return self._detector.delay_ns(link)
+
+    def standing_links(self) -> dict[NodeId, tuple[str, ...]]:
+        """Return the nodes to which standing links are requested, with the addresses of each."""
+        return self._wanted.view()
+
+    # --- events -----------------------------------------------------------------------------------
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        if isinstance(event, FrameReceived):
+            return self._on_frame(event.link, event.frame, now)
+        if isinstance(event, StatementAccepted) and not self._concerns(event):
+            return []
+        if isinstance(event, TimerFired):
+            return self._wake(now)
+        if isinstance(event, SkyRulesChanged):
+            self._ids_by_rules = event.plan_ids
+            return []
+        self._moved = True
+        return self._on_change(event, now)
+
+    def _on_change(self, event: Event, now: Instant) -> list[Effect]:
+        match event:
+            case LinkUp():
+                return self._on_link_up(event, now)
+            case LinkDown(link=link, code=code):
+                return self._on_link_down(link, code, now) + self._review(now)
+            case LinkFailed(node=node) if node in self._callers and node not in self._required:
+                return []  # the caller may be behind a firewall, so this is no sign of failure
+            case LinkFailed(node=node, code=code):
+                return self._on_dial_failed(node, code, event.message, now) + self._review(now)
+            case StandingLinkRequested():
+                return self._on_request(event, now)
+            case TrustRevoked(node=node, code=code):
+                return self._close_links(node, code, now) + self._review(now)
+            case PlanLoaded(plan=plan):
+                self._plan_ids = (plan.sky_digest, plan.policy_code)
+            case Started(rows=rows):
+                self._wanted.restore(rows)
+                self._callers.restore(rows)
+            case AddressesChanged():
+                self._backoff.retain(())
+                self._callers.hurry()
+            case StatementAccepted(author=node, body=Presence(addresses=addresses)):
+                rows_changed = self._callers.locate(node, addresses)
+                return self._review(now) + rows_changed
+            case OutagesChanged():
+                self._admitted.clear()
+            case _:
+                assert isinstance(event, RosterLoaded | NodeForgotten)
+        return self._review(now)
+
+    def _concerns(self, event: StatementAccepted) -> bool:
+        """Return whether a gossiped statement can affect this node's links.
+
+        That is true of the presence of this node itself, of a caller, and of any node that has or
+        currently needs a link to this node.
+        """
+        node = event.author
+        if not isinstance(event.body, Presence):
+            return False
+        linked = node in self._ready or node in self._required or node == self._me
+        return linked or node in self._callers or self._router.site(node) in self._open_sites
+
+    def next_deadline(self) -> Instant | None:
+        """Return the time of the next link timer or heartbeat, or None if there is none.
+
+        The earliest link timer is cached, because most received frames cannot change it.
+        """
+        if self._moved:
+            self._deadline = self._earliest_deadline()
+            self._moved = False
+        at = self._deadline
+        heartbeat = self._detector.next_deadline()
+        return heartbeat if at is None else at if heartbeat is None else min(at, heartbeat)
+
+    def _earliest_deadline(self) -> Instant | None:
+        times = [self._hello_due(n) for n in self._links.values() if not n.ready]
+        outages = self._router.outages
+        if outages.schedules:
+            links = (n for n in self._links.values() if n.ready)
+            brief = (n for n in links if outages.forbids_link(n.node, outages.changed_at))
+            times += [n.opened_at + EDGE_NS * self._router.pace for n in brief]
+        busy = {neighbour.node for neighbour in self._links.values()} | self._opening.keys()
+        times += self._opening.values()
+        retries = self._backoff.items()
+        times += [at for node, at in retries if node not in busy and self._we_dial(node)]
+        others = (self._roles.next_deadline(), self._callers.next_deadline(), self._next_change)
+        times += [at for at in others if at is not None]
+        return min(times, default=None)
+
+    def _hello_due(self, link: Neighbour) -> Instant:
+        light_ns = self._light_allowance_ns(link.node, link.opened_at)
+        return link.opened_at + HANDSHAKE_NS * self._router.pace + light_ns
+
+    def _light_allowance_ns(self, node: NodeId, at: Instant) -> Duration:
+        if self._revision < 2 or self._router.contact(node, at) is None:
+            return 0
+        return light_allowance_ns(self._router.light_time_ns(self._me, node, at) or 0)
+
+    def _on_link_up(self, event: LinkUp, now: Instant) -> list[Effect]:
+        node = event.node
+        link = event.link
+        self._opening.pop(node, None)
+        standing = node in self._wanted
+        back = event.dialled and node in self._callers and node not in self._required
+        self._links[link] = Neighbour(link, node, event.dialled, now, standing, dialled_back=back)
+        if self._router.outages.forbids_link(node, now):
+            if node in self._admitted:  # an earlier release, which should see a plain failure
+                return self._close(link, "contact-ended", now) + self._review(now)
+            self._admitted.add(node)
+        reached = self._wanted.reached(node, event.address) if event.dialled else []
+        return [SendFrame(link, self._hello(standing, now)), *reached]
+
+    def _hello(self, standing: bool, now: Instant, theirs: Hello | None = None) -> bytes:
+        sky, policy = self._plan_ids
+        if theirs is not None and (theirs.sky, theirs.policy) in self._ids_by_rules:
+            sky = theirs.sky
+            policy = theirs.policy
+        hello = Hello(
+            version=VERSION,
+            node=self._me,
+            name=self._name,
+            sky=sky,
+            policy=policy,
+            standing=standing,
+            sent_at=now,
+            answers=theirs.sent_at if theirs else 0,
+            certificate=self._trust.policy.certificate,
+            features=(*FEATURES, INSTANCE_FEATURE) if self._instance else FEATURES,
+        )
+        return protocols.LINK.encode(hello)
+
+    def _on_frame(self, link: LinkId, frame: bytes, now: Instant) -> list[Effect]:
+        neighbour = self._links.get(link)
+        if neighbour is None:
+            return []  # the link was closed before this frame arrived
+        try:
+            message = protocols.LINK.decode(frame)
+        except ProtocolError as error:
+            return self._on_unreadable(neighbour, error, now)
+        self._detector.on_frame(link, now)
+        try:
+            if isinstance(message, Hello):
+                self._moved = True
+                neighbour = self._links[link] = replace(neighbour, features=message.features)
+                return self._on_hello(neighbour, message, now)
+            if isinstance(message, Bye):
+                self.refusals.record(neighbour.node, message, now)
+                raise ProtocolError(REFUSED, f"{message.code}: {message.message}")
+            if isinstance(message, Instance):
+                return self._on_instance(neighbour, message)
+            if not neighbour.ready:
+                raise ProtocolError("no-hello", "a message came before its sender's hello")
+        except ProtocolError as error:
+            return self._refuse_link(neighbour, error, now)
+        if isinstance(message, Heartbeat):
+            return self._on_heartbeat(link, message, now)
+        return [MessageReceived(link, neighbour.node, message)]
+
+    def _on_unreadable(
+        self, neighbour: Neighbour, error: ProtocolError, now: Instant
+    ) -> list[Effect]:
+        """Handle a frame that cannot be decoded.
+
+        It may come from a different release, so normally the error is noted and the link stays up.
+        The link is closed if the error is a `BrokenProtocol` or prevents the handshake.
+        """
+        spoils_handshake = not neighbour.ready and error.code != "unknown-message"
+        if isinstance(error, BrokenProtocol) or spoils_handshake or self._revision < 2:
+            return self._refuse_link(neighbour, error, now)
+        self._detector.on_frame(neighbour.link, now)
+        return [refusal(neighbour.node, error)]
+
+    def _refuse_link(
+        self, neighbour: Neighbour, error: ProtocolError, now: Instant
+    ) -> list[Effect]:
+        link = neighbour.link
+        bye = bye_effects(link, neighbour.features, error) if error.code != REFUSED else []
+        return [refusal(neighbour.node, error), *bye, *self._close(link, error.code, now)]
+
+    def _on_heartbeat(self, link: LinkId, beat: Heartbeat, now: Instant) -> list[Effect]:
+        neighbour = self._links[link]
+        is_measured = (
+            self._revision >= 2 and neighbour.standing and self._ready.get(neighbour.node) == link
+        )
+        if not beat.answers:
+            beats = [Heartbeat(now, beat.sent_at)]
+            if is_measured and self._detector.take_probe(link, now):
+                beats.append(Heartbeat(now))
+            return [SendFrame(link, protocols.LINK.encode(each)) for each in beats]
+        self._detector.on_heartbeat_reply(link, beat.answers, now)
+        effects = self._refuse_duplicates(neighbour, beat.answers, now)
+        if is_measured and (delay_ns := self._detector.changed_delay_ns(link, neighbour.delay_ns)):
+            self._links[link] = replace(neighbour, delay_ns=delay_ns)
+            effects.append(LinkReady(link, neighbour.node, False, delay_ns))
+        return effects
+
+    def _wake(self, now: Instant) -> list[Effect]:
+        heartbeats, silent = self._detector.poll(now)
+        heartbeat = protocols.LINK.encode(Heartbeat(now))
+        effects: list[Effect] = [SendFrame(link, heartbeat) for link in heartbeats]
+        for link in silent:
+            effects += self._close(link, "silent", now)
+        if silent or self._moved or (self._deadline is not None and self._deadline <= now):
+            self._moved = True
+            effects += self._review(now)
+        return effects
+
+    def _on_hello(self, neighbour: Neighbour, hello: Hello, now: Instant) -> list[Effect]:
+        check_hello(hello, neighbour.node)
+        self._trust.check_neighbour(hello.node, hello.certificate, now)
+        check_functions(hello, self._plan_ids[1])
+        self._router.check_neighbour((hello.sky, hello.policy))
+        if hello.answers == 0:
+            return self._answer_hello(neighbour, hello, now)
+        if neighbour.ready:
+            return []
+        known = (hello.sky, hello.policy) in (self._plan_ids, *self._ids_by_rules)
+        mismatch = "" not in (hello.sky, self._plan_ids[0]) and not known
+        mismatch_note = Note("sky-mismatch", {"node": hello.node, "sky": hello.sky[:16]})
+        notes: list[Effect] = [mismatch_note] if mismatch else []
+        delay = max(0, now - hello.answers) // 2
+        standing = neighbour.standing or hello.standing or mismatch
+        ahead = now - delay - hello.sent_at
+        ready = replace(neighbour, ready=True, delay_ns=delay, standing=standing, ahead_ns=ahead)
+        self._links[ready.link] = ready
+        queue_ns = full_queue_ns(self._router.contact(ready.node, now))
+        self._detector.begin(ready.link, now, HandshakeResult(ready.dialled, delay, queue_ns))
+        self._backoff.forget(ready.node)
+        self.refusals.forget(ready.node)
+        self._roles.forget(ready.node)
+        if ready.node in self._ready:
+            return notes + self._on_second_link(ready, now)
+        self._ready[ready.node] = ready.link
+        return [*notes, LinkReady(ready.link, ready.node, not standing, delay)]
+
+    def _answer_hello(self, neighbour: Neighbour, hello: Hello, now: Instant) -> list[Effect]:
+        link = neighbour.link
+        node = neighbour.node
+        standing = neighbour.standing or hello.standing
+        self._links[link] = replace(neighbour, standing=standing)
+        effects: list[Effect] = [SendFrame(link, self._hello(standing, now, hello))]
+        if self._instance is None:
+            return effects
+        if INSTANCE_FEATURE in hello.features:
+            effects.insert(0, SendFrame(link, protocols.LINK.encode(self._instance)))
+        if not hello.standing:
+            effects = self._close(link, "disconnected", now) if neighbour.dialled_back else effects
+            return effects + self._callers.forget(node)
+        effects += self._callers.add(node)
+        member = self._router.members.get(node)
+        return effects + (self._callers.locate(node, member.presence.addresses) if member else [])
+
+    def _on_instance(self, neighbour: Neighbour, instance: Instance) -> list[Effect]:
+        self._links[neighbour.link] = replace(neighbour, instance=instance)
+        reported = instance.duplicate and neighbour.ready
+        return [Note(DUPLICATE, {"node": self._me, "via": neighbour.node})] if reported else []
+
+    def _on_second_link(self, second: Neighbour, now: Instant) -> list[Effect]:
+        """Handle a second ready link to a node that already has one.
+
+        If both links lead to the same process, both ends have dialled, and a link that was only a
+        dial-back is closed. If they lead to different processes, a heartbeat on the first link
+        shows whether the node has restarted (no reply) or its key is in use twice.
+        """
+        first = self._links[self._ready[second.node]]
+        if _are_two_daemons(first, second):
+            return [SendFrame(first.link, protocols.LINK.encode(Heartbeat(now)))]
+        redundant = next((each for each in (second, first) if each.dialled_back), None)
+        return self._close(redundant.link, "disconnected", now) if redundant else []
+
+    def _refuse_duplicates(self, first: Neighbour, alive_at: Instant, now: Instant) -> list[Effect]:
+        """Close newer links from other daemons that use the same key as the peer of link `first`.
+
+        Args:
+            alive_at: A time at which the peer of `first` is known to have been alive. A link that
+                another process opened by then comes from a copy of the key, not from a restart.
+        """
+        effects: list[Effect] = []
+        for other in [each for each in self._links.values() if _are_two_daemons(first, each)]:
+            if self._instance and first.link < other.link and other.opened_at <= alive_at:
+                why = ProtocolError(DUPLICATE, "another daemon with the same key is linked here")
+                warning = msgspec.structs.replace(self._instance, duplicate=True)
+                effects += [
+                    Note(DUPLICATE, {"node": first.node, "via": self._me}),
+                    SendFrame(first.link, protocols.LINK.encode(warning)),
+                    *bye_effects(other.link, other.features, why),
+                    *self._close(other.link, DUPLICATE, now),
+                ]
+        return effects
+
+    def _close(self, link: LinkId, code: str, now: Instant) -> list[Effect]:
+        self._moved = True
+        return [CloseLink(link, code), *self._on_link_down(link, code, now)]
+
+    def _on_link_down(self, link: LinkId, code: str, now: Instant) -> list[Effect]:
+        gone = self._links.pop(link, None)
+        if gone is None:
+            return []
+        self._detector.end(link)
+        if gone.dialled or gone.node in self._wanted:
+            copied = any(r.node == gone.node and r.code == DUPLICATE for r in self.refusals.view())
+            excluded = copied or bool(self._trust.distrust_reason(gone.node))
+            self._backoff.failed(gone.node, now, excluded=excluded)
+        if self._ready.get(gone.node) != link:
+            return []
+        del self._ready[gone.node]
+        standby = next((n for n in self.view() if n.node == gone.node and n.ready), None)
+        if standby is not None:
+            self._ready[gone.node] = standby.link
+            return [LinkReady(standby.link, standby.node, not standby.standing, standby.delay_ns)]
+        end = self._router.contact_end(gone.node, now)
+        expected = gone.standing is False and (end is None or end - now <= EDGE_NS)
+        return [LinkLost(link, gone.node, expected, code)]
+
+    def _on_dial_failed(self, node: NodeId, code: str, message: str, now: Instant) -> list[Effect]:
+        timeout_ns = dial_timeout_ns(self._router.pace) + self._light_allowance_ns(node, now)
+        until = self._opening.pop(node, now + timeout_ns)
+        # Measure the backoff from the start of the dial: one that timed out has already waited.
+        self._backoff.failed(
+            node, until - timeout_ns, excluded=bool(self._trust.distrust_reason(node))
+        )
+        note = Note("link-failed", {"node": node, "code": code, "message": message})
+        if node in self._ready:
+            return [note]  # the peer's own dial has succeeded in the meantime
+        return [note, LinkLost(None, node, node in self._seed_dials, code)]
+
+    def _on_request(self, event: StandingLinkRequested, now: Instant) -> list[Effect]:
+        node = event.node
+        wanted = self._wanted
+        self._backoff.forget(node)
+        if event.wanted:
+            if len(wanted) >= STANDING_MAX and node not in wanted:
+                return [Note("standing-full", {"node": node, "max": STANDING_MAX})]
+            if self._instance and event.address not in wanted.view().get(node, ()):
+                self._opening.pop(node, None)  # try a new address without awaiting a pending dial
+            addresses = (event.address, *(event.fallbacks or ()))
+            kept = wanted.want(node, *addresses, keep=event.keep, linked=node in self._ready)
+            return [*kept, *self._review(now)]
+        effects = wanted.forget(node, event.address)
+        if node in wanted:
+            return effects
+        effects += self._close_links(node, "disconnected", now, planned=False)
+        effects += [] if event.address else self._callers.forget(node)
+        self._backoff.forget(node)
+        return [*effects, *self._review(now)]  # redials the node if a contact is in progress
+
+    def _close_links(
+        self, node: NodeId, code: str, now: Instant, *, planned: bool = True
+    ) -> list[Effect]:
+        """Close the links to a node: all of them if `planned` is true, else only standing links."""
+        effects: list[Effect] = []
+        for neighbour in self.view():
+            if neighbour.node == node and (planned or neighbour.standing):
+                if planned:  # planned links are closed only when the certificate is invalid
+                    why = ProtocolError(code, f"{node} no longer has a valid certificate")
+                    effects += bye_effects(neighbour.link, neighbour.features, why)
+                effects += self._close(neighbour.link, code, now)
+        return effects
+
+    # --- the plan ---------------------------------------------------------------------------------
+
+    def _note_purpose(self, node: NodeId, now: Instant) -> None:
+        """Record whether a dial that begins now only serves to join the mesh."""
+        self._seed_dials.intersection_update(self._opening.keys() - {node})
+        is_temporary = node in self._wanted and not self._wanted.is_persistent(node)
+        if is_temporary and self._router.contact_end(node, now) is None:
+            self._seed_dials.add(node)
+
+    def _review(self, now: Instant) -> list[Effect]:
+        """Close links that have timed out or are no longer required, and dial those that are
+        missing.
+        """
+        effects = self._close_late(now)
+        required = self._required = self._required_links(now)
+        linked = {neighbour.node for neighbour in self._links.values()}
+        self._backoff.retain(required)
+        self._roles.retain(required.keys() - linked)
+        patience_ns = NOT_DIALLED_NS * self._router.pace
+        for node, addresses in required.items():
+            if node in linked or node in self._opening:
+                continue
+            light_ns = self._light_allowance_ns(node, now)
+            if not self._we_dial(node):
+                if not self._roles.take_over(node, patience_ns + light_ns, now):
+                    continue
+                effects.append(LinkLost(None, node, False, "not-dialled"))
+            if not self._backoff.is_waiting(node, now):
+                self._opening[node] = now + dial_timeout_ns(self._router.pace) + light_ns
+                self._note_purpose(node, now)
+                effects.append(OpenLink(node, addresses))
+        out = {node for node in self._callers if self._router.outages.forbids_link(node, now)}
+        return effects + self._callers.dial(linked | required.keys() | out, now)
+
+    def _close_late(self, now: Instant) -> list[Effect]:
+        effects: list[Effect] = []
+        for node in [n for n, until in self._opening.items() if until <= now]:
+            effects += self._on_dial_failed(node, "dial-timeout", "no answer to our dial", now)
+        for neighbour in self.view():
+            code = ""
+            if not neighbour.ready and self._hello_due(neighbour) <= now:
+                code = "no-hello"
+            elif neighbour.ready and self._router.outages.forbids_link(neighbour.node, now):
+                code = "contact-ended"
+            elif neighbour.ready and not neighbour.standing:
+                code = "" if self._is_covered(neighbour, now) else "contact-ended"
+            if code:
+                effects += self._close(neighbour.link, code, now)
+        return effects
+
+    def _is_covered(self, link: Neighbour, now: Instant) -> bool:
+        """Return whether a link falls within a planned contact and should stay open.
+
+        A link opened up to `EDGE_NS` before its contact also counts, because the dialling node's
+        clock may be ahead of ours. So does a link to a node whose outage is about to begin, which
+        routes avoid already, because that node may still have packets to pass on.
+        """
+        if self._router.outages.is_closing(link.node, now):
+            return True
+        early = link.opened_at + EDGE_NS > now and not self._planned(link.node, link.opened_at)
+        return self._planned(link.node, now) or (early and self._planned(link.node, now + EDGE_NS))
+
+    def _required_links(self, now: Instant) -> dict[NodeId, tuple[str, ...]]:
+        required: dict[NodeId, tuple[str, ...]] = {}
+        peers, self._next_change = self._router.planned_peers(now)
+        self._open_sites = frozenset(peers)
+        for node in map(self._router.node_at, peers):
+            if node is not None:
+                required[node] = self._router.members[node].presence.addresses
+        for node, addresses in self._wanted.view().items():
+            if self._router.outages.forbids_link(node, now):
+                continue
+            member = self._router.members.get(node)
+            published = member.presence.addresses if member is not None else ()
+            required[node] = (*addresses, *(at for at in published if at not in addresses))
+        return required
+
+    def _we_dial(self, node: NodeId) -> bool:
+        """Return whether this node dials `node`: always for its own standing links, else
+        by role.
+        """
+        return node in self._wanted or self._roles.we_dial(node)
+
+    def _planned(self, node: NodeId, now: Instant) -> bool:
+        return self._router.contact_end(node, now) is not None
+
+
+def _are_two_daemons(one: Neighbour, other: Neighbour) -> bool:
+    """Return whether two links lead to the same node id but to different daemon processes."""
+    if one.node != other.node or one.instance is None or other.instance is None:
+        return False
+    return one.instance.id != other.instance.id

@@ -1,0 +1,625 @@
+"""The gossip state machine, which spreads each author's newest signed statements to all nodes.
+
+One statement is kept per author and kind. `_accept` validates a received statement, `_store` queues
+it for the neighbours that need it, and `_publish` signs this node's own statements.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from random import Random
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+import protocols
+from meshd.core import (
+    CloseLink,
+    Effect,
+    ElementsReceived,
+    Event,
+    LinkLost,
+    LinkReady,
+    MessageReceived,
+    NodeForgotten,
+    Note,
+    Persist,
+    PresenceCarried,
+    Publish,
+    RecordsLoaded,
+    RosterLoaded,
+    SendFrame,
+    Started,
+    StatementAccepted,
+    TimerFired,
+    TrustRevoked,
+)
+from meshd.core.refusals import refusal
+from meshd.core.revision import REVISION
+from meshd.core.roster import Roster, StatementEntry, decode_entry
+from meshd.core.trust.trust import Trust
+from meshd.network.gossip.anti_entropy import AntiEntropy
+from meshd.network.gossip.link_state_pacing import LinkStatePacing
+from meshd.network.gossip.peer import BEACON_WAIT_MAX_NS, FLUSH_NS, GossipPeer
+from meshd.network.gossip.pending_statements import PendingStatement, PendingStatements
+from meshd.network.gossip.saved_statements import SavedStatements
+from meshd.network.gossip.scope import WHOLE_MESH, GossipScope
+from meshd.network.gossip.table import StatementTable
+from meshd.network.gossip.want_list import WantList
+from meshd.routing.local_health import LocalHealth
+from protocols import LinkMessage
+from protocols.bounds import HOPS_EVERYWHERE
+from protocols.errors import ProtocolError
+from protocols.features import CARRY
+from protocols.gossip import Ask, Digest, Have, Held, Listing, Records
+from protocols.outage import OutageSchedule
+from protocols.record import (
+    KINDS,
+    Beacon,
+    Body,
+    CarriedStatement,
+    LinkState,
+    Orbit,
+    Presence,
+    Record,
+    Signer,
+    Statement,
+    SuspicionReport,
+    UnknownBody,
+    Verifier,
+    kind_of,
+    read_head,
+    sign,
+    verify,
+)
+from protocols.tag import tag_of
+from protocols.types import SECOND, Duration, Instant, NodeId
+
+ANTI_ENTROPY_NS = 10 * SECOND
+"""Interval at which a node sends an anti-entropy digest to one randomly chosen neighbour."""
+
+FUTURE_MAX_NS = 60 * SECOND
+"""Tolerated clock skew: a statement issued further than this in the future is rejected."""
+
+DUPLICATE_REPORT_NS = 60 * SECOND
+"""Minimum interval between warnings that another daemon is signing with this node's key."""
+
+TABLE_MAX = 65_536
+"""Maximum number of statements in the gossip table, not counting the preloaded roster."""
+
+OWN_SEQUENCE_MAX = 1 << 39
+"""Highest sequence number that this node adopts from a received statement under its own key.
+
+No genuine run of the node has counted this far, and continuing from a higher number could reach the
+limit of the wire format.
+"""
+
+SEQUENCE_BLOCK = 1_000
+"""Number of statement sequence numbers that are reserved on disk with one write."""
+
+SEQUENCE_ROW = "sequence"
+"""Key of the stored row that holds the highest reserved statement sequence number."""
+
+
+class GossipTables(NamedTuple):
+    """Live references to the internal state of gossip. The contents change with the next event."""
+
+    statements: StatementTable
+    peers: Mapping[NodeId, GossipPeer]
+    pending: PendingStatements
+    wants: WantList
+    own_sequence: int
+
+
+class Gossip:
+    """State machine that signs this node's statements, verifies those of others, and spreads both.
+
+    Our own statements and all that have a hop limit (see `GossipScope`) are pushed to neighbours in
+    full. Other statements are only announced, and are sent to the neighbours that request them
+    (lazy push).
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        rng: Random,
+        signer: Signer,
+        verifier: Verifier,
+        trust: Trust,
+        local_health: LocalHealth,
+        revision: int = REVISION,
+        scope: GossipScope = WHOLE_MESH,
+    ) -> None:
+        self._scope = scope
+        self._revision = revision
+        self._me = me
+        self._own_tags = tuple(tag_of(me, kind) for kind in sorted(KINDS.values()))
+        self._rng = rng
+        self._signer = signer
+        self._verifier = verifier
+        self._trust = trust
+        self._local_health = local_health
+        self._pending = PendingStatements()
+        self._saved = SavedStatements(me)
+        self._rows: list[Effect] = []
+        """Writes and notes produced while handling the current event.
+
+        They are emitted after the event's other effects, so that those do not wait for the disk.
+        """
+        self._table = StatementTable(scope.kinds)
+        self._peers: dict[NodeId, GossipPeer] = {}
+        self._wants = WantList()
+        self._anti_entropy = AntiEntropy(me, self._table, self._wants, revision)
+        self._pacing = LinkStatePacing()
+        self._sequence = self._reserved = self._first_sequence = 0
+        self._duplicate_after: Instant = 0
+        self._overtaken: set[int] = set()
+        """Tags of our own statements that a received statement has superseded since startup."""
+        self._compare_at: Instant | None = None
+        self._schedules: dict[NodeId, int] = {}
+        """The tag of the outage schedule that was last stored about each node."""
+
+    def view(self) -> tuple[Statement, ...]:
+        """Return all known statements, including the roster's, sorted by author and kind."""
+        return tuple(entry.statement for entry in self._table.all())
+
+    def presence(self, author: NodeId) -> tuple[Record, ...]:
+        """Return a node's signed presence record as a 1-tuple for building a roster, or () if
+        unknown.
+        """
+        entry = self._table.get(tag_of(author, KINDS[Presence]))
+        return () if entry is None else (entry.record,)
+
+    def sequence(self, tag: int) -> int:
+        """Return the sequence number of the stored statement with this tag, or 0 if there
+        is none.
+        """
+        return self._table.sequence(tag)
+
+    def tables(self) -> GossipTables:
+        return GossipTables(self._table, self._peers, self._pending, self._wants, self._sequence)
+
+    # --- events -----------------------------------------------------------------------------------
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        effects = self._handle(event, now)
+        if not self._rows:
+            return effects
+        rows = self._rows
+        self._rows = []
+        return [*effects, *rows]
+
+    def _handle(self, event: Event, now: Instant) -> list[Effect]:
+        match event:
+            case Started(rows=rows):
+                self._sequence = max((int(v) for k, v in rows if k == SEQUENCE_ROW), default=0)
+                self._first_sequence = self._sequence
+                self._duplicate_after = now
+                self._compare_at = now + self._rng.randrange(ANTI_ENTROPY_NS)
+                records, outdated = self._saved.restore(rows, now)
+                self._rows += outdated
+                return [*self._reserve(), *self._receive(self._me, records, now)]
+            case Publish():
+                return self._publish(event, now)
+            case LinkReady():
+                return self._connect(event, now)
+            case LinkLost(node=node):
+                self._peers.pop(node, None)
+                self._wants.remove_peer(node)
+                self._anti_entropy.disconnect(node)
+                return self._ask(now)
+            case MessageReceived(node=node, message=Records(records=records, hops=hops)):
+                return [*self._receive(node, records, now, hops), *self._ask(now)]
+            case MessageReceived(node=node, message=message):
+                peer = self._peers.get(node)
+                return self._on_message(node, peer, message, now) if peer else []
+            case RecordsLoaded(records=records):
+                return self._receive(self._me, records, now)
+            case PresenceCarried():
+                return self._on_carried(event, now)
+            case RosterLoaded(roster=roster):
+                return self._load_roster(roster, now)
+            case TrustRevoked(node=node):
+                return self._revoke(node)
+            case _:
+                assert isinstance(event, TimerFired)
+                return self._wake(now)
+
+    def _on_message(
+        self, node: NodeId, peer: GossipPeer, message: LinkMessage, now: Instant
+    ) -> list[Effect]:
+        match message:
+            case Have(held=held):
+                return self._on_announced(node, peer, held, now)
+            case Ask(tags=tags):
+                return self._on_ask(node, peer, tags, now)
+            case Digest():
+                return self._anti_entropy.answer(node, peer, message, now)
+            case Listing(held=held):
+                for tag in self._anti_entropy.missing_there(message):
+                    peer.queue(tag, now)
+                effects = peer.flush(self._table, now) if peer.to_announce else []
+                return [*effects, *self._on_announced(node, peer, held, now)]
+            case _:
+                return []
+
+    def next_deadline(self) -> Instant | None:
+        times = [peer.due_at for peer in self._peers.values()]
+        times += [self._compare_at, self._wants.next_deadline(), self._anti_entropy.next_deadline()]
+        return min((at for at in times if at is not None), default=None)
+
+    def _wake(self, now: Instant) -> list[Effect]:
+        effects: list[Effect] = []
+        for node in sorted(self._peers):
+            effects += self._peers[node].due(self._table, now)
+        if self._compare_at is not None and self._compare_at <= now:
+            self._compare_at = now + ANTI_ENTROPY_NS
+            if not self._revision:
+                self._forget_expired(now)
+            effects += self._renew(now)  # before expiry: a long suspend can outlast our own TTLs
+            self._forget_expired(now)
+            idle = [node for node, peer in sorted(self._peers.items()) if not peer.busy]
+            if idle:
+                effects += self._anti_entropy.digest(self._peers[self._rng.choice(idle)])
+        return [*effects, *self._ask(now)]
+
+    def _forget_expired(self, now: Instant) -> None:
+        for entry in self._table.forget_expired(now):
+            if isinstance(entry.statement.body, LinkState):
+                self._pacing.change(entry.statement.author, None)
+            elif isinstance(body := entry.statement.body, OutageSchedule):
+                self._schedules.pop(body.node, None)
+            if self._scope.is_local and entry.statement.author != self._me:
+                self._rows[:0] = _withdrawn(entry.statement, now)
+            self._rows += self._saved.forget(entry)
+
+    # --- our own statements -----------------------------------------------------------------------
+
+    def _reserve(self) -> list[Effect]:
+        """Reserve another block of sequence numbers on disk once half of the current block is used.
+
+        Reserving well ahead ensures that no number is reused after a crash.
+        """
+        if self._sequence + SEQUENCE_BLOCK // 2 < self._reserved:
+            return []
+        self._reserved = self._sequence + SEQUENCE_BLOCK
+        return [Persist(SEQUENCE_ROW, str(self._reserved).encode())]
+
+    def _publish(self, event: Publish, now: Instant) -> list[Effect]:
+        tag = tag_of(self._me, kind_of(event.body))
+        roster = self._table.roster
+        unchanged = self._table.get(tag) is roster.entries.get(tag)
+        if (
+            unchanged
+            and not event.anew
+            and (roster.holds(self._me, event.body) or self._is_implied(event.body))
+        ):
+            return [StatementAccepted(self._me, event.body, now)]  # every node already knows it
+        return self._sign_and_store(event.body, event.ttl_ns, now)
+
+    def _sign_and_store(self, body: Body, ttl_ns: Duration, now: Instant) -> list[Effect]:
+        self._sequence += 1
+        statement = Statement(self._me, self._sequence, now, self._scope.ttl_ns(body, ttl_ns), body)
+        entry = decode_entry(sign(statement, self._signer))
+        self._store(replace(entry, hops=self._scope.hop_limit(body)), now)
+        self._rows += self._saved.keep(entry, neighbour=False)
+        return [*self._reserve(), _accepted(statement)]
+
+    def _is_implied(self, body: Body) -> bool:
+        """Return whether `body` equals the idle beacon that this node's presence already
+        contains.
+        """
+        entry = self._table.get(tag_of(self._me, KINDS[Presence]))
+        presence = entry.statement.body if entry else None
+        return isinstance(presence, Presence) and presence.idle == body
+
+    def _renew(self, now: Instant) -> list[Effect]:
+        """Republish this node's statements that have passed half their time to live.
+
+        Statements in the roster are skipped because they never expire, and beacons because their
+        publisher renews them itself.
+        """
+        half_expired = [
+            e for e in self._own_entries() if e.statement.issued_at + e.statement.ttl_ns // 2 <= now
+        ]
+        return [
+            effect
+            for entry in half_expired
+            if not self._table.roster.holds(self._me, entry.statement.body)
+            and not isinstance(entry.statement.body, Beacon)
+            for effect in self._publish_again(entry, now)
+        ]
+
+    def _own_entries(self) -> list[StatementEntry]:
+        return [entry for tag in self._own_tags if (entry := self._table.get(tag))]
+
+    def _load_roster(self, roster: Roster, now: Instant) -> list[Effect]:
+        """Switch to a roster of preloaded statements.
+
+        Where our own statement differs from the roster's, it is republished if necessary with a
+        higher sequence number, so that it takes precedence.
+        """
+        self._table.load(roster, self._me)
+        for peer in self._peers.values():
+            peer.roster = None
+        entries = [roster.entries.get(tag) for tag in self._own_tags]
+        listed = {entry.tag: entry.statement.sequence for entry in entries if entry}
+        self._sequence = max(self._sequence, *listed.values(), 0)
+        effects = self._reserve()
+        for entry in self._own_entries():
+            if not roster.holds(self._me, entry.statement.body) and (
+                entry.statement.sequence <= listed.get(entry.tag, 0)
+            ):
+                effects += self._publish_again(entry, now)
+        return effects
+
+    # --- received statements ----------------------------------------------------------------------
+
+    def _receive(
+        self,
+        node: NodeId,
+        records: tuple[Record, ...],
+        now: Instant,
+        hops: int = HOPS_EVERYWHERE,
+    ) -> list[Effect]:
+        effects: list[Effect] = []
+        try:
+            for record in records:
+                effects += self._read(node, record, now, hops)
+        except ProtocolError as error:
+            effects.append(refusal(node, error))
+            peer = self._peers.get(node)
+            if peer is not None:
+                effects.append(CloseLink(peer.link, error.code))
+        # An announced outage excuses its node from the suspicions that arrive together with it.
+        effects.sort(key=_is_outage_schedule, reverse=True)
+        return effects
+
+    def _on_carried(self, carried: PresenceCarried, now: Instant) -> list[Effect]:
+        """Accept the presence that a packet brought from its source, without gossiping it."""
+        try:
+            entry = decode_entry(carried.record)
+            statement = entry.statement
+            if statement.author != carried.source or not isinstance(statement.body, Presence):
+                raise ProtocolError("bad-record", "a packet's record is not its source's presence")
+            return self._accept(self._me, entry, now, hops=0)
+        except ProtocolError as error:
+            return [refusal(carried.source, error)]
+
+    def _read(self, node: NodeId, record: Record, now: Instant, hops: int) -> list[Effect]:
+        """Decode a signed record from neighbour `node` and process its statement.
+
+        If the body cannot be decoded but the signature is valid, the error is attributed to the
+        author rather than to the neighbour that relayed it.
+
+        Raises:
+            BrokenProtocol: The record's header or signature is invalid.
+        """
+        try:
+            entry = decode_entry(record)
+        except ProtocolError as error:
+            head = read_head(record)
+            verify(record, head, self._verifier)
+            self._wants.received(tag_of(head.author, head.body.kind), head.sequence, node, now)
+            return [refusal(head.author, error)]
+        return self._accept(node, entry, now, hops)
+
+    def _accept(self, node: NodeId, entry: StatementEntry, now: Instant, hops: int) -> list[Effect]:
+        """Store a received statement if it is new, correctly signed, current and trusted."""
+        record = entry.record
+        statement = entry.statement
+        known = self._table.get(entry.tag)
+        news = known is None or entry.replaces(known)
+        conflict = known is not None and known.rivals(statement.sequence, entry.mark)
+        if news or conflict:  # verify first, so that a forgery cannot cancel a pending request
+            verify(record, statement, self._verifier)
+        if conflict:
+            self._rows.append(Note("equivocation", {"author": statement.author, "via": node}))
+        holders = self._wants.received(entry.tag, statement.sequence, node, now)
+        if known is not None and not news:
+            self._on_known(node, entry, known, now, hops)
+            return []
+        if statement.author == self._me and entry.tag in self._own_tags:
+            return self._on_own(statement, known, node, now)
+        if statement.issued_at > now + FUTURE_MAX_NS:
+            return [Note("record-from-future", {"author": statement.author, "via": node})]
+        if statement.issued_at + statement.ttl_ns <= now:
+            return []
+        if known is None and len(self._table) >= TABLE_MAX:
+            return [Note("gossip-table-full", {"author": statement.author, "max": TABLE_MAX})]
+        code = self._trust.refusal(statement, now)
+        if code:
+            return self._pending.refuse(code, PendingStatement(node, entry, hops), now)
+        if isinstance(statement.body, self._scope.kinds):
+            entry = replace(entry, hops=min(hops, self._scope.hops - 1))
+        self._store(entry, now, holders)
+        return self._on_stored(entry, now)
+
+    def _on_known(
+        self, node: NodeId, entry: StatementEntry, known: StatementEntry, now: Instant, hops: int
+    ) -> None:
+        """Handle a received statement that does not supersede the stored one, `known`.
+
+        In a neighbourhood, a copy that has come by a shorter path is passed on again, because no
+        digest would bring it to the nodes that the first copy had too few hops left for.
+        """
+        if self._scope.is_local and known.mark == entry.mark:
+            hops = min(hops, self._scope.hops - 1)
+            if hops > known.hops:
+                self._store(replace(known, hops=hops), now, (node,))
+            if hops + 2 < known.hops < HOPS_EVERYWHERE:
+                return  # our queued copy has more hops left than the neighbour's own
+        if node in self._peers:
+            self._peers[node].on_stale(entry, known, now)
+
+    def _on_own(
+        self, statement: Statement, known: StatementEntry | None, via: NodeId, now: Instant
+    ) -> list[Effect]:
+        """Handle a received statement under this node's own key that supersedes the one it holds.
+
+        Normally the statement predates a restart. The sequence counter skips past it and the
+        current statement is republished. If there is no current statement yet, the old one is
+        passed to the state machine that publishes its kind.
+
+        If the same kind is superseded twice by statements signed since startup, another daemon is
+        using this node's key, and "duplicate-key" is noted.
+        """
+        if statement.sequence > OWN_SEQUENCE_MAX:
+            return [Note("duplicate-key", {"node": self._me, "via": via})]
+        recent = self._duplicate_after < statement.issued_at <= now + FUTURE_MAX_NS
+        if self._revision and known and recent and statement.sequence > self._first_sequence:
+            if known.tag in self._overtaken:
+                self._duplicate_after = now + DUPLICATE_REPORT_NS
+                self._rows.append(Note("duplicate-key", {"node": self._me, "via": via}))
+            self._overtaken.add(known.tag)
+        self._sequence = max(self._sequence, statement.sequence)
+        restored = StatementAccepted(self._me, statement.body, statement.issued_at)
+        return self._reserve() + (self._publish_again(known, now) if known else [restored])
+
+    def _on_stored(self, entry: StatementEntry, now: Instant) -> list[Effect]:
+        """Report a newly stored statement to the other state machines, and persist it if needed.
+
+        A presence also releases the statements that were waiting for its author's certificate.
+        """
+        if isinstance(entry.statement, CarriedStatement):
+            return []
+        author = entry.statement.author
+        body = entry.statement.body
+        effects: list[Effect] = [_accepted(entry.statement)]
+        if isinstance(body, Presence):
+            for via, waiting, hops in self._pending.of(author):
+                effects += self._accept(via, waiting, now, hops)
+        self._rows += self._saved.keep(entry, neighbour=author in self._peers)
+        return effects
+
+    def _revoke(self, node: NodeId) -> list[Effect]:
+        """Discard all received statements of a node that is no longer trusted."""
+        self._pacing.change(node, None)
+        for entry in self._table.forget_author(node):
+            self._rows += self._saved.forget(entry)
+        return []
+
+    def _publish_again(self, known: StatementEntry, now: Instant) -> list[Effect]:
+        return self._sign_and_store(known.statement.body, known.statement.ttl_ns, now)
+
+    def _store(self, entry: StatementEntry, now: Instant, holders: Sequence[NodeId] = ()) -> None:
+        """Put a statement into the table, and queue it to be pushed or announced to each neighbour.
+
+        Args:
+            holders: Neighbours to skip, because they are known to have the statement.
+        """
+        author = entry.statement.author
+        body = entry.statement.body
+        wait_ns = self._pacing.delay_for(author, body)
+        is_beacon = isinstance(body, Beacon)
+        self._table.put(entry)
+        if isinstance(body, OutageSchedule):
+            self._schedules[body.node] = entry.tag
+        if give := isinstance(body, self._scope.kinds) or author == self._me:
+            wait_ns = self._local_health.scale_wait(
+                min(wait_ns, FLUSH_NS), BEACON_WAIT_MAX_NS * is_beacon
+            )
+        for node, peer in self._peers.items() if entry.hops else ():
+            if node in holders:
+                peer.mark_known(entry.tag)
+            elif self._may_have(node, entry):
+                peer.queue(entry.tag, now, give=give, wait_ns=wait_ns)
+
+    def _may_have(self, node: NodeId, entry: StatementEntry) -> bool:
+        """Return whether it is safe to send a statement to a neighbour.
+
+        Release 0.1.0 closes the link when it receives a statement of an unknown kind, so such
+        statements go only to neighbours that advertise the `CARRY` feature. A node that is not a
+        transit node keeps the hop-limited statements of others off its planned links.
+        """
+        if not self._scope.is_transit and entry.hops != HOPS_EVERYWHERE:
+            return entry.statement.author == self._me or not self._peers[node].planned
+        if not isinstance(entry.statement.body, UnknownBody | OutageSchedule):
+            return True
+        known = self._table.get(tag_of(node, KINDS[Presence]))
+        presence = known.statement.body if known else None
+        return isinstance(presence, Presence) and CARRY in presence.features
+
+    # --- neighbours -------------------------------------------------------------------------------
+
+    def _connect(self, ready: LinkReady, now: Instant) -> list[Effect]:
+        node = ready.node
+        peer = self._peers[node] = GossipPeer(ready.link, ready.delay_ns, planned=ready.planned)
+        self._wants.remove_peer(node)
+        self._wants.add_peer(node, ready.delay_ns)
+        self._anti_entropy.disconnect(node)
+        if self._scope.is_local:  # a suspend of a few minutes outlasts our own TTLs
+            self._rows += self._renew(now)
+        self._forget_expired(now)
+        presence = self._table.get(tag_of(node, KINDS[Presence]))
+        self._rows += self._saved.keep(presence, neighbour=True)
+        nearby = [e for e in self._table.hop_limited() if e.hops and self._may_have(node, e)]
+        # If only one end knows that an outage was cancelled, the other soon closes this link.
+        tags = (self._schedules[end] for end in (self._me, node) if end in self._schedules)
+        schedules = [e for e in map(self._table.get, tags) if e and self._may_have(node, e)]
+        for entry in (*self._own_entries(), *nearby, *schedules):
+            if entry is not self._table.roster.entries.get(entry.tag):
+                peer.to_send[entry.tag] = None
+        effects = peer.flush(self._table, now)
+        return [*effects, *self._anti_entropy.open(node, peer), *self._ask(now)]
+
+    def _on_announced(
+        self, node: NodeId, peer: GossipPeer, held: Sequence[Held], now: Instant
+    ) -> list[Effect]:
+        """Request the announced statements that this node lacks, each from one neighbour
+        at a time.
+        """
+        is_full = len(self._table) >= TABLE_MAX
+        for item in held:
+            sequence = self._table.sequence(item.tag)
+            is_missing = self._table.lacks(item)
+            if sequence == item.sequence and not is_missing:
+                peer.mark_known(item.tag)
+            is_pending = self._pending.has(item.tag, item.sequence, now)
+            if is_missing and not is_pending and (sequence or not is_full):
+                self._wants.announced(item.tag, item.sequence, node)
+        return self._ask(now)
+
+    def _ask(self, now: Instant) -> list[Effect]:
+        requests = [
+            SendFrame(self._peers[node].link, protocols.LINK.encode(Ask(tuple(tags))))
+            for node, tags in self._wants.ask(now).items()
+        ]
+        return [*requests, *self._anti_entropy.resume(now)]
+
+    def _on_ask(
+        self, node: NodeId, peer: GossipPeer, tags: tuple[int, ...], now: Instant
+    ) -> list[Effect]:
+        for tag in tags:
+            if (entry := self._table.get(tag)) and self._may_have(node, entry):
+                peer.queue(tag, now, give=True)
+        return peer.flush(self._table, now)
+
+
+def _withdrawn(statement: Statement, now: Instant) -> list[Effect]:
+    """Return the signals that undo an expired statement in the node's other state machines."""
+    match statement.body:
+        case Presence():
+            return [NodeForgotten(statement.author)]
+        case LinkState():
+            return [StatementAccepted(statement.author, LinkState((), ()), now)]
+        case SuspicionReport():
+            return [StatementAccepted(statement.author, SuspicionReport(()), now)]
+        case _:
+            return []
+
+
+def _is_outage_schedule(effect: Effect) -> bool:
+    return isinstance(effect, StatementAccepted) and isinstance(effect.body, OutageSchedule)
+
+
+def _accepted(statement: Statement) -> Effect:
+    """Return the effect that reports an accepted statement to the rest of the node.
+
+    Orbital elements become `ElementsReceived` for the driver, which computes the contact plans.
+    Everything else becomes `StatementAccepted`.
+    """
+    body = statement.body
+    if isinstance(body, Orbit):
+        return ElementsReceived(body, statement.author, statement.issued_at)
+    return StatementAccepted(statement.author, body, statement.issued_at)

@@ -1,0 +1,321 @@
+"""The outbox, which retransmits each outgoing letter until it is acknowledged or expires."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+
+import msgspec
+
+import protocols
+from meshd.core import (
+    Effect,
+    LetterKept,
+    LetterPosted,
+    LetterSettled,
+    Note,
+    PayloadLost,
+    PayloadOffered,
+    Persist,
+)
+from meshd.core.revision import REVISION
+from meshd.network.letters.quotas import LetterQuotas
+from meshd.routing.router import Router
+from protocols.bounds import LETTER_BYTES_MAX
+from protocols.cipher import ENCRYPTION_REQUIRED
+from protocols.forward import PacketIds
+from protocols.letter import Letter, Receipt
+from protocols.types import MILLISECOND, SECOND, Instant, NodeId, PacketId
+
+LETTER_PORT = "letter"
+"""Packet port that carries letters and their receipts."""
+
+SETTLED_MAX = 8_192
+"""Number of finished letters whose outcome is remembered for status queries."""
+
+RECEIPT_MARGIN_NS = 10 * SECOND
+"""Initial time, beyond the predicted round trip, to wait for a receipt before retransmitting.
+
+It allows for the forwarder's hop-by-hop retransmissions.
+"""
+
+PATIENCE_DOUBLINGS_MAX = 2
+"""Maximum number of times that `RECEIPT_MARGIN_NS` doubles for a letter, which caps it at 40 s."""
+
+REVIEW_NS = 60 * SECOND
+"""Interval at which a letter that is waiting for a contact is checked for a faster route."""
+
+BACKOFF_NS = SECOND
+"""Base of the exponential backoff after a letter is refused or its packet is reported lost."""
+
+BACKOFF_DOUBLINGS_MAX = 5
+"""Maximum number of times that a letter's retry backoff doubles, which caps it at 32 s."""
+
+ROUTE_BACK_NS = SECOND // 4
+"""Delay between finding a new route and retransmitting a lost letter over it.
+
+It gives gossip time to tell the receiver about the return route for the receipt.
+"""
+
+LETTER_ROW = "letter/"
+"""Key prefix of the stored rows that hold outgoing letters until they are delivered or expire."""
+
+COUNT_ROW = "letter-count"
+"""Key of the stored row that holds the highest reserved sequence number for stream letters."""
+
+COUNT_BLOCK = 100
+"""Number of letter sequence numbers reserved per disk write, so that a crash never reuses one."""
+
+COUNT_TICK_NS = 4 * MILLISECOND
+"""Period of the clock from which sequence numbers start, like TCP's initial sequence numbers.
+
+A receiver discards a letter whose number is not above the last one of its stream. A sender that has
+lost its disk must therefore not start again from 1, or from the count in a backup.
+"""
+
+COUNT_START_MAX = (1 << 40) - (1 << 34)
+"""Highest number that the clock may give. The protocol allows numbers up to 2^40."""
+
+
+class PostedLetter(msgspec.Struct, frozen=True, array_like=True):
+    """An outgoing letter as stored on disk, without the ordering fields set at each
+    transmission.
+    """
+
+    destination: NodeId
+    letter: Letter
+
+
+_rows = msgspec.msgpack.Decoder(PostedLetter)
+
+
+@dataclass(frozen=True, slots=True)
+class LetterInTransit:
+    """The retransmission state of an outgoing letter that has not been acknowledged yet."""
+
+    posted: PostedLetter
+    packet: PacketId | None
+    """Id of the packet that carries the latest copy, or None while the letter waits to be sent."""
+    wake_at: Instant
+    tries: int = 0
+    receipt_due: Instant = 0
+    """Time at which the receipt is overdue, given the route predicted at the last transmission."""
+    lost: bool = False
+    """Whether the last packet was reported lost. If so, a new route cuts the backoff short."""
+    awaited_until: Instant = 0
+    """Time until which to wait for a receipt even if the letter has expired; 0 for no extension.
+
+    It is set when a copy is predicted to arrive before the expiry but the round trip is slow.
+    """
+
+
+class LetterOutbox:
+    """Stores outgoing letters and retransmits each until it is acknowledged or expires.
+
+    A single counter provides the sequence numbers of all streams, so the numbers within one stream
+    increase but may have gaps.
+    """
+
+    def __init__(self, me: NodeId, router: Router, revision: int = REVISION) -> None:
+        self._revision = revision
+        self._me = me
+        self._router = router
+        self._ids = PacketIds(me, "l")
+        self._sending: dict[PacketId, LetterInTransit] = {}
+        self._quotas = LetterQuotas(revision)
+        self.refusals: dict[PacketId, str] = {}
+        """The latest error code of each undelivered letter that its receiver has refused."""
+        self._settled: OrderedDict[PacketId, str] = OrderedDict()
+        self._letter_of_packet: dict[PacketId, PacketId] = {}
+        """Map from the id of each packet in flight to the id of the letter that it carries."""
+        self._count = self._reserved = 0
+
+    def view(self) -> tuple[LetterInTransit, ...]:
+        """Return the letters that are still being sent, in the order in which they were posted."""
+        return tuple(self._sending.values())
+
+    def state(self, letter: PacketId) -> str | None:
+        """Return the status of an outgoing letter, or None if it is unknown or has been forgotten.
+
+        The status is "sending", "ok" once it is delivered, or the error code with which it failed.
+        """
+        return "sending" if letter in self._sending else self._settled.get(letter)
+
+    def next_deadline(self) -> Instant | None:
+        return min((sending.wake_at for sending in self._sending.values()), default=None)
+
+    def restore(self, rows: Iterable[tuple[str, bytes]], now: Instant) -> None:
+        for key, value in rows:
+            if key.startswith(LETTER_ROW):
+                posted = _rows.decode(value)
+                self._sending[posted.letter.id] = LetterInTransit(posted, None, now)
+                self._quotas.add(posted.destination, posted.letter)
+            elif key == COUNT_ROW:
+                self._count = int(value)
+        self._reserved = self._count = max(self._count, min(now // COUNT_TICK_NS, COUNT_START_MAX))
+
+    def post(self, event: LetterPosted, now: Instant) -> list[Effect]:
+        """Persist a new outgoing letter and start sending it.
+
+        A letter that cannot be accepted fails immediately with a `LetterSettled` whose code is
+        "letter-too-large", "duplicate-id" or "letters-full".
+        """
+        refusal = self._rejection(event)
+        if refusal:
+            return [LetterSettled(event.letter, event.destination, refusal)]
+        letter = Letter(event.letter, event.port, event.body, now + event.lifetime_ns, event.stream)
+        rows: list[Effect] = []
+        if event.stream:
+            self._count += 1
+            letter = msgspec.structs.replace(letter, number=self._count)
+            if self._count > self._reserved:
+                self._reserved += COUNT_BLOCK
+                rows.append(Persist(COUNT_ROW, str(self._reserved).encode()))
+        posted = PostedLetter(event.destination, letter)
+        rows.append(Persist(LETTER_ROW + letter.id, msgspec.msgpack.encode(posted)))
+        self._sending[letter.id] = LetterInTransit(posted, None, now)
+        self._quotas.add(event.destination, letter)
+        return [*rows, LetterKept(letter.id), *self._send(self._sending[letter.id], now)]
+
+    def _rejection(self, event: LetterPosted) -> str:
+        if len(event.body) > LETTER_BYTES_MAX:
+            return "letter-too-large"
+        if event.letter in self._sending:
+            return "duplicate-id"
+        full = self._quotas.refusal(event.destination, event.port, len(event.body))
+        return "letters-full" if full else ""
+
+    def on_receipt(self, source: NodeId, receipt: Receipt, now: Instant) -> list[Effect]:
+        """Mark a letter as delivered if its receipt says "ok", and otherwise schedule a retry."""
+        sending = self._sending.get(receipt.letter)
+        if sending is None or sending.posted.destination != source:
+            return []
+        if receipt.code == "ok":
+            return self._settle(sending, "ok")
+        effects = self._retry_later(sending, now)
+        if self._revision >= 2 and self.refusals.get(receipt.letter) != receipt.code:
+            self.refusals[receipt.letter] = receipt.code
+            effects.append(
+                Note(
+                    "letter-refused",
+                    {"letter": receipt.letter, "node": source, "code": receipt.code},
+                )
+            )
+        return effects
+
+    def on_packet_lost(self, event: PayloadLost, now: Instant) -> list[Effect]:
+        """Schedule the retransmission of a letter whose current packet was reported lost."""
+        letter = self._letter_of_packet.get(event.packet)
+        sending = self._sending.get(letter) if letter is not None else None
+        if sending is None or sending.packet != event.packet:
+            return []
+        if event.code == ENCRYPTION_REQUIRED:  # only an upgrade or a setting ends this
+            self.refusals[sending.posted.letter.id] = event.code
+        return self._retry_later(replace(sending, lost=True), now)
+
+    def on_routes_changed(self, now: Instant) -> list[Effect]:
+        """Bring forward the retransmission of lost letters whose destination is now reachable."""
+        for letter, sending in self._sending.items():
+            if sending.lost and not self._waits_for_contact(sending.posted.destination, now):
+                wake_at = min(sending.wake_at, now + ROUTE_BACK_NS)
+                self._sending[letter] = replace(sending, wake_at=wake_at, lost=False)
+        return []
+
+    def wake(self, now: Instant) -> list[Effect]:
+        effects: list[Effect] = []
+        for sending in [other for other in self._sending.values() if other.wake_at <= now]:
+            posted = sending.posted
+            if sending.receipt_due > now and self._waits_for_contact(posted.destination, now):
+                wake_at = min(sending.receipt_due, now + REVIEW_NS)
+                self._sending[posted.letter.id] = replace(sending, wake_at=wake_at)
+            else:
+                effects += self._send(sending, now)
+        return effects
+
+    def _waits_for_contact(self, destination: NodeId, now: Instant) -> bool:
+        """Return whether there is no route to a node, or only a slow one that waits for a
+        contact.
+        """
+        trip_ns = self._router.delays_from(self._me, now).get(destination)
+        return trip_ns is None or trip_ns > RECEIPT_MARGIN_NS
+
+    # --- one letter -------------------------------------------------------------------------------
+
+    def _send(self, sending: LetterInTransit, now: Instant) -> list[Effect]:
+        letter = sending.posted.letter
+        destination = sending.posted.destination
+        if letter.expires_at <= now < sending.awaited_until:
+            self._sending[letter.id] = replace(sending, wake_at=sending.awaited_until, lost=False)
+            return []
+        if letter.expires_at <= now:
+            return self._settle(sending, "expired")
+        self._forget_packet(sending)
+        packet = self._ids.next(now)
+        tries = sending.tries + 1
+        round_trip = self._router.round_trip(destination, now)
+        there, back = (way.arrive for way in round_trip) if round_trip else (now, now)
+        late_at = back + (RECEIPT_MARGIN_NS << min(tries - 1, PATIENCE_DOUBLINGS_MAX))
+        receipt_due = min(late_at, letter.expires_at)
+        awaited_until = sending.awaited_until
+        if self._revision >= 2 and there < letter.expires_at and back > now + SECOND:
+            awaited_until = max(awaited_until, late_at)
+        wake_at = min(receipt_due, now + REVIEW_NS)
+        self._sending[letter.id] = LetterInTransit(
+            sending.posted, packet, wake_at, tries, receipt_due, awaited_until=awaited_until
+        )
+        self._letter_of_packet[packet] = letter.id
+        payload = protocols.LETTER.encode(self._with_order(sending.posted))
+        lifetime_ns = letter.expires_at - now
+        return [
+            PayloadOffered(packet, destination, LETTER_PORT, payload, lifetime_ns, durable=True)
+        ]
+
+    def _with_order(self, posted: PostedLetter) -> Letter:
+        """Return a letter with the fields filled in that let the receiver restore stream order.
+
+        `after` is the number of the latest unacknowledged earlier letter in the stream, and
+        `gap_until` is the time by which all such letters will have expired.
+        """
+        letter = posted.letter
+        if not letter.stream:
+            return letter
+        earlier = [
+            other.posted.letter
+            for other in self._sending.values()
+            if other.posted.destination == posted.destination
+            and other.posted.letter.stream == letter.stream
+            and other.posted.letter.number < letter.number
+        ]
+        return msgspec.structs.replace(
+            letter,
+            after=max((other.number for other in earlier), default=0),
+            gap_until=max((other.expires_at for other in earlier), default=0),
+        )
+
+    def _retry_later(self, sending: LetterInTransit, now: Instant) -> list[Effect]:
+        """Schedule a letter's retransmission with exponential backoff."""
+        self._forget_packet(sending)
+        backoff_ns = BACKOFF_NS << min(sending.tries, BACKOFF_DOUBLINGS_MAX)
+        wake_at = min(now + backoff_ns, sending.posted.letter.expires_at)
+        if sending.awaited_until:
+            wake_at = max(wake_at, now)
+        waiting = replace(sending, packet=None, wake_at=wake_at, receipt_due=0)
+        self._sending[sending.posted.letter.id] = waiting
+        return []
+
+    def _settle(self, sending: LetterInTransit, code: str) -> list[Effect]:
+        letter = sending.posted.letter
+        self._forget_packet(sending)
+        del self._sending[letter.id]
+        self._quotas.remove(sending.posted.destination, letter)
+        self.refusals.pop(letter.id, None)
+        self._settled[letter.id] = code
+        if len(self._settled) > SETTLED_MAX:
+            self._settled.popitem(last=False)
+        settled = LetterSettled(letter.id, sending.posted.destination, code)
+        return [Persist(LETTER_ROW + letter.id, None), settled]
+
+    def _forget_packet(self, sending: LetterInTransit) -> None:
+        if sending.packet is not None:
+            self._letter_of_packet.pop(sending.packet, None)

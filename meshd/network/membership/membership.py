@@ -1,0 +1,438 @@
+"""The membership state machine, which decides whether nodes are suspect, dead or have left.
+
+As in SWIM, a node that falls silent is suspected by its neighbours, and refutes the suspicion by
+publishing a newer presence statement. The issue time of a node's latest presence is its epoch,
+which serves as SWIM's incarnation number.
+
+Unlike in SWIM, silence counts only while a link should be up, and there is no suspicion timeout: a
+suspect is declared dead ("gone") as soon as no route leads to it. A node is not suspected during an
+outage that it has announced.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Set
+from dataclasses import dataclass
+from typing import Literal, TypeAlias
+
+from meshd.core import (
+    Effect,
+    Event,
+    Leaving,
+    LinkLost,
+    LinkReady,
+    NodeForgotten,
+    Note,
+    OutagesChanged,
+    PlanLoaded,
+    Publish,
+    RosterLoaded,
+    Started,
+    StatementAccepted,
+    TimerFired,
+    TrustRevoked,
+    VerdictChanged,
+)
+from meshd.network.membership.suspicions import SUSPICIONS_TTL_NS, Suspicions, report_of
+from meshd.routing.router import Router
+from protocols.bounds import SUSPICIONS_MAX
+from protocols.record import LinkState, Presence, SuspicionReport
+from protocols.tag import tag_of
+from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
+
+PRESENCE_TTL_NS = 24 * HOUR
+"""Time to live of a presence, the statement in which a node announces its name and addresses."""
+
+MISSED_NS = 2 * SECOND
+"""Grace period for a neighbour to reconnect after an unexpected link loss before it is suspected.
+
+It keeps a quick restart or a corrupt frame from counting as a failure. There is no grace period if
+the link was closed because heartbeats went unanswered.
+"""
+
+RETURN_NS = 20 * SECOND
+"""Time that former neighbours have to reconnect after this node restarts, before it suspects them.
+
+They redial at intervals of up to 8 s.
+"""
+
+SPARED_NS = 10 * SECOND
+"""Initial backoff before this node again suspects a neighbour that has refuted its suspicion.
+
+The backoff doubles with each refutation, up to `SPARED_MAX_NS`, because a link can be broken while
+both its ends are alive. It is skipped if another node suspects the neighbour too.
+"""
+
+SPARED_MAX_NS = 10 * MINUTE
+"""Upper bound of the backoff before a neighbour that keeps refuting is suspected again."""
+
+REFUTED_NS = SECOND // 2
+"""Minimum interval between two refutations by this node of suspicions against it."""
+
+WAIT_NS = SECOND
+"""Longest total wait for contacts that a route may include for a suspect to count as reachable."""
+
+REVIEW_NS = SECOND
+"""Interval at which suspects are rechecked, because the last route to one may have closed."""
+
+_SUPERSEDED_MAX = 64
+"""Number of its own earlier epochs that a node remembers, to avoid refuting them again."""
+
+Verdict: TypeAlias = Literal["suspect", "gone", "left"]
+"""The status of a node that is not considered alive. "gone" means declared dead."""
+
+
+@dataclass(slots=True)
+class MissingNeighbour:
+    """A neighbour that should have a link to this node but does not."""
+
+    suspect_at: Instant
+    """Time from which the neighbour is suspected if it has not reconnected."""
+    restored: bool = False
+    """Whether the entry was recovered from statements that this node published before a restart.
+
+    Such an entry is removed as soon as the neighbour refutes the suspicion.
+    """
+    planned: bool = False
+    """Whether the link went down during a planned contact."""
+    reprieve_ns: Duration = SPARED_NS
+    """Backoff to apply after the neighbour's next refutation, before suspecting it again."""
+
+
+class Membership:
+    """State machine that suspects missing neighbours and derives a verdict on every node.
+
+    - **suspect**: at least one neighbour suspects the node at its current epoch (incarnation).
+    - **gone**: the node is suspect and no route leads to it, so every neighbour that could hear it
+      has lost it. The verdict persists across gaps in the contact plan, until an accuser hears from
+      the node again or the node publishes a new presence.
+    - **left**: the node has reported itself as suspect, which announces a graceful shutdown.
+
+    A live suspect refutes the suspicion by republishing its presence, which starts a new epoch.
+    """
+
+    def __init__(self, me: NodeId, router: Router) -> None:
+        self._me = me
+        self._router = router
+        self._epochs: dict[NodeId, Instant] = {}
+        self._suspicions = Suspicions()
+        self._own_suspicions: dict[int, Instant] = {}
+        """The suspicions that this node has published, as a map from node tag to
+        suspected epoch.
+        """
+        self._links: dict[NodeId, None] = {}
+        self._missing: dict[NodeId, MissingNeighbour] = {}
+        self._verdicts: dict[NodeId, Verdict] = {}
+        self._accusers: dict[NodeId, frozenset[NodeId]] = {}
+        """Map from each node that is declared dead to the nodes that suspect it."""
+        self._presence: Presence | None = None
+        self._superseded: deque[Instant] = deque(maxlen=_SUPERSEDED_MAX)
+        """This node's earlier epochs. Suspicions that name one of them need no refutation."""
+        self._leaving = False
+        self._started_at: Instant = 0
+        self._refute_at: Instant | None = None
+        self._review_at: Instant | None = None
+
+    def verdict(self, node: NodeId) -> Verdict | None:
+        """Return "suspect", "gone" (declared dead) or "left" for a node, or None if it is
+        unsuspected.
+        """
+        return self._verdicts.get(node)
+
+    @property
+    def gone(self) -> tuple[NodeId, ...]:
+        """The nodes that have been declared dead or have left the mesh gracefully."""
+        return tuple(node for node, verdict in self._verdicts.items() if verdict != "suspect")
+
+    def suspecting(self, node: NodeId, now: Instant) -> frozenset[NodeId]:
+        """Return the nodes that suspect `node` at its current epoch (incarnation)."""
+        return self._suspicions.of(tag_of(node), self._epoch(node), now)
+
+    def accusers(self, node: NodeId) -> frozenset[NodeId]:
+        """Return the nodes whose suspicions got `node` declared dead; empty if it is not dead."""
+        return self._accusers.get(node, frozenset())
+
+    @property
+    def missing(self) -> Set[NodeId]:
+        """The neighbours that should currently have a link to this node but do not."""
+        return self._missing.keys()
+
+    # --- events -----------------------------------------------------------------------------------
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        """Process one event and return its effects, with any `Publish` effects last.
+
+        A `Publish` is fed back into this state machine immediately and may change a verdict.
+        Putting it last ensures that an older verdict is never reported after a newer one.
+        """
+        return sorted(self._handle(event, now), key=lambda effect: isinstance(effect, Publish))
+
+    def _handle(self, event: Event, now: Instant) -> list[Effect]:
+        match event:
+            case StatementAccepted(author=author, body=Presence() as presence):
+                return self._on_presence(author, presence, event.issued_at, now)
+            case StatementAccepted(author=author, body=SuspicionReport() as report):
+                return self._on_report(author, report, event.issued_at, now)
+            case LinkReady(node=node):
+                self._links[node] = None
+                self._missing.pop(node, None)
+                return [*self._publish_suspicions(now), *self._review(node, now)]
+            case LinkLost():
+                self._on_link_lost(event, now)
+                return self._publish_suspicions(now)
+            case TrustRevoked(node=node) | NodeForgotten(node=node):
+                is_revoked = isinstance(event, TrustRevoked)
+                return self._forget(node) + (self._dismiss_report(node, now) if is_revoked else [])
+            case Leaving():
+                self._leaving = True
+                return self._publish_suspicions(now)
+            case TimerFired():
+                return self._wake(now)
+            case StatementAccepted(author=author, body=LinkState(standing=standing)):
+                if author == self._me and event.issued_at < self._started_at:
+                    peers = self._router.tagged(link.peer for link in standing)
+                    self._expect(peers, now + RETURN_NS, restored=True)
+                return self._review_suspects(now)
+            case PlanLoaded() | RosterLoaded() | OutagesChanged():
+                return self._review_suspects(now) + self._review_outages(event, now)
+            case Started():
+                self._started_at = now
+                return []
+            case _:
+                assert isinstance(event, StatementAccepted)
+                return []
+
+    def next_deadline(self) -> Instant | None:
+        times = [
+            missing.suspect_at
+            for node, missing in self._missing.items()
+            if tag_of(node) not in self._own_suspicions
+            and node in self._router.members
+            and self._verdicts.get(node) != "left"
+        ]
+        times += [at for at in (self._refute_at, self._review_at) if at is not None]
+        return min(times, default=None)
+
+    def _wake(self, now: Instant) -> list[Effect]:
+        effects = self._publish_suspicions(now)
+        if self._refute_at is not None and self._refute_at <= now:
+            effects += self._refute(now)
+        if self._review_at is not None and self._review_at <= now:
+            effects += self._review_suspects(now)
+        return effects
+
+    def _forget(self, node: NodeId) -> list[Effect]:
+        """Remove a node whose certificate or presence is no longer valid, with its verdict."""
+        self._missing.pop(node, None)
+        self._epochs.pop(node, None)
+        self._accusers.pop(node, None)
+        return [VerdictChanged(node, "alive")] if self._verdicts.pop(node, None) else []
+
+    def _dismiss_report(self, author: NodeId, now: Instant) -> list[Effect]:
+        """Discard the report of a node that is not trusted, since its suspects cannot refute it."""
+        suspects = self._router.tagged(self._suspicions.update(author, SuspicionReport(()), now))
+        others = (node for node in suspects if node not in (self._me, author))
+        return [effect for node in others for effect in self._review(node, now)]
+
+    # --- suspicions of this node ------------------------------------------------------------------
+
+    def _on_link_lost(self, lost: LinkLost, now: Instant) -> None:
+        """Mark a neighbour as missing, unless its contact has ended or the link was closed on
+        purpose.
+        """
+        self._links.pop(lost.node, None)
+        if not lost.expected and lost.code != "disconnected":
+            self._expect([lost.node], now if lost.code == "silent" else now + MISSED_NS)
+            if lost.node in self._missing and self._router.contact_end(lost.node, now) is not None:
+                self._missing[lost.node].planned = True
+
+    def _expect(self, nodes: list[NodeId], suspect_at: Instant, *, restored: bool = False) -> None:
+        """Mark nodes as missing, to be suspected at `suspect_at` unless they have a link
+        by then.
+        """
+        for node in nodes:
+            if node not in self._links and node != self._me and len(self._missing) < SUSPICIONS_MAX:
+                self._missing.setdefault(node, MissingNeighbour(suspect_at, restored))
+
+    def _publish_suspicions(self, now: Instant) -> list[Effect]:
+        """Recompute which neighbours this node suspects, and publish the set if it has changed."""
+        self._drop_excused(now)
+        away = self._postpone_for_outages(now)
+        suspects = {
+            tag_of(node): epoch
+            for node, missing in self._missing.items()
+            if node not in away
+            and (epoch := self._epoch(node)) is not None
+            and self._verdicts.get(node) != "left"
+            and (missing.suspect_at <= now or self._is_confirmed(node, epoch, now))
+        }
+        if self._leaving:
+            suspects[tag_of(self._me)] = self._epochs[self._me]
+        if suspects == self._own_suspicions:
+            return []
+        self._own_suspicions = suspects
+        return [Publish(report_of(suspects), SUSPICIONS_TTL_NS)]
+
+    def _postpone_for_outages(self, now: Instant) -> set[NodeId]:
+        """Postpone new suspicions that a planned outage explains, and return those nodes."""
+        away = set()
+        for node, missing in self._missing.items():
+            until = self._router.outages.excused_until(node, now)
+            if until and tag_of(node) not in self._own_suspicions:
+                missing.suspect_at = until
+                away.add(node)
+        return away
+
+    def _drop_excused(self, now: Instant) -> None:
+        """Stop expecting neighbours that have refuted a suspicion and whose contact has since
+        ended.
+        """
+        for node, missing in list(self._missing.items()):
+            due = missing.suspect_at <= now and missing.reprieve_ns > SPARED_NS and missing.planned
+            if due and self._router.contact_end(node, now) is None:
+                del self._missing[node]
+
+    def _is_confirmed(self, node: NodeId, epoch: Instant, now: Instant) -> bool:
+        """Return whether any node other than this one suspects `node` at the given epoch."""
+        return bool(self._suspicions.of(tag_of(node), epoch, now) - {self._me})
+
+    def _epoch(self, node: NodeId) -> Instant | None:
+        """Return a node's epoch, the issue time of its latest presence, or None if it is
+        unknown.
+        """
+        member_epoch = self._epochs.get(node)
+        if member_epoch is not None or node not in self._router.members:
+            return member_epoch
+        return self._router.members[node].issued_at
+
+    # --- statements -------------------------------------------------------------------------------
+
+    def _on_presence(
+        self, node: NodeId, presence: Presence, issued_at: Instant, now: Instant
+    ) -> list[Effect]:
+        before = self._epoch(node)
+        self._epochs[node] = issued_at
+        if node == self._me:
+            self._presence = presence
+            if before is not None and before != issued_at:
+                self._superseded.append(before)
+            return []
+        missing = self._missing.get(node)
+        if missing is not None and tag_of(node) in self._own_suspicions and before != issued_at:
+            if missing.restored:
+                del self._missing[node]
+            else:
+                missing.suspect_at = now + missing.reprieve_ns
+                missing.reprieve_ns = min(SPARED_MAX_NS, 2 * missing.reprieve_ns)
+        return [*self._publish_suspicions(now), *self._review(node, now)]
+
+    def _on_report(
+        self, author: NodeId, report: SuspicionReport, issued_at: Instant, now: Instant
+    ) -> list[Effect]:
+        if author == self._me and report != report_of(self._own_suspicions):
+            return self._on_old_report(report, now)
+        tags = self._suspicions.update(author, report, issued_at)
+        effects = self._publish_suspicions(now)
+        if tag_of(self._me) in tags:
+            effects += self._refute(now)
+        for node in self._router.tagged(tags):
+            effects += self._review(node, now) if node != self._me else []
+        return effects
+
+    def _on_old_report(self, report: SuspicionReport, now: Instant) -> list[Effect]:
+        """Restore the suspicions that this node published before a restart.
+
+        Nodes that have not published a new presence since then remain suspected, because this node
+        may be their only neighbour.
+        """
+        for suspicion in report.peers:
+            members = self._router.tagged((suspicion.peer,))
+            nodes = [node for node in members if self._epoch(node) == suspicion.epoch]
+            self._expect(nodes, now, restored=True)
+        return self._publish_suspicions(now) or [
+            Publish(report_of(self._own_suspicions), SUSPICIONS_TTL_NS)
+        ]
+
+    def _refute(self, now: Instant) -> list[Effect]:
+        """Refute any current suspicion of this node by republishing its presence with a new epoch.
+
+        Refutations are rate-limited to one per `REFUTED_NS`.
+        """
+        self._refute_at = None
+        epochs = self._suspicions.epochs(tag_of(self._me)).difference(self._superseded)
+        if not epochs or self._presence is None or self._leaving:
+            return []
+        refute_at = self._epochs[self._me] + REFUTED_NS
+        if now < refute_at:
+            self._refute_at = refute_at
+            return []
+        self._superseded += sorted(epochs)
+        return [Publish(self._presence, PRESENCE_TTL_NS, anew=True)]
+
+    # --- verdicts ---------------------------------------------------------------------------------
+
+    def _review_suspects(self, now: Instant) -> list[Effect]:
+        """Recompute the verdict on every suspect, and schedule another review if any suspects
+        remain.
+        """
+        self._review_at = None
+        suspects = [node for node, verdict in self._verdicts.items() if verdict == "suspect"]
+        effects = [effect for node in suspects for effect in self._review(node, now)]
+        if "suspect" in self._verdicts.values():
+            self._review_at = now + REVIEW_NS
+        return effects
+
+    def _review_outages(self, event: Event, now: Instant) -> list[Effect]:
+        """Recompute the suspicions and verdicts that a change of planned outages can affect."""
+        if not isinstance(event, OutagesChanged):
+            return []
+        others = sorted(self._router.outages.schedules.keys() - {self._me})
+        reviews = [effect for node in others for effect in self._review(node, now)]
+        return [*self._publish_suspicions(now), *reviews]
+
+    def _review(self, node: NodeId, now: Instant) -> list[Effect]:
+        before = self._verdicts.get(node)
+        verdict = self._new_verdict(node, now)
+        if verdict == before:
+            return []
+        if verdict is None:
+            del self._verdicts[node]
+        else:
+            self._verdicts[node] = verdict
+        if "suspect" not in self._verdicts.values():
+            self._review_at = None
+        elif self._review_at is None:
+            self._review_at = now + REVIEW_NS
+        # Routing and scheduling treat a node that has left like one that was declared dead.
+        changed = VerdictChanged(node, "gone" if verdict == "left" else verdict or "alive")
+        return [changed, Note(_CODES[verdict], {"node": node})]
+
+    def _new_verdict(self, node: NodeId, now: Instant) -> Verdict | None:
+        suspecting = self.suspecting(node, now)
+        accusers = self._accusers.pop(node, frozenset())
+        if not suspecting:
+            return None
+        if node in suspecting:
+            return "left"
+        is_away = self._router.outages.is_away(node, now)
+        if is_away and node not in self._verdicts:
+            return None  # its accusers have not heard of the outage, or run an earlier release
+        if accusers and accusers <= suspecting:
+            self._accusers[node] = suspecting
+            return "gone"
+        # If an accuser has withdrawn, a dead node is only suspect until the next review. Routes
+        # avoid a node during its outage, so the lack of one proves nothing then.
+        if accusers or is_away or self._router.is_reachable(node, now, WAIT_NS):
+            return "suspect"
+        self._accusers[node] = suspecting
+        return "gone"
+
+
+_CODES: dict[Verdict | None, str] = {
+    "suspect": "node-suspected",
+    "gone": "node-gone",
+    "left": "node-left",
+    None: "node-cleared",
+}
+"""The code of the note that is emitted when a node gets each verdict; None means cleared."""

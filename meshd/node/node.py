@@ -1,0 +1,529 @@
+"""The node: a sans-I/O state machine that routes events between its component machines.
+
+`Node` passes each event to the machines that subscribe to its type, delivers the signals that they
+emit to other machines, and returns the remaining effects to the driver.
+
+To add a machine, create it in `Node.__init__`, list it in `_all_machines`, and subscribe it to its
+events in one of the methods that `Node._table` combines.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from random import Random
+from typing import TypeAlias
+
+from meshd.base.intake.functions import UserFunction
+from meshd.core import (
+    AddressesChanged,
+    BlobFailed,
+    BlobKept,
+    BlobOpened,
+    BlobPushed,
+    BlobRejected,
+    BlobStored,
+    BlobUnwanted,
+    BlobWanted,
+    BootstrapAddressChanged,
+    DrainChanged,
+    Draining,
+    Effect,
+    Event,
+    FrameReceived,
+    JobCancelled,
+    JobForgotten,
+    JobRetried,
+    JobSubmitted,
+    Leaving,
+    LetterPosted,
+    LetterTaken,
+    LinkDown,
+    LinkFailed,
+    LinkLost,
+    LinkReady,
+    LinkUp,
+    LivenessHinted,
+    Machine,
+    MessageReceived,
+    ModelsChanged,
+    NodeForgotten,
+    NodeLocated,
+    Note,
+    OutagesChanged,
+    PathFound,
+    PayloadAccepted,
+    PayloadArrived,
+    PayloadLost,
+    PayloadOffered,
+    Persist,
+    PieceWritten,
+    PlanLoaded,
+    PresenceCarried,
+    Publish,
+    RecordsLoaded,
+    ReplicaLoadChanged,
+    ReportJob,
+    RollCallModelled,
+    RosterLoaded,
+    RoutesChanged,
+    ServiceEnded,
+    ServiceRequested,
+    ServiceWanted,
+    ShardCheckpointed,
+    ShardFinished,
+    ShardLogged,
+    SkyRulesChanged,
+    StandingLinkRequested,
+    Started,
+    StatementAccepted,
+    StoreChanged,
+    TimerFired,
+    TrustRevoked,
+    VerdictChanged,
+    ZonesWanted,
+)
+from meshd.core.commits import worker_orders_first
+from meshd.core.refusals import Refusals
+from meshd.core.revision import REVISION
+from meshd.core.trust.policy import TrustPolicy
+from meshd.core.trust.trust import Trust
+from meshd.network.blobs.blobs import Blobs
+from meshd.network.forwarding.bootstrap import Bootstrap
+from meshd.network.forwarding.echo import Echo
+from meshd.network.forwarding.encryption import Encryption
+from meshd.network.forwarding.forwarder import Forwarder
+from meshd.network.forwarding.neighbours import Neighbours
+from meshd.network.gossip.gossip import Gossip
+from meshd.network.gossip.scope import scope_of
+from meshd.network.letters.letters import Letters
+from meshd.network.membership.membership import PRESENCE_TTL_NS, Membership
+from meshd.node.stored_rows import check_rows
+from meshd.routing.lattice_router import LatticeRouter, SourceKeys
+from meshd.routing.lattice_spec import LatticeSpec
+from meshd.routing.plan_router import PlanRouter
+from meshd.routing.router import Router
+from meshd.scheduler.jobs.receipts import ReceiptSigner
+from meshd.scheduler.jobs.scheduler import Scheduler
+from meshd.scheduler.jobs.services import Services
+from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.zones.layout import layout_of
+from meshd.scheduler.zones.roll_call import RollCalls
+from protocols.bounds import ADDRESSES_MAX
+from protocols.children import CHILD_PORT
+from protocols.cipher import Cipher
+from protocols.features import DRAINED, MODEL, NODE_FEATURES, V4, can_decrypt
+from protocols.forward import Accepted, Authenticator, ExtendedPacket, Packet, Refused, RoutedPacket
+from protocols.gossip import Ask, Digest, Have, Listing, Records
+from protocols.link import Instance
+from protocols.record import Presence, Signer, Verifier
+from protocols.types import Duration, Instant, NodeId
+from protocols.zones import ZONE_PORT
+
+RESERVED_PORTS = (
+    *("job", "guard", "blob", "letter", "parcel", "ping", "report"),
+    *(ZONE_PORT, CHILD_PORT),
+)
+"""The ports that the node's own machines use. Payloads for any other port go to applications."""
+
+_CHANGE_PRESENCE = (Started, AddressesChanged, SkyRulesChanged, ModelsChanged, DrainChanged)
+"""The events after which a node republishes its presence. `isinstance` is faster with a tuple."""
+
+_Subscribers: TypeAlias = dict[type, tuple[Machine, ...]]
+"""The machines that receive each type of event or link message, in the order of delivery."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeConfig:
+    """The settings from which a node is created."""
+
+    node: NodeId
+    name: str
+    site: str = ""
+    """The satellite or ground station that the node represents in the contact plan, or ""."""
+    work: WorkPolicy = field(default_factory=lambda: WorkPolicy(slots=1))
+    trust: TrustPolicy = field(default_factory=TrustPolicy)
+    bootstrap: tuple[tuple[NodeId, str], ...] = ()
+    """The (node, address) pairs to dial when the node has no other connection to the mesh."""
+    beat_ns: Duration = 0
+    """Idle time on a link after which a heartbeat is sent (`forwarding/failure_detector.py`).
+
+    0 disables heartbeats, in which case the driver must report silent links itself.
+    """
+    pace: int = 1
+    """Speed of the mission clock relative to real time, rounded up.
+
+    Timeouts that wait for real computers are multiplied by this factor.
+    """
+    labels: tuple[str, ...] = ()
+    """The labels that jobs can use to select this node."""
+    instance: Instance | None = None
+    """The identity of this run of a standalone daemon, or None for any other node.
+
+    A daemon on its own machine can be moved or copied. It sends this value to its neighbours so
+    that they can detect a copy, and it redials lost neighbours (`forwarding/callers.py`).
+    """
+    features: tuple[str, ...] = NODE_FEATURES
+    """The names of the optional protocol features that the node advertises."""
+    lattice: LatticeSpec | None = None
+    """The lattice that the node is in, or None if it routes by contact plans."""
+    roll_calls: bool = True
+    """Whether a node in a lattice starts roll calls. A simulator that models them says False."""
+    placement: UserFunction | None = None
+    """The user's rule for placing the shards of this node's jobs, or None for the built-in one."""
+    require_encryption: bool = False
+    """Whether the node refuses to send or accept payloads that relays could read."""
+
+    def presence(self, addresses: tuple[str, ...]) -> Presence:
+        """Return the presence statement, by which the node describes itself to the mesh."""
+        idle = self.work.idle
+        certificate = self.trust.certificate
+        craft = self.work.craft
+        slot_w = None if craft is None else craft.slot_w(self.work.slots)
+        return Presence(
+            self.name, self.site, addresses, idle, certificate, self.labels, slot_w, self.features
+        )
+
+
+def work_at(spec: LatticeSpec, site: str, work: WorkPolicy) -> WorkPolicy:
+    """Return the work policy of a node at a lattice site. A relay takes no work from others."""
+    lattice = spec.lattice
+    is_relay = bool(site) and lattice.is_relay(lattice.index_of(site))
+    return replace(work, remote=False) if is_relay else work
+
+
+class Node:
+    """The sans-I/O state machine that does the networking and scheduling of one satellite or
+    station.
+
+    A node never blocks and performs no I/O; `meshd.core` describes how a driver runs it. The
+    `revision` argument selects the behaviour of an earlier release, so that its recordings replay.
+    A node encrypts and decrypts payloads only if it has a `cipher` and advertises that it does.
+
+    Attributes:
+        set_aside: The original keys of the stored rows that were quarantined as unreadable.
+    """
+
+    is_drained = False
+    """Whether the node has announced a drain that has not ended yet."""
+    _addresses: tuple[str, ...] = ()
+    _models: tuple[str, ...] = ()
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        rng: Random,
+        signer: Signer,
+        verifier: Verifier,
+        authenticator: Authenticator,
+        revision: int = REVISION,
+        cipher: Cipher | None = None,
+    ) -> None:
+        self.config = config if revision >= 2 else replace(config, features=())
+        self.refusals = Refusals()
+        self.set_aside: tuple[str, ...] = ()
+        self._revision = revision
+        me = config.node
+        self.router = self._new_router(signer, verifier)
+        self.trust = Trust(me, config.trust, verifier)
+        self.neighbours = Neighbours(
+            me, config.name, self.router, self.trust, config.beat_ns, config.instance, revision
+        )
+        self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
+        encryption = self._new_encryption(authenticator, cipher)
+        self.forwarder = Forwarder(me, self.router, self.neighbours, encryption, revision)
+        self.membership = Membership(me, self.router)
+        health = self.router.local_health
+        scope = scope_of(self.router)
+        self.gossip = Gossip(me, rng, signer, verifier, self.trust, health, revision, scope)
+        self.blobs = Blobs(me, self.router, revision)
+        self.letters = Letters(me, self.router, revision)
+        receipts = ReceiptSigner(me, signer, verifier, self.blobs.pins.take_byte_hops)
+        self.roll_calls = self._new_roll_calls(rng)
+        zones = self.roll_calls.directory if self.roll_calls else None
+        self.scheduler: Scheduler = Scheduler(
+            self.router, config.work, self.trust, receipts, rng, revision, zones, config.placement
+        )
+        self.services = Services(me, self.router, self.scheduler, self.trust, revision)
+        self._machines = self._all_machines()
+        self._subscribers = self._table(Echo())
+        self._deadlines: dict[Machine, Instant | None] = dict.fromkeys(self._machines)
+        self._earliest: Instant | None = None
+        self._touched: dict[Machine, None] = dict.fromkeys(self._machines)
+        """The machines that have handled an event since their deadline was last read."""
+        self._commits = False
+        """Whether the event being handled has produced a `Persist` effect so far."""
+
+    def _all_machines(self) -> tuple[Machine, ...]:
+        """Return the machines that have timers, in the order in which those fire."""
+        return (
+            self.trust,
+            self.router.outages,
+            self.router,
+            self.membership,
+            self.neighbours,
+            self.bootstrap,
+            self.forwarder,
+            self.gossip,
+            self.blobs,
+            self.letters,
+            self.scheduler,
+            self.services,
+            *([self.roll_calls] if self.roll_calls else []),
+        )
+
+    def _new_encryption(self, authenticator: Authenticator, cipher: Cipher | None) -> Encryption:
+        """Create the policy of encryption, and tell placement which nodes it rules out."""
+        config = self.config
+        if config.require_encryption:
+            self.router.required_features = frozenset([V4])
+        cipher = cipher if can_decrypt(config.features) else None
+        return Encryption(self.router, authenticator, cipher, is_required=config.require_encryption)
+
+    def _new_roll_calls(self, rng: Random) -> RollCalls | None:
+        config = self.config
+        if config.lattice is None:
+            return None
+        return RollCalls(
+            config.node,
+            self.router,
+            layout_of(config.lattice.shells),
+            lambda now: self.scheduler.runner.current_load(now),
+            rng,
+            is_active=config.roll_calls,
+        )
+
+    def _new_router(self, signer: Signer, verifier: Verifier) -> Router:
+        config = self.config
+        if config.lattice is None:
+            return PlanRouter(config.node, config.pace)
+        keys = SourceKeys(signer, verifier, lambda: self.gossip.presence(config.node))
+        return LatticeRouter(config.node, config.site, config.lattice.lattice, keys, config.pace)
+
+    def _table(self, echo: Machine) -> _Subscribers:
+        """Return the machines that receive each type of event, in the order of delivery.
+
+        The order matters: the router must see an event before the machines that query it.
+        """
+        table = (
+            self._lifecycle_subscribers()
+            | self._link_subscribers()
+            | self._gossip_subscribers()
+            | self._transport_subscribers(echo)
+            | self._work_subscribers()
+        )
+        for kind in (Started, LinkReady, LinkLost, PayloadArrived, ZonesWanted, RollCallModelled):
+            table[kind] = (*table.get(kind, ()), *([self.roll_calls] if self.roll_calls else []))
+        return table
+
+    def _lifecycle_subscribers(self) -> _Subscribers:
+        """Return the subscribers to the events that start, configure and stop the node."""
+        return {
+            Started: (
+                self.trust,
+                self.router,
+                self.membership,
+                self.gossip,
+                self.blobs,
+                self.neighbours,
+                self.bootstrap,
+                self.forwarder,
+                self.letters,
+                self.scheduler,
+                self.services,
+            ),
+            RosterLoaded: (
+                self.trust,
+                self.router,
+                self.membership,
+                self.neighbours,
+                self.gossip,
+                self.scheduler,
+            ),
+            PlanLoaded: (self.router, self.membership, self.neighbours),
+            PathFound: (self.router, self.forwarder),
+            **dict.fromkeys((LivenessHinted, NodeLocated), (self.router,)),
+            AddressesChanged: (self.neighbours,),
+            SkyRulesChanged: (self.neighbours,),
+            ModelsChanged: (),  # only changes the presence, which `handle` republishes
+            StoreChanged: (self.letters,),
+            **dict.fromkeys((Draining, DrainChanged), (self.forwarder, self.scheduler)),
+            Leaving: (self.membership,),
+        }
+
+    def _link_subscribers(self) -> _Subscribers:
+        """Return the subscribers to the events of links and to the messages that arrive on them."""
+        link_users = (self.router, self.membership, self.bootstrap, self.forwarder, self.gossip)
+        return {
+            **dict.fromkeys((LinkUp, LinkDown, LinkFailed, FrameReceived), (self.neighbours,)),
+            StandingLinkRequested: (self.neighbours,),
+            BootstrapAddressChanged: (self.bootstrap,),
+            LinkReady: link_users,
+            LinkLost: link_users,
+            MessageReceived: (),  # dispatched by the type of its message, in the next entries
+            **dict.fromkeys((Packet, ExtendedPacket, RoutedPacket), (self.forwarder,)),
+            **dict.fromkeys((Accepted, Refused), (self.forwarder,)),
+            **dict.fromkeys((Digest, Listing, Have, Ask, Records), (self.gossip,)),
+        }
+
+    def _gossip_subscribers(self) -> _Subscribers:
+        """Return the subscribers to the events of gossip, membership and trust."""
+        return {
+            RecordsLoaded: (self.gossip,),
+            Publish: (self.gossip,),
+            PresenceCarried: (self.gossip,),
+            NodeForgotten: (
+                self.trust,
+                self.router,
+                self.neighbours,
+                self.membership,
+                self.scheduler,
+            ),
+            OutagesChanged: (self.router, self.membership, self.neighbours, self.scheduler),
+            StatementAccepted: (
+                self.trust,
+                self.router.outages,
+                self.router,
+                self.membership,
+                self.neighbours,
+                self.scheduler,
+            ),
+            VerdictChanged: (self.router, self.scheduler),
+            TrustRevoked: (
+                self.router,
+                self.gossip,
+                self.neighbours,
+                self.membership,
+                self.scheduler,
+            ),
+        }
+
+    def _transport_subscribers(self, echo: Machine) -> _Subscribers:
+        """Return the subscribers to the events of packets, letters and blobs."""
+        route_users = (self.forwarder, self.blobs)
+        return {
+            RoutesChanged: (*route_users, self.letters) if self._revision else route_users,
+            PayloadOffered: (self.forwarder,),
+            PayloadArrived: (self.forwarder, self.blobs, self.letters, self.scheduler, echo),
+            PayloadLost: (self.blobs, self.letters, self.scheduler),
+            PayloadAccepted: (self.blobs,),
+            **dict.fromkeys((LetterPosted, LetterTaken), (self.letters,)),
+            **dict.fromkeys((BlobOpened, PieceWritten, BlobRejected, BlobKept), (self.blobs,)),
+            **dict.fromkeys((BlobWanted, BlobPushed, BlobUnwanted), (self.blobs,)),
+            BlobStored: (self.blobs, self.scheduler),
+            BlobFailed: (self.scheduler,),
+        }
+
+    def _work_subscribers(self) -> _Subscribers:
+        """Return the subscribers to the events of jobs, services and running shards."""
+        return {
+            **dict.fromkeys((JobSubmitted, JobCancelled, JobForgotten), (self.scheduler,)),
+            JobRetried: (self.scheduler,),
+            **dict.fromkeys((ServiceWanted, ServiceRequested, ServiceEnded), (self.services,)),
+            ReportJob: (self.services,),
+            **dict.fromkeys((ShardFinished, ShardCheckpointed), (self.blobs, self.scheduler)),
+            **dict.fromkeys((ShardLogged, ReplicaLoadChanged), (self.scheduler,)),
+        }
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        """Process one event at mission time `now`, and return the effects to perform, in order."""
+        self._commits = False
+        if isinstance(event, TimerFired):
+            effects = self._wake(now)
+        elif isinstance(event, Started):
+            rows, moves, self.set_aside = check_rows(event.rows)
+            effects = moves + self._deliver(replace(event, rows=rows), now)
+        else:
+            effects = self._deliver(event, now)
+        if isinstance(event, _CHANGE_PRESENCE):
+            effects += self._publish_presence(event, now)
+        return worker_orders_first(effects) if self._commits else effects
+
+    def _publish_presence(
+        self,
+        event: Started | AddressesChanged | SkyRulesChanged | ModelsChanged | DrainChanged,
+        now: Instant,
+    ) -> list[Effect]:
+        if isinstance(event, SkyRulesChanged):
+            self.config = replace(self.config, features=event.features)
+        elif isinstance(event, ModelsChanged):
+            self._models = tuple(MODEL + name for name in event.names)
+        elif isinstance(event, DrainChanged):
+            if event.drained == self.is_drained:
+                return []
+            self.is_drained = event.drained
+        else:
+            self._addresses = event.addresses[:ADDRESSES_MAX]
+        config = replace(self.config, features=self.config.features + self._models)
+        if self.is_drained:  # Controllers of any release avoid a node that offers no slots.
+            work = replace(config.work, slots=0, kinds=(), craft=None)
+            config = replace(config, work=work, features=(*config.features, DRAINED))
+        return self._deliver(Publish(config.presence(self._addresses), PRESENCE_TTL_NS), now)
+
+    def next_deadline(self) -> Instant | None:
+        """Return the earliest time at which any machine needs `TimerFired`, or None.
+
+        Deadlines are cached, and reread only from the machines that have handled an event since.
+        """
+        if self._touched:
+            deadlines = self._deadlines
+            for machine in self._touched:
+                if machine in deadlines:
+                    deadlines[machine] = machine.next_deadline()
+            self._touched.clear()
+            self._earliest = min((at for at in deadlines.values() if at is not None), default=None)
+        return self._earliest
+
+    def _is_due(self, machine: Machine, now: Instant) -> bool:
+        """Return whether a machine's deadline has passed, using the cached one if still valid."""
+        touched = machine in self._touched
+        at = machine.next_deadline() if touched else self._deadlines[machine]
+        return at is not None and at <= now
+
+    def _wake(self, now: Instant) -> list[Effect]:
+        """Deliver `TimerFired` to each machine whose deadline has passed, and return the
+        effects.
+        """
+        effects: list[Effect] = []
+        self.router.local_health.on_late_timer(max(0, now - (self.next_deadline() or now)))
+        for machine in self._machines:
+            if self._is_due(machine, now):
+                self._touched[machine] = None
+                effects += self._dispatch_signals(machine.handle(TimerFired(), now), now)
+        return effects
+
+    def _deliver(self, event: Event, now: Instant) -> list[Effect]:
+        """Pass an event to its subscribers, deliver their signals, and return the other effects."""
+        joined: list[Effect] = []
+        kind = type(event.message) if isinstance(event, MessageReceived) else type(event)
+        for machine in self._subscribers[kind]:
+            self._touched[machine] = None
+            effects = machine.handle(event, now)
+            if effects:
+                joined += self._dispatch_signals(effects, now)
+        return joined
+
+    def _dispatch_signals(self, effects: list[Effect], now: Instant) -> list[Effect]:
+        """Deliver the signals among `effects`, depth first, and return what is left for the driver.
+
+        Each signal is replaced in the list by the effects that its subscribers produce. Signals
+        that applications also need are kept in the list.
+        """
+        joined: list[Effect] = []
+        for effect in effects:
+            self._commits = self._commits or isinstance(effect, Persist)
+            # Once the forwarder has a packet, any later event may send it. A payload that follows
+            # a write therefore goes to the driver, which posts it back after the commit.
+            waits = self._commits and isinstance(effect, PayloadOffered)
+            if waits or type(effect) not in self._subscribers:
+                if type(effect) is Note:
+                    self.refusals.on_note(effect, now)
+                joined.append(effect)
+                continue
+            if isinstance(effect, PayloadArrived) and effect.port not in RESERVED_PORTS:
+                joined.append(effect)
+                continue
+            if isinstance(effect, PayloadLost | BlobFailed | ReportJob):
+                joined.append(effect)
+            signal: Event = effect  # type: ignore[assignment]
+            joined += self._deliver(signal, now)
+        return joined

@@ -1,0 +1,5 @@
+"""Where satellites are, and which of them can link.
+
+`sky` propagates orbits, and `contacts` turns them into a contact plan. `lattice` computes the links
+of a constellation that is too large for a plan. `kernels` holds the compiled inner loops.
+"""

@@ -1,0 +1,362 @@
+"""The contact plan: all predicted contacts of a time window, and light times between sites.
+
+A `ContactPlan` is immutable, so new orbital elements produce a new plan. All nodes in a process
+that have the same constellation, link policy and window (and thus the same `digest`) share one
+plan, including the derived results in its `cache`. `build_plan` predicts a plan from a
+constellation, and `plan_from_contacts` makes one from an explicit list of contacts.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, NamedTuple, TypeAlias
+
+import numpy as np
+
+from meshd.base.intake.functions import UserFunction
+from meshd.base.names import fold, not_found
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray, Trajectory
+from meshd.orbits.sky.propagate import PropagationFailure
+from meshd.orbits.sky.sky import Kind
+from meshd.orbits.sky.timescale import DAY
+from protocols.types import Duration, Instant
+
+CONTACTS_MAX = 5_000_000
+"""Maximum number of contacts in a plan that is predicted or read from a file."""
+
+SPAN_MAX_NS = 31 * DAY
+"""Maximum time span that a single query about contacts or routes may cover.
+
+After this long, the predicted position in a low orbit is off by hundreds of kilometres.
+"""
+
+WHOLE = "whole"
+"""The key in `ContactPlan.cache` under which a plan without failed links keeps the full plan.
+
+It is set only in plans that were made by removing the failed links from another plan.
+"""
+
+LightTime: TypeAlias = Callable[[int, int, Instant], Duration]
+"""A function from (site a, site b, departure time) to the one-way light time in nanoseconds."""
+
+
+class Contact(NamedTuple):
+    """A time interval [begin, finish) in which a site can link to the site with index `peer`."""
+
+    peer: int
+    begin: Instant
+    finish: Instant
+    rate_bps: float
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class ContactPlan:
+    """All predicted contacts between satellites and ground stations in the window [start, end).
+
+    A contact is a time interval in which two sites can have a link. Contacts are stored as the
+    parallel arrays `a`, `b`, `begin`, `finish` and `rate_bps`, sorted by (begin, a, b). Sites are
+    indices into `names`, and a < b. The `Contact` records of a site are created on first use.
+
+    A contact that extends beyond the window is clipped without being marked: one with `begin ==
+    start` may have begun earlier, and one with `finish == end` may continue.
+    """
+
+    sky_digest: str
+    policy_code: str
+    digest: str
+    """The SHA-256 (hex) of the plan's inputs: the constellation, link policy and window."""
+    names: tuple[str, ...]
+    kinds: tuple[Kind, ...]
+    start: Instant
+    end: Instant
+    a: np.ndarray[tuple[int], np.dtype[np.int32]]
+    b: np.ndarray[tuple[int], np.dtype[np.int32]]
+    begin: IntArray
+    finish: IntArray
+    rate_bps: FloatArray
+    trajectory: Trajectory | None
+    """The positions of all sites over the window, or None if the plan has no orbits."""
+    sites_failed: tuple[PropagationFailure, ...]
+    """The satellites whose orbits could not be propagated, and which therefore have no contacts."""
+    light_time_ns: LightTime = field(repr=False)
+    """The function `(a, b, at)` that returns the one-way light time between two sites in ns.
+
+    This is their distance at the departure time `at`, divided by the speed of light. Routers, links
+    and simulators all use this one function. It raises ValueError outside the trajectory, which
+    extends one step (30 s) beyond the window.
+    """
+    _index: Mapping[str, int] = field(repr=False)
+    _sites: Mapping[str, int] = field(repr=False)
+    _rows: _Rows = field(repr=False)
+    _by_site: dict[int, tuple[Contact, ...]] = field(repr=False)
+    _by_peer: dict[int, dict[int, tuple[Contact, ...]]] = field(repr=False)
+    _changes: dict[int, tuple[Instant, ...]] = field(repr=False)
+    cache: dict[str, Any] = field(repr=False)
+    """Results derived from the plan, by name, so that all its users compute each only once."""
+    routing: UserFunction | None = None
+    """The user's routing function for this plan, or None to route by earliest arrival."""
+
+    @property
+    def n_sites(self) -> int:
+        return len(self.names)
+
+    @property
+    def n_contacts(self) -> int:
+        return int(self.a.size)
+
+    def index_of(self, name: str) -> int:
+        """Return the index of the site with this name, ignoring case.
+
+        Raises:
+            NotFound: "unknown-site" if there is no such site. The message suggests similar names.
+        """
+        site = self._index.get(fold(name))
+        if site is None:
+            raise not_found("unknown-site", "site", name, self.names)
+        return site
+
+    def site_of(self, name: str) -> int | None:
+        """Return the index of the site with exactly this name, or None if there is none."""
+        return self._sites.get(name)
+
+    def contacts_of(self, site: int) -> tuple[Contact, ...]:
+        """Return all contacts of a site, sorted by start time and then by peer."""
+        contacts = self._by_site.get(site)
+        if contacts is None:
+            rows = self._rows.of(site)
+            a = self.a[rows]
+            b = self.b[rows]
+            columns = (np.where(a == site, b, a), self.begin[rows], self.finish[rows])
+            values = zip(*(c.tolist() for c in (*columns, self.rate_bps[rows])), strict=True)
+            contacts = self._by_site[site] = tuple(Contact(*row) for row in values)
+        return contacts
+
+    def all_contacts(self) -> Iterator[tuple[int, int, Instant, Instant, float]]:
+        """Iterate over all contacts as (a, b, begin, finish, rate_bps), sorted by (begin, a, b)."""
+        columns = (self.a, self.b, self.begin, self.finish, self.rate_bps)
+        return zip(*(column.tolist() for column in columns), strict=True)
+
+    def intervals_by_pair(self) -> dict[tuple[int, int], list[tuple[Instant, Instant]]]:
+        """Return the (begin, finish) times of all contacts, grouped by their pair of sites.
+
+        Pairs appear in the order of their first contact.
+        """
+        by_pair: dict[tuple[int, int], list[tuple[Instant, Instant]]] = {}
+        for a, b, begin, finish, _ in self.all_contacts():
+            by_pair.setdefault((a, b), []).append((begin, finish))
+        return by_pair
+
+    def contacts_between(self, a: int, b: int) -> tuple[Contact, ...]:
+        """Return all contacts between two sites in time order, each with `b` as its `peer`."""
+        peers = self._by_peer.get(a)
+        if peers is None:
+            by_peer: dict[int, list[Contact]] = {}
+            for contact in self.contacts_of(a):
+                by_peer.setdefault(contact.peer, []).append(contact)
+            peers = {peer: tuple(contacts) for peer, contacts in by_peer.items()}
+            self._by_peer[a] = peers
+        return peers.get(b, ())
+
+    def open_contact(self, a: int, b: int, at: Instant) -> Contact | None:
+        """Return the contact from site `a` to site `b` that is active at `at`, or None."""
+        for contact in self.contacts_between(a, b):
+            if contact.begin <= at < contact.finish:
+                return contact
+        return None
+
+    def open_at(self, at: Instant) -> list[tuple[int, int]]:
+        """Return the sorted pairs of sites (a, b), with a < b, that are in contact at `at`."""
+        rows = self.open_rows(at)
+        return sorted(zip(self.a[rows].tolist(), self.b[rows].tolist(), strict=True))
+
+    def open_rows(self, at: Instant) -> IntArray:
+        """Return the indices, into the plan's arrays, of the contacts that are active at `at`."""
+        return np.flatnonzero((self.begin <= at) & (at < self.finish))
+
+    def snapshot(self, at: Instant) -> Any:
+        """Return the topology at an instant as a `networkx.Graph`.
+
+        Its nodes are site names, with the attributes `kind` and `site` (the index). Its edges are
+        the active contacts, with the attributes `delay_ns` and `rate_bps`.
+        """
+        import networkx  # imported late: this takes ten times as long as a route search
+
+        graph = networkx.Graph(at=at)
+        for site, (name, kind) in enumerate(zip(self.names, self.kinds, strict=True)):
+            graph.add_node(name, kind=kind, site=site)
+        for row in self.open_rows(at).tolist():
+            a = int(self.a[row])
+            b = int(self.b[row])
+            rate = float(self.rate_bps[row])
+            graph.add_edge(
+                self.names[a], self.names[b], delay_ns=self.light_time_ns(a, b, at), rate_bps=rate
+            )
+        return graph
+
+    def next_change(self, site: int, at: Instant) -> Instant | None:
+        """Return the first instant after `at` at which a site's contact starts or ends, or None."""
+        changes = self._changes.get(site)
+        if changes is None:
+            edges = {edge for c in self.contacts_of(site) for edge in (c.begin, c.finish)}
+            changes = self._changes[site] = tuple(sorted(edges))
+        place = bisect_right(changes, at)
+        return changes[place] if place < len(changes) else None
+
+
+class ContactColumns(NamedTuple):
+    """Unsorted contacts as parallel arrays, with a < b, from which `assemble` builds a plan."""
+
+    a: IntArray
+    b: IntArray
+    begin: IntArray
+    finish: IntArray
+    rate_bps: FloatArray
+
+
+class PlanHeader(NamedTuple):
+    """The fields that identify a contact plan: its constellation, link policy and time window."""
+
+    sky_digest: str
+    policy_code: str
+    digest: str
+    names: tuple[str, ...]
+    kinds: tuple[Kind, ...]
+    start: Instant
+    end: Instant
+
+
+class _Rows(NamedTuple):
+    """An index from each site to its rows in the plan, in compressed sparse row (CSR) form.
+
+    The rows of site s are `row[first[s]:first[s + 1]]`, sorted by start time and then by peer.
+    """
+
+    first: IntArray
+    row: IntArray
+
+    def of(self, site: int) -> IntArray:
+        return self.row[self.first[site] : self.first[site + 1]]
+
+
+def assemble(
+    header: PlanHeader,
+    columns: ContactColumns,
+    trajectory: Trajectory | None,
+    light_time_ns: LightTime,
+    sites_failed: tuple[PropagationFailure, ...] = (),
+    like: ContactPlan | None = None,
+) -> ContactPlan:
+    """Sort and index contacts to build a `ContactPlan`.
+
+    `like` may be an existing plan with the same sites, whose name lookup tables are then reused.
+    """
+    order = np.lexsort((columns.b, columns.a, columns.begin))
+    a = columns.a[order].astype(np.int32)
+    b = columns.b[order].astype(np.int32)
+    names = header.names
+    return ContactPlan(
+        *header,
+        a=a,
+        b=b,
+        begin=columns.begin[order],
+        finish=columns.finish[order],
+        rate_bps=columns.rate_bps[order],
+        trajectory=trajectory,
+        sites_failed=sites_failed,
+        light_time_ns=light_time_ns,
+        _index=like._index if like else {fold(name): s for s, name in enumerate(names)},
+        _sites=like._sites if like else {name: s for s, name in enumerate(names)},
+        _rows=_rows_of(a, b, len(names)),
+        _by_site={},
+        _by_peer={},
+        _changes={},
+        cache={},
+    )
+
+
+def plan_with_rows(plan: ContactPlan, rows: IntArray) -> ContactPlan:
+    """Return a copy of a plan that holds only the contacts with the indices `rows`.
+
+    The copy keeps the sites, window, routing function and digest, but starts with an empty cache.
+    """
+    header = PlanHeader(
+        plan.sky_digest, plan.policy_code, plan.digest, plan.names, plan.kinds, plan.start, plan.end
+    )
+    a = plan.a[rows].astype(np.int64)
+    b = plan.b[rows].astype(np.int64)
+    columns = ContactColumns(a, b, plan.begin[rows], plan.finish[rows], plan.rate_bps[rows])
+    rest = assemble(header, columns, plan.trajectory, plan.light_time_ns, plan.sites_failed, plan)
+    return replace(rest, routing=plan.routing)
+
+
+def plan_digest(sky_digest: str, policy_code: str, start: Instant, end: Instant) -> str:
+    """Return the SHA-256 (hex) of the inputs that determine a contact plan."""
+    return hashlib.sha256(f"{sky_digest}|{policy_code}|{start}|{end}".encode()).hexdigest()
+
+
+def _rows_of(a: np.ndarray, b: np.ndarray, sites: int) -> _Rows:
+    """Index the contacts (a, b) by site.
+
+    The contacts are sorted by (begin, a, b), so each site's rows come out sorted by (begin, peer).
+    """
+    count = np.arange(a.size)
+    site = np.concatenate([a, b])
+    row = np.concatenate([count, count])
+    order = np.lexsort((row, site))
+    first = np.searchsorted(site[order], np.arange(sites + 1))
+    return _Rows(first, row[order])
+
+
+@dataclass(frozen=True, slots=True)
+class FixedLightTimes:
+    """A light time function for sites whose distances do not change.
+
+    Unlike an arbitrary function, it lets the compiled route searches work on a plan without orbits.
+    """
+
+    otherwise_ns: Duration
+    """The light time of every pair that is not in `by_pair`."""
+    by_pair: Mapping[tuple[int, int], Duration] = field(default_factory=dict)
+    """The light times of individual pairs, keyed by (lower site index, higher site index)."""
+
+    def __call__(self, a: int, b: int, at: Instant) -> Duration:
+        return self.by_pair.get((a, b) if a < b else (b, a), self.otherwise_ns)
+
+
+def plan_from_contacts(
+    kinds: Sequence[Kind],
+    contacts: Iterable[tuple[int, int, Instant, Instant]],
+    light_time_ns: Duration | LightTime,
+    window: tuple[Instant, Instant] | None = None,
+    names: Sequence[str] = (),
+) -> ContactPlan:
+    """Build a plan without orbits from an explicit list of contacts, each with a rate of 10 Gb/s.
+
+    Args:
+        kinds: Whether each site is a satellite or a ground station.
+        contacts: The contacts as (a, b, begin, finish), where a and b index `kinds`.
+        light_time_ns: One light time for all pairs, or a function of (a, b, instant).
+        window: The plan's (start, end). By default, the time that the contacts span.
+        names: The names of the sites. By default `n0`, `n1` and so on.
+    """
+    rows = sorted((min(a, b), max(a, b), begin, finish) for a, b, begin, finish in contacts)
+    table = np.array(rows, dtype=np.int64).reshape(-1, 4)
+    if window is None:
+        window = (int(table[:, 2].min()), int(table[:, 3].max())) if rows else (0, 0)
+    digest = hashlib.sha256(repr((rows, tuple(kinds), window)).encode()).hexdigest()
+    light = FixedLightTimes(light_time_ns) if isinstance(light_time_ns, int) else light_time_ns
+    header = PlanHeader(
+        sky_digest="given",
+        policy_code="given",
+        digest=digest,
+        names=tuple(names) or tuple(f"n{site}" for site in range(len(kinds))),
+        kinds=tuple(kinds),
+        start=window[0],
+        end=window[1],
+    )
+    a, b, begin_at, finish_at = table.T
+    columns = ContactColumns(a, b, begin_at, finish_at, np.full(len(rows), 10e9))
+    return assemble(header, columns, None, light)

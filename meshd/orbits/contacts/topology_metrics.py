@@ -1,0 +1,78 @@
+"""Metrics of a plan's laser topology: connectivity, links per satellite and link churn."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+from scipy.sparse import coo_array
+from scipy.sparse.csgraph import connected_components
+
+from meshd.orbits.contacts.intervals import BoolArray, Intervals, is_resumed
+from meshd.orbits.contacts.plan import ContactPlan
+from protocols.types import HOUR, MINUTE, Instant
+
+SAMPLES_MAX = 49
+"""Maximum number of instants at which the connectivity of a plan is sampled."""
+
+
+class TopologyMetrics(NamedTuple):
+    """Summary statistics of the laser links in a contact plan."""
+
+    largest_component: float
+    """Fraction of all satellites in the largest laser-connected component, at the worst sample."""
+    degree: float
+    """Mean number of laser links per satellite, averaged over time."""
+    acquisitions_per_satellite_hour: float
+    """Mean number of times per hour that a satellite points a laser terminal at a new peer.
+
+    Reacquiring the same peer within two minutes does not count.
+    """
+    lasers: int
+    """Number of laser contacts in the plan."""
+    contacts: int
+    """Number of all contacts in the plan, including ground contacts."""
+
+
+def topology_metrics(plan: ContactPlan, satellites: int) -> TopologyMetrics:
+    """Compute the laser topology metrics of a plan whose first `satellites` sites are satellites.
+
+    Connectivity is sampled about every five minutes, at no more than `SAMPLES_MAX` instants.
+    """
+    laser = plan.b < satellites
+    hours = (plan.end - plan.start) / HOUR
+    linked = float((plan.finish - plan.begin)[laser].sum()) / (plan.end - plan.start)
+    acquisitions = _acquisitions(plan, laser)
+    return TopologyMetrics(
+        largest_component=min(_largest(plan, satellites, at) for at in _samples(plan)),
+        degree=2 * linked / satellites,
+        acquisitions_per_satellite_hour=2 * acquisitions / satellites / hours,
+        lasers=int(laser.sum()),
+        contacts=plan.n_contacts,
+    )
+
+
+def _acquisitions(plan: ContactPlan, laser: BoolArray) -> int:
+    """Count the laser contacts that start inside the window and do not resume a recent one."""
+    pair = plan.a[laser].astype(np.int64) * plan.n_sites + plan.b[laser]
+    begin = plan.begin[laser]
+    finish = plan.finish[laser]
+    order = np.lexsort((begin, pair))
+    links = Intervals(pair[order], begin[order], finish[order])
+    return int(((links.begin > plan.start) & ~is_resumed(links)).sum())
+
+
+def _samples(plan: ContactPlan) -> list[Instant]:
+    count = int(min(SAMPLES_MAX, max(2, (plan.end - plan.start) // (5 * MINUTE) + 1)))
+    return [plan.start + (plan.end - 1 - plan.start) * k // (count - 1) for k in range(count)]
+
+
+def _largest(plan: ContactPlan, satellites: int, at: Instant) -> float:
+    """Return the fraction of satellites in the largest laser-connected component at an instant."""
+    rows = plan.open_rows(at)
+    rows = rows[plan.b[rows] < satellites]
+    links = coo_array(
+        (np.ones(rows.size, np.int8), (plan.a[rows], plan.b[rows])), (satellites, satellites)
+    )
+    _, component = connected_components(links, directed=False)
+    return float(np.bincount(component).max()) / satellites

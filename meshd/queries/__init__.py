@@ -1,0 +1,1 @@
+"""Answers for people: routes, timelines, regions, conjunctions, pictures and exports."""

@@ -1,0 +1,6 @@
+"""Where work runs, and what survives a failure.
+
+`placement` picks the node that finishes a shard first, and `power` models batteries and heat.
+`jobs` leases shards and collects results, and `replication` keeps each job's state in a Raft group.
+`zones` sums up the free capacity of a lattice.
+"""

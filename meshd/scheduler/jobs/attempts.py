@@ -1,0 +1,79 @@
+"""Retries of whole jobs: the ids of their attempts, and the results that an attempt inherits.
+
+A job's end is final, because it is a write-once row of its Raft group. A retry is therefore a new
+job to the nodes, called an attempt, with its own id and Raft group. It starts with the results of
+the previous attempt marked as delivered. Users keep the job's first id, which the API resolves to
+the latest attempt.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, Phase, ShardRow
+from protocols.types import Instant, JobId, NodeId
+
+ATTEMPTS_MAX = 32
+"""Maximum number of attempts at one job, including the first."""
+
+RETRYABLE = (JobStatus.FAILED, JobStatus.CANCELLED)
+"""The statuses in which a job can be retried."""
+
+_STEM_MAX = 37
+"""Maximum length of an attempt's id without its suffix, so that the whole id has 40 characters."""
+
+
+def attempt_ids(job: JobId) -> Iterator[JobId]:
+    """Yield the ids of all possible attempts at a job in order: "ID", "ID~2", "ID~3" and so on."""
+    yield job
+    stem: str = job
+    if len(job) > _STEM_MAX:
+        stem = job[: _STEM_MAX - 16] + hashlib.blake2b(job.encode(), digest_size=8).hexdigest()
+    for number in range(2, ATTEMPTS_MAX + 1):
+        yield JobId(f"{stem}~{number}")
+
+
+def first_id(view: JobView) -> JobId:
+    """Return the identity of the first attempt at the job of which `view` is any attempt."""
+    return view.row.retry_of or view.job
+
+
+def attempt_number(view: JobView) -> int:
+    """Return which attempt at its job `view` is, counted from 1."""
+    if view.row.retry_of is None:
+        return 1
+    numbers = {name: number for number, name in enumerate(attempt_ids(view.row.retry_of), 1)}
+    return numbers.get(view.job, ATTEMPTS_MAX)
+
+
+def next_attempt_id(view: JobView) -> JobId | None:
+    """Return the id of the attempt that follows `view`, or None after `ATTEMPTS_MAX` attempts."""
+    later = list(attempt_ids(first_id(view)))[attempt_number(view) :]
+    return later[0] if later else None
+
+
+def next_attempt(view: JobView, home: NodeId, now: Instant) -> tuple[JobRow, list[ShardRow]]:
+    """Return the job row and the shard rows with which a retry of `view` starts.
+
+    The attempt delivers to the sink that has the earlier results, and its deadline starts anew.
+    """
+    row = JobRow(
+        spec=view.row.spec,
+        submitted_at=now,
+        copies=view.row.copies,
+        home=home,
+        sinks=() if view.sink == (view.row.spec.sink or home) else (view.sink,),
+        input_names=view.row.input_names,
+        retry_of=first_id(view),
+        long_id=view.row.long_id,
+    )
+    shards = [
+        replace(shard, epoch=0, replaced=0, failures=0, code="", message="")
+        if shard.phase is Phase.DELIVERED
+        else ShardRow()
+        for shard in view.rows
+    ]
+    return row, shards

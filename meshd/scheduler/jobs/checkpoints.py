@@ -1,0 +1,117 @@
+"""The coordinator's copies of shard checkpoints, from which another node can resume a shard.
+
+A program may save its state while it runs (`limits.checkpoint_s`). The node that runs it reports
+each checkpoint, and the coordinator fetches it. A checkpoint is used only once it is stored here,
+because a copy on the running node alone would be lost with that node.
+
+The output of an earlier stage may differ when it is produced again. A checkpoint of a shard that
+takes such outputs therefore carries a digest of its inputs, and is used only with the same ones.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from meshd.core import BlobUnwanted, BlobWanted, Effect, ReportJob
+from meshd.scheduler.jobs import stages
+from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.replicator import JobReplicator
+from meshd.scheduler.jobs.states import Phase
+from meshd.scheduler.jobs.store import JobStore
+from protocols.guard import CheckpointAvailable
+from protocols.job import CheckpointSaved
+from protocols.types import SECOND, Cid, Instant, JobId, NodeId
+
+FETCH_NS = 60 * SECOND
+"""Timeout for fetching a checkpoint from the node that saved it."""
+
+
+class Checkpoints:
+    """Fetches and keeps the newest checkpoint of every unfinished shard that this node leads.
+
+    Only one checkpoint per shard is fetched at a time. Any that are reported meanwhile are skipped.
+    """
+
+    def __init__(self, me: NodeId, store: JobStore, replicator: JobReplicator | None) -> None:
+        self._me = me
+        self._store = store
+        self._replicator = replicator
+        self._arriving: dict[tuple[JobId, int], CheckpointAvailable] = {}
+        """Checkpoints being fetched, by (job, shard), as the messages to send to guardians."""
+
+    def on_saved(self, job: ActiveJob, source: NodeId, saved: CheckpointSaved) -> list[Effect]:
+        """Fetch a newly reported checkpoint, unless one is already being fetched for the shard."""
+        key = (job.name, saved.shard)
+        takes_outputs = bool(job.spec_of(saved.shard).takes)
+        watch = job.watches[saved.shard]
+        inputs = (saved.inputs or watch.inputs) if takes_outputs else None
+        if key in self._arriving or (takes_outputs and inputs is None):
+            return []
+        watch.inputs = inputs
+        self._arriving[key] = CheckpointAvailable(*key, saved.state, saved.ran_ns, inputs)
+        return [BlobWanted(saved.state, source, FETCH_NS)]
+
+    def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
+        """Record and replicate the checkpoint, if any, that a newly stored blob contains."""
+        effects: list[Effect] = []
+        for key in [key for key, entry in self._arriving.items() if entry.state == cid]:
+            checkpoint = self._arriving.pop(key)
+            is_newer = self._is_newer(checkpoint)
+            effects += self.keep(checkpoint)
+            if is_newer and self._replicator:
+                effects += self._replicator.replicate_checkpoint(checkpoint, now)
+        return effects
+
+    def on_blob_failed(self, cid: Cid) -> None:
+        """Abandon a checkpoint whose fetch failed, so that the shard's next one can be fetched."""
+        for key in [key for key, entry in self._arriving.items() if entry.state == cid]:
+            del self._arriving[key]
+
+    def keep(self, checkpoint: CheckpointAvailable) -> list[Effect]:
+        """Make a locally stored checkpoint its shard's current one, or release it if obsolete."""
+        if not self._is_newer(checkpoint):
+            return [BlobUnwanted(checkpoint.state)]
+        job = self._store.running[checkpoint.job]
+        shard = checkpoint.shard
+        row = job.shards[shard]
+        dropped = self.drop(job, shard)
+        row = replace(row, saved=checkpoint.state, saved_ns=checkpoint.ran_ns)
+        job.put(shard, replace(row, saved_inputs=checkpoint.inputs))
+        report = ReportJob(job.name, "saved", shard, row.holder)
+        return [self._store.keep_shard(job, shard), *dropped, report]
+
+    def _is_newer(self, checkpoint: CheckpointAvailable) -> bool:
+        """Return whether the shard is undelivered and this is its most advanced checkpoint."""
+        job = self._store.running.get(checkpoint.job)
+        row = job.shards[checkpoint.shard] if job else None
+        if job is None or row is None or row.phase is Phase.DELIVERED:
+            return False
+        if job.watches[checkpoint.shard].inputs not in (None, checkpoint.inputs):
+            return False  # The shard has been started again with other inputs.
+        return checkpoint.ran_ns > row.saved_ns or checkpoint.inputs != row.saved_inputs
+
+    def before_offer(self, job: ActiveJob, shard: int) -> list[Effect]:
+        """Discard a shard's checkpoint unless it was made from the inputs that are being offered.
+
+        A pipeline shard whose inputs do not exist yet loses its checkpoint too. The caller persists
+        the shard's row.
+        """
+        if not job.spec_of(shard).takes:
+            return []
+        inputs = job.watches[shard].inputs = stages.digest_of_inputs(job, shard)
+        is_valid = inputs is not None and inputs == job.shards[shard].saved_inputs
+        return [] if is_valid else self.drop(job, shard)
+
+    def drop(self, job: ActiveJob, shard: int) -> list[Effect]:
+        """Remove a shard's checkpoint from its row and release the blob."""
+        row = job.shards[shard]
+        if row.saved is None:
+            return []
+        job.put(shard, replace(row, saved=None, saved_ns=0, saved_inputs=None))
+        return [BlobUnwanted(row.saved)]
+
+    def restore(self, job: ActiveJob) -> list[Effect]:
+        """Pin a job's checkpoints in the local blob store again after a restart."""
+        lifetime_ns = round(job.row.spec.deadline_s * SECOND)
+        saved = (row.saved for row in job.shards if row.saved is not None)
+        return [BlobWanted(cid, self._me, lifetime_ns) for cid in saved]

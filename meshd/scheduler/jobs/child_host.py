@@ -1,0 +1,260 @@
+"""The host's side of child jobs: runs each as an ordinary job, and answers its parent's polls.
+
+The host is the child's coordinator and its sink, so the shards run in the host's neighbourhood and
+their results cross the constellation together, on one path. A child that is no longer polled is
+deleted, and so are all children after a restart.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from itertools import islice
+
+import msgspec
+from msgspec.structs import replace
+
+from meshd.core import BlobUnwanted, BlobWanted, Effect, JobSubmitted
+from meshd.core.refusals import refusal
+from meshd.scheduler.jobs.child_messenger import ChildMessenger
+from meshd.scheduler.jobs.coordinator import JobCoordinator
+from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.replicated_rows import abridged
+from meshd.scheduler.jobs.sink import FETCH_NS, Sink
+from meshd.scheduler.jobs.split import can_split
+from meshd.scheduler.jobs.states import JobRow, Phase, job_specs, read_job_row
+from protocols.appended import shortened
+from protocols.children import (
+    CHILD_MARK,
+    LOG_CHUNKS_MAX,
+    ChildReport,
+    EndChild,
+    LogChunk,
+    PollChild,
+    ShardOutcome,
+    StartChild,
+)
+from protocols.errors import UNREADABLE, ProtocolError
+from protocols.job import ResultReady
+from protocols.jobspec import JobSpec
+from protocols.types import MILLISECOND, SECOND, Cid, Instant, JobId, NodeId
+
+HOSTED_MAX = 64
+"""Maximum number of child jobs that one node hosts. Further ones are refused as "book-full"."""
+
+CHILD_LEASE_NS = 20 * SECOND
+"""Time without a poll after which a child is deleted. Its parent gives it up a little earlier."""
+
+CHILD_FETCHES_MAX = 64
+"""Maximum number of a child's blobs that its host has requested from the parent at a time."""
+
+PUSH_LEAD_NS = 50 * MILLISECOND
+"""Delay of a report behind the outputs that are pushed for it, so that the sink requests none."""
+
+REPORTED_FAILURES_MAX = 32
+"""Maximum number of failed shards in one report, whose messages must fit in a packet."""
+
+REPORTED_CHARS_MAX = 8_192
+"""Number of characters of log output from which a report takes no further chunk."""
+
+
+@dataclass(slots=True)
+class HostedChild:
+    """A child job on its host."""
+
+    parent: NodeId
+    spec: JobSpec
+    until: Instant
+    missing: dict[Cid, None]
+    """The child's blobs that have not been requested yet."""
+    fetching: dict[Cid, None] = field(default_factory=dict)
+    pinned: list[Cid] = field(default_factory=list)
+    code: str = ""
+    """The reason why the child could not start, or ""."""
+    is_submitted: bool = False
+    outcomes: list[ShardOutcome] = field(default_factory=list)
+    """The outcomes so far, in an order that never changes."""
+    results: int = 0
+    """Number of those outcomes that are results. Failures come last, once the child has ended."""
+    report: tuple[Instant, ChildReport] | None = None
+    """A report that waits for pushed outputs to get ahead, with the time at which it is sent."""
+
+
+class ChildHost:
+    """Hosts the child jobs of other nodes' jobs, and of this node's own.
+
+    Args:
+        refusal_of: Returns the code with which this node declines a node's children, or "".
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        coordinator: JobCoordinator,
+        sink: Sink,
+        refusal_of: Callable[[NodeId], str],
+        pace: int = 1,
+    ) -> None:
+        self._me = me
+        self._coordinator = coordinator
+        self._sink = sink
+        self._refusal_of = refusal_of
+        self._pace = pace
+        self._messenger = ChildMessenger(me, "v", pace)
+        self.children: dict[JobId, HostedChild] = {}
+
+    def next_deadline(self) -> Instant | None:
+        times = (each.report[0] if each.report else each.until for each in self.children.values())
+        return min(times, default=None)
+
+    def wake(self, now: Instant) -> list[Effect]:
+        effects: list[Effect] = []
+        for name, child in list(self.children.items()):
+            if child.report and child.report[0] <= now:
+                effects.append(self._messenger.send(child.parent, child.report[1], now))
+                child.report = None
+            if child.until <= now:
+                effects += self._delete(name, now)
+        return effects
+
+    def delete_restored(self, now: Instant) -> list[Effect]:
+        """Delete the children that were restored from disk, whose parents are unknown."""
+        names = {*self._coordinator.names(), *self._sink.by_job}
+        orphans = sorted(name for name in names if CHILD_MARK in name)
+        return [effect for name in orphans for effect in self._delete(name, now)]
+
+    def on_message(
+        self, source: NodeId, message: StartChild | PollChild | EndChild, now: Instant
+    ) -> list[Effect]:
+        name = message.child
+        child = self.children.get(name)
+        if child is not None and child.parent != source:
+            return []
+        match message:
+            case EndChild():
+                return self._delete(name, now) if child else []
+            case StartChild():
+                return [] if child else self._start(source, message, now)
+            case PollChild() if child is not None:
+                return self._on_poll(child, message, now)
+            case _:
+                unknown = ChildReport(name, "unknown-job", message.first)
+                return [self._messenger.send(source, unknown, now)]
+
+    def on_ready(self, source: NodeId, ready: ResultReady, now: Instant) -> list[Effect]:
+        """Pass an announced result to the sink, unless it belongs to a child that is deleted.
+
+        Nothing would ever delete such a result again.
+        """
+        if CHILD_MARK in ready.job and ready.job not in self.children:
+            return []
+        return self._sink.on_ready(source, ready, now)
+
+    # --- starting and deleting --------------------------------------------------------------------
+
+    def _start(self, parent: NodeId, start: StartChild, now: Instant) -> list[Effect]:
+        try:
+            spec = replace(job_specs.decode(start.spec), sink=None, guardians=1)
+            read_job_row(msgspec.msgpack.encode(shortened(JobRow(spec, now))))
+        except UNREADABLE as error:
+            return [refusal(parent, ProtocolError("bad-job", f"a child job is invalid: {error}"))]
+        code = self._refusal_of(parent) if can_split(spec) else "bad-job"
+        if len(self.children) >= HOSTED_MAX or start.child in self._coordinator.names():
+            code = "book-full"
+        answer = self._messenger.send(parent, ChildReport(start.child, code), now)
+        if code:
+            return [answer]
+        child = HostedChild(
+            parent, spec, now + CHILD_LEASE_NS * self._pace, dict.fromkeys(spec.cids)
+        )
+        self.children[start.child] = child
+        return [answer, *self._fetch(start.child, child, now)]
+
+    def _fetch(self, name: JobId, child: HostedChild, now: Instant) -> list[Effect]:
+        """Request the next group of a child's blobs, or submit the child once it has them all."""
+        if child.fetching or child.is_submitted or child.code:
+            return []
+        child.fetching = dict.fromkeys(islice(child.missing, CHILD_FETCHES_MAX))
+        for cid in child.fetching:
+            del child.missing[cid]
+        if child.fetching:
+            return [BlobWanted(cid, child.parent, FETCH_NS) for cid in child.fetching]
+        child.is_submitted = True
+        return self._coordinator.submit(JobSubmitted(name, msgspec.msgpack.encode(child.spec)), now)
+
+    def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
+        effects: list[Effect] = []
+        for name, child in list(self.children.items()):
+            if cid in child.fetching:
+                del child.fetching[cid]
+                child.pinned.append(cid)
+                effects += self._fetch(name, child, now)
+        return effects
+
+    def on_blob_failed(self, cid: Cid, code: str) -> None:
+        for child in self.children.values():
+            if cid in child.fetching:
+                del child.fetching[cid]
+                child.code = code
+
+    def _delete(self, name: JobId, now: Instant) -> list[Effect]:
+        child = self.children.pop(name, None)
+        blobs: Iterable[Cid] = (*child.pinned, *child.fetching) if child else ()
+        effects = [*self._coordinator.cancel(name, now), *self._coordinator.forget(name)]
+        return [*effects, *self._sink.forget(name), *map(BlobUnwanted, blobs)]
+
+    # --- reporting --------------------------------------------------------------------------------
+
+    def _on_poll(self, child: HostedChild, poll: PollChild, now: Instant) -> list[Effect]:
+        child.until = now + CHILD_LEASE_NS * self._pace
+        job = self._coordinator.store.jobs.get(poll.child)
+        if job is None:
+            code = child.code or ("book-full" if child.is_submitted else "")
+            return [self._messenger.send(child.parent, ChildReport(poll.child, code), now)]
+        self._collect(child, job)
+        last = min(poll.first + poll.room, max(poll.first, child.results) + REPORTED_FAILURES_MAX)
+        outcomes = tuple(child.outcomes[poll.first : last])
+        log = _log_since(job, poll.log_first)
+        is_all = poll.first + len(outcomes) >= len(child.outcomes)
+        is_all = is_all and (not log or log[-1].number + 1 == job.log.count)
+        report = ChildReport(poll.child, _end_code(job) * is_all, poll.first, outcomes, log)
+        outputs = dict.fromkeys(each.output for each in outcomes if poll.sink != self._me)
+        pushes = [self._messenger.push(poll.sink, cid, now) for cid in outputs if cid is not None]
+        if not pushes:
+            return [self._messenger.send(child.parent, report, now)]
+        child.report = now + PUSH_LEAD_NS * self._pace, report
+        return pushes
+
+    def _collect(self, child: HostedChild, job: ActiveJob) -> None:
+        """Append a child's new results to its outcomes and, once it has ended, its failures."""
+        if len(child.outcomes) > child.results:
+            return
+        stored = self._sink.by_job.get(job.name, {})
+        for shard, result in islice(stored.items(), child.results, None):
+            row = job.shards[shard]
+            outcome = ShardOutcome(shard, result.output, result.out_files, row.holder, row.wall_ns)
+            child.outcomes.append(outcome)
+        child.results = len(child.outcomes)
+        for shard, row in enumerate(() if job.running else job.shards):
+            if row.failures >= job.row.spec.failures_max and row.phase is not Phase.DELIVERED:
+                message = abridged(row.message)
+                child.outcomes.append(ShardOutcome(shard, None, None, None, 0, row.code, message))
+
+
+def _end_code(job: ActiveJob) -> str:
+    """Return why a child will have no further outcomes, or "" if it may have some."""
+    if not job.running:
+        return job.row.code or job.row.status.value
+    is_idle = len(job.waiting) + job.count[Phase.DELIVERED] + len(job.abandoned) >= len(job.shards)
+    is_retrying = any(job.shards[shard].failures for shard in job.waiting)
+    return "no-candidates" if job.unplaceable_count > 1 and is_idle and not is_retrying else ""
+
+
+def _log_since(job: ActiveJob, first: int) -> tuple[LogChunk, ...]:
+    chunks = []
+    chars = 0
+    for line in job.log.since(first)[:LOG_CHUNKS_MAX]:
+        if chars < REPORTED_CHARS_MAX:
+            chunks.append(LogChunk(line.number, line.shard, line.node, line.text))
+            chars += len(line.text)
+    return tuple(chunks)

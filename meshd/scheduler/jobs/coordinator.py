@@ -1,0 +1,650 @@
+"""The coordinator, which drives each job that this node leads from submission to its end.
+
+`JobCoordinator` handles a job's events, such as its submission, a report on a shard, a node failure
+or a Raft commit. `dispatcher` finds nodes for waiting shards and sends the offers. The life cycle
+of an individual lease is in `leases`.
+
+State is persisted before any message that depends on it is sent. For a replicated job, results and
+the end of the job take effect only once a quorum has stored them (`apply_replication`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from random import Random
+
+from msgspec.structs import replace
+
+from meshd.base.intake.functions import CODE as BAD_FUNCTION
+from meshd.base.intake.functions import UserFunction
+from meshd.core import (
+    BlobFailed,
+    BlobStored,
+    BlobUnwanted,
+    BlobWanted,
+    Effect,
+    JobSubmitted,
+    Note,
+    PayloadLost,
+    ReportJob,
+)
+from meshd.core.revision import REVISION
+from meshd.routing.router import Router
+from meshd.scheduler.jobs import attempts, stages
+from meshd.scheduler.jobs.acceptance import StrictSubmissions
+from meshd.scheduler.jobs.batches import ShardBatcher
+from meshd.scheduler.jobs.dispatcher import BATCHED, LIGHT_BYTES, ShardDispatcher
+from meshd.scheduler.jobs.identity import JOB_EXISTS, WITHDRAWN, is_void, stem_of
+from meshd.scheduler.jobs.job import ActiveJob, JobLog
+from meshd.scheduler.jobs.last_voters import LastVoters
+from meshd.scheduler.jobs.leases import Leases
+from meshd.scheduler.jobs.replicated_rows import (
+    end_of,
+    end_row,
+    job_row_from,
+    result_rows,
+    results_of,
+    shards_of,
+    sinks_of,
+)
+from meshd.scheduler.jobs.replicator import (
+    QUORUM_LOST,
+    BecameLeader,
+    IdTaken,
+    JobReplicator,
+    LostLeadership,
+    QuorumLost,
+    ReplicationEvent,
+    ReplicationReady,
+    RowsCommitted,
+)
+from meshd.scheduler.jobs.sink_failover import SinkFailover
+from meshd.scheduler.jobs.splitter import Splitter
+from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, Phase, job_specs
+from meshd.scheduler.jobs.stealing import may_move
+from meshd.scheduler.jobs.store import JobStore, persist_first
+from meshd.scheduler.jobs.verification import sample_copies
+from meshd.scheduler.placement.broker import ResourceBroker
+from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.explain import RankedCandidate, with_decline_reason
+from meshd.scheduler.placement.node_loads import LoadTable
+from meshd.scheduler.placement.own_rule import OwnPlacement
+from meshd.scheduler.placement.transfer_cost import TransferCosts
+from meshd.scheduler.zones.directory import ZoneDirectory
+from protocols.children import ChildReport
+from protocols.job import (
+    RESULTS_LOST,
+    Accept,
+    Bid,
+    Finished,
+    Leased,
+    Renew,
+    ResultStored,
+    ResultUnavailable,
+    ShardMessage,
+    Yield,
+)
+from protocols.types import SECOND, Duration, Instant, JobId, NodeId
+
+JOBS_MAX = 1_024
+"""Maximum number of running jobs that one node coordinates at a time."""
+
+REVOKED = "revoked"
+"""The code of a job that was cancelled because the certificate of its origin was revoked."""
+
+RESTORED_NS = 30 * SECOND
+"""Time after a coordinator restart in which holders of intermediate outputs must renew leases."""
+
+
+class JobCoordinator:
+    """Accepts jobs, leases their shards to nodes, and decides when each job has ended.
+
+    A shard that fails or loses its node is retried on its own, without affecting the others. A job
+    ends when its last result is delivered, when it fails or is cancelled, or at its deadline.
+
+    Args:
+        is_revoked: Returns whether a node's certificate has been revoked, which cancels its jobs.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        router: Router,
+        loads: LoadTable,
+        rng: Random,
+        replicator: JobReplicator | None = None,
+        revision: int = REVISION,
+        zones: ZoneDirectory | None = None,
+        placement: UserFunction | None = None,
+        is_revoked: Callable[[NodeId], bool] = lambda node: False,
+    ) -> None:
+        self._me = me
+        self._is_revoked = is_revoked
+        self._revision = revision
+        self._rng = rng
+        self._loads = loads
+        self._replicator = replicator
+        """The Raft replication of job records, or None if jobs are never replicated."""
+        self.store = JobStore(me)
+        self._strict = StrictSubmissions(self.store.running)
+        self._leases = Leases(me, router, loads, self.store, replicator, revision)
+        self._sink_failover = SinkFailover(me, router, self.store, self._leases, replicator)
+        self._constraints = constraints = PlacementConstraints(router)
+        transfer_costs = TransferCosts(me, router)
+        rule = OwnPlacement(placement, router.name_of) if placement else None
+        self.broker = ResourceBroker(me, loads, constraints, transfer_costs, rng, router.pace, rule)
+        voters = LastVoters(loads, constraints) if revision >= 2 else None
+        batcher = ShardBatcher(router, loads, constraints) if revision >= 2 and not rule else None
+        self._dispatcher = ShardDispatcher(
+            self.store, self._leases, self.broker, rng, voters, batcher
+        )
+        self._splitter = (
+            None
+            if zones is None
+            else Splitter(me, router, self.store, self._leases, replicator, zones, rng)
+        )
+        """The part that runs jobs in child jobs, or None outside a lattice."""
+
+    def view(self) -> tuple[JobView, ...]:
+        """Return a snapshot of every job that this node coordinates, including ended jobs."""
+        return tuple(job.view() for job in self.store.jobs.values())
+
+    def names(self) -> Collection[JobId]:
+        return self.store.jobs.keys()
+
+    def find(self, name: JobId) -> JobView | None:
+        job = self.store.jobs.get(name)
+        return job.view() if job else None
+
+    def is_undecided(self, name: JobId) -> bool:
+        """Return whether a strict submission may still be either accepted or withdrawn."""
+        end = self._replicator.proposed_end(name) if self._replicator else None
+        return name in self._strict or (end is not None and end.code == WITHDRAWN)
+
+    def log(self, name: JobId) -> JobLog:
+        """Return a job's buffered log output, which is empty if the job is unknown."""
+        job = self.store.jobs.get(name)
+        return job.log if job else JobLog()
+
+    def placement_of(self, name: JobId, shard: int) -> tuple[Instant, list[RankedCandidate]] | None:
+        """Return when a shard was last placed and how the candidates ranked; None if unknown."""
+        explanation = self.broker.explain(name, shard)
+        job = self.store.jobs.get(name)
+        if job and shard < len(job.watches) and (at := job.watches[shard].batched_at):
+            holder = job.shards[shard].holder
+            return at, [RankedCandidate(holder, None, False, True, BATCHED)] if holder else []
+        if explanation is None:
+            return None
+        placed_at, candidates = explanation
+        reasons = job.watches[shard].reasons if job and shard < len(job.watches) else {}
+        return placed_at, [with_decline_reason(reasons, candidate) for candidate in candidates]
+
+    def next_deadline(self) -> Instant | None:
+        times = (
+            self.store.next_deadline(),
+            self.broker.next_deadline(),
+            self._strict.next_deadline(),
+        )
+        return min((at for at in times if at is not None), default=None)
+
+    # --- commands from the local node -----------------------------------------------------------
+
+    def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
+        """Resume the running jobs found in the stored rows after a restart."""
+        effects: list[Effect] = []
+        for job in self.store.restore(rows):
+            if job.running:
+                self._leases.await_claims(job, now)
+                for shard, _ in job.rows_held():
+                    job.expect(shard, now + RESTORED_NS)
+                effects += [*self._pin(job), *self._leases.checkpoints.restore(job)]
+                effects.append(ReportJob(job.name, "restored"))
+                if self._replicator and not self._is_replicated(job):
+                    effects += self._replicator.replicate(job, now, accepted=True)
+                if self._replicator and self._replicator.proposed_end(job.name):
+                    del self.store.running[job.name]  # It stays suspended until that commits.
+                else:
+                    effects += self._settle(job, now)
+        return effects
+
+    def submit(self, event: JobSubmitted, now: Instant) -> list[Effect]:
+        """Persist a new job, start replicating it and begin to place its shards.
+
+        The job is reported as "accepted" immediately, or once its guardians have it if it is
+        replicated. It is "refused" with "job-exists" if the id is in use, with "book-full" if
+        `JOBS_MAX` jobs are running, or with "withdrawn" if a strict submission has timed out.
+        """
+        if code := self._submit_refusal(event.job):
+            return [ReportJob(event.job, "refused", code=code)]
+        effects = self.store.forget_oldest()
+        spec = job_specs.decode(event.spec)
+        copies = sample_copies(spec.verify, len(spec.shards), self._rng)
+        row = JobRow(spec, now, copies=copies, home=self._me, input_names=event.input_names or None)
+        if event.given_id and stem_of(event.given_id) != event.given_id:
+            row = replace(row, long_id=event.given_id)
+        job = self.store.add(event.job, row)
+        return [*effects, *self._start(job, now, event.strict_ns or 0)]
+
+    def retry(self, view: JobView, now: Instant) -> list[Effect]:
+        """Start the next attempt at a failed or cancelled job, which keeps the delivered results.
+
+        The attempt is reported under its own id, as in `submit`. Other jobs are left alone.
+        """
+        name = attempts.next_attempt_id(view)
+        if name is None or view.row.status not in attempts.RETRYABLE or is_void(view):
+            return []
+        if code := self._submit_refusal(name):
+            return [ReportJob(name, "refused", code=code)]
+        effects = self.store.forget_oldest()
+        job = self.store.add(name, *attempts.next_attempt(view, self._me, now))
+        _mark_delivered(job, [i for i in view.result_shards if i not in job.waiting])
+        delivered = (i for i in range(len(job.shards)) if i not in job.waiting)
+        effects += [self.store.keep_shard(job, number) for number in delivered]
+        return [*effects, *self._start(job, now)]
+
+    def _submit_refusal(self, name: JobId) -> str:
+        """Return the code with which a new job of this id is refused, or "" if it may start."""
+        is_replica = self._replicator is not None and self._replicator.is_replicated(name)
+        if name in self.store.jobs or is_replica:
+            return JOB_EXISTS
+        return "book-full" if len(self.store.running) >= JOBS_MAX else ""
+
+    def _start(self, job: ActiveJob, now: Instant, strict_ns: Duration = 0) -> list[Effect]:
+        """Persist a job that has just been added, replicate it and place its waiting shards.
+
+        With `strict_ns`, the job is neither accepted nor placed until it is durable.
+        """
+        spec = job.row.spec
+        is_strict = strict_ns > 0
+        if is_strict:
+            self._strict.add(job.name, min(now + strict_ns, job.deadline))
+            job.claims_until = job.deadline
+        job.place_at = now
+        costs = self.broker.transfer_costs
+        for manifest, parts in (spec.parts or {}).items():
+            costs.set_size(manifest, costs.size_bytes(parts))
+        self._sink_failover.check(job, now)
+        effects: list[Effect] = [self.store.keep_job(job)]
+        at_once = self._revision >= 2 and costs.size_bytes(spec.cids) <= LIGHT_BYTES
+        replicated: list[Effect] = []
+        if self._replicator:
+            replicated = self._replicator.replicate(job, now, accepted=is_strict, at_once=at_once)
+        if not self._is_replicated(job) and not is_strict:
+            effects.append(ReportJob(job.name, "accepted"))
+        # Send the offers first, because running the shards takes longer than replicating the job.
+        return [*effects, *self._pin(job), *self._advance(job, now), *replicated]
+
+    def cancel(self, name: JobId, now: Instant) -> list[Effect]:
+        """End a running job as cancelled. Do nothing if the job is unknown or has ended."""
+        job = self.store.running.get(name)
+        return [] if job is None else self._end(job, JobStatus.CANCELLED, "cancelled", now)
+
+    def forget(self, name: JobId) -> list[Effect]:
+        """Delete an ended job and its stored rows. A running job is left alone."""
+        job = self.store.jobs.get(name)
+        return [] if job is None or job.running else self.store.drop(job)
+
+    # --- messages from holders and sinks --------------------------------------------------------
+
+    def on_message(self, source: NodeId, message: ShardMessage, now: Instant) -> list[Effect]:
+        """Handle a message about one shard from the node that holds it or from the job's sink.
+
+        A message with a stale epoch, or from the wrong node, is rejected with an error code.
+        """
+        if isinstance(message, Finished):
+            self._loads.on_ended(source, (message.job, message.shard))
+        job = self.store.jobs.get(message.job)
+        if job is not None and source == job.sink:
+            job.sink_heard_at = now
+            if job.split is not None:
+                job.split.unanswered_since = None
+        refusal = _refusal(job, source, message)
+        if job is None or refusal:
+            note = Note(refusal, {"job": message.job, "shard": message.shard, "node": source})
+            if isinstance(message, Accept | Finished):
+                return [note, *self._leases.refuse(job, source, message, refusal, now)]
+            return [note]
+        if isinstance(message, ResultUnavailable) and message.code == RESULTS_LOST:
+            return persist_first(self._sink_failover.on_results_lost(job, now))
+        if self._splitter and job.split and not isinstance(message, ResultUnavailable):
+            if isinstance(message, ResultStored):
+                self._splitter.on_stored(job, message, now)
+            return []
+        if isinstance(message, ResultStored) and self._is_replicated(job):
+            return self._propose_result(job, message, now)
+        row = job.shards[message.shard]
+        is_whole_run = row.phase is not Phase.FINISHED and not row.resumed_ns
+        if isinstance(message, Finished) and message.code == "ok" and is_whole_run:
+            took_ns = self._loads.unslowed_ns(source, message.wall_ns, now)
+            self.broker.learn(job.row.spec, job.spec_of(message.shard), took_ns)
+            job.run_ns = max(1, (7 * (job.run_ns or took_ns) + took_ns) // 8)
+        effects = self._leases.on_message(job, source, message, now)
+        effects += self._dispatcher.on_report(job, source, message, now)
+        return persist_first([*effects, *self._advance(job, now)])
+
+    def on_child_report(self, source: NodeId, report: ChildReport, now: Instant) -> list[Effect]:
+        """Take the outcomes that the host of a child job reports, unless the child was given up."""
+        if self._splitter is None:
+            return []
+        job, effects = self._splitter.on_report(source, report, now)
+        return persist_first([*effects, *self._advance(job, now)]) if job else []
+
+    def on_renewal(self, source: NodeId, renew: Renew, now: Instant) -> list[Effect]:
+        """Extend the leases that a node has renewed, and reject or adopt any that are not
+        current.
+        """
+        effects: list[Effect] = []
+        for lease in renew.leases:
+            job = self.store.jobs.get(lease.job)
+            refusal = _refusal(job, source, lease)
+            if job is None or refusal:
+                effects += self._leases.refuse(job, source, lease, refusal, now)
+            elif job.shards[lease.shard].phase is Phase.FINISHED:
+                effects += self._sink_failover.replace_if_unanswered(job, lease.shard, now)
+                effects += self._leases.announce_result(job, lease.shard, now)
+            elif job.shards[lease.shard].phase is Phase.OFFERED:  # The `Accept` was lost.
+                effects += self._leases.on_accept(job, lease.shard, source, now)
+            else:
+                effects += self._leases.on_renewal(job, lease, now)
+        return persist_first(effects)
+
+    def on_bad_receipt(self, source: NodeId, finished: Finished, now: Instant) -> list[Effect]:
+        """Discard a result that lacks a valid receipt, and reassign its shard to another node."""
+        job = self.store.jobs.get(finished.job)
+        if job is None or _refusal(job, source, finished):
+            return []
+        if job.shards[finished.shard].phase not in (Phase.OFFERED, Phase.HELD):
+            return []
+        expired = self._leases.expire(job, finished.shard, now)
+        return persist_first([*expired, *self._advance(job, now)])
+
+    def on_bid(self, source: NodeId, bid: Bid, now: Instant) -> list[Effect]:
+        """Pass a probed node's bid to the broker, and offer any shards that are now placed."""
+        self.broker.on_bid(source, bid, now)
+        return persist_first(self._dispatcher.offer_placed(now))
+
+    def on_yield(self, source: NodeId, proposal: Yield, now: Instant) -> list[Effect]:
+        """Move a queued shard to the idle node that its holder proposes (work stealing).
+
+        The proposal is ignored if the shard must stay where it is, a user's rule placed it, or the
+        node is not eligible.
+        """
+        job = self.store.jobs.get(proposal.job)
+        number = proposal.shard
+        node = proposal.node
+        if job is None or _refusal(job, source, proposal):
+            return []
+        spec = job.row.spec
+        shard = job.spec_of(number)
+        work = spec.work(shard)
+        if (
+            job.shards[number].phase is not Phase.HELD
+            or not may_move(job, number, node, now)
+            or self.broker.rule is not None
+            or self._constraints.permanent_reasons(spec, (node,))
+            or not stages.may_begin(job, number)  # Its inputs may have been lost meanwhile.
+            or not self._loads.accepts(node, work.kind, job.sink, now)
+        ):
+            return []
+        effects = self._leases.reclaim(job, number, "moved", now)
+        lot = self.broker.lot(work, shard)
+        return persist_first([*effects, *self._leases.grant(job, number, node, now, lot)])
+
+    # --- other events and timers ----------------------------------------------------------------
+
+    def on_packet_lost(self, lost: PayloadLost, now: Instant) -> list[Effect]:
+        """Handle the loss of an offer or a result announcement.
+
+        A shard whose offer was lost is placed again by the next call to `wake`.
+        """
+        for job in self.store.running.values():
+            shard = job.packets.pop(lost.packet, None)
+            if shard is not None:
+                effects = self._leases.on_packet_lost(job, shard, lost, now)
+                return [*effects, *(self._settle(job, now) if job.failure_code else [])]
+        return []
+
+    def on_verdict(self, node: NodeId, verdict: str, now: Instant) -> list[Effect]:
+        """React to the failure detector's new verdict on a node.
+
+        If the node is "gone", its shards are reassigned without waiting for their leases to expire.
+        If it is a job's sink, the sink failover timer is started or cancelled.
+        """
+        effects: list[Effect] = []
+        is_gone = verdict == "gone"
+        for job in list(self.store.running.values()):
+            if node == job.sink:
+                self._sink_failover.on_verdict(job, now, gone=is_gone)
+            shards = [i for i, row in job.rows_held() if is_gone and row.holder == node]
+            for shard in shards:
+                effects += self._leases.expire(job, shard, now)
+            effects += self._advance(job, now) if shards else []
+        return persist_first(effects)
+
+    def on_revocation(self, now: Instant) -> list[Effect]:
+        """Cancel the jobs that were submitted at nodes whose certificates have been revoked."""
+        jobs = [job for job in self.store.running.values() if self._has_revoked_origin(job)]
+        return persist_first([effect for job in jobs for effect in self._settle(job, now)])
+
+    def on_blob_stored(self, stored: BlobStored, now: Instant) -> list[Effect]:
+        """Record a new blob's size for placement estimates, and keep it if it is a checkpoint."""
+        self.broker.transfer_costs.set_size(stored.cid, stored.size)
+        return self._leases.checkpoints.on_blob_stored(stored.cid, now)
+
+    def on_blob_failed(self, failed: BlobFailed, now: Instant) -> list[Effect]:
+        """Handle a failed fetch, and fail any job whose own files are missing from this node."""
+        effects: list[Effect] = []
+        self._leases.checkpoints.on_blob_failed(failed.cid)
+        for job in list(self.store.running.values()):
+            if failed.code == "blob-missing" and failed.cid in job.blobs:
+                effects += self._end(job, JobStatus.FAILED, failed.code, now)
+        return effects
+
+    def wake(self, now: Instant) -> list[Effect]:
+        """Handle due timers: lease expiries, job deadlines, sink failover and placement retries."""
+        self.broker.wake(now)
+        effects: list[Effect] = []
+        for name in self._strict.overdue(now):
+            effects += self._end(self.store.running[name], JobStatus.CANCELLED, WITHDRAWN, now)
+        # Expire leases first, so that no new offer refers to an output that has been lost.
+        for job in self.store.running.values():
+            for shard in job.expired(now) if now < job.deadline else ():
+                effects += self._leases.on_timer(job, shard, now)
+        effects += self._dispatcher.offer_placed(now)
+        for job in list(self.store.running.values()):
+            if job.deadline <= now:
+                effects += self._end(job, JobStatus.FAILED, "deadline", now)
+                continue
+            if job.sink_lost_at is not None and job.sink_lost_at <= now:
+                effects += self._sink_failover.propose_new_sink(job, now)
+            if job.unplaceable_count and job.place_at is not None and job.place_at <= now:
+                for index in job.waiting:  # Nodes that were full may have capacity by now.
+                    job.watches[index].readmit(now)
+            effects += self._advance(job, now)
+        return persist_first(effects)
+
+    # --- replicated jobs ------------------------------------------------------------------------
+
+    def apply_replication(self, now: Instant) -> list[Effect]:
+        """Apply the Raft commits and leadership changes that occurred since the last call."""
+        effects: list[Effect] = []
+        for name in self._strict.take_durable(self._is_durable):
+            job = self.store.running[name]
+            job.claims_until = 0
+            effects += [ReportJob(name, "accepted"), *self._advance(job, now)]
+        while self._replicator and (events := self._replicator.take_events()):
+            for event in events:
+                effects += self._on_replication(event, now)
+        return persist_first(effects)
+
+    def _on_replication(self, event: ReplicationEvent, now: Instant) -> list[Effect]:
+        if isinstance(event, BecameLeader):
+            return self._take_over(event, now)
+        job = self.store.jobs.get(event.job)
+        if job is None:
+            return []
+        match event:
+            case ReplicationReady():
+                return [ReportJob(job.name, "accepted")]
+            case RowsCommitted(rows=rows):
+                return self._on_committed(job, rows, now)
+            case IdTaken():
+                row = replace(job.row, status=JobStatus.FAILED, code=JOB_EXISTS, ended_at=now)
+                return [
+                    *self._close(job, row, now),
+                    ReportJob(job.name, "refused", code=JOB_EXISTS),
+                ]
+            case LostLeadership():
+                self._strict.remove(job.name)
+                pinned = job.pinned_blobs if job.running else []
+                dropped = [*self.store.drop(job), ReportJob(job.name, "handed-over")]
+                return [*dropped, *self._end_children(job, now), *map(BlobUnwanted, pinned)]
+            case QuorumLost():
+                row = replace(job.row, status=JobStatus.UNKNOWN, code=QUORUM_LOST, ended_at=now)
+                return self._close(job, row, now)
+
+    def _is_replicated(self, job: ActiveJob) -> bool:
+        return self._replicator is not None and self._replicator.is_replicated(job.name)
+
+    def _is_durable(self, name: JobId) -> bool:
+        spec = self.store.jobs[name].row.spec
+        return self._replicator is None or self._replicator.durability(name, spec).is_safe
+
+    def _propose_result(self, job: ActiveJob, stored: ResultStored, now: Instant) -> list[Effect]:
+        """Propose a result that the sink has stored to the job's Raft group.
+
+        If it is the last result, the end of the job is proposed in the same commit.
+        """
+        row = job.shards[stored.shard]
+        if self._replicator is None or row.phase is not Phase.FINISHED:
+            return []
+        shard = job.shard_of(stored.shard)
+        rows = result_rows(job, {shard: row.delivered(stored)})
+        if stages.is_last(job, shard) and not self._sink_failover.is_switching(job):
+            self.store.running.pop(job.name, None)
+            rows |= end_row(replace(job.row, status=JobStatus.COMPLETED, ended_at=now))
+        return self._replicator.propose(job.name, rows, now)
+
+    def _on_committed(self, job: ActiveJob, rows: dict[str, bytes], now: Instant) -> list[Effect]:
+        """Apply newly committed rows: changes of sink, delivered results and the job's end."""
+        effects: list[Effect] = []
+        for number, sink in sinks_of(rows).items():
+            if number > len(job.row.sinks):
+                effects += self._sink_failover.switch_sink(job, sink, now)
+        for shard, row in results_of(rows, job.row).items():
+            effects += self._leases.deliver(job, shard, row, now)
+        ended = end_of(job.row, rows)
+        if ended.status is not JobStatus.RUNNING and job.running:
+            return [*effects, *self._close(job, ended, now)]
+        return [*effects, *self._advance(job, now)]
+
+    def _take_over(self, event: BecameLeader, now: Instant) -> list[Effect]:
+        """Start coordinating a job after this node has become the leader of its Raft group.
+
+        Shards that no node claims within the claim window are placed again.
+        """
+        known = self.store.jobs.get(event.job)
+        if known is not None:  # This node led the job before a restart and is resuming it.
+            return [*self._keep_checkpoints(event), *self._on_committed(known, event.rows, now)]
+        row = job_row_from(event.rows)
+        job = self.store.add(event.job, row, shards_of(event.rows, row, event.term))
+        self._leases.await_claims(job, now)
+        effects: list[Effect] = [self.store.keep_job(job)]
+        self._sink_failover.check(job, now)
+        _mark_delivered(job, results_of(event.rows, row))
+        effects += [self.store.keep_shard(job, index) for index in range(len(job.shards))]
+        effects += [*self._keep_checkpoints(event), ReportJob(job.name, "taken-over")]
+        return [*effects, *self._pin(job), *self._advance(job, now)] if job.running else effects
+
+    def _keep_checkpoints(self, event: BecameLeader) -> list[Effect]:
+        """Record the checkpoints fetched as a follower, so that shards can resume from them."""
+        keep = self._leases.checkpoints.keep
+        return [effect for checkpoint in event.checkpoints for effect in keep(checkpoint)]
+
+    # --- one job --------------------------------------------------------------------------------
+
+    def _advance(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """End the job if it has completed or failed; otherwise place its waiting shards if due."""
+        effects = self._settle(job, now)
+        has_ended = job.name not in self.store.running
+        if has_ended or job.search_at is None or job.search_at > now:
+            return effects
+        if self._splitter and self._splitter.takes(job):
+            effects += self._sink_failover.replace_if_silent(job, now)
+            effects += self._splitter.advance(job, now)
+            return persist_first([*effects, *self._settle(job, now)])
+        effects += self._dispatcher.place(job, now)
+        has_failed = job.failure_code == BAD_FUNCTION
+        return persist_first([*effects, *(self._settle(job, now) if has_failed else [])])
+
+    def _end_children(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        return self._splitter.end(job, now) if self._splitter else []
+
+    def _settle(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """End a running job if it has failed, its origin is revoked or all results are there."""
+        if not job.running:
+            return []
+        if self._has_revoked_origin(job):
+            return self._end(job, JobStatus.CANCELLED, REVOKED, now)
+        if job.failure_code:
+            return self._end(job, JobStatus.FAILED, job.failure_code, now)
+        is_delivered = job.count[Phase.DELIVERED] == len(job.shards)
+        if is_delivered and not self._sink_failover.is_switching(job):
+            return self._end(job, JobStatus.COMPLETED, "", now)
+        if job.is_exhausted and not self._sink_failover.is_switching(job):
+            return self._end(job, JobStatus.FAILED, job.shards[min(job.failed)].code, now)
+        return []
+
+    def _has_revoked_origin(self, job: ActiveJob) -> bool:
+        return self._is_revoked(job.row.home or self._me)
+
+    def _pin(self, job: ActiveJob) -> list[Effect]:
+        lifetime_ns = round(job.row.spec.deadline_s * SECOND)
+        return [BlobWanted(cid, self._me, lifetime_ns) for cid in job.blobs]
+
+    def _end(self, job: ActiveJob, status: JobStatus, code: str, now: Instant) -> list[Effect]:
+        """End a job immediately or, if it is replicated, propose the end to its Raft group."""
+        row = replace(job.row, status=status, code=code, ended_at=now)
+        if self._replicator and self._is_replicated(job):
+            self.store.running.pop(job.name, None)  # Suspend the job until its end is committed.
+            return self._replicator.propose(job.name, end_row(row), now)
+        return self._close(job, row, now)
+
+    def _close(self, job: ActiveJob, row: JobRow, now: Instant) -> list[Effect]:
+        """Make the end of a job final: persist and report it, and release its leases and blobs."""
+        report = ReportJob(job.name, row.status.value, code=row.code)
+        effects: list[Effect] = [self.store.end(job, row), report]
+        if self._strict.remove(job.name):
+            effects.append(ReportJob(job.name, "refused", code=row.code))
+        for shard, _ in job.rows_held():
+            effects += self._leases.release(job, shard, row.code, now)
+        return [*effects, *self._end_children(job, now), *map(BlobUnwanted, job.pinned_blobs)]
+
+
+def _mark_delivered(job: ActiveJob, results: Iterable[int]) -> None:
+    """Mark the rows as delivered that these results, which the sink already has, make needless."""
+    for shard in results:
+        for other in stages.releasable_rows(job, shard):
+            if job.shards[other].phase is not Phase.DELIVERED:
+                job.put(other, job.shards[other].to(Phase.DELIVERED))
+
+
+def _refusal(job: ActiveJob | None, source: NodeId, message: ShardMessage | Leased | Yield) -> str:
+    """Return the code with which a message about a shard is rejected, or "" if it is valid.
+
+    This is the fencing check: the message must carry the row's current epoch and come from the node
+    entitled to send it, which is the lease holder or the sink.
+    """
+    if job is None:
+        return "unknown-job"
+    if not job.running:
+        return "job-ended"
+    if message.shard >= len(job.shards):
+        return "unknown-shard"
+    row = job.shards[message.shard]
+    if message.epoch != row.epoch:
+        return "stale-epoch"
+    is_of_sink = isinstance(message, ResultStored | ResultUnavailable)
+    if is_of_sink and job.consumers[job.shard_of(message.shard)]:
+        return "unknown-shard"  # An intermediate output goes to other shards, never to the sink.
+    return "" if source == (job.sink if is_of_sink else row.holder) else "not-the-holder"

@@ -1,0 +1,184 @@
+"""Finds nodes for the waiting shards of a job, by auction or in batches, and offers them."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterable
+from random import Random
+
+from meshd.core import Effect, Note, ReportJob
+from meshd.scheduler.jobs import stages
+from meshd.scheduler.jobs.batches import ShardBatcher, is_tiny
+from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.last_voters import LastVoters
+from meshd.scheduler.jobs.leases import Leases
+from meshd.scheduler.jobs.states import Phase
+from meshd.scheduler.jobs.store import JobStore
+from meshd.scheduler.placement.broker import ResourceBroker, ShardPlacement
+from meshd.scheduler.placement.request import Lot, PlacementRequest
+from protocols.errors import InputError
+from protocols.job import Accept, Finished, ShardMessage
+from protocols.types import SECOND, Instant, JobId, NodeId
+
+OFFERS_MAX = 64
+"""Maximum number of one job's shards that are being placed or awaiting acceptance at a time.
+
+Thousands of simultaneous offers would keep the mesh busy for so long that they would time out and
+be sent again.
+"""
+
+NEXT_OFFERS_NS = SECOND // 10
+"""Maximum delay before the next round of offers for a job that has too many shards for
+one round.
+"""
+
+LIGHT_BYTES = 1 << 20
+"""Size up to which a job's files are considered to reach another node in negligible time."""
+
+BATCHED = "sent in a batch of tiny shards: the node was running out of work"
+"""The placement explanation shown for a shard that was offered in a batch, without an auction."""
+
+LOOK_AGAIN_NS = SECOND
+"""Initial delay before placement is retried when no node could take a shard."""
+
+DOUBLINGS_MAX = 3
+"""Maximum number of times that the placement retry delay doubles (exponential backoff)."""
+
+
+class ShardDispatcher:
+    """Asks the broker for nodes for waiting shards, and offers each shard to the chosen node."""
+
+    def __init__(
+        self,
+        store: JobStore,
+        leases: Leases,
+        broker: ResourceBroker,
+        rng: Random,
+        voters: LastVoters | None,
+        batcher: ShardBatcher | None,
+    ) -> None:
+        self._batcher = batcher
+        self._voters = voters
+        self._store = store
+        self._leases = leases
+        self._broker = broker
+        self._rng = rng
+
+    def place(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """Start placing the job's shards that are ready to run, by auction or in batches."""
+        job.place_at = None
+        if self._batcher and is_tiny(job) and any(job.unfinished[n] for n in job.batch_sizes):
+            job.place_at = now + NEXT_OFFERS_NS if job.waiting else None
+            is_light = self._broker.lot(job.row.spec, job.spec_of(0)).size_bytes <= LIGHT_BYTES
+            return (
+                self._offer_batches(job, self._batcher.recruit(job, now), now) if is_light else []
+            )
+        effects: list[Effect] = []
+        for work, shards in stages.by_work(job, self._due(job, now)):
+            job.being_placed.update(shards)
+            request = PlacementRequest(
+                job=job.name,
+                spec=job.row.spec,
+                work=work,
+                shards=tuple(shards),
+                sink=job.sink,
+                declined={i: nodes for i in shards if (nodes := stages.refused(job, i))},
+                busy_nodes=job.holders if job.row.spec.placement.spread else (),
+                own={i: job.spec_of(i) for i in shards},
+                gangs={i: job.gangs[i][0] for i in shards if i in job.gangs},
+            )
+            try:
+                effects += self._broker.request(request, now)
+            except InputError as error:  # Only a user's placement rule raises this.
+                job.failure_code = error.code
+                effects.append(Note(error.code, {"job": job.name, "message": error.message}))
+        return [*effects, *self.offer_placed(now)]
+
+    def on_report(
+        self, job: ActiveJob, node: NodeId, report: ShardMessage, now: Instant
+    ) -> list[Effect]:
+        """Speed up further offers once all pending offers are accepted or a batch is finished."""
+        if self._batcher is None or not job.waiting or job.name not in self._store.running:
+            return []
+        if is_tiny(job):
+            if isinstance(report, Finished) and report.code == "ok" and now >= job.claims_until:
+                job.unplaceable_count = 0
+                job.place_at = min(job.place_at or job.deadline, now + NEXT_OFFERS_NS)
+                return self._offer_batches(job, self._batcher.refill(job, node, now), now)
+        elif isinstance(report, Accept) and not job.count[Phase.OFFERED] and job.place_at:
+            # Do not shorten the first delay: the shards may turn out to be tiny enough to batch.
+            is_long = now > job.row.submitted_at + NEXT_OFFERS_NS
+            job.place_at = now if is_long and not job.unplaceable_count else job.place_at
+        return []
+
+    def _offer_batches(
+        self, job: ActiveJob, batches: Iterable[tuple[NodeId, list[int]]], now: Instant
+    ) -> list[Effect]:
+        effects: list[Effect] = []
+        lot = Lot(job.run_ns)
+        for node, shards in batches:
+            effects += dict.fromkeys(push for i in shards for push in stages.pushed(job, i, node))
+            for shard in shards:
+                effects += self._leases.grant(job, shard, node, now, lot)
+                job.watches[shard].batched_at = now
+        return effects
+
+    def _due(self, job: ActiveJob, now: Instant) -> list[int]:
+        """Return the rows to place now, limited to `OFFERS_MAX` in flight for a large job."""
+        if len(job.waiting) <= OFFERS_MAX or job.gangs:
+            return stages.rows_to_place(job)
+        room = max(0, OFFERS_MAX - len(job.being_placed) - job.count[Phase.OFFERED])
+        rows = stages.rows_to_place(job) if room else []
+        if not room or len(rows) > room:
+            job.place_at = now + NEXT_OFFERS_NS
+        return rows[:room]
+
+    def offer_placed(self, now: Instant) -> list[Effect]:
+        """Send offers for the shards that the broker has placed, and schedule retries for
+        the rest.
+        """
+        effects: list[Effect] = []
+        by_job: dict[JobId, list[ShardPlacement]] = {}
+        for placement in self._broker.take_placements(now):
+            by_job.setdefault(placement.job, []).append(placement)
+        for name, placements in by_job.items():
+            job = self._store.running.get(name)
+            if job is None:
+                continue
+            for index, placement in enumerate(placements):
+                if placement.node is None and self._voters is not None:
+                    voter = self._voters.choose(job, placement.shard, now)
+                    placements[index] = dataclasses.replace(placement, node=voter)
+                effects += self._offer(job, placements[index], now)
+            if job.row.copies:
+                job.place_at = now  # Place the verification copies next, on different nodes.
+            unplaced = [placement.shard for placement in placements if placement.node is None]
+            for gang in dict.fromkeys(job.gangs[i] for i in unplaced if i in job.gangs):
+                effects += self._leases.release_gang(job, gang, now)
+            effects += self._schedule_search(job, bool(unplaced), now)
+        return effects
+
+    def _offer(self, job: ActiveJob, placement: ShardPlacement, now: Instant) -> list[Effect]:
+        shard = placement.shard
+        node = placement.node
+        job.being_placed.discard(shard)
+        if node is None or not stages.may_start(job, shard):
+            return []
+        watch = job.watches[shard]
+        watch.batched_at = 0
+        watch.begins_at = max(watch.begins_at, placement.begins_at)
+        pushed = stages.pushed(job, shard, node)
+        return [*pushed, *self._leases.grant(job, shard, node, now, placement.lot)]
+
+    def _schedule_search(self, job: ActiveJob, has_unplaced: bool, now: Instant) -> list[Effect]:
+        """Schedule a placement retry with exponential backoff if any shard found no node."""
+        if not has_unplaced:
+            job.unplaceable_count = 0
+            return []
+        is_first = job.unplaceable_count == 0
+        pause_ns = LOOK_AGAIN_NS << min(job.unplaceable_count, DOUBLINGS_MAX)
+        job.unplaceable_count += 1
+        if job.gangs:  # Add jitter, so that competing pipelines do not retry at the same time.
+            pause_ns += self._rng.randrange(pause_ns)
+        job.place_at = now + pause_ns
+        return [ReportJob(job.name, "starved", code="no-candidates")] if is_first else []

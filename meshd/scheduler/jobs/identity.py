@@ -1,0 +1,81 @@
+"""The identity of a job, which tells two submissions with the same id apart.
+
+Users choose ids such as "nightly", and two of them may choose the same one at nodes that cannot
+reach each other. Such a job therefore gets an identity, such as "nightly@3f9a01c2", whose tag is a
+hash of the node and the time of its submission. Nodes use the identity in all messages and rows.
+Users see the id that they gave. A random id is its own identity.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from hashlib import blake2b
+
+from meshd.scheduler.jobs.states import JobView
+from protocols.types import Instant, JobId, NodeId
+
+IDENTITY_MARK = "@"
+"""The character before the tag of an identity. No id that a user chooses contains it."""
+
+WITHDRAWN = "withdrawn"
+"""The code of a job that a strict submission withdrew, because too few guardians had it in time."""
+
+JOB_EXISTS = "job-exists"
+"""The code with which a job is refused if a different job has its id."""
+
+STEM_KEPT = 16
+"""Number of leading characters of a long id that its identity keeps. A hash replaces the rest."""
+
+_STEM_MAX = 28
+"""Maximum length of an identity before its mark, which leaves room for the number of an attempt."""
+
+_TAG = re.compile(rf"{IDENTITY_MARK}[0-9a-f]{{8}}")
+"""Pattern of the part of an identity that users do not see."""
+
+
+def identity_of(job: JobId, origin: NodeId, now: Instant) -> JobId:
+    """Return the identity of the job that is submitted with the id `job` at `origin` at `now`."""
+    tag = blake2b(f"{origin} {now}".encode(), digest_size=4).hexdigest()
+    return JobId(f"{stem_of(job)}{IDENTITY_MARK}{tag}")
+
+
+def stem_of(job: JobId) -> JobId:
+    """Return what all identities of an id have before their mark: the id, unless it is long."""
+    if len(job) <= _STEM_MAX:
+        return job
+    digest = blake2b(job.encode(), digest_size=(_STEM_MAX - STEM_KEPT) // 2).hexdigest()
+    return JobId(job[:STEM_KEPT] + digest)
+
+
+def identities_among(job: JobId, names: Iterable[JobId]) -> list[JobId]:
+    """Return the identities of the id `job` that occur in `names`, alone or with an attempt."""
+    prefix = stem_of(job) + IDENTITY_MARK
+    return sorted({JobId(name.partition("~")[0]) for name in names if name.startswith(prefix)})
+
+
+def untagged(name: str) -> JobId:
+    """Return an identity without its tag. This is the job's id, unless that is long."""
+    return JobId(_TAG.sub("", name)) if IDENTITY_MARK in name else JobId(name)
+
+
+def given_id(view: JobView) -> JobId:
+    """Return the id under which a user submitted the job of which `view` is any attempt."""
+    return view.row.long_id or untagged(view.row.retry_of or view.job)
+
+
+def is_void(view: JobView) -> bool:
+    """Return whether a job ended without ever being accepted, which leaves its id free."""
+    return view.row.code in (WITHDRAWN, JOB_EXISTS)
+
+
+def meant_by_id(views: list[JobView], me: NodeId) -> list[JobView]:
+    """Choose among jobs with one id those that the id can mean at node `me`.
+
+    Accepted jobs go before void ones, and the node's own before those of others. Of several jobs
+    from one origin, only the latest counts. The id is ambiguous if more than one job remains.
+    """
+    views = [view for view in views if not is_void(view)] or views
+    views = [view for view in views if view.row.home in (me, None)] or views
+    oldest_first = sorted(views, key=lambda view: (view.row.submitted_at, view.job))
+    return list({view.row.home: view for view in oldest_first}.values())

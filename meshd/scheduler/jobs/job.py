@@ -1,0 +1,449 @@
+"""The coordinator's in-memory state of one job.
+
+`ActiveJob` has one row for each shard of the job specification, in order, followed by one row for
+each redundant copy that is run to verify a result. A row (`ShardRow`) holds what must survive a
+restart. The `ShardWatch` with the same index holds the row's timers and other volatile state.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter, deque
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from meshd.scheduler.jobs import verification
+from meshd.scheduler.jobs.gangs import gangs_of
+from meshd.scheduler.jobs.lease_deadline import LEASE_NS
+from meshd.scheduler.jobs.split import SplitState
+from meshd.scheduler.jobs.states import IDLE, JobRow, JobStatus, JobView, Phase, ShardRow
+from protocols.jobspec import JobSpec, ShardSpec
+from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId, PacketId
+
+PACKETS_MAX = 65_536
+"""Maximum number of sent offers and result announcements tracked per job to detect their loss.
+
+Beyond this number the oldest are forgotten.
+"""
+
+_UNFINISHED = (Phase.OFFERED, Phase.HELD)
+"""The phases in which a shard is assigned to a node that has not finished it yet."""
+
+LOG_CHARS_MAX = 65_536
+"""Maximum number of characters of log output kept per job. The oldest text is dropped first."""
+
+
+@dataclass(slots=True)
+class ActiveJob:
+    """The state of one job on the node that coordinates it.
+
+    Change a row only through `put`, and a lease's expiry only through `expect`. These methods keep
+    the counters and the timer heap consistent.
+    """
+
+    name: JobId
+    row: JobRow
+    sink: NodeId
+    deadline: Instant
+    shards: list[ShardRow]
+    """The job's rows: one for each shard, followed by one for each verification copy."""
+    watches: list[ShardWatch]
+    """The timers and other volatile state of each row, in the same order as `shards`."""
+    consumers: list[tuple[int, ...]]
+    """The shards that take each shard's output as an input, indexed by the producing shard."""
+    copies: list[list[int]]
+    """The numbers of the rows that run each shard: its own row, then its verification copies."""
+    results: int
+    """Number of shards whose output is a final result, that is, not an input of another shard."""
+    log: JobLog
+    gangs: dict[int, tuple[int, ...]] = field(default_factory=dict)
+    """A map from each pipeline shard to all shards of its pipeline, which are placed together."""
+    outputs: dict[int, tuple[Cid, tuple[Cid, ...] | None]] = field(default_factory=dict)
+    """The accepted output and other files of each finished shard, which have won any vote."""
+    place_at: Instant | None = None
+    """Time of the next attempt to place waiting shards, or None if none is scheduled."""
+    claims_until: Instant = 0
+    """End of the grace period after a takeover or restart, during which no shard is placed.
+
+    During this period, nodes can claim the shards that they are still running.
+    """
+    unplaceable_count: int = 0
+    """Number of consecutive placement attempts that found no node for at least one shard."""
+    sink_lost_at: Instant | None = None
+    """Time at which the unreachable sink will be replaced; None if it is not considered gone."""
+    sink_heard_at: Instant = 0
+    """Time from which the sink's silence counts, such as that of its latest message."""
+    failure_code: str = ""
+    """The error code with which the job must fail, or empty while it can still complete."""
+    failed: set[int] = field(default_factory=set)
+    """The shards of a job with `keep_going` that have failed for the last time."""
+    abandoned: set[int] = field(default_factory=set)
+    """The shards that will not run again: those in `failed`, and all that depend on them."""
+    packets: dict[PacketId, int] = field(default_factory=dict)
+    """The row that each sent offer or result announcement concerns, by packet id."""
+    waiting: dict[int, None] = field(default_factory=dict)
+    """The numbers of the rows that are not assigned to any node, as an ordered set."""
+    being_placed: set[int] = field(default_factory=set)
+    """The numbers of the rows for which the broker is currently choosing a node."""
+    count: Counter[Phase] = field(default_factory=Counter)
+    """Number of rows in each phase."""
+    stored: int = 0
+    """Number of final results that the current sink has confirmed, in any attempt at the job."""
+    unfinished: Counter[NodeId | None] = field(default_factory=Counter)
+    """Number of rows that each node has been offered and has not finished yet."""
+    run_ns: Duration = 0
+    """Moving average of the measured run time of the job's shards; 0 until one has finished."""
+    batch_sizes: dict[NodeId, int] = field(default_factory=dict)
+    """The latest batch size of each node that has been given a batch of this job's shards."""
+    split: SplitState | None = None
+    """The job's children if its shards run in child jobs, whose hosts then hold all leases."""
+    _ends: list[tuple[Instant, int]] = field(default_factory=list)
+    """Min-heap of (lease expiry, row number). Entries outdated by a renewal are removed lazily."""
+
+    @classmethod
+    def of(cls, name: JobId, row: JobRow, me: NodeId, shards: list[ShardRow]) -> ActiveJob:
+        """Build a job's in-memory state from its job row and shard rows.
+
+        Args:
+            me: This node, which becomes the sink if the row names no sink and no home node.
+        """
+        spec = row.spec
+        consumers = _consumers(row.spec)
+        copies = [[shard] for shard in range(len(spec.shards))]
+        for number, shard in enumerate(row.copies, start=len(spec.shards)):
+            copies[shard].append(number)
+        job = cls(
+            name=name,
+            row=row,
+            sink=row.sinks[-1] if row.sinks else spec.sink or row.home or me,
+            deadline=row.submitted_at + round(spec.deadline_s * SECOND),
+            shards=shards,
+            watches=[ShardWatch() for _ in shards],
+            consumers=consumers,
+            copies=copies,
+            results=sum(not takers for takers in consumers),
+            log=JobLog(),
+            waiting=dict.fromkeys(i for i, r in enumerate(shards) if r.phase is Phase.WAITING),
+            count=Counter(shard.phase for shard in shards),
+        )
+        job.gangs = gangs_of(spec) if job.staged else {}
+        for shard in range(len(copies)):
+            job.settle_output(shard)
+            job.stored += shards[shard].phase is Phase.DELIVERED and not consumers[shard]
+            if spec.keep_going and shards[shard].failures >= spec.failures_max:
+                job.abandon(shard)
+        return job
+
+    @property
+    def running(self) -> bool:
+        return self.row.status is JobStatus.RUNNING
+
+    @property
+    def staged(self) -> bool:
+        """Whether any shard of the job takes the output of another shard as an input."""
+        return self.results < len(self.consumers)
+
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether a shard has been given up, and every result that is still possible is stored."""
+        return bool(self.failed) and all(
+            shard in self.abandoned or self.shards[shard].phase is Phase.DELIVERED
+            for shard in reversed(range(len(self.consumers)))  # The last shards finish last.
+            if not self.consumers[shard]
+        )
+
+    @property
+    def blobs(self) -> list[Cid]:
+        """The CIDs of all files and inputs that the job specification refers to."""
+        return self.row.spec.cids
+
+    @property
+    def pinned_blobs(self) -> list[Cid]:
+        """The blobs that this node keeps until the job ends: its files and its checkpoints."""
+        return [*self.blobs, *(row.saved for row in self.shards if row.saved is not None)]
+
+    @property
+    def holders(self) -> tuple[NodeId, ...]:
+        """The node that holds or has delivered each assigned row, with one entry per row."""
+        return tuple(row.holder for row in self.shards if row.holder is not None)
+
+    def view(self) -> JobView:
+        """Return an immutable snapshot of the job for status queries."""
+        unplaceable = self.unplaceable_count > 0
+        return JobView(self.name, self.row, self.sink, tuple(self.shards), unplaceable)
+
+    # --- shards and their rows ------------------------------------------------------------------
+
+    def shard_of(self, number: int) -> int:
+        """Return the shard that row `number` runs, which differs only for a verification copy."""
+        own = len(self.consumers)
+        return number if number < own else self.row.copies[number - own]
+
+    def spec_of(self, number: int) -> ShardSpec:
+        """Return the specification of the shard that row `number` runs."""
+        return self.row.spec.shards[self.shard_of(number)]
+
+    def producer_of(self, shard: int) -> int | None:
+        """Return the number of the row whose holder has a shard's accepted output, or None."""
+        accepted = self.outputs.get(shard)
+        for number in self.copies[shard]:
+            row = self.shards[number]
+            if row.phase is Phase.FINISHED and (row.output, row.out_files) == accepted:
+                return number
+        return None
+
+    def result_of(self, shard: int) -> ShardRow | None:
+        """Return the row whose holder has a shard's accepted output, or None if there is none."""
+        number = self.producer_of(shard)
+        return None if number is None else self.shards[number]
+
+    def settle_output(self, shard: int) -> None:
+        """Update which output of a shard is accepted, by a vote if the shard has copies.
+
+        An accepted output does not change as long as a node still holds it.
+        """
+        if self.producer_of(shard) is not None:
+            return
+        self.outputs.pop(shard, None)
+        if len(self.copies[shard]) == 1:
+            if (row := self.shards[shard]).phase is Phase.FINISHED and row.output:
+                self.outputs[shard] = (row.output, row.out_files)
+            return
+        rows = [self.shards[number] for number in self.copies[shard]]
+        made = [row for row in rows if row.phase is Phase.FINISHED and row.output]
+        agree = self.voting_rule(shard).agree
+        tolerance = self.row.spec.tolerance
+        output = verification.majority_output(made, agree, tolerance)
+        if output is not None:
+            self.outputs[shard] = (output, verification.majority_files(made, output, agree))
+
+    def voting_rule(self, shard: int) -> verification.VotingRule:
+        """Return the rule that says how many nodes must agree on this shard's output."""
+        if len(self.copies[shard]) == 1:
+            return verification.SINGLE
+        return verification.rule_of(self.row.spec.verify)
+
+    # --- changes --------------------------------------------------------------------------------
+
+    def put(self, number: int, row: ShardRow) -> None:
+        """Replace row `number`, and update the phase counters and the set of waiting rows."""
+        before = self.shards[number].phase
+        holder = self.shards[number].holder
+        self.shards[number] = row
+        if row.phase is before:
+            return
+        self.unfinished[holder] -= before in _UNFINISHED
+        self.unfinished[row.holder] += row.phase in _UNFINISHED
+        self.count[before] -= 1
+        self.count[row.phase] += 1
+        if number < len(self.consumers) and not self.consumers[number]:
+            self.stored += (row.phase is Phase.DELIVERED) - (before is Phase.DELIVERED)
+        if row.phase is Phase.WAITING and self.shard_of(number) not in self.abandoned:
+            self.waiting[number] = None
+        else:
+            self.waiting.pop(number, None)
+
+    def abandon(self, shard: int) -> list[int]:
+        """Stop placing a failed shard and all that depend on it, and return their row numbers."""
+        self.failed.add(shard)
+        numbers = []
+        queue = [shard]
+        while queue:
+            if (shard := queue.pop()) not in self.abandoned:
+                self.abandoned.add(shard)
+                numbers += self.copies[shard]
+                queue += self.consumers[shard]
+        for number in numbers:
+            self.waiting.pop(number, None)
+            self.watches[number].awaits_claim = False
+        return numbers
+
+    def add_copy(self, shard: int) -> None:
+        """Append a waiting row that runs a shard once more, to verify its output."""
+        self.row = replace(self.row, copies=(*self.row.copies, shard))
+        self.copies[shard].append(len(self.shards))
+        self.waiting[len(self.shards)] = None
+        self.count[Phase.WAITING] += 1
+        self.shards.append(ShardRow())
+        self.watches.append(ShardWatch())
+
+    def switch_sink(self, sink: NodeId) -> None:
+        """Make `sink` the job's sink, and requeue the shards delivered to the lost one."""
+        self.row = replace(self.row, sinks=(*self.row.sinks, sink))
+        self.sink = sink
+        self.sink_lost_at = None
+        for number, row in enumerate(self.shards):
+            if row.phase is Phase.DELIVERED:
+                self.put(number, row.unassigned(row.replaced + 1))
+                self.watches[number] = ShardWatch()
+            self.watches[number].deliveries = self.watches[number].announced_at = 0
+        for shard in range(len(self.copies)):
+            self.settle_output(shard)
+
+    def on_sent(self, packet: PacketId, number: int) -> None:
+        """Record which row an offer or result announcement is for, in case the packet is lost."""
+        self.packets[packet] = number
+        if len(self.packets) > PACKETS_MAX:
+            del self.packets[next(iter(self.packets))]
+
+    # --- timers ---------------------------------------------------------------------------------
+
+    def expect(self, number: int, until: Instant) -> None:
+        """Set the time at which the lease of row `number` is due, unless its holder renews it."""
+        self.watches[number].until = until
+        heapq.heappush(self._ends, (until, number))
+
+    def expired(self, now: Instant) -> list[int]:
+        """Return the sorted numbers of the rows whose leases have expired, and clear
+        their timers.
+        """
+        rows = set()
+        while (end := self._next_end()) is not None and end <= now:
+            rows.add(heapq.heappop(self._ends)[1])
+        return sorted(rows)
+
+    def rows_held(self) -> list[tuple[int, ShardRow]]:
+        """Return (number, row) for every row that is offered, held or finished but undelivered."""
+        return [(number, row) for number, row in enumerate(self.shards) if row.phase not in IDLE]
+
+    @property
+    def search_at(self) -> Instant | None:
+        """Time of the next placement attempt, delayed by any claim period; None if none is due."""
+        return None if self.place_at is None else max(self.place_at, self.claims_until)
+
+    def next_deadline(self) -> Instant:
+        times = (self.deadline, self._next_end(), self.search_at, self.sink_lost_at)
+        return min(at for at in times if at is not None)
+
+    def _next_end(self) -> Instant | None:
+        """Return the earliest lease expiry, or None, after discarding outdated heap entries."""
+        ends = self._ends
+        while ends:
+            until, number = ends[0]
+            if self.watches[number].until == until and self.shards[number].phase not in IDLE:
+                return until
+            heapq.heappop(ends)
+        return None
+
+
+@dataclass(slots=True)
+class ShardWatch:
+    """The coordinator's timers and placement history for one shard row.
+
+    This state is not persisted. After a restart the shard is adopted or placed again.
+    """
+
+    until: Instant = 0
+    """Time at which the offer or lease expires, or is reviewed if its expiry is far off."""
+    expires_at: Instant = 0
+    """Time at which the offer or lease expires. It is renewed until the result is delivered."""
+    lease_ns: Duration = LEASE_NS
+    """Lease duration: how long the node that holds the shard may go without renewing."""
+    declined: dict[NodeId, Instant] = field(default_factory=dict)
+    """Nodes that declined or failed the shard, each with the earliest time to retry it."""
+    reasons: dict[NodeId, str] = field(default_factory=dict)
+    """Human-readable reason why each node declined, returned or failed the shard."""
+    input_failures: int = 0
+    """Number of attempts that failed because another shard's output could not be fetched."""
+    awaits_claim: bool = False
+    """Whether a node may still hold the shard from before a takeover or restart, and claim it."""
+    awaiting_input: bool = False
+    """Whether the shard is part of a pipeline and its holder is waiting for `InputsReady`."""
+    inputs: bytes | None = None
+    """Digest of the inputs of the shard's latest run, or None if they are unknown or fixed."""
+    begins_at: Instant = 0
+    """Time at which a pipeline shard is expected to receive its inputs and start."""
+    work_ns: Duration = 0
+    """Expected run time of the shard."""
+    batched_at: Instant = 0
+    """Time of the shard's latest offer if that was part of a batch, otherwise 0."""
+    deliveries: int = 0
+    """Number of times that the shard's result has been announced to the sink."""
+    announced_at: Instant = 0
+    """Time at which the result was last announced to the sink; 0 if an announcement is needed."""
+    first_announced_at: Instant | None = None
+    """Time at which the current holder's result was first announced, or None if it has not been."""
+    announced_by: Instant = 0
+    """Arrival time of the last result announcement, as predicted when it was sent."""
+
+    def exclude(self, node: NodeId, until: Instant, outcome: str, code: str) -> None:
+        """Avoid placing the shard on `node` before `until`, and record the reason for display."""
+        self.declined[node] = until
+        self.reasons[node] = f"{outcome}: {code}"
+
+    def readmit(self, now: Instant) -> None:
+        """Make the nodes whose exclusion has expired eligible for the shard again."""
+        self.declined = {node: until for node, until in self.declined.items() if until > now}
+
+    def on_announced(self, trip_ns: Duration, now: Instant) -> None:
+        """Record that the result was announced to the sink, which is `trip_ns` away."""
+        if self.first_announced_at is None:
+            self.first_announced_at = now
+        self.announced_at = now
+        self.announced_by = now + trip_ns
+        self.deliveries += 1
+
+    def is_announced(self, trip_ns: Duration, patience_ns: Duration, now: Instant) -> bool:
+        """Return whether a result announcement was sent to the sink and has not timed out yet.
+
+        An announcement sent during a planned gap in connectivity arrives when the gap ends. If the
+        gap ends early, the timeout shrinks too: the sink's reply may have been dropped, because the
+        sink did not see a route that would arrive in time either.
+
+        Args:
+            trip_ns: The one-way delay to the sink, as predicted now.
+            patience_ns: Time that the sink is given to reply, on top of the round trip.
+        """
+        if now + trip_ns + SECOND > self.announced_by:
+            trip_ns = self.announced_by - self.announced_at
+        return self.announced_at > 0 and now < self.announced_at + 2 * trip_ns + patience_ns
+
+
+@dataclass(frozen=True, slots=True)
+class LogLine:
+    """A chunk of log output from one shard, as received. It may not end at a line boundary."""
+
+    number: int
+    at: Instant
+    shard: int
+    node: NodeId
+    text: str
+    stdout_offset: int | None = None
+    """Byte offset of the text in standard output, or None if the text is standard error."""
+
+
+@dataclass(slots=True)
+class JobLog:
+    """A bounded buffer of the most recent log output of a job's shards.
+
+    It holds standard error and, for a job with live output, standard output as well.
+    """
+
+    lines: deque[LogLine] = field(default_factory=deque)
+    chars: int = 0
+    count: int = 0
+    """Number of chunks ever added, which is also the sequence number of the next chunk."""
+
+    def add(
+        self, at: Instant, shard: int, node: NodeId, text: str, stdout_offset: int | None = None
+    ) -> None:
+        """Append a chunk of output, and drop the oldest chunks beyond `LOG_CHARS_MAX`."""
+        self.lines.append(LogLine(self.count, at, shard, node, text, stdout_offset))
+        self.count += 1
+        self.chars += len(text)
+        while self.chars > LOG_CHARS_MAX:
+            self.chars -= len(self.lines.popleft().text)
+
+    def since(self, number: int) -> tuple[LogLine, ...]:
+        """Return the retained chunks whose sequence number is `number` or higher."""
+        return tuple(line for line in self.lines if line.number >= number)
+
+
+def _consumers(spec: JobSpec) -> list[tuple[int, ...]]:
+    """Return, for each shard, the shards that take its output as an input."""
+    consumers: list[list[int]] = [[] for _ in spec.shards]
+    for index, shard in enumerate(spec.shards):
+        for producer in dict.fromkeys(shard.takes):
+            consumers[producer].append(index)
+    return [tuple(takers) for takers in consumers]

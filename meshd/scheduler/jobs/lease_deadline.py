@@ -1,0 +1,75 @@
+"""Lease durations, and lease expiry times that allow for the delays in the contact plan."""
+
+from __future__ import annotations
+
+from meshd.routing.router import Router
+from meshd.scheduler.placement.node_loads import LoadTable
+from protocols.types import SECOND, Duration, Instant, NodeId
+
+LEASE_NS = 6 * SECOND
+"""Lease duration for long shards: how long a holder may be silent, on top of network delay.
+
+The holder renews three times in each lease duration.
+"""
+
+SHORT_LEASE_NS = 3 * SECOND // 2
+"""Minimum lease duration, used for short shards.
+
+For these, frequent renewals cost less than being slow to notice that the holder has failed.
+"""
+
+LEASE_REVIEW_NS = 30 * SECOND
+"""Interval at which a lease that waits for a distant contact is checked against current routes.
+
+The wait may have been predicted while a link was down that has since recovered.
+"""
+
+
+def lease_length_ns(work_ns: Duration) -> Duration:
+    """Return the lease duration for a shard: three times its expected run time, within limits.
+
+    The result is between `SHORT_LEASE_NS` and `LEASE_NS`.
+    """
+    return min(max(SHORT_LEASE_NS, 3 * work_ns), LEASE_NS)
+
+
+class LeaseDeadlines:
+    """Computes when leases expire, from their duration and the predicted network delay.
+
+    Results are cached for the current instant, because one message may renew a thousand leases.
+    """
+
+    def __init__(self, me: NodeId, router: Router, loads: LoadTable) -> None:
+        self._me = me
+        self._router = router
+        self._loads = loads
+        self._known: tuple[Instant, dict[tuple[NodeId, Duration], Instant]] = (0, {})
+
+    def lease_ns(self, usual_ns: Duration) -> Duration:
+        """Return the lease duration to put in an offer, given the normal duration `usual_ns`.
+
+        It is scaled by the speed of mission time. While this machine is overloaded it is extended
+        by up to a factor of two, a limit that lets the holder still renew in time afterwards.
+        """
+        usual_ns *= self._router.pace
+        return usual_ns + min(usual_ns, self._router.local_health.slack_ns)
+
+    def renewal_due_at(self, node: NodeId, patience_ns: Duration, now: Instant) -> Instant:
+        """Return the time at which a lease granted or extended now expires without a renewal.
+
+        That is the predicted arrival of a renewal that `node` sends `patience_ns` after a message
+        from here reaches it. If a planned gap in connectivity would hold up that renewal, the lease
+        lasts until one more `patience_ns` after the gap.
+        """
+        if self._known[0] != now:
+            self._known = (now, {})
+        deadlines = self._known[1]
+        if (node, patience_ns) not in deadlines:
+            trip_ns = self._loads.trip_ns(node, now)
+            wait_ns = patience_ns * self._router.pace + 2 * self._router.local_health.slack_ns
+            leaves_at = now + trip_ns + wait_ns
+            route = self._router.predict(node, self._me, leaves_at)
+            arrives_at = leaves_at + trip_ns if route is None else route.arrive
+            has_gap = arrives_at > leaves_at + trip_ns + SECOND
+            deadlines[node, patience_ns] = arrives_at + (wait_ns if has_gap else 0)
+        return deadlines[node, patience_ns]

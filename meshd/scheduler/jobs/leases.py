@@ -1,0 +1,614 @@
+"""Leases on shards, which track the holder of each from its offer to the delivery of its result.
+
+`Leases` moves shards through the transitions in `states.MOVES`, in response to messages from
+holders and sinks. Every offer has a new epoch that acts as a fencing token, so a shard has only one
+valid holder and messages from earlier holders are rejected. A shard that loses its holder goes back
+to waiting, and the coordinator places it again without disturbing the other shards.
+"""
+
+from __future__ import annotations
+
+from typing import assert_never
+
+from msgspec.structs import replace
+
+from meshd.core import Effect, PayloadLost, ReportJob
+from meshd.core.revision import REVISION
+from meshd.routing.router import Router
+from meshd.scheduler.jobs import stages, verification
+from meshd.scheduler.jobs.checkpoints import Checkpoints
+from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.lease_deadline import (
+    LEASE_NS,
+    LEASE_REVIEW_NS,
+    LeaseDeadlines,
+    lease_length_ns,
+)
+from meshd.scheduler.jobs.replicated_rows import TERM_BITS, failed_rows
+from meshd.scheduler.jobs.replicator import JobReplicator
+from meshd.scheduler.jobs.states import IDLE, Phase, ShardRow
+from meshd.scheduler.jobs.store import JobStore
+from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.lattice_regions import lattice_of, regions_of, stays_until
+from meshd.scheduler.placement.messenger import JobMessenger
+from meshd.scheduler.placement.node_loads import LoadTable
+from meshd.scheduler.placement.request import Lot
+from protocols.bounds import SHARDS_MAX
+from protocols.features import WORKERS_2
+from protocols.guard import Members
+from protocols.job import (
+    Accept,
+    Adopt,
+    CheckpointSaved,
+    Decline,
+    Finished,
+    HolderMessage,
+    InputsReady,
+    Leased,
+    LogOutput,
+    NotLeader,
+    Offer,
+    Release,
+    ResultReady,
+    ResultStored,
+    ResultUnavailable,
+    ShardMessage,
+)
+from protocols.jobspec import RETRIES
+from protocols.types import SECOND, Instant, JobId, NodeId
+
+DELIVERY_NS = 20 * SECOND
+"""Time that a sink has to acknowledge a result announcement, on top of the round-trip time."""
+
+DELIVERIES_MAX = 3
+"""Number of unanswered announcements of a result to the sink after which the shard is rerun."""
+
+FAILURES_MAX = 1 + RETRIES
+"""Default number of failed runs of one shard, on any nodes, after which the shard is given up."""
+
+CLAIM_WINDOW_NS = LEASE_NS // 2
+"""Time that a new or restarted leader waits for nodes to claim the shards they still hold.
+
+It is longer than the interval at which holders renew their leases.
+"""
+
+
+class Leases:
+    """Grants, renews and revokes the shard leases of all jobs that this node coordinates.
+
+    It never ends a job itself. If a job can no longer complete, it sets the job's `failure_code`
+    for the coordinator to act on.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        router: Router,
+        loads: LoadTable,
+        store: JobStore,
+        replicator: JobReplicator | None,
+        revision: int = REVISION,
+    ) -> None:
+        self._revision = revision
+        self._me = me
+        self._router = router
+        self._is_in_lattice = lattice_of(router) is not None
+        self._loads = loads
+        self._store = store
+        self._replicator = replicator
+        self._constraints = PlacementConstraints(router)
+        self._deadlines = LeaseDeadlines(me, router, loads)
+        self.checkpoints = Checkpoints(me, store, replicator)
+        self._messenger = JobMessenger(me, "j", router.pace)
+        self._redirected: tuple[Instant, NodeId, JobId] | None = None
+        """The (time, node, job) of the last `NotLeader` redirect, used to suppress duplicates."""
+
+    # --- a new holder ---------------------------------------------------------------------------
+
+    def grant(
+        self, job: ActiveJob, shard: int, node: NodeId, now: Instant, lot: Lot
+    ) -> list[Effect]:
+        """Offer a waiting shard to a node under a new epoch.
+
+        Args:
+            lot: The shard's expected run time and the size of the data that it needs.
+        """
+        watch = job.watches[shard]
+        discarded = self.checkpoints.before_offer(job, shard)
+        watch.awaits_claim = False
+        watch.awaiting_input = shard in job.gangs and not stages.may_begin(job, shard)
+        watch.work_ns = lot.work_ns
+        watch.lease_ns = lease_length_ns(lot.work_ns)
+        self._assign(job, shard, node, now, resumed_ns=job.shards[shard].saved_ns)
+        self._loads.on_sent(node, (job.name, shard), lot.work_ns, now)
+        lease_ns = self._deadlines.lease_ns(watch.lease_ns)
+        leaders = self._leaders(job.name)
+        offer = stages.offer_of(job, shard, self._me, lease_ns, leaders, now)
+        offer = replace(offer, expected_ns=lot.work_ns)
+        if self._is_in_lattice and (regions := regions_of(job.row.spec.placement)):
+            # The holder discards the shard before it leaves, however late the shard has started.
+            leaves_at = stays_until(self._router, regions, node, now, job.deadline)
+            offer = replace(offer, ends_at=leaves_at)
+        return [*discarded, *self._send_lease(job, offer, now, lot.size_bytes)]
+
+    def adopt(
+        self, job: ActiveJob, claim: HolderMessage, node: NodeId, now: Instant
+    ) -> list[Effect]:
+        """Let a node keep a shard that it got from an earlier leader, under a new epoch."""
+        shard = claim.shard
+        job.watches[shard].awaiting_input = isinstance(claim, Leased) and claim.unfed
+        job.watches[shard].inputs = None
+        self._assign(job, shard, node, now)
+        epoch = job.shards[shard].epoch
+        adopt = Adopt(job.name, shard, epoch, claim.epoch, self._leaders(job.name))
+        return self._send_lease(job, adopt, now)
+
+    def _assign(
+        self, job: ActiveJob, shard: int, node: NodeId, now: Instant, **changes: object
+    ) -> None:
+        row = job.shards[shard]
+        job.put(shard, row.to(Phase.OFFERED, epoch=row.epoch + 1, holder=node, **changes))
+        self._extend(job, shard, now)
+
+    def _extend(self, job: ActiveJob, shard: int, now: Instant, at_most: Instant = 0) -> None:
+        """Restart the expiry timer of a shard's lease, which ends no later than `at_most` if given.
+
+        A finished shard always gets the longest lease, because others may need its output. The
+        shards of a child job have no timers of their own.
+        """
+        if job.split is not None:
+            return
+        row = job.shards[shard]
+        assert row.holder is not None
+        watch = job.watches[shard]
+        lease_ns = LEASE_NS if row.phase is Phase.FINISHED else watch.lease_ns
+        due_at = self._deadlines.renewal_due_at(row.holder, lease_ns, now)
+        watch.expires_at = min(due_at, at_most or due_at)
+        review_at = now + LEASE_REVIEW_NS * self._router.pace if self._revision >= 3 else due_at
+        job.expect(shard, min(watch.expires_at, review_at))
+
+    def _send_lease(
+        self, job: ActiveJob, lease: Offer | Adopt, now: Instant, haul_bytes: int = 0
+    ) -> list[Effect]:
+        """Persist a shard's new epoch, then send the offer or adoption to its holder."""
+        holder = job.shards[lease.shard].holder
+        assert holder is not None
+        sent = self._messenger.send(holder, lease, now, haul_bytes or None)
+        job.on_sent(sent.packet, lease.shard)
+        event = "offered" if isinstance(lease, Offer) else "adopted"
+        report = ReportJob(job.name, event, lease.shard, holder)
+        return [self._store.keep_shard(job, lease.shard), sent, report]
+
+    def await_claims(self, job: ActiveJob, now: Instant) -> None:
+        """Delay placement after a takeover or restart, so that nodes can claim running shards."""
+        job.place_at = now
+        for shard in job.waiting:
+            if job.shards[shard].epoch:
+                job.watches[shard].awaits_claim = True
+                job.claims_until = now + CLAIM_WINDOW_NS * self._router.pace
+
+    # --- messages from holders and sinks --------------------------------------------------------
+
+    def on_message(
+        self, job: ActiveJob, source: NodeId, message: ShardMessage, now: Instant
+    ) -> list[Effect]:
+        """Apply a message about a shard. The caller has already checked its epoch and sender."""
+        shard = message.shard
+        phase = job.shards[message.shard].phase
+        job.watches[shard].awaits_claim &= not isinstance(message, Accept | Finished)
+        match message:
+            case Accept():
+                return self.on_accept(job, shard, source, now)
+            case Decline(code=code, until=until):
+                if phase not in (Phase.OFFERED, Phase.HELD):
+                    return []
+                outcome = "accepted, then returned" if phase is Phase.HELD else "declined"
+                job.watches[shard].exclude(source, until, outcome, code)
+                return self.reclaim(job, shard, code, now)
+            case LogOutput(text=text):
+                job.log.add(now, shard, source, text, message.stdout_offset)
+                return [ReportJob(job.name, "said", shard, source)]
+            case CheckpointSaved():
+                return self.checkpoints.on_saved(job, source, message)
+            case Finished():
+                return self._on_finished(job, message, now)
+            case ResultStored():
+                if phase is not Phase.FINISHED:
+                    return []
+                result = job.shards[shard].delivered(message)
+                return self.deliver(job, job.shard_of(shard), result, now)
+            case ResultUnavailable(code=code):
+                return self.reclaim(job, shard, code, now) if phase is Phase.FINISHED else []
+            case _:
+                assert_never(message)
+
+    def on_accept(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> list[Effect]:
+        """Mark an offered shard as held, on an `Accept` or on a renewal that implies one."""
+        if job.shards[shard].phase is not Phase.OFFERED:
+            return []
+        job.put(shard, job.shards[shard].to(Phase.HELD))
+        self._extend(job, shard, now)
+        held = ReportJob(job.name, "held", shard, node)
+        return [held, *self.start_gang(job, job.gangs.get(shard, ()), now)]
+
+    def on_renewal(self, job: ActiveJob, lease: Leased, now: Instant) -> list[Effect]:
+        """Extend a held shard's lease, and resend `InputsReady` if its holder has missed it."""
+        shard = lease.shard
+        if job.shards[shard].phase is not Phase.HELD:
+            return []
+        self._extend(job, shard, now)
+        is_lost = lease.unfed and not job.watches[shard].awaiting_input
+        return [self._feed(job, shard, now)] if is_lost and stages.may_begin(job, shard) else []
+
+    def on_packet_lost(
+        self, job: ActiveJob, shard: int, lost: PayloadLost, now: Instant
+    ) -> list[Effect]:
+        """Reclaim a shard whose offer was undeliverable, or retry a lost result announcement."""
+        row = job.shards[shard]
+        watch = job.watches[shard]
+        if row.phase is Phase.OFFERED and row.holder == lost.destination:
+            if lost.code == "payload-too-large":
+                job.failure_code = "shard-too-large"
+                return []
+            if lost.node != self._me:  # A local send failure says nothing about the destination.
+                self._loads.suspend(lost.destination, now)
+            if (
+                not watch.awaits_claim
+            ):  # If an `Adopt` was lost, the node will claim the shard again.
+                watch.declined[lost.destination] = now
+            return self.reclaim(job, shard, lost.code, now)
+        if row.phase is Phase.FINISHED and job.sink == lost.destination:
+            # The holder still has the result. Its next renewal triggers another announcement.
+            watch.announced_at = 0
+            watch.deliveries = max(0, watch.deliveries - 1)
+        return []
+
+    def refuse(
+        self, job: ActiveJob | None, node: NodeId, claim: HolderMessage, code: str, now: Instant
+    ) -> list[Effect]:
+        """Respond to a node that reports on a lease that is not valid here.
+
+        If the lease is from an earlier leader and the shard is still unassigned, the shard is
+        adopted. If another node leads the job, the sender is redirected to the job's guardians with
+        `NotLeader`. Otherwise it gets a `Release` with `code`, which tells it to stop.
+        """
+        if job is None and self._replicator and self._replicator.knows_ended(claim.job):
+            code = "job-ended"
+        elif job is None and (leaders := self._leaders(claim.job)):
+            if self._redirected == (now, node, claim.job):
+                return []  # One redirect covers all of the node's leases for this job.
+            self._redirected = (now, node, claim.job)
+            return [self._messenger.send(node, NotLeader(claim.job, leaders), now)]
+        elif job is not None and code in ("stale-epoch", "not-the-holder"):
+            row = job.shards[claim.shard]
+            shard = claim.shard
+            if claim.epoch >> TERM_BITS > row.epoch >> TERM_BITS:
+                return []  # The lease is from a later term, so this node has been deposed.
+            if row.phase is Phase.OFFERED and row.holder == node and claim.epoch < row.epoch:
+                return []  # The node sent this before it learned of the new epoch.
+            is_orphan = row.phase is Phase.WAITING and job.watches[shard].awaits_claim
+            if is_orphan and node not in stages.refused(job, shard):
+                is_excluded = self._constraints.permanent_reasons(job.row.spec, (node,))
+                return [] if is_excluded else self.adopt(job, claim, node, now)
+        return self._messenger.answer(node, Release(claim.job, claim.shard, claim.epoch, code), now)
+
+    def _leaders(self, job: JobId) -> Members:
+        return self._replicator.possible_leaders(job) if self._replicator else ()
+
+    # --- a holder loses its shard ---------------------------------------------------------------
+
+    def on_timer(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
+        """End a lease that has expired, or review one whose expiry is still ahead."""
+        expires_at = job.watches[shard].expires_at
+        if expires_at <= now:
+            return self.expire(job, shard, now)
+        self._extend(job, shard, now, at_most=expires_at)
+        return []
+
+    def expire(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
+        """Reclaim a shard whose lease has expired, and avoid its holder until its next beacon."""
+        holder = job.shards[shard].holder
+        if holder is not None:
+            self._loads.suspend(holder, now)
+        return self.reclaim(job, shard, "lease-expired", now)
+
+    def reclaim(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
+        """Revoke a shard's lease for the reason `code`, and queue the shard for placement."""
+        row = job.shards[shard]
+        watch = job.watches[shard]
+        effects = self.release(job, shard, code, now)
+        replaced = row.replaced + (row.phase is not Phase.OFFERED)
+        job.put(shard, row.unassigned(replaced))
+        job.settle_output(job.shard_of(shard))
+        watch.deliveries = 0
+        watch.announced_at = 0
+        watch.first_announced_at = None
+        watch.awaiting_input = False
+        if row.phase is Phase.FINISHED and row.holder is not None:
+            watch.declined[row.holder] = now  # Its result was unusable, so try another node first.
+        if job.place_at is None:
+            job.place_at = now
+        return [*effects, ReportJob(job.name, "replaced", shard, row.holder, code)]
+
+    def release(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
+        """Send a `Release` that tells a shard's holder, if any, that its lease has ended."""
+        row = job.shards[shard]
+        if row.holder is None or job.split is not None:  # A child job is ended as a whole.
+            return []
+        self._loads.on_ended(row.holder, (job.name, shard))
+        return [self._messenger.send(row.holder, Release(job.name, shard, row.epoch, code), now)]
+
+    # --- pipelines ------------------------------------------------------------------------------
+
+    def start_gang(self, job: ActiveJob, gang: tuple[int, ...], now: Instant) -> list[Effect]:
+        """Start the shards of a pipeline that are ready to run.
+
+        The holders of later shards are notified if their expected start time has changed.
+        """
+        effects: list[Effect] = []
+        for shard in gang:
+            waits = job.shards[shard].phase is Phase.HELD and job.watches[shard].awaiting_input
+            if waits and stages.may_begin(job, shard):
+                job.watches[shard].awaiting_input = False
+                effects.append(self._feed(job, shard, now))
+                expect = stages.expect_followers if self._revision >= 2 else stages.shift_followers
+                followers = expect(job, shard, now)
+                effects += [self._feed(job, follower, now) for follower in followers]
+        return effects
+
+    def release_gang(self, job: ActiveJob, gang: tuple[int, ...], now: Instant) -> list[Effect]:
+        """Release all nodes of a pipeline that could not be fully placed, unless it has started."""
+        if stages.has_gang_begun(job, gang):
+            return []
+        placed = [i for i in gang if job.shards[i].phase in (Phase.OFFERED, Phase.HELD)]
+        return [e for i in placed for e in self.reclaim(job, i, "no-candidates", now)]
+
+    def _feed(self, job: ActiveJob, shard: int, now: Instant) -> Effect:
+        """Send `InputsReady` to a pipeline shard's holder, with its inputs or the expected wait."""
+        row = job.shards[shard]
+        waits = job.watches[shard].awaiting_input
+        assert row.holder is not None
+        inputs = () if waits else stages.consumed_inputs(job, shard)
+        waits_ns = stages.wait_ns(job, shard, now) if waits else None
+        ready = InputsReady(job.name, shard, row.epoch, inputs, waits_ns)
+        return self._messenger.send(row.holder, ready, now)
+
+    # --- results --------------------------------------------------------------------------------
+
+    def _on_finished(self, job: ActiveJob, finished: Finished, now: Instant) -> list[Effect]:
+        number = finished.shard
+        row = job.shards[finished.shard]
+        if row.phase is Phase.FINISHED:  # A retransmitted report acts as a lease renewal.
+            return self.announce_result(job, number, now)
+        if row.phase not in (Phase.OFFERED, Phase.HELD):
+            return []
+        if finished.code != "ok" or finished.output is None:
+            return self._on_failed(job, finished, now)
+        is_final = not job.consumers[job.shard_of(number)]
+        if finished.out_files and not is_final and row.holder is not None:
+            text = (
+                "[its other files in out/ are discarded, because a later stage takes its output]\n"
+            )
+            job.log.add(now, number, row.holder, text)
+        row = row.to(
+            Phase.FINISHED,
+            code="",
+            message="",
+            output=finished.output,
+            wall_ns=finished.wall_ns,
+            receipt=finished.receipt,
+            sketch=finished.sketch,
+            out_files=finished.out_files if is_final and self._revision >= 3 else None,
+        )
+        job.put(number, row)
+        job.watches[number].awaiting_input = False
+        report = ReportJob(job.name, "finished", number, row.holder)
+        return [report, *self._compare(job, number, now)]
+
+    def _compare(self, job: ActiveJob, number: int, now: Instant) -> list[Effect]:
+        """Vote on a shard's outputs after row `number` has finished, and act on the outcome.
+
+        If enough nodes agree, the output is announced to the sink or passed to the shards that
+        consume it. Otherwise another copy may be scheduled. A node that disagrees with the accepted
+        output has suffered a bit flip or is dishonest, and loses reputation.
+        """
+        shard = job.shard_of(number)
+        job.settle_output(shard)
+        effects = self.announce_result(job, number, now)
+        producer = job.producer_of(shard)
+        if producer is None:
+            return [*effects, *self._add_copy(job, shard, now)]
+        if producer != number:
+            effects += self._announce(job, producer, now)
+        result = job.shards[producer]
+        tolerance = job.row.spec.tolerance
+        runs = [job.shards[other] for other in job.copies[shard]]
+        judged = verification.agreeing_nodes(result, runs, tolerance)
+        for other in job.copies[shard]:
+            row = job.shards[other]
+            if row.phase is not Phase.FINISHED:
+                continue
+            if not verification.outputs_match(row, result, tolerance):
+                assert row.holder is not None
+                if row.holder not in judged:
+                    judged.add(row.holder)
+                    self._loads.penalize(row.holder, now)
+                effects += self.reclaim(job, other, "outvoted", now)
+        if job.consumers[shard]:
+            job.place_at = now  # The shards that consume this output may be ready now.
+            rows = [i for i in job.copies[shard] if job.shards[i].phase is Phase.FINISHED]
+            started = self.start_gang(job, job.gangs.get(shard, ()), now)
+            return [*(self._store.keep_shard(job, i) for i in rows), *effects, *started]
+        return effects
+
+    def _add_copy(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
+        """Schedule a tie-breaking copy of a shard if all copies have finished without agreeing.
+
+        If the limit on copies has been reached, the job fails with "no-agreement" instead.
+        """
+        copies = job.copies[shard]
+        if any(job.shards[number].phase is not Phase.FINISHED for number in copies):
+            return []
+        rule = job.voting_rule(shard)
+        most = rule.most if self._revision >= 2 else rule.most_before_revision_2
+        if len(copies) >= most or len(job.shards) >= SHARDS_MAX:
+            if job.row.spec.keep_going:
+                return self.give_up(job, shard, "no-agreement", "its runs did not agree", now)
+            job.failure_code = "no-agreement"
+            return []
+        job.add_copy(shard)
+        job.place_at = now
+        return [self._store.keep_job(job)]
+
+    def _on_failed(self, job: ActiveJob, finished: Finished, now: Instant) -> list[Effect]:
+        shard = finished.shard
+        code = finished.code
+        row = job.shards[finished.shard]
+        if row.holder is not None:  # The node may be at fault, so try another one first.
+            job.watches[shard].exclude(row.holder, now, "run failed", code)
+            job.watches[shard].declined |= dict.fromkeys(
+                self._legacy_nodes_to_avoid(row.holder), now
+            )
+        # If the run saved no newer checkpoint, the one it resumed from may have caused the failure.
+        is_stuck = row.saved_ns == row.resumed_ns
+        dropped = self.checkpoints.drop(job, shard) if is_stuck else []
+        if code in stages.INPUT_ERRORS and job.spec_of(shard).takes:
+            return [*dropped, *self._on_missing_input(job, shard, code, now)]
+        row = job.shards[shard]
+        row = replace(row, failures=row.failures + 1, code=code, message=finished.message)
+        job.put(shard, row)
+        if row.failures < job.row.spec.failures_max:
+            return [*dropped, *self.reclaim(job, shard, code, now)]
+        if job.row.spec.keep_going:
+            return [*dropped, *self.give_up(job, job.shard_of(shard), code, row.message, now)]
+        job.failure_code = code
+        return [self._store.keep_shard(job, shard), *dropped]
+
+    def give_up(
+        self, job: ActiveJob, shard: int, code: str, message: str, now: Instant
+    ) -> list[Effect]:
+        """Stop running a shard and all that depend on it, while the rest of the job goes on.
+
+        The shard's own row records the failure, even if a verification copy failed.
+        """
+        holder = job.shards[shard].holder
+        effects: list[Effect] = []
+        for number in job.abandon(shard):
+            row = job.shards[number]
+            if row.phase not in IDLE:
+                effects += self.release(job, number, code, now)
+                job.put(number, row.unassigned(row.replaced))
+                job.settle_output(job.shard_of(number))
+                job.watches[number].awaiting_input = False
+                effects += [self._store.keep_shard(job, number)] if number != shard else []
+        failures = job.row.spec.failures_max
+        job.put(shard, replace(job.shards[shard], failures=failures, code=code, message=message))
+        effects.append(self._store.keep_shard(job, shard))
+        if self._replicator and self._replicator.is_replicated(job.name):
+            effects += self._replicator.propose(job.name, failed_rows(job, [shard]), now)
+        effects.append(ReportJob(job.name, "given-up", shard, holder, code))
+        return [*effects, *self.start_gang(job, job.gangs.get(shard, ()), now)]
+
+    def _legacy_nodes_to_avoid(self, holder: NodeId) -> list[NodeId]:
+        """Return all nodes on release 0.1.0, if `holder` is one and newer nodes exist.
+
+        A shard that failed on that release may need newer worker features, so its retry should go
+        to a newer node first.
+        """
+        members = self._router.members
+        if holder not in members or WORKERS_2 in members[holder].presence.features:
+            return []
+        old = [
+            node for node, member in members.items() if WORKERS_2 not in member.presence.features
+        ]
+        return old if self._revision >= 2 and len(old) < len(members) else []
+
+    def _on_missing_input(
+        self, job: ActiveJob, number: int, code: str, now: Instant
+    ) -> list[Effect]:
+        """Reassign a shard whose holder could not fetch the outputs of earlier shards.
+
+        After `FAILURES_MAX` such failures, the earlier shards are run again too.
+        """
+        effects: list[Effect] = []
+        watch = job.watches[number]
+        watch.input_failures += 1
+        if watch.input_failures >= FAILURES_MAX:
+            watch.input_failures = 0
+            for shard in job.spec_of(number).takes:
+                producer = job.producer_of(shard)
+                if producer is not None:
+                    effects += self.reclaim(job, producer, code, now)
+        return [*effects, *self.reclaim(job, number, code, now)]
+
+    def announce_result(self, job: ActiveJob, number: int, now: Instant) -> list[Effect]:
+        """Extend a finished shard's lease, and announce its result to the sink if that is due."""
+        self._extend(job, number, now)
+        return self._announce(job, number, now)
+
+    def _announce(self, job: ActiveJob, number: int, now: Instant) -> list[Effect]:
+        """Send `ResultReady` to the sink if this row holds an accepted final result.
+
+        An announcement is repeated only after it has timed out. After `DELIVERIES_MAX` attempts,
+        the shard is reclaimed and run again. In a lattice, announcements to a silent sink continue
+        instead, until it answers or is replaced.
+        """
+        row = job.shards[number]
+        watch = job.watches[number]
+        shard = job.shard_of(number)
+        assert row.output is not None and row.holder is not None
+        trip_ns = self._loads.trip_ns(job.sink, now)
+        is_announced = watch.is_announced(trip_ns, DELIVERY_NS, now)
+        if job.consumers[shard] or job.producer_of(shard) != number or is_announced:
+            return []
+        is_watched = self._is_in_lattice and job.split is None and job.sink != self._me
+        is_silent = is_watched and job.sink_heard_at <= watch.announced_at
+        if watch.deliveries >= DELIVERIES_MAX and not is_silent:
+            return self.reclaim(job, number, "undelivered", now)
+        watch.on_announced(trip_ns, now)
+        ready = ResultReady(
+            job=job.name,
+            shard=number,
+            epoch=row.epoch,
+            result=shard,
+            name=job.row.spec.name,
+            shards=job.results,
+            output=row.output,
+            holder=row.holder,
+            home=None if job.row.home == self._me else job.row.home,
+            kind=job.row.spec.work(job.spec_of(number)).kind if self._revision >= 2 else None,
+            out_files=row.out_files,
+            confirmed=self._confirmed_results(job),
+        )
+        sent = self._messenger.send(job.sink, ready, now)
+        job.on_sent(sent.packet, number)
+        return [sent]
+
+    def _confirmed_results(self, job: ActiveJob) -> int | None:
+        """Return the number of results that a job's sink must have, or None if it cannot check.
+
+        It cannot if the id of a retry is shortened, and so does not lead to the earlier attempts.
+        """
+        if self._replicator and self._replicator.runs_earlier_release(job.sink):
+            return None
+        is_traceable = job.row.retry_of in (None, job.name.partition("~")[0])
+        return job.stored if job.stored and is_traceable else None
+
+    def deliver(self, job: ActiveJob, shard: int, result: ShardRow, now: Instant) -> list[Effect]:
+        """Mark a shard as delivered to the sink, and release the leases that are no
+        longer needed.
+        """
+        if job.shards[shard].phase is Phase.DELIVERED:
+            return []
+        rows = stages.releasable_rows(job, shard)
+        maker = job.result_of(shard) or job.shards[shard]
+        effects: list[Effect] = []
+        for number in rows:
+            effects += self.release(job, number, "delivered", now)
+            effects += self.checkpoints.drop(job, number)
+            job.put(number, job.shards[number].to(Phase.DELIVERED))
+        # The sink keeps the first result that it receives, which may be from an earlier epoch.
+        own = job.shards[shard]
+        job.put(shard, replace(own, output=result.output, byte_hops=result.byte_hops))
+        persisted = [self._store.keep_shard(job, number) for number in rows]
+        return [*persisted, ReportJob(job.name, "delivered", shard, maker.holder), *effects]

@@ -1,0 +1,91 @@
+"""Signing and verification of work receipts, which state what a shard's result cost to compute."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from meshd.core import ShardFinished
+from meshd.scheduler.power.supply import Usage
+from protocols.errors import ProtocolError
+from protocols.job import Finished
+from protocols.receipt import (
+    SignedReceipt,
+    WorkReceipt,
+    is_genuine,
+    read_receipt,
+    sign_batch,
+    sign_receipt,
+)
+from protocols.record import Signer, Verifier
+from protocols.types import Cid, Instant, JobId, NodeId
+
+
+class ReceiptSigner:
+    """Signs receipts for the shards that this node runs, and verifies those of other nodes.
+
+    Args:
+        take_byte_hops: Returns the network cost of fetching a blob, in bytes multiplied by links
+            crossed, and resets it so that each transfer is charged only once.
+    """
+
+    def __init__(
+        self, me: NodeId, signer: Signer, verifier: Verifier, take_byte_hops: Callable[[Cid], int]
+    ) -> None:
+        self.me = me
+        self.take_byte_hops = take_byte_hops
+        self._signer = signer
+        self._verifier = verifier
+
+    def receipt(
+        self,
+        lease: tuple[JobId, int, int],
+        finished: ShardFinished,
+        usage: Usage | None,
+        byte_hops: int,
+        now: Instant,
+    ) -> WorkReceipt | None:
+        """Build the unsigned receipt for a finished shard, or return None if the shard failed.
+
+        Args:
+            lease: The shard's (job, shard, epoch).
+            usage: The energy that the run consumed, or None if it is not known.
+            byte_hops: The cost of fetching the shard's inputs, in bytes multiplied by links
+                crossed.
+        """
+        if finished.code != "ok" or finished.output is None:
+            return None
+        output = (finished.output, finished.output_bytes, byte_hops)
+        receipt = WorkReceipt(self.me, *lease, *output, now, finished.wall_ns, *(usage or ()))
+        return replace(receipt, accelerator=finished.accelerator or None)
+
+    def sign(self, receipts: list[WorkReceipt]) -> list[SignedReceipt]:
+        """Sign a batch of receipts with one signature, so that each can be verified on its own."""
+        return sign_batch(receipts, self._signer)
+
+    def renewed(self, finished: Finished) -> Finished:
+        """Return the report with its receipt signed again for the new epoch after an adoption."""
+        if finished.receipt is None:
+            return finished
+        receipt = replace(read_receipt(finished.receipt), epoch=finished.epoch, proof=None)
+        return replace(finished, receipt=sign_receipt(receipt, self._signer))
+
+    def refusal(self, source: NodeId, finished: Finished) -> str:
+        """Return the error code if a result lacks a valid receipt, or "" if it is acceptable.
+
+        The receipt must be signed by `source` and match the job, shard, epoch and output. A report
+        of a failure needs no receipt.
+        """
+        if finished.code != "ok":
+            return ""
+        if finished.receipt is None:
+            return "no-receipt"
+        try:
+            receipt = read_receipt(finished.receipt)
+        except ProtocolError as error:
+            return error.code
+        signed = (receipt.node, receipt.job, receipt.shard, receipt.epoch, receipt.output)
+        claimed = (source, finished.job, finished.shard, finished.epoch, finished.output)
+        genuine = signed == claimed and is_genuine(finished.receipt, receipt, self._verifier)
+        return "" if genuine else "bad-receipt"

@@ -1,0 +1,295 @@
+"""Conversion between a job and the write-once rows that Raft replicates for it.
+
+The leader encodes its `ActiveJob` as rows. Followers validate the rows before they store them, and
+a newly elected leader rebuilds the job from them.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Iterable, Mapping
+
+import msgspec
+from msgspec.structs import replace
+
+from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.states import (
+    JobRow,
+    JobStatus,
+    JobView,
+    Phase,
+    ShardRow,
+    job_rows,
+    read_job_row,
+    read_shard_row,
+    shard_rows,
+)
+from meshd.scheduler.replication.raft import HEAD_KEY
+from meshd.scheduler.replication.state import END_KEY
+from protocols.appended import shortened
+from protocols.bounds import ROW_BYTES_MAX, Nanoseconds, Node_
+from protocols.errors import UNREADABLE
+from protocols.guard import Incarnation, Row, Term
+from protocols.types import JobId, NodeId
+
+JOB_KEY = "job/"
+"""Key prefix of the numbered rows that hold the job as submitted, split into pieces by size."""
+
+SHARD_KEY = "shard/"
+"""Key prefix of the row that records a delivered result. The shard number follows it."""
+
+FAILED_KEY = "failed/"
+"""Key prefix of the row that records that a shard was given up. The shard number follows it."""
+
+FAILED_MESSAGE_MAX = 256
+"""Maximum number of characters of a failed shard's message that are replicated."""
+
+SINK_KEY = "sink/"
+"""Key prefix of the rows, numbered from 1, that each name the replacement for a lost sink.
+
+Only the results that were delivered to the latest sink are valid.
+"""
+
+FOUNDERS_KEY = "founders"
+"""Key of the row that has the incarnation of each guardian that was a member from the start."""
+
+TERM_BITS = 20
+"""Number of low bits of a lease epoch that count offers. The higher bits hold the Raft term.
+
+Every lease from a later leader therefore has a higher epoch. The term is stored minus one, so the
+first leader's epochs are 1, 2, 3 and so on.
+"""
+
+
+class JobEnd(msgspec.Struct, frozen=True, array_like=True):
+    """The replicated record of a job's final status, error code and end time."""
+
+    status: JobStatus
+    code: str
+    ended_at: Nanoseconds
+
+
+job_ends: msgspec.msgpack.Decoder[JobEnd] = msgspec.msgpack.Decoder(JobEnd)
+
+_founders = msgspec.msgpack.Decoder(dict[Node_, Incarnation])
+
+# --- written by the leader ------------------------------------------------------------------------
+
+
+def job_to_rows(job: ActiveJob) -> dict[str, bytes]:
+    """Encode a job and its delivered results as the rows to replicate."""
+    data = msgspec.msgpack.encode(shortened(job.row))
+    pieces = range(0, len(data), ROW_BYTES_MAX)
+    rows = {f"{JOB_KEY}{at // ROW_BYTES_MAX}": data[at : at + ROW_BYTES_MAX] for at in pieces}
+    delivered = {i: row for i, row in enumerate(job.shards) if row.phase is Phase.DELIVERED}
+    return rows | result_rows(job, delivered) | failed_rows(job, sorted(job.failed))
+
+
+def failed_rows(job: ActiveJob, shards: Iterable[int]) -> dict[str, bytes]:
+    """Encode shards that were given up as replicated rows, so that no later leader runs them."""
+    rows = {}
+    for shard in shards:
+        row = job.shards[shard]
+        failed = ShardRow(failures=row.failures, code=row.code, message=abridged(row.message))
+        rows[f"{FAILED_KEY}{shard}"] = msgspec.msgpack.encode(failed)
+    return rows
+
+
+def abridged(message: str) -> str:
+    """Cut out the middle of a long message, whose cause is at the start and error at the end."""
+    if len(message) <= FAILED_MESSAGE_MAX:
+        return message
+    return f"{message[: FAILED_MESSAGE_MAX // 4]}...{message[-FAILED_MESSAGE_MAX // 2 :]}"
+
+
+def result_rows(job: ActiveJob, shards: Mapping[int, ShardRow]) -> dict[str, bytes]:
+    """Encode delivered shards as replicated rows, keyed by the job's current sink."""
+    sink = len(job.row.sinks)
+    return {
+        _result_key(sink, i): msgspec.msgpack.encode(shortened(row)) for i, row in shards.items()
+    }
+
+
+def sink_row(job: ActiveJob, sink: NodeId) -> dict[str, bytes]:
+    """Return the replicated row that makes `sink` the job's next sink."""
+    return {f"{SINK_KEY}{len(job.row.sinks) + 1}": sink.encode()}
+
+
+def founders_row(incarnations: Mapping[NodeId, Incarnation]) -> dict[str, bytes]:
+    """Return the replicated row with the incarnations of a job's first guardians, if any."""
+    return {FOUNDERS_KEY: msgspec.msgpack.encode(incarnations)} if incarnations else {}
+
+
+def end_row(row: JobRow) -> dict[str, bytes]:
+    """Return the replicated row that records how and when a job ended."""
+    return {END_KEY: msgspec.msgpack.encode(JobEnd(row.status, row.code, row.ended_at))}
+
+
+# --- checked before they are stored ---------------------------------------------------------------
+
+_RESULT = re.compile(rf"(?:[1-9][0-9]*/)?{SHARD_KEY}(0|[1-9][0-9]*)")
+"""Pattern of a result row's key: an optional sink number, the prefix and the shard number."""
+
+_FAILED = re.compile(rf"{FAILED_KEY}(0|[1-9][0-9]*)")
+"""Pattern of the key of a row that records a shard that was given up."""
+
+_SINK = re.compile(rf"{SINK_KEY}[1-9][0-9]*")
+"""Pattern of the key of a row that names a replacement sink."""
+
+
+class RecordCheck:
+    """Validates the replicated rows of one job before a follower stores them.
+
+    Rows with unknown keys are accepted unchecked, because later releases may add such rows.
+    """
+
+    def __init__(self) -> None:
+        self._pieces: list[bytes] = []
+        self._runs = 0
+        """Number of shards and copies in the job, cached because decoding the job is expensive."""
+
+    def faults(self, held: Mapping[str, bytes], new: Mapping[str, bytes]) -> dict[str, str]:
+        """Validate `new` rows against those already `held`, and return the errors by row key.
+
+        If the job definition itself is invalid, the only entry has the key `JOB_KEY`.
+        """
+        try:
+            self._read_job(held, new)
+        except UNREADABLE as error:
+            return {JOB_KEY: str(error)}
+        faults = {}
+        for key, value in new.items():
+            try:
+                self._read_row(key, value)
+            except UNREADABLE as error:
+                faults[key] = str(error)
+        return faults
+
+    def _read_job(self, held: Mapping[str, bytes], new: Mapping[str, bytes]) -> None:
+        keys = (f"{JOB_KEY}{number}" for number in itertools.count())
+        pieces = list(itertools.takewhile(bool, ((held or new).get(key, b"") for key in keys)))
+        if not pieces or pieces != self._pieces:
+            row = read_job_row(b"".join(pieces))
+            if row.status is not JobStatus.RUNNING:
+                raise ValueError("the job has ended before it was accepted")
+            self._pieces = pieces
+            self._runs = len(row.spec.shards) + len(row.copies)
+        if held and any(held.get(key) != new[key] for key in new if key.startswith(JOB_KEY)):
+            raise ValueError("the job differs from the one that was accepted")
+
+    def _read_row(self, key: str, value: bytes) -> None:
+        if result := _RESULT.fullmatch(key):
+            if int(result[1]) >= self._runs or read_shard_row(value).phase is not Phase.DELIVERED:
+                raise ValueError("the row is not a delivered shard of this job")
+        elif failed := _FAILED.fullmatch(key):
+            if int(failed[1]) >= self._runs or read_shard_row(value).phase is not Phase.WAITING:
+                raise ValueError("the row is not a failed shard of this job")
+        elif _SINK.fullmatch(key):
+            msgspec.convert(value.decode(), Node_)
+        elif key == FOUNDERS_KEY:
+            _founders.decode(value)
+        elif key == END_KEY:
+            if job_ends.decode(value).status is JobStatus.RUNNING:
+                raise ValueError("a job cannot end as running")
+        elif key.startswith(JOB_KEY):
+            if key not in (f"{JOB_KEY}{number}" for number in range(len(self._pieces))):
+                raise ValueError("the row is not a piece of the job")
+        elif key == HEAD_KEY or key.startswith(SINK_KEY) or SHARD_KEY in key:
+            raise ValueError("its key is malformed")
+
+
+# --- read by whichever node leads next ------------------------------------------------------------
+
+
+def job_row_from(rows: Mapping[str, bytes]) -> JobRow:
+    """Rebuild a `JobRow` from replicated rows, including changes of sink and the job's end."""
+    count = sum(key.startswith(JOB_KEY) for key in rows)
+    row = job_rows.decode(b"".join(rows[f"{JOB_KEY}{piece}"] for piece in range(count)))
+    return end_of(replace(row, sinks=(*row.sinks, *sinks_of(rows).values())), rows)
+
+
+def shards_of(rows: Mapping[str, bytes], row: JobRow, term: Term) -> list[ShardRow]:
+    """Return the shard rows with which the leader of `term` starts after a takeover.
+
+    A shard is either delivered or waiting. Waiting shards start from the term's base epoch, and
+    those that were given up keep their failures.
+    """
+    waiting = ShardRow(epoch=(max(term, 1) - 1) << TERM_BITS)
+    count = len(row.spec.shards) + len(row.copies)
+    known = results_of(rows, row)
+    for key in rows if row.spec.keep_going else ():
+        if match := _FAILED.fullmatch(key):
+            failed = shard_rows.decode(rows[key])
+            reason = {"failures": failed.failures, "code": failed.code, "message": failed.message}
+            known.setdefault(int(match[1]), replace(waiting, **reason))
+    return [known.get(index, waiting) for index in range(count)]
+
+
+def results_of(rows: Mapping[str, bytes], row: JobRow) -> dict[int, ShardRow]:
+    """Return the rows of the results delivered to the job's current sink, by shard."""
+    prefix = _result_key(len(row.sinks), "")
+    return {
+        int(key[len(prefix) :]): shard_rows.decode(value)
+        for key, value in rows.items()
+        if key.startswith(prefix)
+    }
+
+
+def result_from(key: str, value: bytes) -> tuple[ShardRow, int, int] | None:
+    """Return a result row with the numbers of its shard and its sink, or None for any other row."""
+    match = _RESULT.fullmatch(key)
+    if match is None:
+        return None
+    sink = key.partition(SHARD_KEY)[0].rstrip("/")
+    return shard_rows.decode(value), int(match[1]), int(sink or 0)
+
+
+def results_in(keys: Iterable[str]) -> list[int]:
+    """Return the shard numbers of all result rows among `keys`, regardless of their sink."""
+    return [int(key.rpartition("/")[2]) for key in keys if SHARD_KEY in key]
+
+
+def sinks_of(rows: Mapping[str, bytes]) -> dict[int, NodeId]:
+    """Return the job's replacement sinks by their number, in ascending order."""
+    numbers = [int(key[len(SINK_KEY) :]) for key in rows if key.startswith(SINK_KEY)]
+    return {number: NodeId(rows[f"{SINK_KEY}{number}"].decode()) for number in sorted(numbers)}
+
+
+def founders_of(rows: Mapping[str, bytes]) -> dict[NodeId, Incarnation]:
+    """Return the incarnation that each of a job's first guardians had before the job existed."""
+    return _founders.decode(rows[FOUNDERS_KEY]) if FOUNDERS_KEY in rows else {}
+
+
+def is_other_submission(rows: Mapping[str, bytes], new: Iterable[Row]) -> bool:
+    """Return whether `new` defines a job that was submitted elsewhere than the job in `rows`.
+
+    It returns False if either definition is missing, or takes more than one row.
+    """
+    held = rows.get(f"{JOB_KEY}0")
+    other = next((row.value for row in new if row.key == f"{JOB_KEY}0"), held)
+    if held is None or other is None or held == other:
+        return False
+    try:
+        return job_rows.decode(held).home != job_rows.decode(other).home
+    except UNREADABLE:
+        return False
+
+
+def end_of(row: JobRow, rows: Mapping[str, bytes]) -> JobRow:
+    """Return `row` with the final status recorded in `rows`, or unchanged if there is none."""
+    if END_KEY not in rows:
+        return row
+    end = job_ends.decode(rows[END_KEY])
+    return replace(row, status=end.status, code=end.code, ended_at=end.ended_at)
+
+
+def view_of(name: JobId, rows: Mapping[str, bytes]) -> JobView:
+    """Build a status snapshot of a job from its replicated rows, as any guardian can."""
+    row = job_row_from(rows)
+    return ActiveJob.of(name, row, row.home or NodeId(""), shards_of(rows, row, 1)).view()
+
+
+def _result_key(sink: int, shard: int | str) -> str:
+    """Return the key of a result row. `sink` is 0 for the original sink, else its number."""
+    return f"{SHARD_KEY}{shard}" if not sink else f"{sink}/{SHARD_KEY}{shard}"

@@ -1,0 +1,456 @@
+"""The job subsystem's state machine, which dispatches each event and message to a component.
+
+The components are public attributes of `Scheduler`, so that callers can query them directly.
+`Scheduler.view` returns a summary of all of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from random import Random
+from typing import Any, NamedTuple
+
+import protocols
+from meshd.base.intake.functions import UserFunction
+from meshd.core import (
+    BlobFailed,
+    BlobStored,
+    DrainChanged,
+    Draining,
+    Effect,
+    Event,
+    JobCancelled,
+    JobForgotten,
+    JobRetried,
+    JobSubmitted,
+    NodeForgotten,
+    Note,
+    OutagesChanged,
+    PayloadArrived,
+    PayloadLost,
+    PayloadOffered,
+    Persist,
+    ReplicaLoadChanged,
+    ReportJob,
+    RosterLoaded,
+    ShardCheckpointed,
+    ShardFinished,
+    ShardLogged,
+    Started,
+    StatementAccepted,
+    TimerFired,
+    TrustRevoked,
+    VerdictChanged,
+)
+from meshd.core.refusals import refusal
+from meshd.core.revision import REVISION
+from meshd.core.trust.trust import Trust
+from meshd.routing.router import Router
+from meshd.scheduler.jobs.acceptance import Durability
+from meshd.scheduler.jobs.attempts import attempt_ids, first_id
+from meshd.scheduler.jobs.batches import accepts_batches
+from meshd.scheduler.jobs.child_host import ChildHost
+from meshd.scheduler.jobs.coordinator import JobCoordinator
+from meshd.scheduler.jobs.identity import (
+    JOB_EXISTS,
+    identities_among,
+    identity_of,
+    is_void,
+    meant_by_id,
+)
+from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.receipts import ReceiptSigner
+from meshd.scheduler.jobs.replica import ReplicatedJob
+from meshd.scheduler.jobs.replicator import GUARD_PORT, JobReplicator
+from meshd.scheduler.jobs.shard_runner import HeldShard, Lease, ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.sink import Sink
+from meshd.scheduler.jobs.states import JobStatus, JobView
+from meshd.scheduler.jobs.stealing import WorkStealing
+from meshd.scheduler.jobs.store import persist_first
+from meshd.scheduler.placement.load_beacon import BEACON_GAP_MAX_NS, BEACON_GAP_NS
+from meshd.scheduler.placement.messenger import JOB_PORT
+from meshd.scheduler.placement.node_loads import LoadTable
+from meshd.scheduler.placement.sunlight import supply_of
+from meshd.scheduler.zones.directory import ZoneDirectory
+from protocols.certificate import Revocations
+from protocols.children import CHILD_PORT, ChildReport
+from protocols.errors import ProtocolError
+from protocols.job import (
+    Adopt,
+    Bid,
+    Finished,
+    InputsReady,
+    NotLeader,
+    Offer,
+    Probe,
+    Release,
+    Renew,
+    ResultReady,
+    Steal,
+    Yield,
+)
+from protocols.platforms import platform_in
+from protocols.record import Beacon, Presence
+from protocols.types import Duration, Instant, JobId, NodeId
+
+CRAFT_ROW = "craft"
+"""Storage key of the row that holds the spacecraft's battery charge and temperature."""
+
+
+class SchedulerView(NamedTuple):
+    """A read-only view of a scheduler's current work.
+
+    The mappings are the scheduler's own and are not copied, so they change with the next event.
+    """
+
+    jobs: Mapping[JobId, ActiveJob]
+    """The jobs that this node coordinates, including ended jobs."""
+    replicas: Mapping[JobId, ReplicatedJob]
+    held: Mapping[Lease, HeldShard]
+    holds: int
+    """Number of slot reservations held for coordinators that have asked this node for a bid."""
+    auctions: int
+    explanations: int
+    """Number of past placements whose candidate rankings are kept so that they can be explained."""
+    results: int
+    results_awaited: int
+
+
+class Scheduler:
+    """Combines a node's roles in jobs: coordinator, shard runner, sink and guardian.
+
+    After each event it also publishes the node's load in a beacon, if one is due.
+    """
+
+    def __init__(
+        self,
+        router: Router,
+        policy: WorkPolicy,
+        trust: Trust,
+        receipts: ReceiptSigner,
+        rng: Random,
+        revision: int = REVISION,
+        zones: ZoneDirectory | None = None,
+        placement: UserFunction | None = None,
+    ) -> None:
+        me = self._me = receipts.me
+        self._receipts = receipts
+        self._router = router
+        self._trust = trust
+        self._health = router.local_health
+        self.loads = LoadTable(me, router, policy.kinds)
+        self.replicator = JobReplicator(me, router, self.loads, revision, self._coordinated)
+        self.coordinator = JobCoordinator(
+            me,
+            router,
+            self.loads,
+            rng,
+            self.replicator,
+            revision,
+            zones,
+            placement,
+            self._trust.is_revoked,
+        )
+        supply = supply_of(policy.craft, policy.slots, me, router)
+        self.runner = ShardRunner(
+            me,
+            policy,
+            trust,
+            supply,
+            receipts,
+            router.pace,
+            router.local_health,
+            revision,
+            lambda node: revision >= 2 and accepts_batches(router, node),
+            lambda: platform_in(own.presence.features if (own := router.members.get(me)) else ()),
+            router.outages,
+        )
+        self.sink = Sink(me, receipts.take_byte_hops, router.pace, revision, self._has_ended)
+        self.stealing = WorkStealing(me, self.loads, self.runner, router.pace, router.outages)
+        self.host = zones and ChildHost(
+            me, self.coordinator, self.sink, self.runner.child_refusal, router.pace
+        )
+        """The part that hosts child jobs, or None outside a lattice."""
+        self._handlers = self._message_handlers()
+
+    def _message_handlers(self) -> dict[type, Callable[[NodeId, Any, Instant], list[Effect]]]:
+        """Return the handlers by message type. Any other type is a report on a shard."""
+        return {
+            Bid: self.coordinator.on_bid,
+            Steal: self.stealing.on_steal,
+            Yield: self.coordinator.on_yield,
+            Offer: self.runner.on_offer,
+            InputsReady: self.runner.on_inputs,
+            NotLeader: self.runner.on_new_leader,
+            Adopt: self.runner.on_new_leader,
+            Release: self.runner.on_release,
+            ResultReady: self.host.on_ready if self.host else self.sink.on_ready,
+            Renew: self.coordinator.on_renewal,
+        }
+
+    # --- queries --------------------------------------------------------------------------------
+
+    def view(self) -> SchedulerView:
+        coordinator = self.coordinator
+        runner = self.runner
+        return SchedulerView(
+            jobs=coordinator.store.jobs,
+            replicas=self.replicator.replicas,
+            held=runner.held,
+            holds=runner.schedule.holds,
+            auctions=coordinator.broker.auctions,
+            explanations=coordinator.broker.explanations,
+            results=len(self.sink.rows),
+            results_awaited=len(self.sink.expected),
+        )
+
+    def jobs(self) -> tuple[JobView, ...]:
+        """Return the jobs that this node leads, and those submitted here that another now leads."""
+        led = self.coordinator.view()
+        names = {view.job for view in led}
+        others = (view for view in self.replicator.view() if view.job not in names)
+        return (*led, *(view for view in others if view.row.home == self._me))
+
+    def names(self) -> set[JobId]:
+        """Return the ids of all jobs that this node coordinates or replicates."""
+        return {*self.coordinator.names(), *self.replicator.names()}
+
+    def find(self, job: JobId) -> JobView | None:
+        """Return a snapshot of a job from the coordinator or else from a replica, or None."""
+        return self.coordinator.find(job) or self.replicator.find(job)
+
+    def latest_attempt(self, job: JobId) -> JobView | None:
+        """Return a snapshot of the latest attempt at a job that this node knows, or None."""
+        views = map(self.find, reversed(list(attempt_ids(job))))
+        return next((view for view in views if view is not None), None)
+
+    def named(self, job: JobId) -> list[JobView]:
+        """Return the latest attempts at the jobs that an id or an identity can mean here.
+
+        There are several only if the id is ambiguous, as `identity.meant_by_id` explains.
+        """
+        views = map(self.latest_attempt, self._identities(job))
+        return meant_by_id([view for view in views if view is not None], self._me)
+
+    def identity_for(self, job: JobId, now: Instant) -> JobId:
+        """Return the identity under which to submit a job whose id a user has chosen.
+
+        While nodes of earlier releases take part, it is the bare id, because they would show an
+        identity to their users. Guardians then refuse a second job with that id.
+        """
+        present = (node for node in self._router.members if node not in self._router.suspects)
+        is_mixed = any(map(self.replicator.runs_earlier_release, present))
+        return job if is_mixed and self.find(job) is None else identity_of(job, self._me, now)
+
+    def durability(self, job: JobId) -> Durability | None:
+        """Return how well a job is protected against lost disks, or None if it is unknown here."""
+        known = self._coordinated(job) or self.replicator.find(job)
+        return None if known is None else self.replicator.durability(job, known.row.spec)
+
+    def _identities(self, job: JobId) -> list[JobId]:
+        """Return an id, and each of its identities of which this node has any record."""
+        names = (*self.coordinator.names(), *self.replicator.replicas)
+        return [job, *identities_among(job, names)]
+
+    def has_departed(self, job: JobId) -> bool:
+        """Return whether a job with this id was submitted here, and has moved to other nodes."""
+        departed = self.replicator.departed.jobs
+        names = (job, *identities_among(job, departed))
+        return any(name in departed and self.find(name) is None for name in names)
+
+    def _is_taken(self, job: JobId) -> bool:
+        """Return whether a job with this id exists, even if this node has ceased to guard it."""
+        for name in self._identities(job):
+            view = self.latest_attempt(name)
+            if self.replicator.is_replicated(name) if view is None else not is_void(view):
+                return True
+        return self.has_departed(job)
+
+    def _coordinated(self, job: JobId) -> ActiveJob | None:
+        return self.coordinator.store.jobs.get(job)
+
+    def _has_ended(self, job: JobId) -> bool | None:
+        """Return whether the latest attempt at a job has ended, or None if the job is unknown."""
+        view = self.find(job)
+        latest = self.latest_attempt(first_id(view) if view else job)
+        return None if latest is None else latest.row.status is not JobStatus.RUNNING
+
+    def next_deadline(self) -> Instant | None:
+        parts = (self.coordinator, self.runner, self.replicator, self.stealing)
+        times = [part.next_deadline() for part in parts]
+        if self.host and self.host.children:
+            times.append(self.host.next_deadline())
+        return min((at for at in times if at is not None), default=None)
+
+    # --- events ---------------------------------------------------------------------------------
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        """Process one event, and return the effects that the driver must carry out, in order."""
+        effects = self._handle(event, now)
+        if changes := self.coordinator.apply_replication(now):
+            # Persist a change of leadership and the new leader's actions in one commit.
+            effects = persist_first([*effects, *changes])
+        if isinstance(event, Started):
+            return effects  # No beacon yet: the node's presence comes first and reports it as idle.
+        row = self.runner.supply.row(now)
+        persisted = [] if row is None else [Persist(CRAFT_ROW, row)]
+        gap_ns = self._health.scale_wait(BEACON_GAP_NS, BEACON_GAP_MAX_NS)
+        return [*persisted, *effects, *self.stealing.review(now), *self.runner.beacon(now, gap_ns)]
+
+    def _handle(self, event: Event, now: Instant) -> list[Effect]:
+        coordinator = self.coordinator
+        runner = self.runner
+        replicator = self.replicator
+        match event:
+            case Draining() | DrainChanged() | OutagesChanged() | ReplicaLoadChanged():
+                return self._on_capacity_changed(event, now)
+            case StatementAccepted(body=Revocations()):
+                return [
+                    *runner.drop_revoked(self._trust.is_revoked, now),
+                    *coordinator.on_revocation(now),
+                ]
+            case StatementAccepted() | RosterLoaded():
+                self._learn(event)
+                return []
+            case PayloadArrived():
+                return self._on_payload(event, now)
+            case PayloadLost():
+                return coordinator.on_packet_lost(event, now)
+            case TrustRevoked(node=node) | NodeForgotten(node=node):
+                self.loads.exclude(node)
+                return []
+            case VerdictChanged(node=node, verdict=verdict):
+                effects = runner.on_verdict(node, verdict, now)
+                return [*effects, *coordinator.on_verdict(node, verdict, now)]
+            case JobSubmitted() | JobRetried() | JobCancelled() | JobForgotten():
+                return self._on_order(event, now)
+            case ShardFinished() | ShardLogged() | ShardCheckpointed():
+                return self._on_worker(event, now)
+            case BlobStored() | BlobFailed():
+                return self._on_blob(event, now)
+            case Started(rows=rows):
+                return self._restore(rows, now)
+            case _:
+                assert isinstance(event, TimerFired)
+                effects = [*runner.wake(now), *replicator.wake(now), *coordinator.wake(now)]
+                return [*effects, *self.host.wake(now)] if self.host else effects
+
+    def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
+        self.runner.supply.restore(dict(rows).get(CRAFT_ROW), now)
+        replicated = self.replicator.restore(rows, now)
+        results = self.sink.restore(rows, self._me)
+        effects = [*results, *replicated, *self.coordinator.restore(rows, now)]
+        return [*effects, *self.host.delete_restored(now)] if self.host else effects
+
+    def _on_capacity_changed(
+        self, event: Draining | DrainChanged | OutagesChanged | ReplicaLoadChanged, now: Instant
+    ) -> list[Effect]:
+        match event:
+            case Draining(until=until):
+                return self.runner.drain(until, now)
+            case DrainChanged(drained=drained):
+                self.runner.set_draining(drained)
+                return []
+            case OutagesChanged():
+                return self.runner.on_outages_changed(now)
+            case ReplicaLoadChanged(slots=slots):
+                return self.runner.on_replica_load(slots, now)
+
+    def _on_order(
+        self, event: JobSubmitted | JobRetried | JobCancelled | JobForgotten, now: Instant
+    ) -> list[Effect]:
+        match event:
+            case JobSubmitted(job=job, given_id=given):
+                if given and self._is_taken(given):
+                    return [ReportJob(job, "refused", code=JOB_EXISTS)]
+                return self.coordinator.submit(event, now)
+            case JobRetried(job=job):
+                view = self.find(job)
+                return [] if view is None else self.coordinator.retry(view, now)
+            case JobCancelled(job=job):
+                return self.coordinator.cancel(job, now)
+            case JobForgotten(job=job):
+                return [*self.coordinator.forget(job), *self.sink.forget(job)]
+
+    def _on_worker(
+        self, event: ShardFinished | ShardLogged | ShardCheckpointed, now: Instant
+    ) -> list[Effect]:
+        match event:
+            case ShardFinished():
+                return [*self.runner.on_finished(event, now), *self.stealing.maybe_steal(now)]
+            case ShardLogged():
+                return self.runner.on_log(event, now)
+            case ShardCheckpointed():
+                return self.runner.on_checkpoint(event, now)
+
+    def _on_blob(self, event: BlobStored | BlobFailed, now: Instant) -> list[Effect]:
+        match event:
+            case BlobStored(cid=cid):
+                replicated = self.replicator.on_blob_stored(cid, now)
+                results = self._deliver_here(self.sink.on_blob_stored(cid, now), now)
+                started = self.runner.on_blob_stored(cid, now)
+                checkpoints = self.coordinator.on_blob_stored(event, now)
+                children = self.host.on_blob_stored(cid, now) if self.host else []
+                return [*started, *results, *replicated, *checkpoints, *children]
+            case BlobFailed(cid=cid, code=code):
+                if self.host:
+                    self.host.on_blob_failed(cid, code)
+                failed = self.runner.on_blob_failed(cid, code, now)
+                results = self.sink.on_blob_failed(cid, code, now)
+                self.replicator.on_blob_failed(cid, now)
+                return [*self.coordinator.on_blob_failed(event, now), *failed, *results]
+
+    def _deliver_here(self, effects: list[Effect], now: Instant) -> list[Effect]:
+        """Handle the sink's messages to this same node immediately, instead of sending them.
+
+        A result and everything that follows from it are then persisted in one commit.
+        """
+        delivered: list[Effect] = []
+        for effect in effects:
+            if isinstance(effect, PayloadOffered) and effect.destination == self._me:
+                delivered += self._on_message(self._me, effect.payload, 0, now)
+            else:
+                delivered.append(effect)
+        return delivered
+
+    def _learn(self, event: StatementAccepted | RosterLoaded) -> None:
+        match event:
+            case RosterLoaded(roster=roster):
+                self.loads.load_roster(roster)
+            case StatementAccepted(author=author, body=Beacon() as beacon, issued_at=issued_at):
+                self.loads.on_beacon(author, beacon, issued_at)
+            case StatementAccepted(author=author, body=Presence() as presence, issued_at=issued_at):
+                self.loads.set_idle_beacon(author, presence.idle, issued_at)
+        self.runner.beacon_publisher.set_known(self.loads.idle_beacon(self._me))
+
+    # --- messages -------------------------------------------------------------------------------
+
+    def _on_payload(self, arrived: PayloadArrived, now: Instant) -> list[Effect]:
+        if arrived.port == JOB_PORT:
+            return self._on_message(arrived.source, arrived.payload, arrived.behind_ns, now)
+        if arrived.port == CHILD_PORT and self.host:
+            try:
+                message = protocols.CHILD.decode(arrived.payload)
+            except ProtocolError as error:
+                return [refusal(arrived.source, error)]
+            if isinstance(message, ChildReport):
+                return self.coordinator.on_child_report(arrived.source, message, now)
+            return self.host.on_message(arrived.source, message, now)
+        return self.replicator.on_message(arrived, now) if arrived.port == GUARD_PORT else []
+
+    def _on_message(
+        self, source: NodeId, payload: bytes, behind_ns: Duration, now: Instant
+    ) -> list[Effect]:
+        try:
+            message = protocols.JOB.decode(payload)
+        except ProtocolError as error:
+            return [refusal(source, error)]
+        if isinstance(message, Finished) and (code := self._receipts.refusal(source, message)):
+            note = Note(code, {"job": message.job, "shard": message.shard, "node": source})
+            return [note, *self.coordinator.on_bad_receipt(source, message, now)]
+        if self.host and isinstance(message, Offer) and message.ends_at <= now:
+            return []  # In a lattice, this node may have left the job's region by now.
+        if isinstance(message, Probe):
+            return self.runner.on_probe(source, message, now, behind_ns)
+        handler = self._handlers.get(type(message), self.coordinator.on_message)
+        return handler(source, message, now)

@@ -1,0 +1,564 @@
+"""Services, which are stateful programs that stay over a region by moving between satellites.
+
+A service runs as a sequence of turns. Each turn is a single-shard job, pinned to one node, that
+takes the latest state and any pending requests and outputs the next state. The leases and epochs of
+jobs guarantee that each state derives from the previous one, whichever node fails.
+
+`Services` keeps the turns on one satellite while it is over the region, and then moves them to the
+satellite that will stay longest. Before the handover, the successor runs a copy of a turn as a
+`WarmStandby`. A `ServiceRow` is the part of a service that survives a restart.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+
+import msgspec
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from meshd.core import (
+    BlobUnwanted,
+    BlobWanted,
+    Effect,
+    Event,
+    JobCancelled,
+    JobForgotten,
+    JobSubmitted,
+    Note,
+    Persist,
+    ReportJob,
+    ServiceEnded,
+    ServiceRequested,
+    ServiceWanted,
+    Started,
+    TimerFired,
+)
+from meshd.core.revision import REVISION
+from meshd.core.trust.trust import Trust
+from meshd.orbits.contacts.coverage import coverage_of
+from meshd.routing.router import Router
+from meshd.scheduler.jobs.scheduler import Scheduler
+from meshd.scheduler.jobs.states import JobStatus, job_specs
+from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.succession import AHEAD_NS, longest_stay, satellite_site
+from protocols.appended import LastFieldOptional, shortened
+from protocols.features import DRAINED
+from protocols.jobspec import JobSpec, PlacementSpec, RegionSpec
+from protocols.types import MINUTE, SECOND, Cid, Duration, Instant, JobId, NodeId
+
+SERVICE_ROW = "service/"
+"""Prefix of the storage key of a `ServiceRow`. The service's name follows it."""
+
+SERVICES_MAX = 64
+"""Maximum number of running services that one node manages."""
+
+SERVICES_KEPT_MAX = 256
+"""Maximum number of services, running or stopped, that one node remembers.
+
+A new service then replaces the stopped one that was started first, whose last state is released.
+"""
+
+TENURES_MAX = 256
+"""Maximum number of `Tenure` records in a service's history. The oldest is dropped first."""
+
+REQUESTS_MAX = 256
+"""Maximum number of requests that can be queued for one service."""
+
+TAKEN_MAX = 16
+"""Maximum number of queued requests that are passed to one turn of a service."""
+
+LOOK_AGAIN_NS = SECOND
+"""Interval at which a service is re-evaluated, and the base of its backoff after failures."""
+
+EXCLUDED_NS = MINUTE
+"""Time for which a service avoids a node after one of its turns has failed there."""
+
+PAUSE_MAX_NS = MINUTE
+"""Upper limit of the exponential backoff after consecutive failed turns of a service."""
+
+TURN_MARGIN_NS = SECOND
+"""Time that a satellite must stay over the region beyond a turn's estimate to keep serving."""
+
+
+class ServiceRow(LastFieldOptional, frozen=True, array_like=True):
+    """The persistent record of a service, which survives a restart of the node that manages it."""
+
+    spec: JobSpec
+    """The single-shard job that each turn runs. Its placement region is the service's region."""
+    every_ns: Duration
+    """Interval between the starts of consecutive turns, unless a turn takes longer."""
+    begun_at: Instant
+    turns: int = 0
+    """Number of turns after which the service stops; 0 to run until it is stopped explicitly."""
+    stopped: bool = False
+    runs: int = 0
+    """Number of jobs ever submitted for this service, used to give each a unique id."""
+    turn: int = 0
+    """Number of turns completed, each of which produced a new state."""
+    state: Cid | None = None
+    """CID of the service's latest state, or None before the first turn has completed."""
+    maker: JobId | None = None
+    """The job that produced the latest state. Its result is kept until the next state is stored."""
+    job: JobId | None = None
+    """The job of the turn in progress, or None between turns."""
+    node: NodeId | None = None
+    """The node that currently runs the service's turns; None at first and after a failure."""
+    reason: str | None = None
+    """The error code with which the service was cancelled, or None if it was not."""
+
+
+service_rows: msgspec.msgpack.Decoder[ServiceRow] = msgspec.msgpack.Decoder(ServiceRow)
+
+
+@dataclass(slots=True)
+class Tenure:
+    """A period in which one node ran consecutive turns of a service."""
+
+    node: NodeId
+    begin: Instant
+    gap_ns: Duration
+    """Downtime before this tenure: from when a turn was due until this node accepted it."""
+    finish: Instant = 0
+    """Time at which this tenure's latest state was stored; 0 until its first turn completes."""
+    turns: int = 0
+    why: str = ""
+    """The reason why this tenure began.
+
+    It is "begun" for a new service, "restarted" after a restart of the managing node, "left" if the
+    previous satellite left the region, "draining" if it was drained, "outage" if it has a planned
+    outage, "silent" if it became unavailable between two turns, or else the error code of the turn
+    that failed.
+    """
+
+
+@dataclass(slots=True)
+class WarmStandby:
+    """A trial run of a service's turn on the satellite that is to take over next.
+
+    Its output is discarded. It ensures that the program and state are in place before the handover,
+    and reveals in advance if the successor cannot run them.
+    """
+
+    job: JobId
+    node: NodeId
+    done: bool = False
+
+
+@dataclass(slots=True)
+class Service:
+    """The in-memory state of one service on the node that manages it."""
+
+    name: str
+    row: ServiceRow
+    due_at: Instant
+    """Time at which the next turn should start."""
+    look_at: Instant
+    """Time at which the service is next re-evaluated, unless one of its jobs ends earlier."""
+    begun_at: Instant = 0
+    """Time at which a node accepted the current or most recent turn."""
+    standby: WarmStandby | None = None
+    excluded: dict[NodeId, Instant] = field(default_factory=dict)
+    """Nodes on which a turn failed, each with the time until which the service avoids it."""
+    failures: int = 0
+    """Number of consecutive failed turns."""
+    code: str = ""
+    """The error code of the last turn, or empty if it succeeded."""
+    why: str = "begun"
+    """The reason that will be recorded in `Tenure.why` when the next tenure begins."""
+    tenures: deque[Tenure] = field(default_factory=lambda: deque(maxlen=TENURES_MAX))
+    requests: deque[tuple[str, str]] = field(default_factory=deque)
+    """Queue of unanswered requests, as (id, text). It is not persisted across a restart."""
+    taken: int = 0
+    """Number of requests, from the front of the queue, that were passed to the current turn."""
+    one_by_one: bool = False
+    """Whether each turn gets only one request, in order to isolate one that causes failures.
+
+    It is set when turns with several requests fail repeatedly, and cleared once the queue is empty.
+    """
+
+    @property
+    def gaps_ns(self) -> list[Duration]:
+        """The downtime of the service at each handover, oldest first."""
+        return [tenure.gap_ns for tenure in self.tenures if tenure.why != "begun"]
+
+    def take_answered(self) -> list[str]:
+        """Dequeue the requests that the completed turn has processed, and return their ids."""
+        answered = [self.requests.popleft()[0] for _ in range(self.taken)]
+        self.taken = 0
+        self.one_by_one = self.one_by_one and bool(self.requests)
+        return answered
+
+    def take_refused(self) -> str | None:
+        """Dequeue the request of a failed turn that had only one, and return its id, or else None.
+
+        The request is not retried. If the turn had several, later turns get one request each.
+        """
+        self.one_by_one = self.one_by_one or self.taken > 1
+        return self.requests.popleft()[0] if self.taken == 1 else None
+
+
+class Services:
+    """Manages the services that were started on this node, by submitting their turns as jobs."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        router: Router,
+        scheduler: Scheduler,
+        trust: Trust,
+        revision: int = REVISION,
+    ) -> None:
+        self._me = me
+        self._revision = revision
+        self._router = router
+        self._scheduler = scheduler
+        self._trust = trust
+        self._constraints = PlacementConstraints(router)
+        self._services: dict[str, Service] = {}
+        self._jobs: dict[JobId, Service] = {}
+        """The service to which each running turn or warm standby job belongs, by job id."""
+
+    def view(self) -> tuple[Service, ...]:
+        """Return all services, including stopped ones. The caller must not modify them."""
+        return tuple(self._services.values())
+
+    def has_room_for(self, name: str) -> bool:
+        """Return whether a service of this name can start without exceeding `SERVICES_MAX`."""
+        if self._revision < 3:  # Stopped services counted too.
+            return name in self._services or len(self._services) < SERVICES_MAX
+        return sum(not each.row.stopped for each in self._services.values()) < SERVICES_MAX
+
+    def next_deadline(self) -> Instant | None:
+        services = self._services.values()
+        return min(
+            (service.look_at for service in services if not service.row.stopped), default=None
+        )
+
+    # --- events ---------------------------------------------------------------------------------
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        match event:
+            case ReportJob():
+                return self._on_report(event, now)
+            case ServiceWanted():
+                return self._begin(event, now)
+            case ServiceEnded(service=name):
+                service = self._services.get(name)
+                return [] if service is None or service.row.stopped else self._stop(service)
+            case ServiceRequested():
+                return self._on_request(event, now)
+            case Started(rows=rows):
+                return self._restore(rows, now)
+            case _:
+                assert isinstance(event, TimerFired)
+        effects: list[Effect] = []
+        for service in self._services.values():
+            if not service.row.stopped and service.look_at <= now:
+                effects += self._advance(service, now)
+        return effects
+
+    def _begin(self, wanted: ServiceWanted, now: Instant) -> list[Effect]:
+        """Start a service. Reusing a stopped one's name resets its state but not its job
+        numbers.
+        """
+        known = self._services.get(wanted.service)
+        if known is not None and not known.row.stopped:
+            return [Note("service-exists", {"service": wanted.service})]
+        if not self.has_room_for(wanted.service):
+            return [Note("services-full", {"service": wanted.service})]
+        runs = known.row.runs if known else 0
+        spec = job_specs.decode(wanted.spec)
+        row = ServiceRow(spec, wanted.every_ns, now, wanted.turns, runs=runs)
+        service = self._services[wanted.service] = Service(wanted.service, row, now, now)
+        return [*self._evict(), _persist(service), *self._pin(row), *self._advance(service, now)]
+
+    def _evict(self) -> list[Effect]:
+        """Forget the oldest stopped service and its last state, if too many services are known."""
+        if len(self._services) <= SERVICES_KEPT_MAX:
+            return []
+        stopped = (each for each in self._services.values() if each.row.stopped)
+        oldest = min(stopped, key=lambda each: (each.row.begun_at, each.name))
+        del self._services[oldest.name]
+        forgotten = [] if oldest.row.maker is None else [JobForgotten(oldest.row.maker)]
+        return [*forgotten, Persist(SERVICE_ROW + oldest.name, None)]
+
+    def _stop(self, service: Service, reason: str | None = None) -> list[Effect]:
+        """Stop a service and cancel its jobs, but keep its latest state."""
+        effects = [*self._drop(service.row.job), *self._drop_standby(service)]
+        effects += [BlobUnwanted(cid) for cid in service.row.spec.cids]
+        service.row = replace(service.row, stopped=True, job=None, reason=reason)
+        note = Note("service-stopped", {"service": service.name})
+        if reason is not None:
+            note = Note(note.code, {**note.fields, "reason": reason})
+        return [_persist(service), *effects, note]
+
+    def _on_request(self, request: ServiceRequested, now: Instant) -> list[Effect]:
+        """Queue a request, and start the next turn early unless the last turn failed."""
+        service = self._services.get(request.service)
+        if service is None or service.row.stopped or len(service.requests) >= REQUESTS_MAX:
+            fields = {"service": request.service, "request": request.request}
+            return [Note("request-refused", dict(fields))]
+        service.requests.append((request.request, request.text))
+        if service.failures == 0:
+            service.due_at = min(service.due_at, now)
+        return self._advance(service, now)
+
+    def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
+        """Reload the services after a restart, resume their turns and cancel any standby jobs."""
+        effects: list[Effect] = []
+        for key, value in rows:
+            if key.startswith(SERVICE_ROW):
+                name = key[len(SERVICE_ROW) :]
+                row = service_rows.decode(value)
+                service = self._services[name] = Service(name, row, now, now, why="restarted")
+                if row.job is not None:
+                    self._jobs[row.job] = service
+                effects += [] if row.stopped else self._pin(row)
+        for job in (view.job for view in self._scheduler.coordinator.view()):
+            known = self._services.get(job.rpartition(".")[0])
+            if known is not None and job not in (known.row.job, known.row.maker):
+                effects += [JobCancelled(job), JobForgotten(job)]
+        return effects
+
+    def _on_report(self, report: ReportJob, now: Instant) -> list[Effect]:
+        """Handle a job's progress report if the job is a service's turn or warm standby."""
+        service = self._jobs.get(report.job)
+        if service is None:
+            return []
+        if service.standby is not None and service.standby.job == report.job:
+            return self._on_standby_report(service, service.standby, report, now)
+        match report.what:
+            case "held":
+                self._on_taken(service, now)
+            case "replaced" | "starved":
+                return [*self._fail(service, report.code, now), *self._advance(service, now)]
+            case "completed" | "failed" | "cancelled" | "refused":
+                return self._advance(service, now)
+        return []
+
+    # --- one turn after another -----------------------------------------------------------------
+
+    def _advance(self, service: Service, now: Instant) -> list[Effect]:
+        """Process a turn that has ended, then start the next turn or a warm standby if due."""
+        if self._trust.is_revoked(self._me):
+            return self._stop(service, "revoked")
+        effects = self._settle(service, now)
+        if 0 < service.row.turns <= service.row.turn:
+            return [*effects, *self._stop(service)]
+        service.look_at = now + LOOK_AGAIN_NS
+        if service.row.job is not None:
+            return [*effects, *self._prepare_standby(service, now)]
+        if service.due_at > now:
+            service.look_at = min(service.look_at, service.due_at)
+            return effects
+        node = self._choose(service, now)
+        if node is None:
+            return effects
+        if node != service.row.node:
+            effects += self._drop_standby(service)
+            if service.why == "left" and self._is_drained(service.row.node):
+                service.why = "draining"
+            elif service.why == "left" and self._meets_outage(service, service.row.node, now):
+                service.why = "outage"
+            elif service.why == "left" and self._should_still_serve(service, now):
+                service.why = "silent"
+        service.taken = min(len(service.requests), 1 if service.one_by_one else TAKEN_MAX)
+        texts = tuple(text for _, text in service.requests)[: service.taken]
+        turn = self._job_for(service, node, texts)
+        service.row = replace(service.row, job=turn.job, node=node)
+        return [*effects, _persist(service), turn]
+
+    def _settle(self, service: Service, now: Instant) -> list[Effect]:
+        """Record the new state, or the failure, if the service's current turn has ended."""
+        row = service.row
+        view = None if row.job is None else self._scheduler.coordinator.find(row.job)
+        if row.job is None or (view is not None and view.row.status is JobStatus.RUNNING):
+            return []
+        if view is None or view.row.status is not JobStatus.COMPLETED:
+            return self._fail(service, view.row.code if view else "unknown-job", now)
+        del self._jobs[row.job]
+        turn = row.turn + 1
+        state = self._scheduler.sink.result(row.job, 0)
+        service.row = replace(row, turn=turn, state=state, maker=row.job, job=None)
+        service.failures = 0
+        service.code = ""
+        answered = [
+            Note("service-answered", {"service": service.name, "request": request, "turn": turn})
+            for request in service.take_answered()
+        ]
+        service.due_at = now if service.requests else max(now, service.begun_at + row.every_ns)
+        if service.tenures:
+            service.tenures[-1].finish = now
+            service.tenures[-1].turns += 1
+        forgotten = [] if row.maker is None else [JobForgotten(row.maker)]
+        return [_persist(service), *forgotten, *answered]
+
+    def _fail(self, service: Service, code: str, now: Instant) -> list[Effect]:
+        """Handle a failed turn: exclude its node, and retry from the same state with backoff."""
+        row = service.row
+        if row.node is not None:
+            service.excluded[row.node] = now + EXCLUDED_NS
+        service.code = code
+        service.why = code
+        refused = service.take_refused() if service.failures else None
+        if service.failures:  # Retry a first failure at once: it may be the node's fault.
+            pause_ns = min(PAUSE_MAX_NS, LOOK_AGAIN_NS << min(service.failures, 10))
+            service.due_at = max(service.due_at, now + pause_ns)
+        service.failures += 1
+        service.row = replace(row, job=None, node=None)
+        effects = [_persist(service), *self._drop(row.job)]
+        if refused is not None:
+            fields = {"service": service.name, "request": refused, "code": code}
+            effects.append(Note("request-failed", dict(fields)))
+        return effects
+
+    def _on_taken(self, service: Service, now: Instant) -> None:
+        """Record that a node accepted the turn, and open a new tenure if that is a handover."""
+        service.begun_at = now
+        node = service.row.node
+        assert node is not None
+        if service.tenures and service.tenures[-1].node == node and service.why == "left":
+            return
+        gap_ns = max(0, now - service.due_at)
+        service.tenures.append(Tenure(node, now, gap_ns, why=service.why))
+        service.why = "left"
+
+    def _job_for(
+        self, service: Service, node: NodeId, requests: tuple[str, ...] = ()
+    ) -> JobSubmitted:
+        """Build the job that runs one turn on `node`, with `requests` appended as arguments."""
+        row = service.row
+        job = JobId(f"{service.name}.{row.runs + 1}")
+        service.row = replace(row, runs=row.runs + 1)
+        self._jobs[job] = service
+        turn = row.spec.shards[0]
+        spec = replace(
+            row.spec,
+            name=job,
+            shards=(replace(turn, input=row.state, command=(*turn.command, *requests)),),
+            sink=self._me,
+            placement=PlacementSpec(nodes=(node,)),
+            guardians=1,  # No replication: only this node decides which state is current.
+        )
+        return JobSubmitted(job, msgpack.encode(spec))
+
+    # --- the successor --------------------------------------------------------------------------
+
+    def _prepare_standby(self, service: Service, now: Instant) -> list[Effect]:
+        """Start a warm standby on the best successor if the serving satellite leaves soon."""
+        serving = service.row.node
+        region = service.row.spec.placement.region
+        if service.standby is not None or serving is None or region is None:
+            return []
+        leaves_at = self._until(region, serving, now) or now
+        if leaves_at - now > AHEAD_NS:
+            return []
+        node = longest_stay(self._stays(service, now, leaves_at), taken=(serving,))
+        if node is None:
+            return []
+        copy = self._job_for(service, node)
+        service.standby = WarmStandby(copy.job, node)
+        return [_persist(service), copy]
+
+    def _on_standby_report(
+        self, service: Service, standby: WarmStandby, report: ReportJob, now: Instant
+    ) -> list[Effect]:
+        if report.what == "completed":
+            standby.done = True
+            del self._jobs[standby.job]
+            return [JobForgotten(standby.job)]
+        if report.what in ("replaced", "starved", "failed", "refused"):
+            service.excluded[standby.node] = now + EXCLUDED_NS
+            return self._drop_standby(service)
+        return []
+
+    def _drop_standby(self, service: Service) -> list[Effect]:
+        standby = service.standby
+        service.standby = None
+        return [] if standby is None or standby.done else self._drop(standby.job)
+
+    # --- the node of a turn ---------------------------------------------------------------------
+
+    def _choose(self, service: Service, now: Instant) -> NodeId | None:
+        """Return the node for the next turn, or None if no eligible node is over the region.
+
+        The serving node is preferred if it stays long enough, then a standby that is ready, and
+        then the satellite that stays longest.
+        """
+        stays = self._stays(service, now, now)
+        standby = service.standby.node if service.standby and service.standby.done else None
+        for node in (service.row.node, standby):
+            if node is not None and stays.get(node, now) >= _turn_end(service, now):
+                return node
+        return longest_stay(stays)
+
+    def _is_drained(self, node: NodeId | None) -> bool:
+        member = None if node is None else self._router.members.get(node)
+        return member is not None and DRAINED in member.presence.features
+
+    def _meets_outage(self, service: Service, node: NodeId | None, at: Instant) -> bool:
+        """Return whether a turn that starts at `at` could run into a planned outage of a node."""
+        spec = service.row.spec
+        outages = self._router.outages
+        if node is None or node not in outages.schedules:
+            return False
+        expected_ns = self._scheduler.coordinator.broker.expect(spec, spec.shards[0])
+        turn_ns = max(_turn_end(service, at) - at, expected_ns + TURN_MARGIN_NS)
+        return outages.obstacle(node, at, turn_ns) is not None
+
+    def _should_still_serve(self, service: Service, now: Instant) -> bool:
+        """Return whether the plan keeps the last serving node over the region for another turn."""
+        node = service.row.node
+        region = service.row.spec.placement.region
+        leaves_at = None if node is None or region is None else self._until(region, node, now)
+        return leaves_at is not None and leaves_at >= _turn_end(service, now)
+
+    def _stays(self, service: Service, now: Instant, at: Instant) -> dict[NodeId, Instant]:
+        """Return the eligible nodes that are over the region at time `at`, and when each leaves."""
+        spec = service.row.spec
+        service.excluded = {node: end for node, end in service.excluded.items() if end > now}
+        candidates = self._scheduler.loads.candidates(spec.kind, self._me, now)
+        nodes = [candidate.node for candidate in candidates]
+        ineligible = self._constraints.permanent_reasons(spec, nodes)
+        nodes = [node for node in nodes if node not in ineligible]
+        nodes = [node for node in nodes if not self._meets_outage(service, node, at)]
+        region = spec.placement.region
+        if region is None:
+            return dict.fromkeys(nodes, now + AHEAD_NS + MINUTE)
+        times = ((node, self._until(region, node, at)) for node in nodes)
+        stays = {node: until for node, until in times if until is not None}
+        good = {node: until for node, until in stays.items() if node not in service.excluded}
+        return good or stays  # An excluded node is better than no node at all.
+
+    def _until(self, region: RegionSpec, node: NodeId, at: Instant) -> Instant | None:
+        """Return when a satellite leaves a region, or None if it is not over the region at `at`."""
+        plan = self._router.plan
+        site = satellite_site(self._router, node)
+        if plan is None or site is None:
+            return None
+        until = coverage_of(plan, region).until(site, at)
+        stops_at = self._router.outages.work_ends_at(node, at)
+        return until if until is None or stops_at is None else min(until, max(at, stops_at))
+
+    # --- jobs and files -------------------------------------------------------------------------
+
+    def _drop(self, job: JobId | None) -> list[Effect]:
+        """Cancel and delete one of a service's jobs, whose output is no longer needed."""
+        if job is None or self._jobs.pop(job, None) is None:
+            return []
+        return [JobCancelled(job), JobForgotten(job)]
+
+    def _pin(self, row: ServiceRow) -> list[Effect]:
+        """Pin a service's program files between turns. Its state is kept as a job result."""
+        return [BlobWanted(cid, self._me, PAUSE_MAX_NS) for cid in row.spec.cids]
+
+
+def _persist(service: Service) -> Persist:
+    return Persist(SERVICE_ROW + service.name, msgpack.encode(shortened(service.row)))
+
+
+def _turn_end(service: Service, now: Instant) -> Instant:
+    """Return the time until which a node must stay over the region to run a turn starting now."""
+    return now + round(service.row.spec.estimate_s * SECOND) + TURN_MARGIN_NS

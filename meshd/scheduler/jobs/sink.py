@@ -1,0 +1,250 @@
+"""The sink, which fetches the results destined for this node from their holders and stores them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, Persist, ReportJob
+from meshd.core.revision import REVISION
+from meshd.scheduler.jobs.attempts import attempt_ids
+from meshd.scheduler.jobs.identity import IDENTITY_MARK, identities_among, stem_of
+from meshd.scheduler.jobs.states import RESULT_ROW, ResultRow, result_rows
+from meshd.scheduler.placement.messenger import JobMessenger
+from protocols.appended import shortened
+from protocols.children import CHILD_MARK
+from protocols.job import RESULTS_LOST, ResultReady, ResultStored, ResultUnavailable
+from protocols.types import HOUR, SECOND, Cid, Instant, JobId, NodeId
+
+FETCH_NS = 60 * SECOND
+"""Timeout for fetching a result from the node that computed it."""
+
+RESULTS_MAX = 1_000_000
+"""Maximum number of results that a sink stores or is fetching.
+
+At the limit, the results of the oldest jobs that have ended are evicted. If there are none, further
+results are refused as "sink-full".
+"""
+
+EVICTED_SHARE = 0.01
+"""Share of `RESULTS_MAX` that one eviction frees, so that the search for old jobs is rare."""
+
+ABANDONED_NS = 8 * 24 * HOUR
+"""Time after its latest result at which any job has ended, since no deadline exceeds a week."""
+
+
+class Sink:
+    """Collects job results on their destination node.
+
+    A result is acknowledged only once it is complete, matches its hash and is on disk. The first
+    result stored for a shard is final, so a repeated announcement is idempotent.
+
+    Args:
+        has_ended: Returns whether the latest attempt at a job has ended, or None if this node does
+            not know the job.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        take_byte_hops: Callable[[Cid], int],
+        pace: int = 1,
+        revision: int = REVISION,
+        has_ended: Callable[[JobId], bool | None] = lambda job: None,
+    ) -> None:
+        self._has_ended = has_ended
+        self._revision = revision
+        self._missing: dict[tuple[JobId, int], set[Cid]] = {}
+        """The blobs of each expected result that have not arrived: its output and other files."""
+        self._take_byte_hops = take_byte_hops
+        self._messenger = JobMessenger(me, "s", pace)
+        self.rows: dict[tuple[JobId, int], ResultRow] = {}
+        self.by_job: dict[JobId, dict[int, ResultRow]] = {}
+        self._by_stem: dict[str, set[JobId]] = {}
+        """The jobs in `by_job` that have an identity, by the part of it before the mark."""
+        self.expected: dict[tuple[JobId, int], tuple[NodeId, ResultReady]] = {}
+        """The results being fetched, by (job, shard), each with its coordinator and
+        announcement.
+        """
+
+    def view(self) -> dict[JobId, dict[int, ResultRow]]:
+        """Return all stored results, by job and then by shard."""
+        jobs: dict[JobId, dict[int, ResultRow]] = {}
+        for (job, shard), row in sorted(self.rows.items()):
+            jobs.setdefault(job, {})[shard] = row
+        return jobs
+
+    def results_of(self, job: JobId) -> dict[int, ResultRow]:
+        """Return the results of all attempts at a job by shard. A later attempt's result wins."""
+        attempts = (self.by_job.get(name, {}) for name in attempt_ids(job))
+        return {shard: row for rows in attempts for shard, row in rows.items()}
+
+    def origins(self, job: JobId) -> dict[JobId, NodeId]:
+        """Return the origin of each job with the id `job` that has results here, by identity."""
+        names = (job, *identities_among(job, self._by_stem.get(stem_of(job), ())))
+        rows = {name: next(iter(self._first_results(name).values()), None) for name in names}
+        return {name: row.scheduler for name, row in rows.items() if row is not None}
+
+    def _first_results(self, job: JobId) -> dict[int, ResultRow]:
+        """Return the results of the first attempt at a job that has any."""
+        return next((self.by_job[name] for name in attempt_ids(job) if name in self.by_job), {})
+
+    def result(self, job: JobId, shard: int) -> Cid | None:
+        """Return the CID of a shard's stored result, or None if this sink does not have it."""
+        row = self.rows.get((job, shard))
+        return row.output if row else None
+
+    def restore(self, rows: tuple[tuple[str, bytes], ...], me: NodeId) -> list[Effect]:
+        """Reload the stored results after a restart, and pin their blobs again."""
+        effects: list[Effect] = []
+        for key, value in rows:
+            if key.startswith(RESULT_ROW):
+                job, shard = key[len(RESULT_ROW) :].rsplit("/", 1)
+                row = result_rows.decode(value)
+                self._add(JobId(job), int(shard), row)
+                effects += [BlobWanted(cid, me, FETCH_NS) for cid in row.cids]
+        return effects
+
+    def on_ready(self, scheduler: NodeId, ready: ResultReady, now: Instant) -> list[Effect]:
+        """Fetch a result that a coordinator has announced, or acknowledge it if already stored."""
+        key = (ready.job, ready.result)
+        home = ready.home or scheduler
+        row = self.rows.get(key)
+        if ready.confirmed and self._count_results(ready.job) < ready.confirmed:
+            return [self._unavailable(scheduler, ready, RESULTS_LOST, now)]
+        if row is not None and row.scheduler == home:
+            # A rerun may have produced different bytes, but the first result stored is final.
+            return [self._stored(scheduler, ready, row, now)]
+        if row is not None:
+            return [self._unavailable(scheduler, ready, "already-settled", now)]
+        if len(self.rows) + len(self.expected) >= RESULTS_MAX:
+            evicted = self._evict(ready.job, now) if self._revision >= 3 else []
+            if not evicted:
+                return [self._unavailable(scheduler, ready, "sink-full", now)]
+            return [*evicted, *self.on_ready(scheduler, ready, now)]
+        before = self.expected.get(key)
+        if before is not None and _is_older(ready, before[1]):
+            return []
+        if self._revision < 3:
+            ready = msgspec.structs.replace(ready, out_files=None)
+        self.expected[key] = (scheduler, ready)
+        self._missing[key] = set(_cids(ready))
+        wanted: list[Effect] = [BlobWanted(cid, ready.holder, FETCH_NS) for cid in _cids(ready)]
+        # A later epoch means a new holder. Cancel the fetch from the old one, which may never end.
+        return wanted if before is None else [*wanted, *map(BlobUnwanted, _cids(before[1]))]
+
+    def _count_results(self, job: JobId) -> int:
+        """Return the number of stored results of an attempt at a job, and of the other attempts."""
+        first, is_retry, _ = job.partition("~")
+        names = attempt_ids(JobId(first)) if is_retry and CHILD_MARK not in job else (job,)
+        return sum(len(self.by_job.get(name, ())) for name in names)
+
+    def forget(self, job: JobId) -> list[Effect]:
+        """Delete all results of a job, and cancel the fetches of those that have not arrived."""
+        effects: list[Effect] = []
+        stem, mark, _ = job.partition(IDENTITY_MARK)
+        if mark and job in self.by_job:
+            self._by_stem[stem].remove(job)
+            if not self._by_stem[stem]:
+                del self._by_stem[stem]
+        for key in [(job, shard) for shard in self.by_job.pop(job, ())]:
+            effects.append(Persist(f"{RESULT_ROW}{job}/{key[1]}", None))
+            effects += map(BlobUnwanted, self.rows.pop(key).cids)
+        for key in [key for key in self.expected if key[0] == job]:
+            effects += map(BlobUnwanted, _cids(self.expected.pop(key)[1]))
+            del self._missing[key]
+        return effects
+
+    def _evict(self, arriving: JobId, now: Instant) -> list[Effect]:
+        """Delete the results of the oldest ended jobs, to make room for a result of `arriving`."""
+        stored_at = {
+            job: max(row.stored_at or 0 for row in rows.values())
+            for job, rows in self.by_job.items()
+        }
+        effects: list[Effect] = []
+        jobs = 0
+        before = len(self.rows)
+        for job in sorted(stored_at, key=lambda job: (stored_at[job], job)):
+            if before - len(self.rows) >= RESULTS_MAX * EVICTED_SHARE:
+                break
+            is_needed = job.partition("~")[0] == arriving.partition("~")[0]
+            if not is_needed and self._is_evictable(job, stored_at[job], now):
+                effects += self.forget(job)
+                jobs += 1
+        note = Note("results-evicted", {"jobs": jobs, "results": before - len(self.rows)})
+        return [*effects, note] if effects else []
+
+    def _is_evictable(self, job: JobId, stored_at: Instant, now: Instant) -> bool:
+        """Return whether a job has ended, and no service or parent job needs its results."""
+        rows = self.by_job[job]
+        row = next(iter(rows.values()))
+        if row.name == job and job.rpartition(".")[2].isdigit() and "." in job:
+            return False  # A service names its turns so, and forgets them itself.
+        if CHILD_MARK in job:
+            return False  # A child job's host deletes it once the parent has its results.
+        has_ended = self._has_ended(job)
+        if has_ended is not None:
+            return has_ended
+        return len(rows) >= row.shards or 0 < stored_at <= now - ABANDONED_NS
+
+    def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
+        """Persist and acknowledge every announced result that the newly stored blob completes."""
+        effects: list[Effect] = []
+        for key, (scheduler, ready) in list(self.expected.items()):
+            self._missing[key].discard(cid)
+            if self._missing[key]:
+                continue
+            del self.expected[key], self._missing[key]
+            home = ready.home or scheduler
+            hops = sum(map(self._take_byte_hops, _cids(ready)))
+            row = ResultRow(
+                ready.output, ready.name, ready.shards, home, hops, ready.kind, ready.out_files
+            )
+            if self._revision >= 3 and 2 * len(self.rows) >= RESULTS_MAX:
+                row = msgspec.structs.replace(row, stored_at=now)
+            self._add(*key, row)
+            name = f"{RESULT_ROW}{ready.job}/{ready.result}"
+            effects.append(Persist(name, msgspec.msgpack.encode(shortened(row))))
+            effects.append(ReportJob(ready.job, "stored", ready.result, ready.holder))
+            effects.append(self._stored(scheduler, ready, row, now))
+        return effects
+
+    def on_blob_failed(self, cid: Cid, code: str, now: Instant) -> list[Effect]:
+        """Report every announced result that lacks this blob as unavailable."""
+        effects: list[Effect] = []
+        for key, (scheduler, ready) in list(self.expected.items()):
+            if cid in self._missing[key]:
+                del self.expected[key], self._missing[key]
+                effects += [BlobUnwanted(other) for other in _cids(ready) if other != cid]
+                effects.append(Note("result-unfetched", {"job": ready.job, "code": code}))
+                effects.append(self._unavailable(scheduler, ready, code, now))
+        return effects
+
+    def _add(self, job: JobId, shard: int, row: ResultRow) -> None:
+        self.rows[job, shard] = self.by_job.setdefault(job, {})[shard] = row
+        stem, mark, _ = job.partition(IDENTITY_MARK)
+        if mark:
+            self._by_stem.setdefault(stem, set()).add(job)
+
+    def _stored(
+        self, scheduler: NodeId, ready: ResultReady, row: ResultRow, now: Instant
+    ) -> Effect:
+        stored = ResultStored(ready.job, ready.shard, ready.epoch, row.output, row.byte_hops)
+        return self._messenger.send(scheduler, stored, now)
+
+    def _unavailable(
+        self, scheduler: NodeId, ready: ResultReady, code: str, now: Instant
+    ) -> Effect:
+        unavailable = ResultUnavailable(ready.job, ready.shard, ready.epoch, code)
+        return self._messenger.send(scheduler, unavailable, now)
+
+
+def _cids(ready: ResultReady) -> tuple[Cid, ...]:
+    """Return the blobs that make up a result: its output, and the archive of any other files."""
+    return (ready.output, *(ready.out_files or ()))
+
+
+def _is_older(ready: ResultReady, before: ResultReady) -> bool:
+    """Return whether `ready` repeats `before`, or is for an earlier epoch of the same row."""
+    return ready.shard == before.shard and ready.epoch <= before.epoch

@@ -1,0 +1,280 @@
+"""Dependencies between a job's shards: which can be placed or started, and with which inputs.
+
+An intermediate output stays on the node that produced it, under that node's lease, and its
+consumers fetch it from there. The coordinator passes on only its CID and location. It is released
+once all of its consumers are delivered. The shards of a pipeline (see `gangs`) are placed before
+their inputs exist, and start when the inputs do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from itertools import pairwise
+
+from meshd.core import BlobPushed, Effect
+from meshd.scheduler.jobs.gangs import grouped
+from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.states import IDLE, UNPLACED, Phase
+from meshd.scheduler.placement.estimates import claimed_ns
+from meshd.scheduler.placement.messenger import PUSHED_MAX
+from protocols.bounds import WORK_NS_MAX
+from protocols.guard import Members
+from protocols.job import Input, Offer, inputs_digest
+from protocols.jobspec import CPU, NO_OPTIONS, JobSpec, RunOptions, ShardSpec, StageSpec
+from protocols.types import SECOND, Duration, Instant, NodeId
+
+SHIFT_MIN_NS = SECOND
+"""Smallest change in a pipeline shard's expected start time of which its holder is notified."""
+
+INPUT_ERRORS = (
+    *("blob-missing", "fetch-timeout", "fetches-full"),
+    *("size-changed", "piece-length", "hash-mismatch"),
+)
+"""The error codes which mean that a shard could not fetch an input, not that its program failed."""
+
+# --- placing --------------------------------------------------------------------------------------
+
+
+def rows_to_place(job: ActiveJob) -> list[int]:
+    """Return the waiting rows for which the broker should find nodes now.
+
+    A row qualifies if its inputs exist or it is part of a pipeline, its output is still needed, and
+    it is not already being placed. Only one row per shard is returned at a time, so that
+    verification copies go to different nodes. A lost intermediate output is not recomputed while
+    all of its consumers are already running.
+    """
+    waiting = [number for number in sorted(job.waiting) if _is_open(job, number)]
+    if job.staged:
+        needed: set[int] = set()
+        for shard in sorted({job.shard_of(number) for number in waiting}, reverse=True):
+            consumers = job.consumers[shard]  # Consumers have higher numbers, so were seen first.
+            if not consumers or any(c in needed or _lacks_input(job, c) for c in consumers):
+                needed.add(shard)
+        ready = {shard for shard in needed if shard in job.gangs or has_inputs(job, shard)}
+        waiting = [number for number in waiting if job.shard_of(number) in ready]
+    if not job.row.copies:
+        return waiting
+    first = {job.shard_of(number): number for number in reversed(waiting)}
+    return [n for s, n in sorted(first.items()) if job.being_placed.isdisjoint(job.copies[s])]
+
+
+def by_work(job: ActiveJob, numbers: list[int]) -> list[tuple[JobSpec | StageSpec, list[int]]]:
+    """Group rows for placement as `gangs.grouped` does, and pair each group with its program."""
+    spec = job.row.spec
+    runs = {number: job.shard_of(number) for number in numbers}
+    groups = grouped(spec, job.gangs, runs)
+    return [(spec.work(spec.shards[runs[group[0]]]), group) for group in groups]
+
+
+def refused(job: ActiveJob, number: int) -> tuple[NodeId, ...]:
+    """Return the nodes that must not get a row: they declined it, or hold a copy of its shard."""
+    others = (job.shards[i] for i in job.copies[job.shard_of(number)] if i != number)
+    same = (row.holder for row in others if row.holder is not None)
+    return tuple(dict.fromkeys((*job.watches[number].declined, *same)))
+
+
+def may_start(job: ActiveJob, number: int) -> bool:
+    """Return whether a row can still be offered, now that a node has been chosen for it.
+
+    It must still be waiting, and its inputs must still exist unless it is part of a pipeline, whose
+    shards can wait for their inputs on their nodes.
+    """
+    if number not in job.waiting:
+        return False
+    return number in job.gangs or has_inputs(job, job.shard_of(number))
+
+
+def may_begin(job: ActiveJob, number: int) -> bool:
+    """Return whether a shard that has a node can start running.
+
+    A shard that takes other shards' outputs needs those to exist. The first shard of a pipeline
+    needs all other shards of the pipeline to have been accepted by their nodes.
+    """
+    if job.spec_of(number).takes:
+        return has_inputs(job, job.shard_of(number))
+    return is_gang_placed(job, number)
+
+
+def has_inputs(job: ActiveJob, shard: int) -> bool:
+    """Return whether every shard that this shard depends on has an accepted output."""
+    return all(producer in job.outputs for producer in job.row.spec.shards[shard].takes)
+
+
+def _is_open(job: ActiveJob, number: int) -> bool:
+    """Return whether a row is not being placed and its shard has no accepted output yet."""
+    return number not in job.being_placed and job.shard_of(number) not in job.outputs
+
+
+def _lacks_input(job: ActiveJob, shard: int) -> bool:
+    """Return whether a shard is being placed, or is waiting on its node for its inputs."""
+    return job.watches[shard].awaiting_input or shard in job.being_placed
+
+
+# --- offers ---------------------------------------------------------------------------------------
+
+
+def offer_of(
+    job: ActiveJob, number: int, home: NodeId, lease_ns: Duration, guardians: Members, now: Instant
+) -> Offer:
+    """Build the `Offer` message for row `number` of a job.
+
+    Args:
+        home: The job's current leader, from which the job's files can be fetched.
+        lease_ns: The duration of the offered lease.
+        guardians: The nodes with which the holder renews its lease if the leader is lost.
+    """
+    spec = job.row.spec
+    shard = job.spec_of(number)
+    own = job.shard_of(number)
+    work = spec.work(shard)
+    row = job.shards[number]
+    awaits_input = job.watches[number].awaiting_input
+    inputs = () if shard.input is None else (Input(shard.input, home),)
+    is_compared = len(job.copies[own]) > 1
+    return Offer(
+        job=job.name,
+        shard=number,
+        epoch=row.epoch,
+        kind=work.kind,
+        model=work.model,
+        inputs=inputs if awaits_input else inputs + consumed_inputs(job, number),
+        files=work.files,
+        command=shard.command,
+        limits=work.limits,
+        estimate_ns=claimed_ns(work, shard),
+        lease_ns=lease_ns,
+        ends_at=job.deadline,
+        priority=spec.priority,
+        sketch=spec.tolerance > 0 and work.kind == "onnx",
+        state=row.saved,
+        guardians=guardians,
+        waits_ns=wait_ns(job, number, now) if awaits_input else None,
+        ran_ns=row.saved_ns,
+        sink=None if job.consumers[own] or is_compared else job.sink,
+        options=_options(spec, shard),
+    )
+
+
+def _options(spec: JobSpec, shard: ShardSpec) -> RunOptions | None:
+    work = spec.work(shard)
+    options = RunOptions(
+        python=spec.python or None,
+        environments=spec.environments or {},
+        piped=bool(spec.piped),
+        env=work.env or {},
+        accelerator=spec.accelerator or CPU,
+        parts=spec.parts_of((work.model, shard.input, *(file.cid for file in work.files))),
+        live_output=bool(spec.live_output),
+        archives=tuple(file.path for file in work.files if file.archive),
+    )
+    return None if options == NO_OPTIONS else options
+
+
+def consumed_inputs(job: ActiveJob, number: int) -> tuple[Input, ...]:
+    """Return the existing outputs of other shards that a row consumes, each with its holder."""
+    producers = job.spec_of(number).takes
+    rows = [row for shard in producers if (row := job.result_of(shard)) is not None]
+    return tuple(Input(row.output, row.holder) for row in rows if row.output and row.holder)
+
+
+def digest_of_inputs(job: ActiveJob, number: int) -> bytes | None:
+    """Return the digest of the inputs that a row would get now, or None if any is missing."""
+    if not has_inputs(job, job.shard_of(number)):
+        return None
+    cid = job.spec_of(number).input
+    own = () if cid is None else (Input(cid, job.sink),)
+    return inputs_digest((*own, *consumed_inputs(job, number)))
+
+
+def pushed(job: ActiveJob, number: int, node: NodeId) -> list[Effect]:
+    """Return effects that push a row's small files to `node` ahead of the offer."""
+    shard = job.spec_of(number)
+    work = job.row.spec.work(shard)
+    files = (work.model, job.shards[number].saved, shard.input, *(file.cid for file in work.files))
+    return [BlobPushed(cid, node) for cid in files[:PUSHED_MAX] if cid is not None]
+
+
+# --- pipelines ------------------------------------------------------------------------------------
+
+
+def wait_ns(job: ActiveJob, number: int, now: Instant) -> Duration:
+    """Return how much longer a pipeline shard is expected to wait for its inputs."""
+    return min(max(0, job.watches[number].begins_at - now), WORK_NS_MAX)
+
+
+def is_gang_placed(job: ActiveJob, number: int) -> bool:
+    """Return whether nodes have accepted all other shards of this shard's pipeline."""
+    others = (i for i in job.gangs.get(number, ()) if i not in job.abandoned)
+    return all(job.shards[i].phase not in UNPLACED for i in others if i != number)
+
+
+def has_gang_begun(job: ActiveJob, gang: tuple[int, ...]) -> bool:
+    """Return whether any shard of a pipeline is running or holds an output still needed."""
+    return any(job.shards[i].phase not in IDLE and not job.watches[i].awaiting_input for i in gang)
+
+
+def shift_followers(job: ActiveJob, number: int, now: Instant) -> list[int]:
+    """Shift the expected starts of later pipeline shards by how late or early this one started.
+
+    This is the behaviour before revision 2, which uses `expect_followers` instead.
+
+    Returns:
+        The later shards whose holders must be notified.
+    """
+    late_ns = now - job.watches[number].begins_at
+    if abs(late_ns) < SHIFT_MIN_NS:
+        return []
+    followers = [i for i in job.gangs[number] if i > number and job.watches[i].awaiting_input]
+    for follower in followers:
+        job.watches[follower].begins_at += late_ns
+    return [i for i in followers if job.shards[i].phase is Phase.HELD]
+
+
+def expect_followers(job: ActiveJob, number: int, now: Instant) -> list[int]:
+    """Update the expected starts of later pipeline shards, now that this shard has its inputs.
+
+    Each is set to the earliest possible time, because a slot that is reserved too late would be
+    given to other work.
+
+    Returns:
+        The later shards whose holders must be notified.
+    """
+    to_notify = []
+    at = now
+    for before, follower in pairwise(i for i in job.gangs[number] if i >= number):
+        watch = job.watches[follower]
+        at = at + job.watches[before].work_ns
+        if watch.awaiting_input and abs(at - watch.begins_at) >= SHIFT_MIN_NS:
+            watch.begins_at = at
+            to_notify += [follower] if job.shards[follower].phase is Phase.HELD else []
+    return to_notify
+
+
+# --- deliveries -----------------------------------------------------------------------------------
+
+
+def releasable_rows(job: ActiveJob, shard: int) -> list[int]:
+    """Return the rows that are no longer needed once this shard's output is delivered.
+
+    They are the shard's own row and copies and, transitively, those of every shard whose output has
+    no undelivered consumer left.
+    """
+    done = {shard: None}
+    queue = [shard]
+    while queue:
+        for producer in job.row.spec.shards[queue.pop()].takes:
+            if producer in done or job.shards[producer].phase is Phase.DELIVERED:
+                continue
+            if all(_is_done(job, consumer, done) for consumer in job.consumers[producer]):
+                done[producer] = None
+                queue.append(producer)
+    return [number for over in done for number in job.copies[over]]
+
+
+def is_last(job: ActiveJob, shard: int) -> bool:
+    """Return whether delivering this shard's output completes the job."""
+    return job.count[Phase.DELIVERED] + len(releasable_rows(job, shard)) == len(job.shards)
+
+
+def _is_done(job: ActiveJob, shard: int, done: Container[int]) -> bool:
+    return shard in done or job.shards[shard].phase is Phase.DELIVERED

@@ -1,0 +1,227 @@
+"""Work stealing, in which an idle node asks a node with a long queue for one of its shards.
+
+The busy node (the victim) only proposes the move. The shard's coordinator makes the decision,
+because only the coordinator grants leases.
+
+A node asks at once when it finishes a shard. It also asks whenever it has a free slot and knows of
+a queue, however that came about: it joined, restarted, ended a drain or an outage, regained power,
+or received the beacon late. Those requests back off exponentially. A mesh without queues sends no
+request and sets no timer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from meshd.core import Effect
+from meshd.routing.outages import Outages
+from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.shard_runner import Lease, ShardRunner
+from meshd.scheduler.placement.messenger import JobMessenger
+from meshd.scheduler.placement.node_loads import LoadTable
+from protocols.job import Steal, Yield
+from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
+
+VICTIMS_MAX = 40
+"""Number of nearest nodes whose queues an idle node compares when it looks for work to steal."""
+
+WAIT_MIN_NS = 250 * MILLISECOND
+"""Minimum queue wait, on top of the round-trip time, that makes a node worth stealing from.
+
+A shorter queue would have drained by the time that the stolen shard arrived.
+"""
+
+SEARCH_GAP_NS = SECOND
+"""Time for which a slot stays free before its node searches for a queue, and between searches.
+
+It leaves time for an offer that is already on its way.
+"""
+
+BACKOFF_MAX_NS = 16 * SECOND
+"""Upper bound of the exponential backoff between requests to a node that gives up no shard."""
+
+REQUESTS_MAX = 16
+"""Maximum number of shards that a node with many free slots requests in one search."""
+
+REPROPOSE_NS = 4 * SECOND
+"""Time after which a victim may propose a shard again that its coordinator has not moved."""
+
+
+class _Backoff(NamedTuple):
+    """The time at which a node's queue is next considered, and the delay that led to that time."""
+
+    until: Instant
+    delay_ns: Duration
+
+
+class WorkStealing:
+    """Implements both sides of work stealing: asking for a shard, and offering to give one up."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        loads: LoadTable,
+        runner: ShardRunner,
+        pace: int = 1,
+        outages: Outages | None = None,
+    ) -> None:
+        self._me = me
+        self._loads = loads
+        self._runner = runner
+        self._pace = pace
+        self._outages = outages or Outages(me)
+        self._messenger = JobMessenger(me, "t", pace)
+        self._free = 0
+        """Number of free slots at the last review, or 0 if no queue was known then."""
+        self._queues_begun = 0
+        """The value of `LoadTable.queues_begun` at the last review."""
+        self._backoffs: dict[NodeId, _Backoff] = {}
+        self._search_at: Instant | None = None
+
+    def next_deadline(self) -> Instant | None:
+        return self._search_at
+
+    # --- the idle node --------------------------------------------------------------------------
+
+    def maybe_steal(self, now: Instant) -> list[Effect]:
+        """Ask the best victim for a shard if this node has a free slot and nothing queued."""
+        if self._runner.schedule.waiting or not self._free_slots(now):
+            return []
+        victim = choose_victim(self._nearest_queues(now))
+        return [] if victim is None else [self._request(victim, now)]
+
+    def review(self, now: Instant) -> list[Effect]:
+        """Schedule or run a search for work if a slot is free and another node has a queue.
+
+        Call this after every event. The backoff starts anew when the number of free slots changes.
+        """
+        free = self._free_slots(now) if self._loads.queues else 0
+        has_changed = free != self._free
+        has_new_queue = self._loads.queues_begun != self._queues_begun
+        self._free = free
+        self._queues_begun = self._loads.queues_begun
+        if has_changed:
+            self._backoffs.clear()
+        if not free:
+            self._search_at = None
+        elif self._search_at is not None and self._search_at <= now:
+            return self._search(now)
+        elif has_changed or has_new_queue:
+            soon = now + SEARCH_GAP_NS * self._pace
+            self._search_at = min(soon, self._search_at or soon)
+        return []
+
+    def _free_slots(self, now: Instant) -> int:
+        """Return the number of slots in which another node's shard could start at once."""
+        runner = self._runner
+        schedule = runner.schedule
+        free = schedule.slots - schedule.running - schedule.waiting
+        if free <= 0 or not runner.policy.remote:
+            return 0
+        load = runner.current_load(now)
+        lacks_power = load.power is not None and load.power.begins_at > now
+        is_out = self._outages.obstacle(self._me, now, 0) is not None
+        return 0 if not load.slots or lacks_power or is_out else free
+
+    def _search(self, now: Instant) -> list[Effect]:
+        """Ask the best victim that is not backed off, and schedule the next search.
+
+        The victim is backed off, and so is every queue that is not worth a request, because a
+        route to it may appear later. The other queues get their turn in the next searches.
+        """
+        self._loads.expire_queues(now)
+        queues = self._loads.queues
+        backoffs = self._backoffs = {n: b for n, b in self._backoffs.items() if n in queues}
+        due = {node for node in queues if node not in backoffs or backoffs[node].until <= now}
+        nearest = self._nearest_queues(now) if due else []
+        worthwhile = [queue for queue in nearest if queue[0] in due and choose_victim([queue])]
+        victim = choose_victim(worthwhile)
+        requests: list[Effect] = []
+        if victim is not None:
+            count = 1 if victim in backoffs else min(self._free, queues[victim][0], REQUESTS_MAX)
+            requests = [self._request(victim, now) for _ in range(count)]
+            self._back_off(victim, now + 4 * self._loads.trip_ns(victim, now))
+        for node in sorted(due.difference(queue[0] for queue in worthwhile)):
+            self._back_off(node, now)
+        times = [backoffs[node].until if node in backoffs else now for node in queues]
+        self._search_at = max(min(times), now + SEARCH_GAP_NS * self._pace) if times else None
+        return requests
+
+    def _back_off(self, node: NodeId, start: Instant) -> None:
+        before = self._backoffs.get(node)
+        delay_ns = min(BACKOFF_MAX_NS, 2 * before.delay_ns) if before else SEARCH_GAP_NS
+        self._backoffs[node] = _Backoff(start + delay_ns * self._pace, delay_ns)
+
+    def _nearest_queues(self, now: Instant) -> list[tuple[NodeId, Duration, Duration]]:
+        """Return the (node, queue wait, one-way delay) of the nearest possible victims."""
+        workers = [
+            (candidate.node, candidate.wait_ns, candidate.to_ns)
+            for kind in self._runner.policy.kinds
+            for candidate in self._loads.candidates(kind, self._me, now, VICTIMS_MAX)
+            if candidate.node != self._me
+        ]
+        return [*workers, *self._loads.private_queues(VICTIMS_MAX, now)]
+
+    def _request(self, victim: NodeId, now: Instant) -> Effect:
+        steal = Steal(self._runner.policy.kinds, self._runner.schedule.speed)
+        return self._messenger.send(victim, steal, now)
+
+    # --- the busy node --------------------------------------------------------------------------
+
+    def on_steal(self, thief: NodeId, steal: Steal, now: Instant) -> list[Effect]:
+        """Ask a coordinator to move the queued shard that would gain most on `thief`, if any.
+
+        A shard is proposed again only if no other is left. Its coordinator may have ignored the
+        first proposal because it had not yet heard of a node that had just joined.
+        """
+        away_ns = 4 * self._loads.trip_ns(thief, now)
+        held = self._runner.held
+        schedule = self._runner.schedule
+
+        def is_runnable(lease: Lease) -> bool:
+            return held[lease].offer.kind in steal.kinds
+
+        lease = schedule.stealable(steal.speed, away_ns, now, is_runnable)
+        if lease is None and schedule.withdraw_proposals(now - REPROPOSE_NS * self._pace):
+            lease = schedule.stealable(steal.speed, away_ns, now, is_runnable)
+        if lease is None:
+            return []
+        return [self._messenger.send(held[lease].scheduler, Yield(*lease, thief), now)]
+
+
+def may_move(job: ActiveJob, number: int, thief: NodeId, now: Instant) -> bool:
+    """Return whether a coordinator may move row `number` of a job to the node that asked for work.
+
+    A shard stays if its node was chosen for a region, for sunlight or to spread the job. It never
+    moves to a node that has failed it or holds a verification copy. A node that only declined it,
+    for example during a drain, may take it once the time that it gave has passed.
+    """
+    placement = job.row.spec.placement
+    if placement.region is not None or placement.sunlit or placement.spread:
+        return False
+    if any(job.shards[copy].holder == thief for copy in job.copies[job.shard_of(number)]):
+        return False
+    watch = job.watches[number]
+    if thief not in watch.declined:
+        return True
+    outcome = watch.reasons.get(thief, "").partition(":")[0]
+    return outcome in ("declined", "accepted, then returned") and watch.declined[thief] <= now
+
+
+def choose_victim(queues: Iterable[tuple[NodeId, Duration, Duration]]) -> NodeId | None:
+    """Return the node whose queue wait most exceeds its round-trip time.
+
+    Args:
+        queues: The (node, queue wait from its beacon, one-way delay) of each candidate.
+
+    Returns:
+        The node, or None if no candidate's gain is more than `WAIT_MIN_NS`.
+    """
+    best = None
+    gain_ns = WAIT_MIN_NS
+    for node, wait_ns, to_ns in queues:
+        if wait_ns - 2 * to_ns > gain_ns:
+            best = node
+            gain_ns = wait_ns - 2 * to_ns
+    return best

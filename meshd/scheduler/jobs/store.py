@@ -1,0 +1,123 @@
+"""The table of jobs that this node coordinates, held in memory and persisted as rows."""
+
+from __future__ import annotations
+
+import msgspec
+
+from meshd.core import Effect, Persist
+from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.states import (
+    JOB_ROW,
+    SHARD_ROW,
+    JobRow,
+    Phase,
+    ShardRow,
+    job_rows,
+    shard_rows,
+)
+from protocols.appended import shortened
+from protocols.types import Instant, JobId, NodeId
+
+ENDED_MAX = 1_024
+"""Maximum number of ended jobs kept for status queries. The oldest is evicted first."""
+
+
+class JobStore:
+    """Holds the jobs that this node coordinates, and builds the effects that persist them.
+
+    There is one stored row per job and one per shard. A change is durable only once the `Persist`
+    effect returned for it has been written.
+    """
+
+    def __init__(self, me: NodeId) -> None:
+        self._me = me
+        self.jobs: dict[JobId, ActiveJob] = {}
+        self.running: dict[JobId, ActiveJob] = {}
+
+    def add(self, name: JobId, row: JobRow, shards: list[ShardRow] | None = None) -> ActiveJob:
+        """Register a job and return it. Without `shards`, all of its shards start out waiting."""
+        fresh = [ShardRow()] * (len(row.spec.shards) + len(row.copies))
+        job = ActiveJob.of(name, row, self._me, fresh if shards is None else shards)
+        self.jobs[name] = job
+        if job.running:
+            self.running[name] = job
+        return job
+
+    def end(self, job: ActiveJob, row: JobRow) -> Persist:
+        """Mark a job as ended with its final `row`, and return the effect that persists the row."""
+        job.row = row
+        self.running.pop(job.name, None)
+        return self.keep_job(job)
+
+    def drop(self, job: ActiveJob) -> list[Effect]:
+        """Remove a job from memory, and return the effects that delete its stored rows."""
+        del self.jobs[job.name]
+        self.running.pop(job.name, None)
+        keys = [shard_key(job.name, index) for index in range(len(job.shards))]
+        return [Persist(key, None) for key in (JOB_ROW + job.name, *keys)]
+
+    def restore(self, rows: tuple[tuple[str, bytes], ...]) -> list[ActiveJob]:
+        """Rebuild all jobs from the stored rows after a restart, and return them.
+
+        A shard that was in progress goes back to waiting and keeps its epoch. A finished shard
+        whose output feeds other shards keeps its holder: either that node still has the output, or
+        its lease will expire.
+        """
+        known = {key: shard_rows.decode(v) for key, v in rows if key.startswith(SHARD_ROW)}
+        for key, value in rows:
+            if not key.startswith(JOB_ROW):
+                continue
+            name = JobId(key[len(JOB_ROW) :])
+            row = job_rows.decode(value)
+            producers = {index for shard in row.spec.shards for index in shard.takes}
+            runs = (*range(len(row.spec.shards)), *row.copies)
+            shards = [
+                _restored(known.get(shard_key(name, number), ShardRow()), shard in producers)
+                for number, shard in enumerate(runs)
+            ]
+            self.add(name, row, shards)
+        return list(self.jobs.values())
+
+    def forget_oldest(self) -> list[Effect]:
+        """Evict the job that ended first, if `ENDED_MAX` ended jobs are stored.
+
+        The jobs of executors' workers go before all others: they are many, and have no results.
+        """
+        if len(self.jobs) - len(self.running) < ENDED_MAX:
+            return []
+        ended = (job for job in self.jobs.values() if not job.running)
+        return self.drop(
+            min(ended, key=lambda job: (not job.row.spec.piped, job.row.ended_at, job.name))
+        )
+
+    def next_deadline(self) -> Instant | None:
+        return min((job.next_deadline() for job in self.running.values()), default=None)
+
+    def keep_job(self, job: ActiveJob) -> Persist:
+        """Return the effect that persists a job's current job row."""
+        return Persist(JOB_ROW + job.name, msgspec.msgpack.encode(shortened(job.row)))
+
+    def keep_shard(self, job: ActiveJob, shard: int) -> Persist:
+        """Return the effect that persists the current row of one shard."""
+        data = msgspec.msgpack.encode(shortened(job.shards[shard]))
+        return Persist(shard_key(job.name, shard), data)
+
+
+def _restored(row: ShardRow, is_consumed: bool) -> ShardRow:
+    """Reset a row to waiting, unless it is delivered or has an output for other shards."""
+    if row.phase is Phase.DELIVERED or (row.phase is Phase.FINISHED and is_consumed):
+        return row
+    return msgspec.structs.replace(row, phase=Phase.WAITING, holder=None)
+
+
+def shard_key(name: JobId, shard: int) -> str:
+    """Return the storage key of a shard's row."""
+    return f"{SHARD_ROW}{name}/{shard}"
+
+
+def persist_first(effects: list[Effect]) -> list[Effect]:
+    """Move all `Persist` effects to the front, keeping the order otherwise.
+
+    The rows are then written in one commit, and no message is sent before they are on disk.
+    """
+    return sorted(effects, key=lambda effect: not isinstance(effect, Persist))

@@ -1,0 +1,226 @@
+"""The entry point to placement: `ResourceBroker` turns placement requests into node choices."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from random import Random
+
+from meshd.core import Effect
+from meshd.scheduler.placement.auction import Auction, Auctioneer
+from meshd.scheduler.placement.candidates import CandidateCache, with_energy_cost
+from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.estimates import RuntimeEstimates, claimed_ns
+from meshd.scheduler.placement.explain import RankedCandidate, rank_candidates
+from meshd.scheduler.placement.messenger import JobMessenger
+from meshd.scheduler.placement.node_loads import LoadTable
+from meshd.scheduler.placement.own_rule import OwnPlacement, PlacementShard
+from meshd.scheduler.placement.request import USUAL, Lot, PlacementRequest
+from meshd.scheduler.placement.transfer_cost import TransferCosts
+from protocols.features import features_of
+from protocols.job import Bid
+from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec, StageSpec
+from protocols.types import SECOND, Duration, Instant, JobId, NodeId
+
+NODES_MAX = 1 << 20
+"""Candidate limit for jobs with constraints or required features.
+
+It is effectively unlimited, because the only eligible nodes may be far away.
+"""
+
+EXPLANATIONS_MAX = 4_096
+"""Maximum number of shard placements kept for `meshd job explain`. The oldest is evicted first."""
+
+
+@dataclass(frozen=True, slots=True)
+class ShardPlacement:
+    """The placement decision for one shard."""
+
+    job: JobId
+    shard: int
+    lot: Lot
+    node: NodeId | None
+    """The node to offer the shard to, or None if no node can take it now."""
+    begins_at: Instant
+    """Time at which the shard's inputs are expected to exist.
+
+    In a pipeline this is the end of the previous stage. Otherwise it is the time of the decision.
+    """
+
+
+class ResourceBroker:
+    """Finds nodes for shards by auctioning them among the reachable, eligible nodes.
+
+    Call `request`, pass on bids and timer expiries through `on_bid` and `wake`, and collect the
+    decisions with `take_placements`. The broker also learns how long each type of work takes.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        loads: LoadTable,
+        constraints: PlacementConstraints,
+        transfer_costs: TransferCosts,
+        rng: Random,
+        pace: int = 1,
+        rule: OwnPlacement | None = None,
+    ) -> None:
+        self.rule = rule
+        """The user's placement rule, which places every shard that is not in a pipeline."""
+        self._loads = loads
+        self.transfer_costs = transfer_costs
+        self._constraints = constraints
+        self._messenger = JobMessenger(me, "m", pace)
+        self._auctioneer = Auctioneer(rng, pace)
+        self._estimates = RuntimeEstimates()
+        self._candidates = CandidateCache()
+        self._explanations: dict[tuple[JobId, int], tuple[Auction, int]] = {}
+        """The auction that placed each (job, shard), and the shard's lot index in that auction."""
+
+    @property
+    def auctions(self) -> int:
+        """The number of auctions that are waiting for bids."""
+        return len(self._auctioneer)
+
+    @property
+    def explanations(self) -> int:
+        """The number of shard placements that `explain` can still report on."""
+        return len(self._explanations)
+
+    def next_deadline(self) -> Instant | None:
+        return self._auctioneer.next_deadline()
+
+    def request(self, request: PlacementRequest, now: Instant) -> list[Effect]:
+        """Start placing the requested shards, and return the effects that send the probes.
+
+        The decisions appear in `take_placements`: immediately if no node is probed, otherwise as
+        the bids arrive.
+
+        Raises:
+            InputError: "bad-function" if the user's placement rule fails.
+        """
+        work_ns = self.expect(request.work, request.heaviest)
+        is_free = request.spec.placement == PlacementSpec() and not features_of(request.spec)
+        count = None if is_free else NODES_MAX
+        candidates = self._loads.candidates(request.work.kind, request.sink, now, count)
+        groups = self._constraints.eligible_groups(request, candidates, now)
+        placed = {shard for shards, _ in groups for shard in shards}
+        nowhere = tuple(shard for shard in request.shards if shard not in placed)
+        effects: list[Effect] = []
+        for shards, eligible in [*groups, *([(nowhere, [])] if nowhere else [])]:
+            part = request if shards == request.shards else replace(request, shards=shards)
+            lots = self._lots(part)
+            table = with_energy_cost(self._candidates.table_of(eligible), work_ns, now)
+            has_inputs = any(lot.size_bytes for lot in lots)
+            if has_inputs:
+                table = self.transfer_costs.with_link_costs(table, now)
+            if request.gangs:
+                table = table._replace(between_ns=self._loads.delay_between(table, now))
+            elif self.rule is not None:
+                described = [
+                    PlacementShard(request.spec.name, shard, lot.work_ns, lot.size_bytes)
+                    for shard, lot in zip(shards, lots, strict=True)
+                ]
+                choose = self.rule.chooser(described, eligible, table, now)
+                self._auctioneer.assign_by(choose, part, lots, table, now)
+                continue
+            kind = request.work.kind
+            priority = request.spec.priority
+            for node, probe in self._auctioneer.open(part, lots, table, now, kind, priority):
+                haul_bytes = 0 if has_inputs else None
+                effects.append(self._messenger.send(node, probe, now, haul_bytes))
+        return effects
+
+    def on_bid(self, source: NodeId, bid: Bid, now: Instant) -> None:
+        self._loads.on_bid(source, bid, now)
+        self._auctioneer.on_bid(source, bid, now)
+
+    def wake(self, now: Instant) -> None:
+        self._auctioneer.wake(now)
+
+    def take_placements(self, now: Instant) -> list[ShardPlacement]:
+        """Return and clear the placement decisions made since the last call."""
+        return [
+            placement
+            for auction in self._auctioneer.take_results()
+            for placement in self._placements(auction, now)
+        ]
+
+    def _placements(self, auction: Auction, now: Instant) -> list[ShardPlacement]:
+        request: PlacementRequest = auction.subject
+        placements = []
+        for index, node in auction.nodes.items():
+            shard = request.shards[index]
+            lot = auction.lots[index]
+            self._explanations.pop((request.job, shard), None)
+            self._explanations[request.job, shard] = (auction, index)
+            if len(self._explanations) > EXPLANATIONS_MAX:
+                del self._explanations[next(iter(self._explanations))]
+            follows = index > 0 and auction.lots[index - 1].gang == lot.gang is not None
+            begins_at = auction.ends_at.get(index - 1, now) if follows else now
+            placements.append(ShardPlacement(request.job, shard, lot, node, begins_at))
+        return placements
+
+    def explain(self, job: JobId, shard: int) -> tuple[Instant, list[RankedCandidate]] | None:
+        """Return the time of a shard's latest placement and the ranking of its candidates.
+
+        Return None if the shard was never placed here or its record has been evicted.
+        """
+        explanation = self._explanations.get((job, shard))
+        if explanation is None:
+            return None
+        auction, lot = explanation
+        return auction.decided_at, rank_candidates(auction, lot)
+
+    # --- run times and sizes of shards ----------------------------------------------------------
+
+    def _lots(self, request: PlacementRequest) -> list[Lot]:
+        """Return an auction lot for each requested shard.
+
+        All shards run the request's work, except pipeline stages, which each have their own model.
+        """
+        lots = []
+        for shard in request.shards:
+            gang = request.gangs.get(shard)
+            spec = request.spec
+            work = request.work if gang is None else spec.work(spec.shards[shard])
+            own = request.own.get(shard, USUAL)
+            refused = request.declined.get(shard, ())
+            lots.append(self.lot(work, own, refused, gang))
+        return lots
+
+    def lot(
+        self,
+        work: JobSpec | StageSpec,
+        own: ShardSpec,
+        refused: tuple[NodeId, ...] = (),
+        gang: int | None = None,
+    ) -> Lot:
+        """Describe a shard for an auction: its expected run time and its input and output sizes.
+
+        Args:
+            work: The job or stage that the shard runs.
+            own: The shard's own input and weight.
+            refused: Nodes that must not get the shard.
+            gang: The first shard of the shard's pipeline, or None if it is not in a pipeline.
+        """
+        blobs = (work.model, *(file.cid for file in work.files), own.input)
+        size_bytes = self.transfer_costs.size_bytes(blobs)
+        return Lot(self.expect(work, own), refused, size_bytes, gang, work.output_bytes)
+
+    def expect(self, work: JobSpec | StageSpec, own: ShardSpec) -> Duration:
+        """Return the expected run time of shard `own` of `work` on a node of speed 1."""
+        return self._estimates.expect(_sort(work), claimed_ns(work, own))
+
+    def learn(self, spec: JobSpec, own: ShardSpec, took_ns: Duration) -> None:
+        """Update the run time estimates with a finished shard's time, normalized to speed 1."""
+        work = spec.work(own)
+        longest_ns = round(work.limits.wall_s * SECOND)
+        self._estimates.learn(_sort(work), claimed_ns(work, own), min(took_ns, longest_ns))
+
+
+def _sort(work: JobSpec | StageSpec) -> tuple[str, str]:
+    """Return the key under which run times are learned: the kind and the model.
+
+    Commands have no model, so the name of the job or stage is used instead.
+    """
+    return work.kind, work.model or work.name

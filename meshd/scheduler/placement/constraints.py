@@ -1,0 +1,325 @@
+"""Placement constraints: which nodes a job may run on, and why the others are ruled out.
+
+`PlacementConstraints` checks what nodes publish about themselves (features, labels and
+certificates). For region and sunlight constraints it uses the orbits in the contact plan, or those
+of the lattice (`lattice_regions`).
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache
+from typing import TypeAlias
+
+from meshd.orbits.contacts.coverage import CoverageTimes, coverage_of, orbital_planes
+from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.sky.timescale import format_time
+from meshd.routing.router import Router
+from meshd.scheduler.placement.candidates import Candidate
+from meshd.scheduler.placement.lattice_regions import lattice_of, position_reason
+from meshd.scheduler.placement.request import PlacementRequest
+from meshd.scheduler.power.sunlight import light_again, sunlight
+from protocols.certificate import SignedCertificate, decode_certificate
+from protocols.errors import ProtocolError
+from protocols.features import ACCELERATOR, PYTHON, features_of, unsupported
+from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, PlacementSpec
+from protocols.platforms import best_platform, platform_in, pythons_in
+from protocols.types import Duration, Instant, NodeId
+
+CERTIFICATES_MAX = 16_384
+"""Size of the LRU cache that maps a node's certificate to the operator named in it."""
+
+Check: TypeAlias = Callable[[NodeId, Instant, Instant], str]
+"""A function that tests one constraint for a node and the start and end times of a run.
+
+It returns the reason why the shard may not run there, or "" if it may.
+"""
+
+EligibleGroup: TypeAlias = tuple[tuple[int, ...], list[Candidate]]
+"""A set of shard numbers and the nodes on which they may run, nearest first."""
+
+
+class PlacementConstraints:
+    """Filters candidate nodes by a job's placement constraints.
+
+    A node must satisfy the constraints for the whole run of a shard, from start to end. Nothing is
+    known beyond the end of the contact plan, so that part of a run is assumed to satisfy them.
+    """
+
+    def __init__(self, router: Router) -> None:
+        self._router = router
+
+    def eligible_groups(
+        self, request: PlacementRequest, candidates: list[Candidate], now: Instant
+    ) -> list[EligibleGroup]:
+        """Group the requested shards by the candidates on which they may run.
+
+        Without a `spread` constraint there is one group. With it, each shard goes to the orbital
+        plane or operator that has the fewest shards of the job so far, and ties go to the one that
+        can start first. A shard that all of those have declined is left out.
+        """
+        nodes = self._few_nodes(request.spec.placement)
+        if nodes is not None:
+            candidates = [candidate for candidate in candidates if candidate.node in nodes]
+        refused = self.reasons(request, candidates, now)
+        if refused:
+            candidates = [candidate for candidate in candidates if candidate.node not in refused]
+        if not request.spec.placement.spread:
+            return [(request.shards, candidates)]
+        return self._spread(request, candidates)
+
+    def _spread(
+        self, request: PlacementRequest, candidates: list[Candidate]
+    ) -> list[EligibleGroup]:
+        groups: dict[object, list[Candidate]] = {}
+        for candidate in sorted(candidates, key=lambda c: (_begin_ns(c), c.node)):
+            groups.setdefault(self._group(request, candidate.node), []).append(candidate)
+        used = Counter(self._group(request, node) for node in request.busy_nodes)
+        queue = [(used[group], place, group) for place, group in enumerate(groups)]
+        heapq.heapify(queue)
+        shards_of: dict[object, list[int]] = {}
+        for shard in request.shards:
+            declined = set(request.declined.get(shard, ()))
+            passed = []
+            while queue and declined.issuperset(c.node for c in groups[queue[0][2]]):
+                passed.append(heapq.heappop(queue))
+            if queue:
+                count, place, group = queue[0]
+                heapq.heapreplace(queue, (count + 1, place, group))
+                shards_of.setdefault(group, []).append(shard)
+            for entry in passed:
+                heapq.heappush(queue, entry)
+        return [
+            (tuple(shards), sorted(groups[group], key=lambda c: c.to_ns))
+            for group, shards in shards_of.items()
+        ]
+
+    def reasons(
+        self, request: PlacementRequest, candidates: Sequence[Candidate], now: Instant
+    ) -> dict[NodeId, str]:
+        """Return a human-readable reason for each candidate that violates the job's constraints.
+
+        Eligible candidates are omitted.
+        """
+        spec = request.spec
+        checks = [*self._fixed_checks(spec), *self._position_checks(spec.placement, now)]
+        checks += [self._outage] if self._router.outages.schedules else []
+        reasons: dict[NodeId, str] = {}
+        for candidate in candidates if checks else ():
+            start = now + _begin_ns(candidate)
+            end = start + round(request.claimed_ns / candidate.speed)
+            if reason := _first_reason(checks, candidate.node, start, end):
+                reasons[candidate.node] = reason
+        return reasons
+
+    def permanent_reasons(self, spec: JobSpec, nodes: Sequence[NodeId]) -> dict[NodeId, str]:
+        """Return a reason for each node that violates a constraint unrelated to its position."""
+        checks = list(self._fixed_checks(spec))
+        reasons = {node: _first_reason(checks, node, 0, 0) for node in nodes}
+        return {node: reason for node, reason in reasons.items() if reason}
+
+    def _few_nodes(self, spec: PlacementSpec) -> frozenset[NodeId | None] | None:
+        """Return the only nodes that can satisfy `nodes` or `region`, or None if any node might."""
+        plan = self._router.plan
+        if spec.nodes:
+            return frozenset(spec.nodes)
+        if spec.region is None or plan is None or plan.trajectory is None:
+            return None
+        return frozenset(map(self._router.node_at, coverage_of(plan, spec.region).by_site))
+
+    def _group(self, request: PlacementRequest, node: NodeId) -> object:
+        """Return the node's orbital plane or operator for `spread`, or the node if it has none."""
+        if request.spec.placement.spread == "operators":
+            return self._operator_of(node) or node
+        return plane_of(self._router, node)
+
+    def _operator_of(self, node: NodeId) -> NodeId | None:
+        """Return the operator named in the node's certificate, or None without a readable one.
+
+        The signature is not checked here. A mesh with trusted operators has already verified it.
+        """
+        member = self._router.members.get(node)
+        certificate = member.presence.certificate if member else None
+        return None if certificate is None else _operator_in(certificate)
+
+    # --- checks ---------------------------------------------------------------------------------
+
+    def _fixed_checks(self, job: JobSpec) -> Iterator[Check]:
+        """Yield the job's checks on features, accelerator, node id, labels and operator."""
+        spec = job.placement
+        if self._router.required_features:
+            yield self._encryption
+        if features := features_of(job):
+            yield self._features(features)
+        if job.accelerator and job.accelerator not in (CPU, ANY_ACCELERATOR):
+            yield self._accelerator(job.accelerator)
+        if job.python:
+            yield self._python(job.python)
+        if job.environments:
+            yield self._platform(tuple(job.environments))
+        if spec.nodes:
+            named = frozenset(spec.nodes)
+            yield lambda node, start, end: "" if node in named else "it is not in placement.nodes"
+        if spec.labels:
+            yield self._labels(frozenset(spec.labels))
+        if spec.operator:
+            yield self._operator(spec.operator)
+
+    def _position_checks(self, spec: PlacementSpec, now: Instant) -> Iterator[Check]:
+        """Yield the job's checks that depend on a node's position: region and sunlight."""
+        if spec.region is None and not spec.sunlit:
+            return
+        if lattice_of(self._router) is not None:
+            yield lambda node, start, end: position_reason(self._router, spec, node, now, end)
+            return
+        plan = self._router.plan
+        if plan is None or plan.trajectory is None:
+            yield lambda node, start, end: "its position is unknown: no orbits are loaded"
+            return
+        if spec.region is not None:
+            yield self._over(plan, coverage_of(plan, spec.region))
+        if spec.sunlit:
+            yield self._sunlit(plan)
+
+    def _outage(self, node: NodeId, start: Instant, end: Instant) -> str:
+        """Check that a run would not meet a planned outage of its node."""
+        outage = self._router.outages.obstacle(node, start, end - start)
+        if outage is None:
+            return ""
+        period = f"from {format_time(outage.begin)} until {format_time(outage.finish)}"
+        return f"it has a planned outage {period}"
+
+    def _encryption(self, node: NodeId, start: Instant, end: Instant) -> str:
+        is_refused = missing_features(self._router, node, frozenset())
+        return "its release of meshd cannot encrypt, which this node requires" if is_refused else ""
+
+    def _features(self, wanted: frozenset[str]) -> Check:
+        def check(node: NodeId, start: Instant, end: Instant) -> str:
+            missing = ", ".join(sorted(missing_features(self._router, node, wanted)))
+            return f"its release of meshd lacks {missing}" if missing else ""
+
+        return check
+
+    def _accelerator(self, name: str) -> Check:
+        wanted = frozenset([ACCELERATOR + name])
+        reason = f"it has no accelerator {name!r}"
+        return lambda node, start, end: (
+            reason if missing_features(self._router, node, wanted) else ""
+        )
+
+    def _python(self, version: str) -> Check:
+        def check(node: NodeId, start: Instant, end: Instant) -> str:
+            member = self._router.members.get(node)
+            features = member.presence.features if member else ()
+            if PYTHON + version in features:
+                return ""
+            offered = ", ".join(pythons_in(features)) or "none"
+            return f"it has no Python {version}; it offers {offered}, and `--python PATH` adds one"
+
+        return check
+
+    def _platform(self, platforms: tuple[str, ...]) -> Check:
+        def check(node: NodeId, start: Instant, end: Instant) -> str:
+            member = self._router.members.get(node)
+            own = platform_in(member.presence.features if member else ())
+            is_served = best_platform(platforms, own) is not None
+            return "" if is_served else f"the job has no wheels for its platform {own!r}"
+
+        return check
+
+    def _labels(self, wanted: frozenset[str]) -> Check:
+        def check(node: NodeId, start: Instant, end: Instant) -> str:
+            member = self._router.members.get(node)
+            labels = member.presence.labels if member else ()
+            if wanted.issubset(labels):
+                return ""
+            return f"it is not labelled {', '.join(sorted(wanted.difference(labels)))}"
+
+        return check
+
+    def _operator(self, wanted: str) -> Check:
+        def check(node: NodeId, start: Instant, end: Instant) -> str:
+            operator = self._operator_of(node)
+            if operator is None:
+                return "it has no operator certificate"
+            return "" if operator == wanted else f"its operator is {operator}"
+
+        return check
+
+    def _sunlit(self, plan: ContactPlan) -> Check:
+        """Return a check that a node is in full sunlight for the whole run."""
+        vertex = self._router.table_request().vertex
+
+        def check(node: NodeId, start: Instant, end: Instant) -> str:
+            site = vertex.get(node, plan.n_sites)
+            if site >= plan.n_sites:
+                return "it has no orbit, so it is unknown when it is in sunlight"
+            light = sunlight(plan, site)
+            if light.share(start) < 1:
+                sunrise = light_again(light, start)
+                return "it is in the dark" + (f" until {format_time(sunrise)}" if sunrise else "")
+            change = light.next_change(start)
+            if change is None or change >= end:
+                return ""
+            return f"it is in sunlight only until {format_time(change)}, before the shard would end"
+
+        return check
+
+    def _over(self, plan: ContactPlan, times: CoverageTimes) -> Check:
+        """Return a check that a node is over the region for the whole run."""
+        vertex = self._router.table_request().vertex  # a node with an orbit has its site as vertex
+
+        def check(node: NodeId, start: Instant, end: Instant) -> str:
+            site = vertex.get(node, plan.n_sites)
+            if site >= plan.n_sites:
+                return "it has no orbit, so it is unknown when it is over the region"
+            until = times.until(site, min(start, times.end - 1))
+            if until is None:
+                comes = times.after(site, start)
+                before = f" before {format_time(comes)}" if comes else ""
+                return f"it is not over the region{before}"
+            if until >= min(end, times.end):
+                return ""
+            return (
+                f"it is over the region only until {format_time(until)}, before the shard would end"
+            )
+
+        return check
+
+
+def missing_features(router: Router, node: NodeId, wanted: frozenset[str]) -> frozenset[str]:
+    """Return the features in `wanted` that the node does not advertise (all, if it is unknown).
+
+    The features that this node requires of every other are always wanted.
+    """
+    if router.required_features:
+        wanted |= router.required_features
+    member = router.members.get(node) if wanted else None
+    return unsupported(wanted, member.presence.features) if member else wanted
+
+
+def plane_of(router: Router, node: NodeId) -> NodeId | int:
+    """Return the node's orbital plane, or its id if it is on the ground or has no known plane."""
+    plan = router.plan
+    site = router.site(node)
+    plane = -1 if plan is None or site is None else orbital_planes(plan)[site]
+    return node if plane < 0 else plane
+
+
+def _first_reason(checks: Sequence[Check], node: NodeId, start: Instant, end: Instant) -> str:
+    return next((reason for check in checks if (reason := check(node, start, end))), "")
+
+
+def _begin_ns(candidate: Candidate) -> Duration:
+    """Return the time until a shard could start on the candidate."""
+    return max(3 * candidate.to_ns, candidate.wait_ns)
+
+
+@lru_cache(CERTIFICATES_MAX)
+def _operator_in(certificate: SignedCertificate) -> NodeId | None:
+    try:
+        return NodeId(decode_certificate(certificate).operator)
+    except ProtocolError:  # an open mesh does not check certificates
+        return None

@@ -1,0 +1,88 @@
+"""Wraps job protocol messages in packets, each with a unique packet id."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+
+import protocols
+from meshd.core import Effect, PayloadOffered
+from meshd.network.blobs.disk_effects import BLOB_PORT
+from protocols.blob import Chunk
+from protocols.forward import PacketIds
+from protocols.job import JobMessage
+from protocols.priority import Priority
+from protocols.types import SECOND, Cid, Instant, NodeId
+
+JOB_PORT = "job"
+"""The mesh port to which job protocol messages are addressed."""
+
+MESSAGE_LIFETIME_NS = 30 * SECOND
+"""Time after which an undelivered job message is dropped."""
+
+PUSHED_MAX = 16
+"""Maximum number of blobs per shard or job that are pushed to a node before it requests them."""
+
+ANSWER_GAP_NS = 6 * SECOND
+"""Time for which an identical reply to the same node is suppressed."""
+
+ANSWERS_MAX = 4_096
+"""Maximum number of replies remembered to suppress duplicates. The oldest is evicted first."""
+
+
+class JobMessenger:
+    """Builds the effects that send job messages for one component of a node.
+
+    Args:
+        me: This node's id.
+        use: A short tag that keeps this component's packet ids distinct from those of others.
+        pace: Factor by which timeouts are stretched when mission time runs faster than real time.
+    """
+
+    def __init__(self, me: NodeId, use: str, pace: int = 1) -> None:
+        self._lifetime_ns = MESSAGE_LIFETIME_NS * pace
+        self._answer_gap_ns = ANSWER_GAP_NS * pace
+        self._ids = PacketIds(me, use)
+        self._answered: OrderedDict[tuple[NodeId, JobMessage], Instant] = OrderedDict()
+
+    def send(
+        self, node: NodeId, message: JobMessage, now: Instant, haul_bytes: int | None = None
+    ) -> PayloadOffered:
+        """Return the effect that sends `message` to `node`.
+
+        `haul_bytes` announces how many bytes the recipient will fetch from this node as a result,
+        so that links can account for the transfer. A value of 0 only asks for the link load.
+        """
+        return self._payload(node, JOB_PORT, protocols.JOB.encode(message), now, haul_bytes)
+
+    def push(self, node: NodeId, cid: Cid, data: bytes, now: Instant) -> PayloadOffered:
+        """Return the effect that pushes a small blob to a node that is about to need it."""
+        chunk = protocols.BLOB.encode(Chunk(cid, 0, len(data), data))
+        return self._payload(node, BLOB_PORT, chunk, now)
+
+    def answer(self, node: NodeId, message: JobMessage, now: Instant) -> list[Effect]:
+        """Reply to a retransmitted request, unless the same reply was sent within `ANSWER_GAP_NS`.
+
+        The earlier reply may still be in flight, and one reply per retransmission would swamp a
+        node that is already lagging.
+        """
+        answer = (node, message)
+        if now < self._answered.get(answer, now - self._answer_gap_ns) + self._answer_gap_ns:
+            return []
+        self._answered.pop(answer, None)
+        self._answered[answer] = now
+        if len(self._answered) > ANSWERS_MAX:
+            self._answered.popitem(last=False)
+        return [self.send(node, message, now)]
+
+    def _payload(
+        self, node: NodeId, port: str, data: bytes, now: Instant, haul_bytes: int | None = None
+    ) -> PayloadOffered:
+        return PayloadOffered(
+            packet=self._ids.next(now),
+            destination=node,
+            port=port,
+            payload=data,
+            lifetime_ns=self._lifetime_ns,
+            priority=Priority.CONTROL,
+            haul_bytes=haul_bytes,
+        )

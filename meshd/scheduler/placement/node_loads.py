@@ -1,0 +1,538 @@
+"""This node's view of every node's load: its latest beacon plus the work sent to it since.
+
+`LoadTable` lists the candidate nodes for a kind of work, nearest first, and gives the reason why
+any other node is not a candidate. It is queried for every placement, so it caches its assessment of
+each node until something changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import cache
+from itertools import islice
+from typing import NamedTuple, TypeAlias
+
+import numpy as np
+
+from meshd.core.roster import EMPTY_ROSTER, Roster
+from meshd.orbits.contacts.plan import ContactPlan
+from meshd.routing.route_cache import NOWHERE, Delays
+from meshd.routing.router import Router
+from meshd.scheduler.placement.candidates import (
+    CROWDED_NS,
+    NEVER_NS,
+    Candidate,
+    CandidateTable,
+    DelayBetween,
+    Longs,
+    utilization,
+)
+from meshd.scheduler.placement.reputation import Reputation
+from meshd.scheduler.placement.sunlight import sunlight_at_node
+from meshd.scheduler.power.sunlight import ALWAYS_SUNLIT, LAST
+from protocols.bounds import BID_SLOTS_MAX
+from protocols.job import Bid
+from protocols.record import Beacon
+from protocols.types import SECOND, Duration, Instant, NodeId
+
+QUEUE_MAX = 64
+"""Maximum number of shards that a node queues in addition to those running in its slots."""
+
+NEAREST_MAX = 168
+"""Number of nearest nodes considered for a shard, about eight hops in a grid.
+
+Placing work farther away costs more link capacity than the time saved is worth.
+"""
+
+FARTHER_MAX = 3 * NEAREST_MAX
+"""Number of nodes considered for a shard when the nearest are saturated or a link is congested."""
+
+BUSY_UTILIZATION = 0.9
+"""Slot utilization of the nearest nodes above which more distant nodes are examined too."""
+
+UTILIZATION_GAP = 0.1
+"""Amount by which distant nodes' utilization must be below that of the nearest to consider them."""
+
+BEACON_AGE_MAX_NS = 25 * SECOND
+"""Age at which a load beacon is ignored as stale: two and a half beacon periods.
+
+The node then gets no new work, unless its presence or the roster gives an idle load for it, in
+which case it is assumed to be idle.
+"""
+
+BID_AGE_MAX_NS = 2 * SECOND
+"""Maximum time for which a node's bid overrides its load beacon.
+
+A newer beacon ends the override earlier. The limit is about the time a beacon takes to arrive. It
+is needed because bids include slots reserved for other coordinators, and no beacon is published
+when those reservations lapse.
+"""
+
+SUSPENDED_NS = 60 * SECOND
+"""Time after which an unresponsive node with a known idle load is offered work again.
+
+Normally its next beacon ends the suspension, but an idle node may never send one.
+"""
+
+Assessment: TypeAlias = tuple[Candidate | str, Instant]
+"""A node's `Candidate`, or the reason why it is not one, and the time when that result expires."""
+
+NOT_ASSESSED: Assessment = ("", 0)
+"""An already expired assessment, used as the default for a node that is not in the cache."""
+
+
+@dataclass(slots=True)
+class NodeLoad:
+    """A node's latest load beacon and the shards sent to the node that the beacon does
+    not include.
+    """
+
+    beacon: Beacon
+    issued_at: Instant
+    sent: dict[Hashable, tuple[Instant, Duration]] = field(default_factory=dict)
+    """The arrival time and estimated run time of each shard that was sent to the node from here.
+
+    Only unfinished shards that arrived after the beacon was issued are listed.
+    """
+
+
+class SchedulerDelays(NamedTuple):
+    """The inputs to assessing candidates: the kind of work and two tables of one-way delays.
+
+    `to` holds the delays from the coordinator to every node, and `back` those from the sink.
+    """
+
+    kind: str
+    to: Delays
+    back: Delays
+
+    def same(self, other: SchedulerDelays) -> bool:
+        """Return whether `other` has the same kind and the identical delay table objects.
+
+        Identity is enough because the router creates new tables every second.
+        """
+        return self.kind == other.kind and self.to is other.to and self.back is other.back
+
+
+class LoadTable:
+    """Tracks the load of every node and lists the candidates for a shard.
+
+    A node's load is its latest beacon, corrected by its recent bid and by the work sent to it
+    since. Without a fresh beacon, the idle load from its presence or the roster is used.
+    """
+
+    def __init__(self, me: NodeId, router: Router, own_kinds: tuple[str, ...] = ()) -> None:
+        self._me = me
+        self._router = router
+        self._own_kinds = own_kinds
+        """The kinds of work that this node runs for its own jobs, even if it accepts no others."""
+        self._roster = EMPTY_ROSTER
+        self._idle: dict[NodeId, tuple[Beacon, Instant]] = {}
+        """The load to assume for each node while it sends no beacons, and when it was published."""
+        self._loads: dict[NodeId, NodeLoad] = {}
+        self._bids: dict[NodeId, tuple[Instant, Bid]] = {}
+        """The latest bid of each node, with the estimated time at which the node made it."""
+        self._suspended: dict[NodeId, Instant] = {}
+        self.reputation = Reputation()
+        self.queues: dict[NodeId, tuple[int, Instant]] = {}
+        """The (queue length, issue time) in the latest beacon of each other node with a queue."""
+        self.queues_begun = 0
+        """A counter that increases whenever a node is added to `queues`."""
+
+        self._delays = SchedulerDelays("", NOWHERE, NOWHERE)
+        """The delay tables of the latest query. The caches below were computed from them."""
+        self._nearest: list[NodeId] = []
+        self._assessed: dict[NodeId, Assessment] = {}
+        self._assessed_before: dict[NodeId, Assessment] = {}
+        """The assessments made with the previous delay tables, reused if only delays changed."""
+        self._plan: ContactPlan | None = None
+        self._looks_farther = (0, False)
+        """The time at which distant nodes were last examined, and whether they were less busy."""
+
+    # --- updates --------------------------------------------------------------------------------
+
+    def load_roster(self, roster: Roster) -> None:
+        """Adopt the idle loads that the roster lists, and discard all cached assessments."""
+        self._roster = roster
+        self._idle |= roster.beacons
+        self._assessed = {}
+        self._assessed_before = {}
+
+    def set_idle_beacon(self, author: NodeId, idle: Beacon | None, issued_at: Instant) -> None:
+        """Record the idle load in a node's presence, which applies while it sends no beacons.
+
+        None removes the idle load, unless the roster lists one for the node.
+        """
+        self._reassess(author)
+        if idle is not None:
+            self._idle[author] = (idle, issued_at)
+        elif author not in self._roster.beacons:
+            self._idle.pop(author, None)
+
+    def on_beacon(self, author: NodeId, beacon: Beacon, issued_at: Instant) -> None:
+        """Record a node's load beacon, and lift its suspension if the beacon was issued
+        after it.
+        """
+        self._reassess(author)
+        load = self._loads.get(author)
+        sent = load.sent.items() if load else ()
+        later = {shard: entry for shard, entry in sent if entry[0] > issued_at}
+        self._loads[author] = NodeLoad(beacon, issued_at, later)
+        if self._suspended.get(author, issued_at) < issued_at:
+            del self._suspended[author]
+        if beacon.queued and author != self._me:
+            self.queues_begun += author not in self.queues
+            self.queues[author] = (beacon.queued, issued_at)
+        else:
+            self.queues.pop(author, None)
+
+    def expire_queues(self, now: Instant) -> None:
+        """Remove the entries of `queues` whose beacons are stale."""
+        oldest = now - BEACON_AGE_MAX_NS
+        self.queues = {node: queue for node, queue in self.queues.items() if queue[1] >= oldest}
+
+    def on_bid(self, node: NodeId, bid: Bid, now: Instant) -> None:
+        """Record a node's bid, which describes its load more recently than its beacon does."""
+        if bid.free_ns and (node in self._loads or node in self._idle):
+            self._reassess(node)
+            self._bids[node] = (now - self.trip_ns(node, now), bid)
+
+    def on_sent(self, node: NodeId, shard: Hashable, estimate_ns: Duration, now: Instant) -> None:
+        """Add a shard to a node's load until a beacon includes it or the shard ends."""
+        self._reassess(node)
+        if node not in self._loads and node in self._idle:
+            self._loads[node] = NodeLoad(*self._idle[node])
+        if node in self._loads:
+            self._loads[node].sent[shard] = (now + self.trip_ns(node, now), estimate_ns)
+
+    def on_ended(self, node: NodeId, shard: Hashable) -> None:
+        """Stop adding a shard that has ended to the node's load."""
+        if node in self._loads and shard in self._loads[node].sent:
+            del self._loads[node].sent[shard]
+            self._reassess(node)
+
+    def suspend(self, node: NodeId, now: Instant) -> None:
+        """Stop placing work on a node that did not answer, until it publishes a new beacon."""
+        self._reassess(node)
+        self._suspended[node] = now
+
+    def penalize(self, node: NodeId, now: Instant) -> None:
+        """Stop placing work on a node for a while because its result was outvoted in
+        verification.
+        """
+        self._reassess(node)
+        self.reputation.on_wrong(node, now)
+
+    def exclude(self, node: NodeId) -> None:
+        """Discard everything known about a node's load, so that it gets no work."""
+        self._bids.pop(node, None)
+        self._reassess(node)
+        self._loads.pop(node, None)
+        self._idle.pop(node, None)
+        self.queues.pop(node, None)
+
+    # --- queries --------------------------------------------------------------------------------
+
+    def view(self, now: Instant) -> dict[NodeId, tuple[Beacon, Instant]]:
+        """Return each node's fresh beacon, or else its idle load, with the time it was issued."""
+        idle = self._idle
+        young = {
+            node: (load.beacon, load.issued_at)
+            for node, load in self._loads.items()
+            if now - load.issued_at <= BEACON_AGE_MAX_NS
+        }
+        return {node: young.get(node) or idle[node] for node in sorted({**idle, **young})}
+
+    def private_queues(self, count: int, now: Instant) -> list[tuple[NodeId, Duration, Duration]]:
+        """Return the (node, queue wait, one-way delay) of queues at nodes that take no remote work.
+
+        Such a node is never a candidate, but the shards of its own jobs may be stolen from it. Only
+        the `count` nearest nodes are considered.
+        """
+        oldest = now - BEACON_AGE_MAX_NS
+        private = {
+            node: self._loads[node].beacon.wait_ns
+            for node, (_, issued_at) in self.queues.items()
+            if issued_at >= oldest and not self._loads[node].beacon.kinds
+            if node not in self._router.suspects
+        }
+        if not private:
+            return []
+        delays = self._router.delays_from(self._me, now)
+        nearest = (node for node in delays.nearest()[: count + 1] if node in private)
+        return [(node, private[node], delays.get(node)) for node in nearest]
+
+    def idle_beacon(self, node: NodeId) -> Beacon | None:
+        """Return the load assumed for a node while it sends no beacons, or None if unknown."""
+        entry = self._idle.get(node)
+        return entry[0] if entry else None
+
+    def trip_ns(self, node: NodeId, now: Instant) -> Duration:
+        """Return the one-way delay to a node, or 0 if no route is known."""
+        trip_ns: Duration = self._router.delays_from(self._me, now).get(node, 0)
+        return trip_ns
+
+    def unslowed_ns(self, node: NodeId, wall_ns: Duration, now: Instant) -> Duration:
+        """Normalize a run time measured on `node` to speed 1, using the node's current speed."""
+        beacon, _ = self._current(node, now)
+        return wall_ns if beacon is None else round(wall_ns * beacon.speed)
+
+    def delay_between(self, table: CandidateTable, now: Instant) -> DelayBetween:
+        """Return a function that estimates the delay between pipeline stages on two candidates.
+
+        The delay has four parts: the first stage reports to this node, this node notifies the next
+        stage, that stage requests the output, and the output is transferred. Remote links are
+        assumed to be as fast as this node's own.
+        """
+        nodes = table.nodes
+
+        @cache
+        def trips(row: int) -> Longs:
+            delays = self._router.peek_delays_from(nodes[row], now)
+            trip: Longs = np.array([delays.get(node, NEVER_NS // 4) for node in nodes], np.int64)
+            return 2 * trip + int(table.to_ns[row]) + table.to_ns
+
+        def between_ns(row: int, size_bytes: int) -> Longs:
+            haul = np.rint(size_bytes * table.ns_a_byte).astype(np.int64)
+            haul[row] = 0
+            return trips(row) + haul
+
+        return between_ns
+
+    # --- candidates -----------------------------------------------------------------------------
+
+    def candidates(
+        self, kind: str, sink: NodeId, now: Instant, count: int | None = None
+    ) -> list[Candidate]:
+        """Return the reachable nodes that accept work of `kind`, nearest first.
+
+        The delay from a node to the sink is taken to be the current delay from the sink to the
+        node, since light time is symmetric.
+
+        Args:
+            count: Maximum number of candidates. By default it is `NEAREST_MAX`, or `FARTHER_MAX` if
+                the nearest nodes are saturated or a link is congested.
+        """
+        self._set_delays(self._delays_for(kind, sink, now))
+        return list(islice(self._able(now), count or self._count(now)))
+
+    def accepts(self, node: NodeId, kind: str, sink: NodeId, now: Instant) -> bool:
+        """Return whether `node` may be given work of `kind` whose results go to `sink`."""
+        return self.candidate(node, kind, sink, now) is not None
+
+    def candidate(self, node: NodeId, kind: str, sink: NodeId, now: Instant) -> Candidate | None:
+        """Return `node` as a candidate for work of `kind`, or None if it may not get that work."""
+        found = self.assess(node, self._delays_for(kind, sink, now), now)
+        return None if isinstance(found, str) or node in self._router.suspects else found
+
+    def voters(
+        self, nodes: Sequence[NodeId], kind: str, sink: NodeId, now: Instant
+    ) -> list[Candidate]:
+        """Return those of `nodes` that have room to run a verification copy of a shard.
+
+        Reputation is ignored, because other nodes must confirm the result anyway.
+        """
+        delays = self._delays_for(kind, sink, now)
+        suspects = self._router.suspects
+        found = (
+            self.assess(node, delays, now, checked=True) for node in nodes if node not in suspects
+        )
+        return [each for each in found if isinstance(each, Candidate) and each.room > 0]
+
+    def _delays_for(self, kind: str, sink: NodeId, now: Instant) -> SchedulerDelays:
+        router = self._router
+        return SchedulerDelays(
+            kind, router.delays_from(self._me, now), router.delays_from(sink, now)
+        )
+
+    def _set_delays(self, delays: SchedulerDelays) -> None:
+        """Switch to new delay tables, keeping the previous assessments if they can be reused."""
+        if delays.to is not self._delays.to:
+            self._nearest = delays.to.nearest()
+        if not delays.same(self._delays):
+            is_same_kind = delays.kind == self._delays.kind
+            if not is_same_kind:
+                self._looks_farther = (0, False)
+            lasts = is_same_kind and self._router.plan is self._plan
+            self._delays = delays
+            self._plan = self._router.plan
+            self._assessed_before = self._assessed if lasts else {}
+            self._assessed = {}
+
+    def _able(self, now: Instant) -> Iterator[Candidate]:
+        """Yield all nodes that can be given work, nearest first."""
+        assessed = self._assessed
+        suspects = self._router.suspects
+        trusts = self.reputation.trusts
+        for node in self._nearest:
+            candidate, until = assessed.get(node, NOT_ASSESSED)
+            if now >= until:
+                candidate = self._assess(node, now)
+            if isinstance(candidate, Candidate) and node not in suspects and trusts(node, now):
+                yield candidate
+
+    def _assess(self, node: NodeId, now: Instant) -> Candidate | str:
+        """Assess a node and cache the result. If only the delays have changed, update
+        just those.
+        """
+        delays = self._delays
+        candidate, until = self._assessed_before.get(node, NOT_ASSESSED)
+        to_ns = delays.to.get(node)
+        back_ns = to_ns if delays.back is delays.to else delays.back.get(node)
+        if now >= until or isinstance(candidate, str) or to_ns is None or back_ns is None:
+            candidate = self.assess(node, delays, now)
+            until = self._holds_until(candidate, now)
+        else:
+            candidate = Candidate(*candidate[:4], to_ns, back_ns, *candidate[6:])
+        self._assessed[node] = (candidate, until)
+        return candidate
+
+    def assess(
+        self, node: NodeId, delays: SchedulerDelays, now: Instant, *, checked: bool = False
+    ) -> Candidate | str:
+        """Return a node's `Candidate`, or a human-readable reason why it cannot be given work.
+
+        This method has no side effects. Pass `checked=True` to ignore the node's reputation when
+        other nodes will verify its result.
+        """
+        to_ns = delays.to.get(node)
+        back_ns = delays.back.get(node)
+        if to_ns is None or back_ns is None:
+            return "out of reach"
+        beacon, since = self._current(node, now)
+        if beacon is None:
+            return "it has not reported its load recently"
+        if beacon.slots == 0:
+            return "it takes no work"
+        if delays.kind not in (self._own_kinds if node == self._me else beacon.kinds):
+            return f"it does not run work of kind {delays.kind!r}"
+        if not checked and not self.reputation.trusts(node, now):
+            return "its results were recently outvoted"
+        if self._is_suspended(node, now):
+            return "it did not answer, and has not reported its load since"
+        busy = beacon.running + beacon.queued
+        wait_ns = beacon.wait_ns
+        if sent := self._sent_since(since, node, now):
+            busy += len(sent)
+            if busy >= beacon.slots:
+                wait_ns += sum(sent) // beacon.slots
+        power = beacon.power
+        light = ALWAYS_SUNLIT
+        if power is not None:
+            wait_ns = max(wait_ns, power.begins_at - now)
+            light = sunlight_at_node(self._router, node) or ALWAYS_SUNLIT
+        return Candidate(
+            node=node,
+            slots=beacon.slots,
+            wait_ns=wait_ns,
+            speed=max(beacon.speed, 1e-3),
+            to_ns=to_ns,
+            back_ns=back_ns,
+            room=beacon.slots + QUEUE_MAX - busy,
+            free=max(1, beacon.slots - busy),
+            power=power,
+            light=light,
+        )
+
+    def _count(self, now: Instant) -> int:
+        """Return how many of the nearest candidates to consider.
+
+        The search widens in two cases. If a local link is congested, distant nodes may be reachable
+        over other links. If this node is a hot spot, its neighbours are all busy while more distant
+        nodes are not.
+        """
+        if self._router.link_load.longest_ns(now) > CROWDED_NS:
+            return FARTHER_MAX
+        if now - self._looks_farther[0] >= SECOND:
+            is_worth_it = False
+            if (
+                busy := _utilization(list(islice(self._able(now), NEAREST_MAX)))
+            ) > BUSY_UTILIZATION:
+                far = list(islice(self._able(now), NEAREST_MAX, FARTHER_MAX))
+                is_worth_it = bool(far) and _utilization(far) < busy - UTILIZATION_GAP
+            self._looks_farther = (now, is_worth_it)
+        return FARTHER_MAX if self._looks_farther[1] else NEAREST_MAX
+
+    # --- one node -------------------------------------------------------------------------------
+
+    def _reassess(self, node: NodeId) -> None:
+        """Invalidate the cached assessment of a node whose load may have changed."""
+        self._assessed.pop(node, None)
+        self._assessed_before.pop(node, None)
+
+    def _holds_until(self, candidate: Candidate | str, now: Instant) -> Instant:
+        """Return when an assessment expires if no message arrives; `now` if it cannot be cached."""
+        if isinstance(candidate, str):
+            return LAST  # new delay tables also invalidate it
+        if candidate.power is not None and candidate.power.begins_at > now:
+            return now
+        node = candidate.node
+        ends = [LAST]
+        if load := self._loads.get(node):
+            instants = (load.issued_at, *(at for at, _ in load.sent.values()))
+            ends += [at + BEACON_AGE_MAX_NS for at in instants]
+        if node in self._bids:
+            ends.append(self._bids[node][0] + BID_AGE_MAX_NS)
+        if node in self._suspended:
+            ends.append(self._suspended[node] + SUSPENDED_NS)
+        return min(end for end in ends if end >= now)
+
+    def _current(self, node: NodeId, now: Instant) -> tuple[Beacon | None, Instant]:
+        """Return the best known load of a node and the time at which the node reported it.
+
+        This is its fresh beacon or else its idle load, updated by a more recent bid. The load is
+        None if neither is known.
+        """
+        load = self._loads.get(node)
+        entry = self._bids.get(node)
+        beacon = self.idle_beacon(node)
+        since = 0
+        if load is not None and now - load.issued_at <= BEACON_AGE_MAX_NS:
+            beacon = load.beacon
+            since = load.issued_at
+        if beacon is None or entry is None or entry[0] <= max(since, now - BID_AGE_MAX_NS):
+            return beacon, since
+        made_at, bid = entry
+        return _with_bid(beacon, bid), made_at
+
+    def _is_suspended(self, node: NodeId, now: Instant) -> bool:
+        since = self._suspended.get(node)
+        if since is None:
+            return False
+        return node not in self._idle or now - since < SUSPENDED_NS
+
+    def _sent_since(self, since: Instant, node: NodeId, now: Instant) -> list[Duration]:
+        """Return the estimated run times of the shards that reached `node` after `since`.
+
+        If the node has a known idle load it may never send another beacon, so these shards stop
+        counting after `BEACON_AGE_MAX_NS`.
+        """
+        load = self._loads.get(node)
+        if load is None or not load.sent:
+            return []
+        lasts_ns = BEACON_AGE_MAX_NS if node in self._idle else now
+        sent = load.sent.values()
+        return [estimate for at, estimate in sent if at > since and now - at <= lasts_ns]
+
+
+def _utilization(candidates: Sequence[Candidate]) -> float:
+    idle = sum(c.slots if c.free is None else c.free for c in candidates if not c.wait_ns)
+    return utilization(sum(c.slots for c in candidates), idle)
+
+
+def _with_bid(beacon: Beacon, bid: Bid) -> Beacon:
+    """Return a copy of a node's beacon, updated with the load shown by its more recent bid."""
+    idle = bid.free_ns.count(0)
+    running = max(0, beacon.slots - idle)  # the node may have restarted with more slots
+    if idle == BID_SLOTS_MAX:  # the bid's list is truncated, so more slots may be idle
+        running = min(beacon.running, running)
+    return Beacon(
+        slots=beacon.slots,
+        running=running,
+        queued=0 if idle else beacon.queued,
+        wait_ns=bid.free_ns[0],
+        speed=bid.speed,
+        kinds=beacon.kinds,
+        power=beacon.power,
+    )

@@ -1,0 +1,60 @@
+"""The inputs to placement: a `PlacementRequest` for some shards, and a `Lot` for each shard."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from meshd.scheduler.placement.estimates import claimed_ns
+from protocols.jobspec import JobSpec, ShardSpec, StageSpec
+from protocols.types import Duration, JobId, NodeId
+
+USUAL = ShardSpec()
+"""The default shard description: no input of its own, and exactly the job's estimated run time."""
+
+
+@dataclass(frozen=True, slots=True)
+class PlacementRequest:
+    """A request to find a node for each of some shards of one job that run the same work."""
+
+    job: JobId
+    spec: JobSpec
+    work: JobSpec | StageSpec
+    shards: tuple[int, ...]
+    sink: NodeId
+    declined: dict[int, tuple[NodeId, ...]] = field(default_factory=dict)
+    """The nodes that declined each shard and must not be offered it again yet."""
+    busy_nodes: tuple[NodeId, ...] = ()
+    """Nodes that already got other shards of the job. The `spread` constraint uses this."""
+    own: dict[int, ShardSpec] = field(default_factory=dict)
+    """The input and weight of each shard. A shard without an entry uses `USUAL`."""
+    gangs: dict[int, int] = field(default_factory=dict)
+    """Maps each shard in a pipeline to the first shard of that pipeline, which identifies it.
+
+    Unlike other shards of a request, those of a pipeline run different work, in sequence.
+    """
+
+    @property
+    def heaviest(self) -> ShardSpec:
+        """The description of the requested shard with the longest estimated run time."""
+        return max((self.own.get(shard, USUAL) for shard in self.shards), key=lambda s: s.weight)
+
+    @property
+    def claimed_ns(self) -> Duration:
+        """The submitter's estimate of the longest requested shard's run time at speed 1."""
+        return claimed_ns(self.work, self.heaviest)
+
+
+@dataclass(frozen=True, slots=True)
+class Lot:
+    """One shard as an item in an auction: its run time, its data sizes and the nodes to avoid."""
+
+    work_ns: Duration
+    """The shard's expected run time at speed 1."""
+    refused: tuple[NodeId, ...] = ()
+    """Nodes that must not be assigned this shard."""
+    size_bytes: int = 0
+    """Total size of the model, files and input that the chosen node must fetch from this node."""
+    gang: int | None = None
+    """Identifies the shard's pipeline, or is None. The lots of a pipeline are listed in order."""
+    output_bytes: int = 0
+    """Expected size of the shard's output, which the next stage of its pipeline must fetch."""

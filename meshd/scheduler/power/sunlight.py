@@ -1,0 +1,283 @@
+"""Eclipse prediction: when each site of a contact plan is in sunlight, and how fully.
+
+`sunlight` computes a site's `SunlightProfile` from the plan's trajectory, so all nodes get the same
+result without exchanging messages. The Earth's shadow is modelled as a cylinder or a cone
+(`shadow_margins`).
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_right
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import chain
+from typing import Protocol
+
+import numpy as np
+
+from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray, Trajectory
+from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
+from meshd.orbits.sky.sun import sun_direction, sunlight_margin_km
+from meshd.scheduler.power.spacecraft import Shadow
+from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
+
+AHEAD_NS = 130 * MINUTE
+"""Time for which sunlight is predicted beyond the end of the plan: one orbit at 2,000 km.
+
+Orbits are extrapolated as circles, so that a node always knows when its eclipse will end. The next
+plan replaces the extrapolation with more accurate times.
+"""
+
+STEP_NS = MINUTE
+"""Sampling interval of the eclipse search.
+
+A shorter eclipse, as occurs at the start or end of an eclipse season, may be missed.
+"""
+
+HALVINGS = 16
+"""Number of bisection steps that locate the start or end of an eclipse to within a millisecond."""
+
+SITES_AT_ONCE = 256
+"""Number of sites whose sunlight is computed in one vectorized batch, which takes about 10 ms."""
+
+EARTH_RATE_RAD_S = 7.292115e-5
+"""The Earth's rate of rotation, in radians per second."""
+
+LAST: Instant = 1 << 62
+"""Sentinel time that is later than any time in a contact plan."""
+
+SUN_RADIUS_KM = 695_700.0
+"""The nominal radius of the Sun, from IAU 2015 resolution B3."""
+
+ASTRONOMICAL_UNIT_KM = 149_597_870.7
+"""The astronomical unit (IAU 2012), used as a constant distance to the Sun.
+
+The Sun's apparent size really varies by 1.7 percent over a year, which changes the time to cross
+the penumbra by 0.15 s.
+"""
+
+SUN_HALF_ANGLE = math.asin(SUN_RADIUS_KM / ASTRONOMICAL_UNIT_KM)
+"""The Sun's angular radius as seen from the Earth, in radians."""
+
+
+class Sunlight(Protocol):
+    """The interface to the visible fraction of the Sun at one site as a function of time."""
+
+    def share(self, at: Instant) -> float:
+        """Return the visible fraction of the Sun at time `at`: 1 in full sunlight, 0 in
+        the dark.
+        """
+        ...
+
+    def next_change(self, at: Instant) -> Instant | None:
+        """Return the first time after `at` when the sunlight changes, or None if none is known."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class SunlightProfile:
+    """The visible fraction of the Sun at one site, as a step function of time.
+
+    `changes` lists the times of the steps. `shares` is one entry longer: it holds the fraction
+    before the first change, followed by the fraction after each change.
+    """
+
+    changes: tuple[Instant, ...]
+    shares: tuple[float, ...]
+
+    def share(self, at: Instant) -> float:
+        return self.shares[bisect_right(self.changes, at)]
+
+    def next_change(self, at: Instant) -> Instant | None:
+        place = bisect_right(self.changes, at)
+        return self.changes[place] if place < len(self.changes) else None
+
+
+ALWAYS_SUNLIT = SunlightProfile((), (1.0,))
+"""The sunlight profile of a site that is never in shadow."""
+
+NEVER_SUNLIT = SunlightProfile((), (0.0,))
+"""The sunlight profile of a site that is always in shadow."""
+
+
+@dataclass(frozen=True, slots=True)
+class SimulatedSun:
+    """A lamp that replaces the Sun: it is off for the first `night_ns` of every `period_ns`.
+
+    Periods are counted in mission time.
+    """
+
+    period_ns: Duration
+    night_ns: Duration
+
+    def share(self, at: Instant) -> float:
+        return float(at % self.period_ns >= self.night_ns)
+
+    def next_change(self, at: Instant) -> Instant | None:
+        begin = at - at % self.period_ns
+        return begin + (self.night_ns if at - begin < self.night_ns else self.period_ns)
+
+
+@dataclass(frozen=True, slots=True)
+class SunlightProfiles:
+    """The sunlight profiles of several sites as arrays, with one column per site."""
+
+    edges: IntArray
+    """The times at which each site's sunlight changes, framed by `-LAST` and padded with `LAST`.
+
+    The shape is (k + 2, sites), where k is the largest number of changes at any site.
+    """
+    shares: FloatArray
+    """The visible fraction of the Sun between consecutive `edges`, with shape (k + 1, sites)."""
+
+    @classmethod
+    def of(cls, profiles: Sequence[SunlightProfile]) -> SunlightProfiles:
+        """Pack the given profiles into arrays."""
+        counts = np.array([len(profile.changes) for profile in profiles], np.int64)[:, None]
+        row = np.arange(counts.max(initial=0) + 1)
+        edges = np.full((len(profiles), len(row) + 1), LAST, np.int64)
+        edges[:, 0] = -LAST
+        all_changes = chain.from_iterable([profile.changes for profile in profiles])
+        edges[:, 1:][row < counts] = np.fromiter(all_changes, np.int64)
+        shares = np.zeros((len(profiles), len(row)))
+        all_shares = chain.from_iterable([profile.shares for profile in profiles])
+        shares[row <= counts] = np.fromiter(all_shares, np.float64)
+        return cls(np.ascontiguousarray(edges.T), np.ascontiguousarray(shares.T))
+
+    def take(self, columns: list[int]) -> SunlightProfiles:
+        """Return the profiles of the sites in `columns`, in that order."""
+        return SunlightProfiles(self.edges[:, columns], self.shares[:, columns])
+
+    def shares_at(self, at: IntArray) -> FloatArray:
+        """Return the visible fraction of the Sun at each site `i` at the time `at[i]`."""
+        row = (self.edges[1:] <= np.minimum(at, LAST - 1)).sum(axis=0)
+        shares: FloatArray = self.shares[row, np.arange(len(at))]
+        return shares
+
+    def dark_ns(self, begin: IntArray, end: IntArray) -> FloatArray:
+        """Return the time that each site `i` spends in shadow from `begin[i]` to `end[i]`.
+
+        Time in the penumbra counts half.
+        """
+        edges = np.minimum(np.maximum(self.edges, begin), end)
+        dark: FloatArray = ((1 - self.shares) * (edges[1:] - edges[:-1])).sum(axis=0)
+        return dark
+
+
+def sunlight(plan: ContactPlan, site: int, shadow: Shadow = "cylinder") -> SunlightProfile:
+    """Return a site's sunlight profile from the start of the plan to `AHEAD_NS` after its end.
+
+    Profiles are cached in the plan. If the plan has no trajectory, every site is always sunlit.
+    """
+    if plan.trajectory is None:
+        return ALWAYS_SUNLIT
+    by_site: dict[int, SunlightProfile] = plan.cache.setdefault(f"sunlight by {shadow}", {})
+    if site not in by_site:
+        first = site - site % SITES_AT_ONCE
+        sites = np.arange(first, min(first + SITES_AT_ONCE, plan.n_sites))
+        by_site.update(zip(sites.tolist(), _profiles(plan, sites, shadow), strict=True))
+    return by_site[site]
+
+
+def light_again(light: Sunlight, at: Instant) -> Instant | None:
+    """Return the first time at or after `at` with any sunlight, or None if none is known."""
+    instant: Instant | None = at
+    while instant is not None and light.share(instant) == 0.0:
+        instant = light.next_change(instant)
+    return instant
+
+
+def _profiles(plan: ContactPlan, sites: IntArray, shadow: Shadow) -> list[SunlightProfile]:
+    """Compute the sunlight profiles of `sites`.
+
+    The shadow margins are sampled every `STEP_NS`, and each change of sign is located by bisection.
+    """
+    assert plan.trajectory is not None
+    orbits = _Orbits(plan.trajectory, np.array([kind == "ground" for kind in plan.kinds]))
+    start = max(plan.start, plan.trajectory.start)
+    steps = np.arange(start, plan.end + AHEAD_NS + STEP_NS, STEP_NS, dtype=np.int64)
+    site, at = np.meshgrid(sites, steps, indexing="ij")
+    positions = orbits.positions_km(site.ravel(), at.ravel()).reshape(*site.shape, 3)
+    lit = shadow_margins(shadow, positions, sun_direction(steps)) > 0  # (edges, sites, steps)
+    edge, row, step = np.nonzero(lit[:, :, 1:] != lit[:, :, :-1])
+    before = lit[edge, row, step]
+    low = steps[step]
+    high = low + STEP_NS
+    for _ in range(HALVINGS):
+        middle = (low + high) // 2
+        margins = shadow_margins(
+            shadow, orbits.positions_km(sites[row], middle), sun_direction(middle)
+        )
+        same = (margins[edge, np.arange(edge.size)] > 0) == before
+        low = np.where(same, middle, low)
+        high = np.where(same, high, middle)
+    high -= high % MILLISECOND
+    profiles = []
+    for number in range(sites.size):
+        own = np.flatnonzero(row == number)
+        own = own[np.argsort(high[own], kind="stable")]
+        change = np.where(before[own], -1, 1)
+        outside = int(lit[:, number, 0].sum()) + np.concatenate([[0], np.cumsum(change)])
+        shares = tuple((outside / len(lit)).tolist())
+        profiles.append(SunlightProfile(tuple(high[own].tolist()), shares))
+    return profiles
+
+
+class _Orbits:
+    """The positions of sites, extrapolated beyond the end of a trajectory.
+
+    Satellites continue on circular orbits, and ground stations rotate with the Earth.
+    """
+
+    def __init__(self, trajectory: Trajectory, ground: np.ndarray) -> None:
+        self._trajectory = trajectory
+        last, velocities = trajectory.states_at_knot(len(trajectory.knots()) - 1)
+        momentum = np.cross(last, velocities)
+        size = np.linalg.norm(momentum, axis=-1, keepdims=True)
+        self._last = last
+        self._axis = np.where(ground[:, None], (0.0, 0.0, 1.0), momentum / size)
+        rates = size[:, 0] / np.sum(last**2, axis=-1)
+        self._rate = np.where(ground, EARTH_RATE_RAD_S, rates)
+
+    def positions_km(self, sites: IntArray, instants: IntArray) -> FloatArray:
+        """Return the position of each `sites[i]` at `instants[i]`, as an array of shape (n, 3)."""
+        end = self._trajectory.end
+        positions = self._trajectory.site_positions_km(sites, np.minimum(instants, end))
+        beyond = np.flatnonzero(instants > end)
+        if not beyond.size:
+            return positions
+        site = sites[beyond]
+        angle = self._rate[site] * (instants[beyond] - end) / SECOND
+        cosine = np.cos(angle)[:, None]
+        sine = np.sin(angle)[:, None]
+        axis = self._axis[site]
+        last = self._last[site]
+        along = np.sum(axis * last, axis=-1, keepdims=True) * axis
+        positions[beyond] = last * cosine + np.cross(axis, last) * sine + along * (1 - cosine)
+        return positions
+
+
+def shadow_margins(shadow: Shadow, positions_km: FloatArray, sun: FloatArray) -> FloatArray:
+    """Return the signed distance of positions from each boundary of the Earth's shadow.
+
+    A cylinder has one boundary, with distances in km. A cone has two, the penumbra and the umbra,
+    with distances in radians. The visible fraction of the Sun is the fraction of the boundaries
+    that a position is outside of.
+
+    Args:
+        shadow: The shadow model.
+        positions_km: Earth-centred positions, with shape (..., 3).
+        sun: Unit vectors towards the Sun, with shape (..., 3).
+
+    Returns:
+        An array of shape (boundaries, ...), negative inside the shadow.
+    """
+    if shadow == "cylinder":
+        return np.asarray(sunlight_margin_km(positions_km, sun)[None])
+    along = np.sum(positions_km * sun, axis=-1)
+    height = np.sqrt(np.sum(positions_km**2, axis=-1))
+    earth = np.arcsin(np.minimum(EARTH_RADIUS_KM / height, 1.0))
+    apart = np.arccos(np.clip(-along / height, -1.0, 1.0))
+    return np.stack([apart - earth - SUN_HALF_ANGLE, apart - earth + SUN_HALF_ANGLE])

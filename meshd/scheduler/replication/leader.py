@@ -1,0 +1,176 @@
+"""The Raft leader's bookkeeping: what each follower has stored, and what to send it next.
+
+A "state" is one version of the replicated record, and takes the place of a Raft log entry. The
+leader sends each follower the rows that changed since the state it last acknowledged.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from meshd.scheduler.replication.state import NO_STATE, HardState, StateVersion, pack_rows
+from protocols.guard import AppendReply, AppendRows, Version
+from protocols.types import SECOND, Duration, Instant, JobId, NodeId
+
+LEADER_HEARTBEAT_NS = 2 * SECOND
+"""Interval between the leader's heartbeats to a follower that is up to date."""
+
+RETRY_NS = SECOND
+"""Step of the linear backoff with which the leader retransmits an unanswered append.
+
+The timeout is the round-trip time plus one step for each consecutive unanswered attempt.
+"""
+
+RETRY_MAX_NS = 30 * SECOND
+"""Upper limit of the leader's retransmission backoff, before `PART_NS` is added."""
+
+PART_NS = SECOND
+"""Extra timeout for each message after the first, when a state takes several messages.
+
+It allows for a link that is busy, or that carries only one megabit per second.
+"""
+
+
+@dataclass(slots=True)
+class FollowerProgress:
+    """The leader's view of one follower (a voting member or a learner), based on its replies."""
+
+    next_send_at: Instant
+    """Time at which the follower is next sent new rows, a retransmission or a heartbeat."""
+    heard_at: Instant
+    """Time of the follower's latest reply, or the time it was added if it has not replied."""
+    since: Instant
+    """Time at which the leader began sending to this follower."""
+    sent: StateVersion = NO_STATE
+    """The state most recently sent to the follower, whether or not it has arrived."""
+    extra_ns: Duration = 0
+    """Extra round-trip time allowed because the last state sent took several messages."""
+    timeout_ns: Duration = 0
+    """Time to wait for a reply to the last state sent, or to a part of it, before retrying."""
+    unanswered: int = 0
+    """Number of appends and heartbeats sent since the follower last replied."""
+    matched: StateVersion = NO_STATE
+    """The state that the follower has acknowledged (Raft's `matchIndex`)."""
+    settled: Version = 0
+    """The newest version that the follower knows to be committed."""
+    has_blobs: bool = False
+    """Whether the follower has reported that it stores all of the job's files."""
+    readmit_at: Version = 0
+    """The version that must commit before a member that has lost its record gets it again, or 0."""
+
+
+@dataclass(slots=True)
+class LeaderState:
+    """The in-memory state that a Raft leader keeps for the duration of its term."""
+
+    first: Version = 1
+    """The first version written in this term, which includes all rows from earlier terms."""
+    formed: Version = 1
+    """The first version that contains the current membership."""
+    changed: dict[str, Version] = field(default_factory=dict)
+    """The version in which each row was last written, by row key."""
+    followers: dict[NodeId, FollowerProgress] = field(default_factory=dict)
+
+    def set_followers(self, nodes: tuple[NodeId, ...], now: Instant) -> None:
+        """Replace the set of followers, keeping the progress of those already tracked."""
+        self.followers = {
+            node: self.followers.get(node) or FollowerProgress(now, now, now) for node in nodes
+        }
+
+    def send_soon(self, now: Instant) -> None:
+        """Schedule an immediate append to every follower that has no state in flight.
+
+        A follower that is still receiving the previous state gets the new state afterwards, because
+        the first state of a large job takes many messages.
+        """
+        for progress in self.followers.values():
+            if progress.matched >= progress.sent:
+                progress.next_send_at = now
+
+    def on_reply(self, source: NodeId, reply: AppendReply, state: HardState, now: Instant) -> None:
+        """Update a follower's progress from its reply, and schedule the next append to it."""
+        progress = self.followers[source]
+        progress.matched = StateVersion(reply.held_term, reply.held_version)
+        progress.settled = reply.settled
+        progress.has_blobs = reply.whole
+        progress.heard_at = now
+        progress.unanswered = 0
+        if reply.behind:
+            progress.matched = NO_STATE
+            progress.next_send_at = now
+        elif progress.matched == state.held:
+            # Align the heartbeats of all jobs in time, so that they can share packets.
+            progress.next_send_at = now - now % LEADER_HEARTBEAT_NS + LEADER_HEARTBEAT_NS
+        elif progress.matched >= progress.sent:
+            progress.next_send_at = now
+        else:  # More parts are in flight. Retransmit only if the replies stop.
+            progress.next_send_at = now + progress.timeout_ns
+
+    def on_sent(self, node: NodeId, now: Instant, trip_ns: Duration, parts: int) -> None:
+        """Start the retransmission timer after a state or heartbeat was sent to a follower.
+
+        Args:
+            trip_ns: The predicted one-way delay to the follower.
+            parts: The number of messages into which the state was split.
+        """
+        progress = self.followers[node]
+        progress.unanswered += 1
+        progress.extra_ns = (parts - 1) * PART_NS
+        retry_ns = min(2 * trip_ns + progress.unanswered * RETRY_NS, RETRY_MAX_NS)
+        progress.timeout_ns = retry_ns + progress.extra_ns
+        progress.next_send_at = now + progress.timeout_ns
+
+    def holders(self, version: StateVersion) -> set[NodeId]:
+        """Return the followers that have acknowledged exactly this version."""
+        return {node for node, progress in self.followers.items() if progress.matched == version}
+
+    def uninformed(self, state: HardState) -> dict[NodeId, FollowerProgress]:
+        """Return the followers that lack `state`, or do not know that it is committed."""
+        return {
+            node: progress
+            for node, progress in self.followers.items()
+            if (progress.matched, progress.settled) != (state.held, state.settled)
+        }
+
+    def append_messages(
+        self, job: JobId, node: NodeId, state: HardState, rows: dict[str, bytes]
+    ) -> list[AppendRows]:
+        """Build the messages with the rows that a follower lacks, and mark the state as sent.
+
+        If the follower is up to date, the result is one message without rows: a heartbeat.
+        """
+        progress = self.followers[node]
+        progress.sent = state.held
+        base = progress.matched.version if progress.matched.term == state.held.term else 0
+        # Rows from earlier terms belong to this term's first state, which is sent in full.
+        missing = {key: rows[key] for key in rows if self.changed.get(key, 1) > base}
+        return split_append(job, state, missing, base)
+
+
+def split_append(
+    job: JobId, state: HardState, rows: dict[str, bytes], base: Version = 0
+) -> list[AppendRows]:
+    """Split the rows of a state into as many `AppendRows` messages as their size requires.
+
+    Args:
+        rows: The rows that changed since version `base`.
+        base: The version that the receiver must already have; 0 if `rows` is a full snapshot.
+    """
+    parts = pack_rows(rows)
+    return [
+        AppendRows(
+            job=job,
+            term=state.held.term,
+            version=state.held.version,
+            base=base,
+            settled=state.settled,
+            part=number,
+            parts=len(parts),
+            members=state.members,
+            before=state.before,
+            ends_at=state.ends_at,
+            rows=part,
+            absent=state.absent,
+        )
+        for number, part in enumerate(parts)
+    ]

@@ -1,0 +1,734 @@
+"""Raft consensus for the record of one job, which is a set of write-once rows.
+
+`RaftNode` is one member of the group. It follows Raft (Ongaro and Ousterhout 2014), but replicates
+a single versioned state instead of a log. Each state is numbered (term, version) and replaces the
+previous one, and a follower is sent only the rows that have changed. A state is committed once a
+quorum (a majority of the members) has it on disk.
+
+- Elections use PreVote, so a node that rejoins after a partition cannot depose a healthy leader.
+- A new leader first writes a state in its own term. The rows that it inherited are committed only
+  together with that state (section 5.4.2 of the paper).
+- Membership changes use joint consensus (section 6). A new node is a non-voting learner until it
+  has all of the job's rows and blobs.
+- Timeouts include the delay that the contact plan predicts, so a planned gap in connectivity does
+  not trigger an election.
+- A member needs no rows to vote, but it must know the newest state that it ever acknowledged.
+- A member that has lost its record acknowledges nothing until the others have committed a newer
+  state without it. It may have forgotten a later term, and would revive a deposed leader.
+
+The code is sans-I/O. Methods take the current time and return a `RaftOutput`, whose rows the caller
+must persist before it sends the messages. `reconfiguration` decides which nodes should be members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Mapping
+from dataclasses import dataclass, field
+
+import msgspec
+from msgspec.structs import replace
+
+from meshd.scheduler.replication.leader import (
+    LEADER_HEARTBEAT_NS,
+    FollowerProgress,
+    LeaderState,
+    split_append,
+)
+from meshd.scheduler.replication.state import (
+    END_KEY,
+    NO_STATE,
+    HardState,
+    PartialState,
+    RaftOutput,
+    StateVersion,
+)
+from protocols.appended import shortened
+from protocols.guard import (
+    TERM_MAX,
+    AppendReply,
+    AppendRows,
+    MemberRemoved,
+    RaftMessage,
+    RequestVote,
+    VoteReply,
+)
+from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant, JobId, NodeId
+
+ELECTION_TIMEOUT_NS = 6 * SECOND
+"""Time without a heartbeat, on top of the predicted delay, before a follower starts an election."""
+
+STAGGER_NS = 700 * MILLISECOND
+"""Extra election timeout for each position of a member in the sorted list of voters.
+
+Staggered timeouts make split votes rare, as randomised timeouts do in standard Raft.
+"""
+
+CATCH_UP_NS = MINUTE
+"""Time that a learner is given to fetch the job's blobs before the leader invites another node."""
+
+LEARNER_NS = 30 * SECOND
+"""Time after its election timeout at which a learner that hears from no leader deletes the job."""
+
+HEAD_KEY = ""
+"""The reserved row key under which the `HardState` is persisted alongside the job's rows."""
+
+TripTime = Callable[[NodeId, Instant], Duration]
+"""A function that predicts the one-way delay to a node for a message sent at a given time.
+
+The delay includes any time spent waiting for a contact.
+"""
+
+RowCheck = Callable[[Mapping[str, bytes], Mapping[str, bytes]], dict[str, str]]
+"""A function that validates received rows before a follower stores them.
+
+It takes the rows already stored and the new rows, and returns the reason why each invalid row is
+rejected, by key.
+"""
+
+
+@dataclass(slots=True)
+class Candidacy:
+    """One round of a Raft election, as the candidate sees it: the PreVote or the real vote."""
+
+    term: int
+    is_pre_vote: bool = True
+    """Whether this is the PreVote round, in which no node changes its term or its vote."""
+    votes: set[NodeId] = field(default_factory=set)
+    """The other nodes that have granted their vote in this round."""
+
+
+class RaftNode:
+    """One voting member or learner of the Raft group that replicates a job's record.
+
+    Args:
+        trip_ns: Predicts the one-way delay to another node, which is added to every timeout.
+        check: Validates rows from the leader before they are stored. Accepts all by default.
+    """
+
+    def __init__(
+        self, me: NodeId, job: JobId, trip_ns: TripTime, check: RowCheck = lambda held, new: {}
+    ) -> None:
+        self._check = check
+        self.me = me
+        self._job = job
+        self._trip_ns = trip_ns
+        self.hard_state = HardState()
+        self.rows: dict[str, bytes] = {}
+        self.has_blobs = False
+        """Whether this node stores all of the job's files. Without them it cannot be elected."""
+        self.readmits: Callable[[NodeId], bool] = lambda leader: True
+        """Returns whether a leader readmits members that lost their record, unlike 0.3.0."""
+        self.catch_up_ns = CATCH_UP_NS
+        """Time that this node, as the leader, gives a learner to fetch the job's blobs."""
+        self._partial = PartialState()
+        self._election_at: Instant = 0
+        """Time at which the election timeout expires, unless the leader is heard from first."""
+        self._candidacy: Candidacy | None = None
+        self._newest_term = 0
+        """The highest term reported in any vote reply."""
+        self._leader: LeaderState | None = None
+        """The leader's state, or None on a follower. Only a leader uses the fields below."""
+        self._pending: dict[str, bytes] = {}
+        """Proposed rows that are batched into the next state while the current one commits."""
+        self._next_members: tuple[NodeId, ...] = ()
+        """The requested new membership, or an empty tuple if no change is pending."""
+        self._learners: tuple[NodeId, ...] = ()
+        self._removed: tuple[NodeId, ...] = ()
+        """Former members, which are notified of their removal once the current state commits."""
+
+    # --- queries --------------------------------------------------------------------------------
+
+    @property
+    def is_leader(self) -> bool:
+        return self._leader is not None
+
+    @property
+    def is_committed(self) -> bool:
+        """Whether this node knows that a quorum has stored the state that it holds."""
+        return self.hard_state.settled == self.hard_state.held.version > 0
+
+    @property
+    def is_job_ended(self) -> bool:
+        """Whether the row that ends the job is committed, which makes the record final."""
+        return END_KEY in self.rows and self.is_committed
+
+    @property
+    def has_committed_in_term(self) -> bool:
+        """Whether this node is the leader and has committed at least one state in its term."""
+        return self._leader is not None and self.hard_state.settled >= self._leader.first
+
+    @property
+    def is_membership_committed(self) -> bool:
+        """Whether this node is the leader and has committed the current membership.
+
+        It is False during joint consensus.
+        """
+        formed = self._leader is not None and self.hard_state.settled >= self._leader.formed
+        return formed and self.has_committed_in_term and not self.hard_state.before
+
+    @property
+    def do_all_have_blobs(self) -> bool:
+        """Whether every follower has reported to this leader that it stores the job's files."""
+        return all(progress.has_blobs for progress in self._followers.values())
+
+    @property
+    def absent(self) -> set[NodeId]:
+        """The members that are not known to hold the job, or are known to have lost it."""
+        lost = (node for node, progress in self._followers.items() if progress.readmit_at)
+        return {*(self.hard_state.absent or ()), *lost}
+
+    @property
+    def others(self) -> tuple[NodeId, ...]:
+        """All voting members and learners except this node."""
+        nodes = dict.fromkeys((*self.hard_state.voters, *self._learners))
+        return tuple(node for node in nodes if node != self.me)
+
+    @property
+    def pending_rows(self) -> dict[str, bytes]:
+        """The stored rows together with the proposed rows that wait for the next state."""
+        return self.rows | self._pending
+
+    def committed_rows(self, known: Container[str]) -> dict[str, bytes]:
+        """Return the committed rows whose keys are not in `known`. Only valid on the leader."""
+        assert self._leader is not None
+        changed = self._leader.changed
+        settled = self.hard_state.settled
+        fresh = (key for key in self.rows if key not in known and changed.get(key, 1) <= settled)
+        return {key: self.rows[key] for key in fresh}
+
+    def caught_up_learners(self, now: Instant) -> tuple[NodeId, ...]:
+        """Return the learners that are responsive and have all of the job's rows and blobs."""
+        if not self._learners or not any(
+            progress.has_blobs for progress in self._followers.values()
+        ):
+            return ()  # Skip the more expensive check of which learners are responsive.
+        return tuple(
+            node for node in self._responsive_learners(now) if self._followers[node].has_blobs
+        )
+
+    def active_learners(self, now: Instant) -> tuple[NodeId, ...]:
+        """Return the responsive learners that have caught up or are within `catch_up_ns`."""
+        return tuple(
+            node
+            for node in self._responsive_learners(now)
+            if self._followers[node].has_blobs
+            or now - self._followers[node].since <= self.catch_up_ns
+        )
+
+    def unresponsive(self, now: Instant, patience_ns: Duration) -> tuple[NodeId, ...]:
+        """Return the followers silent for longer than `patience_ns` plus the predicted RTT."""
+        return tuple(
+            node
+            for node, progress in self._followers.items()
+            if now - progress.heard_at
+            > patience_ns + progress.extra_ns + 2 * self._trip_ns(node, now)
+        )
+
+    def next_deadline(self) -> Instant | None:
+        """Return the time at which `wake` must next be called, or None if no timer is running."""
+        if self._leader is not None:
+            followers = self._followers_to_tell.values()
+            return min((progress.next_send_at for progress in followers), default=None)
+        if self.is_job_ended or not (self.rows or self._partial.parts):
+            return None
+        if self.me not in self.hard_state.voters:
+            return self._election_at + LEARNER_NS
+        return self._election_at
+
+    # --- commands from the local node -----------------------------------------------------------
+
+    def bootstrap(
+        self,
+        rows: dict[str, bytes],
+        ends_at: Instant,
+        now: Instant,
+        others: tuple[NodeId, ...] = (),
+    ) -> RaftOutput:
+        """Create the Raft group of a new job, with this node as the leader of term 1.
+
+        Args:
+            rows: The initial rows of the record.
+            ends_at: The job's deadline.
+            others: Nodes that are voting members from the start, without being learners first.
+        """
+        output = RaftOutput()
+        self.hard_state = HardState(
+            term=1,
+            voice=self.me,
+            held=StateVersion(1, 0),
+            members=(self.me, *others),
+            ends_at=ends_at,
+            absent=others or None,
+        )
+        self.has_blobs = True
+        self._leader = LeaderState()
+        self._pending = dict(rows)
+        self._advance(output, now)
+        return output
+
+    def restore(self, hard_state: HardState, rows: dict[str, bytes], now: Instant) -> None:
+        """Load the persisted record after a restart.
+
+        A node that was the leader resumes its term without an election. This is safe because it
+        persisted each of its states before sending it.
+        """
+        self.hard_state = hard_state
+        self.rows = rows
+        self._election_at = now + self._election_timeout_ns(now)
+        if hard_state.voice == self.me and hard_state.held.term == hard_state.term:
+            version = hard_state.held.version
+            self._leader = LeaderState(version, changed=dict.fromkeys(rows, version))
+            self._leader.set_followers(self.others, now)
+
+    def vouch(self, ends_at: Instant) -> None:
+        """Let a member without any record vote. The caller has proved that it never had one."""
+        if self.hard_state.acknowledged is None:
+            self.hard_state = replace(self.hard_state, dropped=NO_STATE, ends_at=ends_at)
+
+    def propose(self, rows: dict[str, bytes], now: Instant) -> RaftOutput:
+        """Propose rows for commitment. Only the leader may call this.
+
+        Rows that are proposed while a state is being committed are batched into the next state.
+        Rows are write-once: a key that is already stored or proposed keeps its first value.
+        """
+        output = RaftOutput()
+        new = {key: value for key, value in rows.items() if key not in self.rows}
+        self._pending = new | self._pending
+        self._advance(output, now)
+        return output
+
+    def set_learners(self, nodes: tuple[NodeId, ...], now: Instant) -> RaftOutput:
+        """Make `nodes` the non-voting learners, and start replicating the record to them.
+
+        Current learners that are not in `nodes` are dismissed. On a follower this does nothing.
+        """
+        output = RaftOutput()
+        if self._leader is not None and nodes != self._learners:
+            self._dismiss(output, tuple(node for node in self._learners if node not in nodes))
+            self._learners = nodes
+            self._leader.set_followers(self.others, now)
+            self._send_due(output, now)
+        return output
+
+    def change_members(self, members: tuple[NodeId, ...], now: Instant) -> RaftOutput:
+        """Start changing the voting membership to `members`, which must include this leader."""
+        assert self.me in members
+        output = RaftOutput()
+        self._next_members = members if members != self.hard_state.members else ()
+        self._advance(output, now)
+        return output
+
+    # --- messages and timers --------------------------------------------------------------------
+
+    def on_message(self, source: NodeId, message: RaftMessage, now: Instant) -> RaftOutput:
+        """Handle a Raft message from another node, and return what to persist and send."""
+        output = RaftOutput()
+        match message:
+            case AppendRows():
+                self._on_append(source, message, output, now)
+            case AppendReply():
+                self._on_append_reply(source, message, output, now)
+            case RequestVote():
+                self._on_vote_request(source, message, output, now)
+            case VoteReply():
+                self._on_vote(source, message, output, now)
+            case MemberRemoved(term=term, version=version):
+                if self._leader is None and StateVersion(term, version) >= self.hard_state.held:
+                    self._candidacy = None
+                    self._forget(output)
+        return output
+
+    def on_blobs_ready(self) -> RaftOutput:
+        """Record that this node now stores all of the job's files, and notify the leader."""
+        output = RaftOutput()
+        leader = self.hard_state.voice
+        if not self.has_blobs and leader is not None and leader != self.me:
+            self.has_blobs = True
+            self._persist(output)  # The state that the reply acknowledges may not be on disk yet.
+            output.messages.append((leader, self._append_reply()))
+        self.has_blobs = True
+        return output
+
+    def wake(self, now: Instant) -> RaftOutput:
+        """Handle an expired timer.
+
+        A leader sends the appends and heartbeats that are due, a voting follower starts an
+        election, and an abandoned learner deletes its copy of the record.
+        """
+        output = RaftOutput()
+        due = self.next_deadline()
+        if due is None or due > now:
+            return output
+        if self._leader is not None:
+            self._send_due(output, now)
+        elif self.me not in self.hard_state.voters:
+            self._forget(output)
+        else:
+            self._start_election(output, now)
+        return output
+
+    # --- the leader -----------------------------------------------------------------------------
+
+    @property
+    def _followers(self) -> dict[NodeId, FollowerProgress]:
+        return self._leader.followers if self._leader else {}
+
+    @property
+    def _followers_to_tell(self) -> dict[NodeId, FollowerProgress]:
+        """The followers that need appends or heartbeats: all but those that know the job's end."""
+        if self._leader is None or not self.is_job_ended:
+            return self._followers
+        return self._leader.uninformed(self.hard_state)
+
+    def _responsive_learners(self, now: Instant) -> list[NodeId]:
+        """Return the learners that have answered the latest heartbeat in time."""
+        silent = self.unresponsive(now, LEADER_HEARTBEAT_NS + SECOND) if self._learners else ()
+        return [node for node in self._learners if node in self._followers and node not in silent]
+
+    def _advance(self, output: RaftOutput, now: Instant) -> None:
+        """Write the pending rows or membership change as a new state, if the last is committed.
+
+        This loops because a group with a single member commits each state immediately.
+        """
+        while self._leader is not None and (self.is_committed or self.hard_state.held.version == 0):
+            self._dismiss(output, self._removed)
+            self._removed = ()
+            changes = self._pending or self._next_members or self.hard_state.before
+            if END_KEY in self.rows or not (changes or self._awaits_newer_state()):
+                return
+            self._change_members()
+            self._write(output, now)
+
+    def _awaits_newer_state(self) -> bool:
+        version = self.hard_state.held.version
+        return any(progress.readmit_at > version for progress in self._followers.values())
+
+    def _track_holder(self, source: NodeId, reply: AppendReply) -> None:
+        """Note whether a follower holds the job, has yet to receive it, or has lost it."""
+        state = self.hard_state
+        progress = self._followers[source]
+        if reply.held_version:
+            progress.readmit_at = 0
+            if reply.whole or END_KEY in self.rows:
+                self.hard_state = state.with_absent(source, False)
+        elif source in state.members and source not in (state.absent or ()):
+            progress.readmit_at = progress.readmit_at or state.held.version + 1
+
+    def _readmit(self, now: Instant) -> None:
+        """List as absent the members without a record that a commit has proved safe to refill."""
+        for node, progress in self._followers.items():
+            is_safe = progress.readmit_at <= self.hard_state.settled or self.is_job_ended
+            if progress.readmit_at and is_safe:
+                progress.readmit_at = 0
+                progress.next_send_at = now
+                self.hard_state = self.hard_state.with_absent(node, True)
+
+    def _change_members(self) -> None:
+        """Take the next step of joint consensus: first old and new members, then only the new.
+
+        A group whose only member is this leader skips the joint step, because no other node could
+        act on the old configuration.
+        """
+        assert self._leader is not None
+        state = self.hard_state
+        if state.before or self._next_members:
+            self._leader.formed = state.held.version + 1
+        if state.before:
+            self._removed = tuple(node for node in state.before if node not in state.members)
+            self.hard_state = replace(state, before=())
+        elif self._next_members:
+            self._learners = tuple(n for n in self._learners if n not in self._next_members)
+            before = () if state.members == (self.me,) else state.members
+            self.hard_state = replace(state, before=before, members=self._next_members)
+            self._next_members = ()
+
+    def _write(self, output: RaftOutput, now: Instant) -> None:
+        """Create the next state from the pending rows, persist it and send it to the followers."""
+        assert self._leader is not None
+        rows = self._pending
+        self._pending = {}
+        version = self.hard_state.held.version + 1
+        self.hard_state = replace(self.hard_state, held=StateVersion(self.hard_state.term, version))
+        self.rows |= rows
+        self._leader.changed |= dict.fromkeys(rows, version)
+        self._leader.set_followers(self.others, now)
+        self._leader.send_soon(now)
+        self._commit()
+        output.rows |= rows
+        self._persist(output)
+        self._send_due(output, now)
+
+    def _commit(self) -> bool:
+        """Commit the current state if a quorum has it, and return whether this call did so."""
+        assert self._leader is not None
+        state = self.hard_state
+        if self.is_committed or not state.is_majority({self.me, *self._leader.holders(state.held)}):
+            return False
+        self.hard_state = replace(state, settled=state.held.version)
+        return True
+
+    def _send_due(self, output: RaftOutput, now: Instant) -> None:
+        """Send missing rows, or a heartbeat, to every follower whose send timer has expired."""
+        assert self._leader is not None
+        for node, progress in self._followers_to_tell.items():
+            if progress.next_send_at <= now:
+                parts = self._leader.append_messages(self._job, node, self.hard_state, self.rows)
+                output.messages += [(node, part) for part in parts]
+                self._leader.on_sent(node, now, self._trip_ns(node, now), len(parts))
+
+    def _on_append_reply(
+        self, source: NodeId, reply: AppendReply, output: RaftOutput, now: Instant
+    ) -> None:
+        # A leader restored from an old disk image is behind its followers and must step down.
+        is_outdated = (
+            self._leader is not None
+            and (reply.held_term, reply.held_version) > self.hard_state.held
+        )
+        if reply.term > self.hard_state.term or is_outdated:
+            self._follow(None, reply.term, now)
+            self._persist(output)
+        if self._leader is None or source not in self._leader.followers:
+            return
+        self._leader.on_reply(source, reply, self.hard_state, now)
+        self._track_holder(source, reply)
+        if self._commit():
+            if END_KEY in self.rows:
+                self._persist(output)
+                self._leader.send_soon(now)
+            self._advance(output, now)
+        elif self._followers[source].readmit_at:
+            self._advance(output, now)
+        self._readmit(now)
+        self._send_due(output, now)
+
+    def _dismiss(self, output: RaftOutput, nodes: tuple[NodeId, ...]) -> None:
+        removed = MemberRemoved(self._job, *self.hard_state.held)
+        output.messages += [(node, removed) for node in nodes if node not in self.hard_state.voters]
+
+    # --- a follower -----------------------------------------------------------------------------
+
+    def _on_append(
+        self, source: NodeId, append: AppendRows, output: RaftOutput, now: Instant
+    ) -> None:
+        state = self.hard_state
+        if append.term < state.term:  # The sender is a deposed leader.
+            output.messages += self._report_end(source, append.term) or [
+                (source, self._append_reply())
+            ]
+            return
+        if append.term > state.term or state.voice != source:
+            if self._leader is not None and append.term == state.term:
+                return
+            self._follow(source, append.term, now)
+            self._persist(output)
+        self._candidacy = None
+        self._election_at = now + self._election_timeout_ns(now)
+        if self._has_lost_record(source, append):
+            self.hard_state = replace(self.hard_state, ends_at=append.ends_at)
+            output.messages.append((source, self._append_reply()))
+            return
+        lacks_base = self._store(append, output)
+        if not output.refused:  # Stay silent about invalid rows, so the leader replaces this node.
+            output.messages.append((source, self._append_reply(lacks_base)))
+
+    def _has_lost_record(self, leader: NodeId, append: AppendRows) -> bool:
+        """Return whether the leader counts on a copy of the job of which this node has no trace."""
+        is_counted = self.me in append.members and self.me not in (append.absent or ())
+        return is_counted and self.hard_state.acknowledged is None and self.readmits(leader)
+
+    def _store(self, append: AppendRows, output: RaftOutput) -> bool:
+        """Store the state in an append once all of its parts have arrived and passed validation.
+
+        Returns:
+            True if the append is a delta against a version that this node lacks, so that the leader
+                must send a full snapshot.
+        """
+        state = self.hard_state
+        version = StateVersion(append.term, append.version)
+        if version == state.held and append.absent != state.absent:
+            self.hard_state = state = replace(state, absent=append.absent)
+        if version == state.held and append.settled > state.settled:
+            self.hard_state = replace(state, settled=append.settled)
+            if self.is_job_ended:
+                self._persist(output)
+        if version <= state.held:
+            return False
+        if append.base and (state.held.term != append.term or state.held.version < append.base):
+            return True
+        identity = (append.term, append.version, append.base)
+        rows = self._partial.add(identity, append.part, append.parts, append.rows)
+        if rows is None:  # Parts are missing. Keep waiting for them until the job's deadline.
+            ends_at = max(state.ends_at, append.ends_at)
+            self.hard_state = replace(self.hard_state, ends_at=ends_at)
+            return False
+        output.refused = self._check(self.rows if append.base else {}, rows)
+        if output.refused:
+            return False
+        if not append.base:
+            output.rows |= dict.fromkeys(key for key in self.rows if key not in rows)
+            self.rows = {}
+        self.rows |= rows
+        output.rows |= rows
+        self.hard_state = HardState(
+            term=state.term,
+            voice=state.voice,
+            held=version,
+            settled=append.settled,
+            members=append.members,
+            before=append.before,
+            ends_at=append.ends_at,
+            absent=append.absent,
+            dropped=state.dropped if state.dropped and state.dropped > version else None,
+        )
+        self._persist(output)
+        return False
+
+    def _append_reply(self, lacks_base: bool = False) -> AppendReply:
+        state = self.hard_state
+        return AppendReply(
+            self._job, state.term, *state.held, state.settled, self.has_blobs, lacks_base
+        )
+
+    def _follow(self, leader: NodeId | None, term: int, now: Instant) -> None:
+        """Become a follower in `term`. `leader` is None if the leader is not known yet."""
+        self._leader = self._candidacy = None
+        self._pending = {}
+        self._next_members = ()
+        self._learners = ()
+        self._removed = ()
+        self.hard_state = replace(self.hard_state, term=term, voice=leader)
+        self._election_at = now + self._election_timeout_ns(now)
+
+    def _forget(self, output: RaftOutput) -> None:
+        """Delete the job's rows, but keep what this node needs to vote.
+
+        A learner may have been promoted by a state that never reached it, and a quorum may need it.
+        """
+        output.rows |= dict.fromkeys(self.rows)
+        self.rows = {}
+        self.has_blobs = False
+        self._partial = PartialState()
+        state = self.hard_state
+        self.hard_state = HardState(
+            term=state.term, voice=state.voice, ends_at=state.ends_at, dropped=state.acknowledged
+        )
+        self._persist(output)
+
+    # --- elections ------------------------------------------------------------------------------
+
+    def _election_timeout_ns(self, now: Instant) -> Duration:
+        """Return this node's election timeout, including the next heartbeat's predicted delay."""
+        leader = self.hard_state.voice
+        timeout_ns = ELECTION_TIMEOUT_NS + self._rank() * STAGGER_NS
+        if leader is None or leader == self.me:
+            return timeout_ns
+        return timeout_ns + self._trip_ns(leader, now + LEADER_HEARTBEAT_NS)
+
+    def _rank(self) -> int:
+        return sorted({*self.hard_state.voters, self.me}).index(self.me)
+
+    def _start_election(self, output: RaftOutput, now: Instant) -> None:
+        """Become a candidate for the next term, starting with the PreVote round."""
+        self._candidacy = Candidacy(max(self.hard_state.term, self._newest_term) + 1)
+        farthest_ns = max((self._trip_ns(node, now) for node in self.others), default=0)
+        round_ns = 2 * min(farthest_ns, ELECTION_TIMEOUT_NS) + SECOND
+        self._election_at = now + round_ns + self._rank() * STAGGER_NS
+        if self._candidacy.term > TERM_MAX:  # Only a faulty node gets this far. Let the job lapse.
+            self._candidacy = None
+        elif self.hard_state.is_majority({self.me}):
+            self._win(self._candidacy, output, now)
+        else:
+            self._request_votes(self._candidacy, output)
+
+    def _request_votes(self, candidacy: Candidacy, output: RaftOutput) -> None:
+        request = RequestVote(
+            self._job, candidacy.term, *self.hard_state.held, candidacy.is_pre_vote
+        )
+        output.messages += [(node, request) for node in self.others]
+
+    def _on_vote(self, source: NodeId, vote: VoteReply, output: RaftOutput, now: Instant) -> None:
+        self._newest_term = max(self._newest_term, vote.newest)
+        candidacy = self._candidacy
+        if candidacy is None or not vote.granted:
+            return
+        if (vote.term, vote.trial) != (candidacy.term, candidacy.is_pre_vote):
+            return
+        candidacy.votes.add(source)
+        if self.hard_state.is_majority({self.me, *candidacy.votes}):
+            self._win(candidacy, output, now)
+
+    def _win(self, candidacy: Candidacy, output: RaftOutput, now: Instant) -> None:
+        """Act on a quorum of votes: go from the PreVote to the real vote, or become the leader.
+
+        A node that lacks the job's blobs never gets past the PreVote. It asks anyway, because the
+        replies may tell it that the job has ended.
+        """
+        if not self.has_blobs or self.hard_state.acknowledged != self.hard_state.held:
+            return
+        if candidacy.is_pre_vote:
+            self._candidacy = candidacy = Candidacy(candidacy.term, is_pre_vote=False)
+            self.hard_state = replace(self.hard_state, term=candidacy.term, voice=self.me)
+            self._persist(output)
+            if not self.hard_state.is_majority({self.me}):
+                self._request_votes(candidacy, output)
+                return
+        self._candidacy = None
+        self._leader = LeaderState(self.hard_state.held.version + 1)
+        self.hard_state = self.hard_state.with_absent(self.me, False)
+        self._write(output, now)
+        self._advance(output, now)
+
+    def _on_vote_request(
+        self, source: NodeId, request: RequestVote, output: RaftOutput, now: Instant
+    ) -> None:
+        """Grant a vote or pre-vote if the candidate is up to date and there is no live leader."""
+        state = self.hard_state
+        term = request.term
+        acknowledged = state.acknowledged
+        if acknowledged is None:
+            return  # This node cannot tell whether the candidate is up to date.
+        if self.is_job_ended:
+            output.messages += self._report_end(source, term)
+            return
+        is_current = StateVersion(request.held_term, request.held_version) >= acknowledged
+        if source not in state.voters and self.is_committed and not is_current:
+            output.messages.append((source, MemberRemoved(self._job, *state.held)))
+            return
+        is_repeat = not request.trial and (term, source) == (state.term, state.voice)
+        granted = (term > state.term or is_repeat) and is_current and not self._hears_leader(now)
+        if granted and not request.trial:
+            self._follow(source, term, now)
+            self._persist(output)
+        vote = VoteReply(self._job, term, self.hard_state.term, request.trial, granted)
+        output.messages.append((source, vote))
+        if self._leader is not None and source in self._leader.followers:
+            self._leader.followers[source].next_send_at = now  # It has missed our heartbeats.
+            self._send_due(output, now)
+
+    def _hears_leader(self, now: Instant) -> bool:
+        """Return whether the group has a live leader, as far as this node can tell.
+
+        A leader considers itself live only while a quorum answers it (compare CheckQuorum).
+        """
+        if self._leader is not None:
+            silent = self.unresponsive(now, ELECTION_TIMEOUT_NS)
+            return self.hard_state.is_majority(
+                {self.me, *self._leader.followers}.difference(silent)
+            )
+        in_time = self._candidacy is None and now < self._election_at
+        return in_time and self.hard_state.voice not in (None, self.me)
+
+    def _report_end(self, node: NodeId, term: int) -> list[tuple[NodeId, RaftMessage]]:
+        """Return messages that send the job's final state to `node`; none if it has not ended.
+
+        The state is labelled with at least the receiver's `term`, so it is not rejected as stale.
+        """
+        if not self.is_job_ended:
+            return []
+        state = self.hard_state
+        version = StateVersion(max(state.term, term), state.held.version)
+        parts = split_append(self._job, replace(state, held=version), self.rows)
+        return [(node, part) for part in parts]
+
+    def _persist(self, output: RaftOutput) -> None:
+        output.rows[HEAD_KEY] = msgspec.msgpack.encode(shortened(self.hard_state))

@@ -1,0 +1,215 @@
+"""Tests of an executor's frames, pickles and options, which need no daemon."""
+
+from __future__ import annotations
+
+import itertools
+import pickle
+import random
+import threading
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import msgspec
+import numpy as np
+import pytest
+
+from meshd.apps.executor.errors import exception_of
+from meshd.apps.executor.fetches import FetchSplitter
+from meshd.apps.executor.pickling import FunctionCache, pack_value, pickled
+from meshd.apps.executor.worker import batch
+from meshd.apps.executor.worker.frames import FrameKind, FrameReader, raw_frame
+from meshd.apps.executor.worker.results import failure_of
+from meshd.apps.executor.worker.state import StoredValues
+from meshd.client import Limits, Placement, RemoteError
+from meshd.client.executor_options import worker_job
+from meshd.client.function_job import values_in
+from protocols.cid import cid_of
+from protocols.errors import InputError, ProtocolError
+from protocols.features import JOBS_3, NODE_FEATURES, features_of, unsupported
+from protocols.jobspec import JobSpec
+
+FACTOR = 2
+"""A global that a test changes between two calls."""
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_frames_and_fetches_survive_any_cutting_of_the_stream(seed: int) -> None:
+    rng = Random(seed)
+    fetch = (FrameKind.FETCH, cid_of(b"value").encode())
+    decoy = (FrameKind.BATCH, raw_frame(*fetch))
+    frames = rng.choices(
+        [fetch, decoy, (FrameKind.BATCH, b""), (FrameKind.SETUP, bytes(300))], k=30
+    )
+    data = b"".join(raw_frame(*each) for each in frames)
+    cuts = [0, *sorted(rng.sample(range(1, len(data)), 100)), len(data)]
+    chunks = [data[begin:end] for begin, end in itertools.pairwise(cuts)]
+
+    splitter = FetchSplitter()
+    pieces = [piece for chunk in chunks for piece in splitter.feed(chunk)]
+    marked = b"".join(piece + (b"!" if cid else b"") for piece, cid in pieces)
+    assert marked == b"".join(raw_frame(*each) + b"!" * (each == fetch) for each in frames)
+
+    unread = iter(chunks)
+    assert list(iter(FrameReader(lambda: next(unread, b"")).next_frame, None)) == frames
+
+
+@pytest.mark.parametrize("payload", [b"../identity.key", b"\xff" * 59, bytes(1_000)])
+def test_fetch_of_anything_but_a_cid_is_refused(payload: bytes) -> None:
+    with pytest.raises(ProtocolError):
+        FetchSplitter().feed(raw_frame(FrameKind.FETCH, payload))
+
+
+@pytest.mark.long
+def test_calls_do_not_replay_a_global_random_generator() -> None:
+    from scipy.stats import norm
+
+    def copies(function: Any) -> set[float]:
+        data = pickled(lambda: function()).data
+        return {pickle.loads(data)() for _ in range(5)}
+
+    standard = (random.random, random.gauss)  # noqa: TID251 (as in a user's script)
+    for function in (*standard, np.random.rand, norm.rvs, lambda: norm.rvs()):
+        assert len(copies(function)) == 5
+    assert copies(Random(1).random) == {Random(1).random()}
+
+
+def test_a_job_keeps_each_result_of_a_function_that_reuses_its_buffer(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    buffer = [0]
+
+    def fill(item: int) -> list[int]:
+        buffer[0] = item
+        return buffer
+
+    monkeypatch.chdir(tmp_path)
+    for name in ("in", "out"):
+        Path(name).mkdir()
+    Path("in/0").write_bytes(pickle.dumps((0, pickle.dumps([1, 2, 3]))))
+    with monkeypatch.context() as patch:
+        patch.setattr(batch.os, "dup2", lambda *_: None)
+        patch.setattr(batch.SCRIPT, "install", lambda: None)
+        batch.main(pickled(fill).data)
+    assert values_in([Path("out/result").read_bytes()]) == [[1], [2], [3]]
+
+
+def test_cached_pickle_follows_every_change_that_a_function_can_see(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cache = FunctionCache()
+    offset = 1
+    items = [0]
+
+    def helper() -> int:
+        return FACTOR
+
+    def function() -> int:
+        return helper() + offset
+
+    def result_of(called: Any) -> Any:
+        return pickle.loads(cache.pickled(called)[0].data)()
+
+    def last() -> int:
+        return items[-1]
+
+    assert cache.pickled(function)[0] is cache.pickled(function)[0]
+    assert [result_of(function), result_of(last)] == [3, 0]
+    offset = 10
+    assert result_of(function) == 12
+    monkeypatch.setitem(globals(), "FACTOR", 5)
+    items.append(7)
+    assert [result_of(function), result_of(last)] == [15, 7]
+    assert [result_of(lambda n=n: n) for n in (1, True, 1.0)] == [1, True, 1.0]
+
+
+def test_function_that_assigns_its_closure_is_not_reused() -> None:
+    count = 0
+
+    def counter() -> int:
+        nonlocal count
+        count += 1
+        return count
+
+    assert not FunctionCache().pickled(counter)[1]
+
+
+def test_stored_arrays_come_back_equal_aligned_and_read_only() -> None:
+    matrix = np.arange(35.0).reshape(5, 7)
+    value = [np.arange(3, dtype="u1"), matrix, matrix.T, matrix[::2, ::3], np.empty(0)]
+    values = StoredValues()
+    values.add("cid", bytearray(b"".join(pack_value(value)[0])))
+    loaded = values.get("cid")
+    assert all(np.array_equal(*pair) for pair in zip(loaded, value, strict=True))
+    assert loaded[1].flags.aligned and not loaded[1].flags.writeable
+
+
+class TwoPartError(Exception):
+    """An exception that default pickling cannot restore."""
+
+    def __init__(self, what: str, where: str) -> None:
+        super().__init__(f"{what} in {where}")
+        self.where = where
+
+
+class PrefixedError(Exception):
+    """An exception whose message default pickling garbles."""
+
+    def __init__(self, what: str) -> None:
+        super().__init__(f"bad {what}")
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        TwoPartError("a", "b"),
+        PrefixedError("row"),
+        FileNotFoundError(2, "gone", "f"),
+        SystemExit(3),
+    ],
+)
+def test_exception_keeps_its_type_message_and_attributes(error: BaseException) -> None:
+    copy = exception_of(failure_of(error), "bob")
+    assert (type(copy), str(copy), vars(copy)) == (type(error), str(error), vars(error))
+    assert "on node bob" in str(copy.__cause__)
+
+
+def test_exception_that_cannot_be_pickled_keeps_its_text() -> None:
+    copy = exception_of(failure_of(ValueError("held", threading.Lock())), "bob")
+    assert isinstance(copy, RemoteError) and "ValueError: ('held'" in str(copy)
+
+
+def test_options_become_the_keys_of_a_job_that_older_releases_are_spared() -> None:
+    options: Any = {
+        "labels": "gpu",
+        "region": {"latitude_deg": 51.5, "longitude_deg": 0},
+        "placement": Placement(sunlit=True),
+        "limits": Limits(wall_s=90),
+        "memory_mb": 300,
+        "env": {"OMP_NUM_THREADS": "4"},
+    }
+    spec = msgspec.convert(worker_job(options).spec, JobSpec)
+    assert (spec.placement.labels, spec.placement.sunlit) == (("gpu",), True)
+    assert spec.placement.region is not None and spec.placement.region.latitude_deg == 51.5
+    assert (spec.limits.wall_s, spec.limits.memory_mb) == (90, 300)
+    assert spec.env and spec.env["OMP_NUM_THREADS"] == "4"
+    assert {"job.python", "job.piped"} <= features_of(spec)
+    assert not unsupported(features_of(spec), NODE_FEATURES)
+    assert {"job.python", "job.piped"} <= unsupported(
+        features_of(spec), {*NODE_FEATURES} - {JOBS_3}
+    )
+
+
+@pytest.mark.parametrize(
+    ("options", "kind", "text"),
+    [
+        ({"memory": 3}, TypeError, "did you mean memory_mb"),
+        ({"memory_mb": 3}, InputError, "memory_mb"),
+        ({"wall_s": "long"}, InputError, "wall_s"),
+        ({"spread": "nodes"}, InputError, "spread"),
+        ({"limits": Limits(checkpoint_s=5)}, InputError, "checkpoint_s"),
+    ],
+)
+def test_wrong_option_is_named(options: Any, kind: type[Exception], text: str) -> None:
+    with pytest.raises(kind, match=text):
+        worker_job(options)

@@ -1,0 +1,134 @@
+"""A controller adds replicas under load, replaces failed ones, and notifies its clients."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+
+from meshd.apps.serving.logic.controller import CLIENTS_MAX, MISSED_MAX, Deployment, ModelController
+from meshd.apps.serving.logic.coverage import Place, PlaceCoverage
+from protocols.serve import Directory, Load, ModelPart, ModelSpec, ReplicaState, Unload, Usage
+from protocols.types import SECOND, Cid, Instant, NodeId
+
+A, B, C = map(NodeId, "abc")
+
+ME = NodeId("me")
+"""The node on which the controller runs."""
+
+SHIP = NodeId("ship")
+"""A client node."""
+SPEC = ModelSpec(7, "m", "onnx", (ModelPart(Cid("x")),), 0)
+"""A single-stage ONNX model for the controller to serve."""
+
+
+class Hosts:
+    """A controller with three fake nodes that reply to each `Load`. Node C is nearest to
+    the ship.
+    """
+
+    def __init__(self, replicas_max: int = 1, old: tuple[NodeId, ...] = ()) -> None:
+        deployment = Deployment(SPEC, 0, replicas_max=replicas_max, avoids_old_nodes=bool(old))
+        self.old_nodes = lambda: set(old)
+        self.controller = ModelController(ME, deployment, self, pace=1)  # type: ignore[arg-type]
+        self.now = 0
+        self.load = 0.0
+        self.loaded: set[NodeId] = set()
+        self.faults: dict[NodeId, str] = {}
+        self.directories: list[Directory] = []
+
+    def coverage(self, place: Place, excluded: Container[NodeId], now: Instant) -> PlaceCoverage:
+        nodes = (C, B, A) if place.node == SHIP else (A, B, C)
+        return PlaceCoverage({node: 0 for node in nodes if node not in excluded}, {})
+
+    def is_drained(self, node: NodeId | None) -> bool:
+        return False
+
+    def run(self, seconds: int) -> list[NodeId | None]:
+        for _ in range(5 * seconds):
+            self.now += SECOND // 5
+            for node, message in self.controller.advance(self.now)[0]:
+                if isinstance(message, Directory):
+                    self.directories.append(message)
+                elif isinstance(message, Unload):
+                    self.loaded.discard(node)
+                elif isinstance(message, Load) and self.faults.get(node) != "silent":
+                    self._answer(node)
+        return [assignment.holder for assignment in self.controller.assignments]
+
+    def _answer(self, node: NodeId) -> None:
+        state = ReplicaState(7, 0, "failed", code="bad-model", message=f"{node}: no")
+        if node not in self.faults:
+            self.loaded.add(node)
+            state = ReplicaState(
+                7, 0, "ready", min(1.0, self.load / len(self.controller.assignments))
+            )
+        self.controller.on_state(node, state, self.now)
+
+
+def test_replicas_follow_load_up_to_their_limit_and_back() -> None:
+    hosts = Hosts(replicas_max=3)
+    counts = []
+    for hosts.load in (0.6, 1.2, 9.0, 1.0, 0.1):
+        counts.append(len(hosts.run(15)))
+    assert counts == [1, 2, 3, 3, 1]
+    assert hosts.loaded == {A}
+
+
+def test_a_node_that_fails_or_falls_silent_is_replaced() -> None:
+    hosts = Hosts()
+    hosts.faults[A] = "refuses"
+    assert hosts.run(2) == [B] and hosts.controller.diagnosis() == ""
+    hosts.faults[B] = "silent"
+    assert hosts.run(MISSED_MAX + 2) == [C]
+    assert [change.why for change in hosts.controller.handovers] == ["begun", "lost", "lost"]
+
+
+def test_old_nodes_are_avoided_unless_there_are_no_others() -> None:
+    assert Hosts(old=(A, B, C)).run(2) == [A]
+    hosts = Hosts(old=(A, B))
+    assert hosts.run(2) == [C] and hosts.loaded == {C}
+
+
+def test_a_model_that_no_node_loads_says_why() -> None:
+    hosts = Hosts()
+    hosts.faults = dict.fromkeys((A, B, C), "refuses")
+    hosts.run(3)
+    assert not hosts.controller.is_ready and hosts.controller.diagnosis() == "c: no"
+
+
+def test_the_node_that_failed_longest_ago_is_used_when_no_other_is_left() -> None:
+    hosts = Hosts()
+    hosts.faults[A] = "crashes once"
+    assert hosts.run(3) == [B]
+    hosts.faults = dict.fromkeys((B, C), "refuses")
+    assert hosts.run(2) == [A] and hosts.controller.is_ready
+
+
+def test_a_new_controller_keeps_the_replicas_where_they_are() -> None:
+    before = Hosts()
+    before.faults[A] = "refuses"
+    assert before.run(3) == [B]
+    after = Hosts()
+    after.controller.inherit(before.controller.placement, 0)
+    assert after.controller.is_ready
+    assert after.run(3) == [B] and not after.controller.handovers
+
+
+def test_everywhere_is_where_the_clients_are() -> None:
+    hosts = Hosts()
+    assert hosts.run(1) == [A]
+    ((_, first),) = hosts.controller.on_locate(SHIP, Usage(), hosts.now)
+    assert isinstance(first, Directory) and first.assignments[0].holder == A  # far, but ready
+    assert hosts.run(5) == [C] and hosts.loaded == {C}
+    assert all(directory.ready for directory in hosts.directories)
+    assert hosts.directories[-1].assignments[0].holder == C
+    assert hosts.run(10) == [A]  # The ship has stopped sending `Locate` requests.
+
+
+def test_clients_beyond_the_limit_are_told_so() -> None:
+    controller = Hosts().controller
+    directories = [
+        controller.on_locate(NodeId(str(n)), Usage(), 0)[0][1] for n in range(CLIENTS_MAX + 1)
+    ]
+    assert [each.message for each in directories if each.spec is None] == [
+        "it has 1,024 clients already"
+    ]

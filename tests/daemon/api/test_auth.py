@@ -1,0 +1,145 @@
+"""A capability allows only what its operator granted, and attenuation can only restrict it."""
+
+from __future__ import annotations
+
+import biscuit_auth
+import pytest
+
+from meshd.daemon.api import auth as capabilities
+from meshd.daemon.api.auth import AccessRequest, Capability, CapabilityBounds, attenuate, grant
+from meshd.host.adapters.identity import Identity
+from protocols.errors import InputError, MeshError
+from protocols.types import HOUR, SECOND, NodeId
+
+T0 = 1_767_268_800 * SECOND
+"""The default time at which capabilities are checked."""
+
+SEED = bytes(range(32))
+"""Private key of the operator `ACME`."""
+
+OTHER_SEED = bytes(range(1, 33))
+"""Private key of the operator `RIVAL`."""
+
+ACME = Identity.from_seed(SEED).node_id
+"""Id of the operator that issues most of the test capabilities."""
+
+RIVAL = Identity.from_seed(OTHER_SEED).node_id
+"""Id of a second operator."""
+
+CLIENT = NodeId("12D3KooWClient")
+"""Peer id of the client that capabilities are issued to."""
+
+THIEF = NodeId("12D3KooWThief")
+"""Peer id of a client that presents another client's capability."""
+
+WIDE = CapabilityBounds(T0 + HOUR)
+"""Restrictions that consist only of an expiry one hour after `T0`."""
+
+
+def code(token: str, request: AccessRequest, shards: int = 1, now: int = T0) -> str:
+    """Return the error code with which a token is rejected for a request, or "ok"."""
+    try:
+        Capability.read(token, (RIVAL, ACME)).check(request, shards, now)
+    except MeshError as error:
+        return error.code
+    return "ok"
+
+
+SUBMIT = AccessRequest("submit", CLIENT, "onnx")
+"""A request by `CLIENT` to submit an ONNX job."""
+
+PUT = AccessRequest("put", CLIENT)
+"""A request by `CLIENT` to upload a blob."""
+
+
+def test_a_capability_holds_until_it_expires() -> None:
+    token = grant(SEED, WIDE)
+    assert code(token, SUBMIT) == code(token, PUT) == "ok"
+    assert code(token, SUBMIT, now=T0 + HOUR - SECOND) == "ok"
+    assert code(token, SUBMIT, now=T0 + HOUR) == "capability-refused"
+    assert Capability.read(token, (RIVAL, ACME)).operator == ACME
+
+
+@pytest.mark.parametrize(
+    ("bounds", "request_", "shards", "expected"),
+    [
+        (CapabilityBounds(kinds=("onnx",)), SUBMIT, 1, "ok"),
+        (CapabilityBounds(kinds=("command", "wasm")), SUBMIT, 1, "capability-refused"),
+        (CapabilityBounds(kinds=("command",)), PUT, 1, "ok"),
+        (CapabilityBounds(slots=4), SUBMIT, 4, "ok"),
+        (CapabilityBounds(slots=4), SUBMIT, 5, "capability-refused"),
+        (CapabilityBounds(slots=4), PUT, 5, "ok"),
+        (CapabilityBounds(client=CLIENT), SUBMIT, 1, "ok"),
+        (
+            CapabilityBounds(client=CLIENT),
+            AccessRequest("submit", THIEF, "onnx"),
+            1,
+            "capability-refused",
+        ),
+        (CapabilityBounds(client=CLIENT), AccessRequest("put", THIEF), 1, "capability-refused"),
+    ],
+)
+def test_each_bound_holds_when_granted_and_when_narrowed(
+    bounds: CapabilityBounds, request_: AccessRequest, shards: int, expected: str
+) -> None:
+    assert code(grant(SEED, bounds), request_, shards) == expected
+    assert code(attenuate(grant(SEED, WIDE), ACME, bounds), request_, shards) == expected
+
+
+def test_narrowing_never_widens() -> None:
+    """Neither a looser restriction nor a fact added by the holder extends a capability."""
+    token = attenuate(
+        attenuate(grant(SEED, WIDE), ACME, CapabilityBounds(slots=2)),
+        ACME,
+        CapabilityBounds(slots=9),
+    )
+    assert code(token, SUBMIT, 2) == "ok"
+    assert code(token, SUBMIT, 3) == "capability-refused"
+    key = biscuit_auth.PublicKey.from_bytes(
+        capabilities.public_key_of(ACME), biscuit_auth.Algorithm.Ed25519
+    )
+    forged = biscuit_auth.Biscuit.from_base64(
+        grant(SEED, CapabilityBounds(kinds=("wasm",))), key
+    ).append(biscuit_auth.BlockBuilder('kind("wasm"); right("all"); time(2000-01-01T00:00:00Z);'))
+    assert code(forged.to_base64(), SUBMIT) == "capability-refused"
+
+
+def test_a_narrowed_capability_keeps_its_name() -> None:
+    first = grant(SEED, WIDE)
+    second = grant(SEED, WIDE)
+    names = [
+        Capability.read(token, (ACME,)).name
+        for token in (first, attenuate(first, ACME, CapabilityBounds(slots=2)), second)
+    ]
+    assert names[0] == names[1] != names[2]
+
+
+def test_only_operators_that_are_trusted_can_grant() -> None:
+    for token, expected in (
+        ("", "no-capability"),
+        ("nonsense", "bad-capability"),
+        (grant(OTHER_SEED, WIDE), "bad-capability"),
+        (grant(SEED, WIDE)[:-8], "bad-capability"),
+    ):
+        with pytest.raises(MeshError) as refused:
+            Capability.read(token, (ACME,))
+        assert refused.value.code == expected
+    with pytest.raises(InputError):
+        attenuate("nonsense", ACME, WIDE)
+
+
+def test_a_check_over_its_time_limit_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(capabilities, "TIME_MAX_NS", 0)
+    assert code(grant(SEED, WIDE), SUBMIT) == "capability-refused"
+
+
+def test_a_token_with_costly_rules_is_refused() -> None:
+    key = biscuit_auth.PublicKey.from_bytes(
+        capabilities.public_key_of(ACME), biscuit_auth.Algorithm.Ed25519
+    )
+    facts = "".join(f"n({k});" for k in range(200))
+    rules = "pair($a, $b) <- n($a), n($b);"
+    bomb = biscuit_auth.Biscuit.from_base64(grant(SEED, WIDE), key).append(
+        biscuit_auth.BlockBuilder(facts + rules)
+    )
+    assert code(bomb.to_base64(), SUBMIT) == "capability-refused"

@@ -1,0 +1,159 @@
+"""Tests of resolving requirements with uv, and of a node's interpreters and environment cache."""
+
+from __future__ import annotations
+
+import sys
+import zipfile
+from pathlib import Path
+
+import pytest
+import trio
+
+from meshd.base.python_version import python_platform, python_version
+from meshd.host.dependencies.resolve import resolve
+from meshd.host.workers.environments import EnvironmentCache
+from meshd.host.workers.interpreters import find_interpreters, own_interpreter
+from protocols.errors import InputError, MeshError
+from protocols.types import Cid
+from tests.host.dependencies.wheels import make_wheel, offline_settings
+
+pytestmark = pytest.mark.long
+
+PYTHON = own_interpreter()[python_version()]
+"""The interpreter that runs the tests."""
+
+
+@pytest.fixture
+def index(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Return an empty folder that is the user's only source of packages."""
+    folder = tmp_path / "my_wheels"
+    folder.mkdir()
+    for name, value in offline_settings(folder, tmp_path / "my cache").items():
+        monkeypatch.setenv(name, value)
+    return folder
+
+
+def resolved(*requirements: str, platform: str = python_platform()) -> str:
+    """Return the joined sources of the modules in the wheels for these requirements."""
+    sources = []
+    for wheel in resolve(requirements, python_version(), platform):
+        with zipfile.ZipFile(wheel.path) as archive:
+            sources += [archive.read(name) for name in archive.namelist() if name.endswith(".py")]
+    return b"".join(sources).decode()
+
+
+def test_installed_version_is_taken_unless_another_is_required(
+    index: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    make_wheel(index, "low_level", "1.0")
+    make_wheel(index, "low_level", "2.0")
+    make_wheel(index, "high", "7.0", requires="low-level")
+    assert "'2.0'" in resolved("Low.Level")
+    (tmp_path / "site" / "low_level-1.0.dist-info").mkdir(parents=True)
+    monkeypatch.syspath_prepend(tmp_path / "site")
+    assert "'1.0'" in resolved("Low.Level")
+    assert "'1.0'" in resolved("high")
+    assert "'2.0'" in resolved("low-level>1")
+    (index / "low_level-1.0-py3-none-any.whl").unlink()
+    with pytest.raises(InputError, match=r"low-level==1\.0 is the one installed here"):
+        resolved("Low.Level")
+
+
+def test_each_platform_gets_its_own_wheel_or_a_refusal_by_name(index: Path) -> None:
+    for machine in ("x86_64", "aarch64"):
+        make_wheel(index, "fast", tag=f"py3-none-manylinux_2_17_{machine}")
+    (index / "ancient-1.0.tar.gz").write_bytes(b"")
+    make_wheel(index, "high", requires="ancient")
+    assert "aarch64" in resolved("fast", platform="aarch64-manylinux_2_28")
+    with pytest.raises(InputError, match="fast"):
+        resolved("fast", platform="aarch64-apple-darwin")
+    with pytest.raises(InputError, match=r"^ancient has no suitable wheel"):
+        resolved("high")
+
+
+def test_installed_version_is_found_in_a_later_index_for_another_platform(
+    index: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for machine in ("x86_64", "aarch64"):
+        page = tmp_path / machine / "fast"
+        page.mkdir(parents=True)
+        wheel = make_wheel(page, "fast", tag=f"py3-none-manylinux_2_17_{machine}")
+        (page / "index.html").write_text(f'<a href="{wheel.name}">{wheel.name}</a>')
+    monkeypatch.delenv("PIP_NO_INDEX")
+    monkeypatch.setenv("PIP_INDEX_URL", (tmp_path / "aarch64").as_uri())
+    monkeypatch.setenv("PIP_EXTRA_INDEX_URL", (tmp_path / "x86_64").as_uri())
+    (tmp_path / "site" / "fast-1.0.dist-info").mkdir(parents=True)
+    monkeypatch.syspath_prepend(tmp_path / "site")
+    assert "aarch64" in resolved("fast", platform="aarch64-manylinux_2_28")
+
+
+def test_resolution_is_reused_without_uv_until_a_wheel_changes(
+    index: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wheel = make_wheel(index, "mine", files={"mine.py": "old"})
+    assert resolved(wheel.as_uri()) == "old"
+    with monkeypatch.context() as patch:
+        patch.delattr("subprocess.run")
+        assert resolved(wheel.as_uri()) == "old"
+    make_wheel(index, "mine", files={"mine.py": "newer"})
+    assert resolved(wheel.as_uri()) == "newer"
+
+
+def big_wheel(folder: Path, name: str) -> dict[Cid, Path]:
+    return {Cid(name): make_wheel(folder, name, files={f"{name}.bin": bytes(1_000_000)})}
+
+
+async def test_cache_evicts_the_least_recently_used_but_none_in_use(tmp_path: Path) -> None:
+    cache = EnvironmentCache(tmp_path / "cache", 2_500_000)
+    wheels = {name: big_wheel(tmp_path, name) for name in "abc"}
+    folders = {}
+    for name in "abac":
+        async with cache.using(PYTHON, wheels[name]) as folders[name]:
+            pass
+    assert set(cache.folder.iterdir()) == {folders["a"], folders["c"]}
+    async with cache.using(PYTHON, wheels["a"]), cache.using(PYTHON, wheels["c"]):
+        with pytest.raises(MeshError, match="--environments-max-mb"):
+            async with cache.using(PYTHON, wheels["b"]):
+                pass
+    assert set(cache.folder.iterdir()) == {folders["a"], folders["c"]}
+
+
+async def test_environment_is_built_once_and_survives_a_restart(tmp_path: Path) -> None:
+    wheels = big_wheel(tmp_path, "a")
+
+    async def use(cache: EnvironmentCache) -> None:
+        async with cache.using(PYTHON, wheels):
+            wheels[Cid("a")].unlink(missing_ok=True)  # A second build would fail.
+
+    shared = EnvironmentCache(tmp_path / "cache")
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(use, shared)
+    await use(EnvironmentCache(tmp_path / "cache"))
+
+
+@pytest.mark.parametrize("path", ["../../../../outside", "a.data/scripts/python", None])
+async def test_invalid_wheel_leaves_nothing_behind(tmp_path: Path, path: str | None) -> None:
+    wheel = make_wheel(tmp_path, "a", files={path or "a.py": ""})
+    if path is None:
+        wheel.write_bytes(b"not an archive")
+    cache = EnvironmentCache(tmp_path / "cache")
+    with pytest.raises(MeshError, match="cannot build"):
+        async with cache.using(PYTHON, {Cid("a"): wheel}):
+            pass
+    assert not list(cache.folder.iterdir())
+
+
+def test_node_offers_its_own_python_those_on_its_path_and_named_ones(tmp_path: Path) -> None:
+    """Shell scripts stand in for other versions, which a test machine may lack."""
+    for name, version in (("python3.18", "3.18"), ("special", "3.19"), ("python3.17", "")):
+        keys = '"program": "p", "prefix": "/", "base_program": "p", "base_prefix": "/"'
+        answer = f"""echo '{{"version": "{version}", {keys}}}'""" if version else "exit 127"
+        (tmp_path / name).write_text(f"#!/bin/sh\n{answer}\n")
+        (tmp_path / name).chmod(0o755)
+    found = find_interpreters([str(tmp_path / "special"), sys.executable], {"PATH": str(tmp_path)})
+    assert set(found) == {python_version(), "3.18", "3.19"}
+    assert found[python_version()] == PYTHON
+    for wrong in ("python3.17", "missing"):
+        with pytest.raises(InputError, match=wrong):
+            find_interpreters([str(tmp_path / wrong)], {})

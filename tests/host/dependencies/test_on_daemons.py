@@ -1,0 +1,158 @@
+"""Tests of requirements, `meshd run` and function jobs, on a worker that has no network."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import venv
+from collections.abc import Iterator
+from importlib.util import find_spec
+from pathlib import Path
+
+import pytest
+
+from meshd.base.python_version import python_platform, python_version
+from meshd.client import Job, Mesh
+from meshd.host.dependencies.resolve import resolve
+from meshd.host.workers.sandbox.support import kernel_support
+from protocols.errors import InputError, MeshError
+from tests.cli.conftest import CommandRun, meshd, up
+from tests.host.dependencies.wheels import make_wheel, offline_settings, wheel_of_installed
+from tests.patience import HUNG_S, until
+
+pytestmark = pytest.mark.long
+
+SCRIPT = """# /// script
+# dependencies = ["msgspec", "greeter"]
+# ///
+import importlib.util, os, socket, subprocess, sys
+import greeter, msgspec
+
+print(msgspec.json.encode(sys.argv[1:]).decode(), importlib.util.find_spec("trio"), flush=True)
+subprocess.run(["greeter-tool"], check=True)
+for attempt in (
+    lambda: socket.socket().close(),
+    lambda: os.chmod(greeter.__file__, 0o777) or open(greeter.__file__, "w"),
+    lambda: open(os.path.join(sys.prefix, "new"), "w"),
+    lambda: open(os.path.join(sys.prefix, "..", "..", "identity.key")),
+):
+    try:
+        attempt()
+    except OSError:
+        print("denied")
+"""
+"""A script with a compiled dependency, which also reports what its sandbox denies."""
+
+CLIENT = """import importlib.util, helper
+from meshd.client import Job, Mesh
+assert not any(map(importlib.util.find_spec, ["trio", "numpy", "packaging", "typer"]))
+def version(_):
+    import greeter
+    return greeter.VERSION
+with Mesh().executor(requirements=["greeter"]) as pool:
+    print(pool.submit(version, 0).result())
+job = Job(function=lambda n: helper.double(n), items=range(3), shards=1, requirements=["greeter"])
+print(Mesh().submit(job))
+"""
+"""A program for a client that has only meshd, msgspec, cloudpickle and uv."""
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """Return a folder with wheels, and the homes of a daemon without slots and of its worker."""
+    if kernel_support().strict_obstacle:
+        pytest.skip("this machine cannot enforce --sandbox strict")
+    folder = tmp_path_factory.mktemp("needs")
+    (folder / "wheels").mkdir()
+    make_wheel(folder / "wheels", "greeter")
+    wheel_of_installed(folder / "wheels", "msgspec")
+    try:
+        up(folder / "desk", "--slots", "0")
+        worker = up(folder / "worker", "--allow-command", "--sandbox", "strict")
+        assert meshd("connect", worker["addresses"][0], home=folder / "desk").code == 0
+        until(lambda: any(row["slots"] for row in Mesh(folder / "desk").nodes()), 60)
+        yield folder
+    finally:
+        for name in ("desk", "worker"):
+            meshd("down", home=folder / name)
+
+
+def settings(folder: Path) -> dict[str, str]:
+    home = {"MESHD_HOME": str(folder / "desk")}
+    return offline_settings(folder / "wheels", folder / "cache") | home
+
+
+def run_script(folder: Path, source: str, *arguments: str) -> CommandRun:
+    (folder / "my script.py").write_text(source, encoding="utf-8-sig", newline="\r\n")
+    return meshd("run", str(folder / "my script.py"), *arguments, **settings(folder))
+
+
+def test_script_with_a_compiled_dependency_runs_without_a_network(folder: Path) -> None:
+    run = run_script(folder, SCRIPT, "--", "--on", "é")
+    assert (run.code, run.out) == (0, '["--on","é"] None\n\n' + "denied\n" * 4), run.err
+
+
+def test_refusals_name_the_package_or_the_versions_and_the_flag(folder: Path) -> None:
+    unknown = run_script(folder, "", "--with", "nowhere")
+    assert unknown.code == 2
+    assert "nowhere" in unknown.err
+    header = '# /// script\n# requires-python = "<3"\n# ///\n'
+    for run in (run_script(folder, header), run_script(folder, "", "--python", "3.99")):
+        assert run.code == 5
+        assert python_version() in run.err
+        assert "meshd up --python PATH" in run.err
+
+
+def test_worker_fetches_only_the_wheels_for_its_platform(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine = os.uname().machine
+    tags = (f"py3-none-manylinux_2_17_{machine}", "py3-none-macosx_11_0_arm64")
+    for tag in tags:
+        make_wheel(folder / "wheels", "native", tag=tag)
+    for name, value in settings(folder).items():
+        monkeypatch.setenv(name, value)
+    platforms = (python_platform(), "aarch64-apple-darwin", "riscv64-unknown-linux")
+    nodes = [[f"python.{python_version()}", f"platform.{each}"] for each in platforms]
+    monkeypatch.setattr("meshd.client.requirements.eligible_nodes", lambda *_: nodes)
+    job = Job(function=lambda _: __import__("native").TAG, items=[0], requirements=["native"])
+    assert Mesh().run(job) == [tags[0]]
+    stored = meshd("blob", "ls", "--json", home=folder / "worker").out
+    cids = [resolve(["native"], python_version(), each)[0].cid for each in platforms[:2]]
+    assert [cid in stored for cid in cids] == [True, False]
+
+
+def test_function_job_returns_values_in_order_and_reports_the_failing_item(folder: Path) -> None:
+    mesh = Mesh(folder / "desk")
+    job = Job(function=lambda n: (n, os.write(1, b"x" * n)), items=iter(range(100)), shards=3)
+    assert mesh.run(job) == [(n, n) for n in range(100)]
+    assert mesh.run(Job(function=abs, items=[])) == []
+    with pytest.raises(MeshError, match=r"(?s)ZeroDivisionError.*item 2"):
+        mesh.run(Job(function=lambda n: 1 / n, items=[2, 1, 0], shards=1, retries=0))
+    with pytest.raises(InputError, match="ran no 'function'"):
+        mesh.values(mesh.submit(Job(command=("true",))))
+    for wrong in (Job(function=abs), Job(items=[1]), Job(function=abs, items=[1], input="a")):
+        with pytest.raises(InputError):
+            mesh.submit(wrong)
+
+
+def test_client_needs_only_three_packages_and_its_job_outlives_it(folder: Path) -> None:
+    """Links stand in for `pip install`, which `tests/install` runs as the manual says."""
+    venv.create(folder / "venv", symlinks=True)
+    (packages,) = folder.glob("venv/lib/*/site-packages")
+    for name in ("meshd", "protocols", "msgspec", "cloudpickle"):
+        spec = find_spec(name)
+        assert spec is not None and spec.origin is not None
+        (packages / name).symlink_to(Path(spec.origin).parent)
+    (folder / "program").mkdir()
+    (folder / "program" / "main.py").write_text(CLIENT)
+    (folder / "program" / "helper.py").write_text("def double(n):\n import two\n return n * two.N")
+    (folder / "program" / "two.py").write_text("import greeter\nN = 2")
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.defpath}"  # This is where uv is.
+    command = [folder / "venv/bin/python", folder / "program" / "main.py"]
+    environment = settings(folder) | {"PATH": path}
+    run = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=HUNG_S)
+    assert run.returncode == 0, run.stderr
+    version, job = run.stdout.split()
+    assert (version, Mesh(folder / "desk").values(job)) == ("1.0", [0, 2, 4])

@@ -1,0 +1,38 @@
+"""Tests that splitting an input lazily on disk gives the same bytes as splitting it in memory."""
+
+from __future__ import annotations
+
+import io
+from itertools import pairwise
+from pathlib import Path
+
+import numpy as np
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from meshd.host.jobfiles.content import Content
+from meshd.host.jobfiles.split_input import split_lines, split_rows
+
+
+@pytest.mark.long
+@given(st.lists(st.text("a\r\n", max_size=5).map(str.encode)), st.integers(1, 6))
+def test_lines_are_those_of_splitlines_wherever_chunks_end(
+    chunks: list[bytes], shards: int
+) -> None:
+    lines = b"".join(chunks).splitlines(keepends=True)
+    edges = [len(lines) * shard // shards for shard in range(shards + 1)]
+    content = sum(map(Content.of, filter(None, chunks)), Content())
+    assert list(map(bytes, split_lines(content, shards))) == [
+        b"".join(lines[a:b]) for a, b in pairwise(edges)
+    ]
+
+
+@pytest.mark.parametrize(("dtype", "order"), [("<f4", "C"), (">f4", "C"), ("<f4", "F")])
+def test_rows_are_what_numpy_saves(tmp_path: Path, dtype: str, order: str) -> None:
+    whole = np.arange(21, dtype="<f4").reshape(7, 3)
+    np.save(tmp_path / "x.npy", np.asarray(whole, dtype, order))
+    for part, rows in zip(split_rows(tmp_path / "x.npy", 3), np.array_split(whole, 3), strict=True):
+        np.save(saved := io.BytesIO(), rows)
+        assert bytes(part) == saved.getvalue()
+        assert isinstance(part.extents[-1].source, Path) == ((dtype, order) == ("<f4", "C"))

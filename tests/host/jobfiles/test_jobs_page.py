@@ -1,0 +1,47 @@
+"""Tests that the job guide's examples are valid job files and that its tables list every key."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from meshd import client
+from meshd.examples import DIGITS
+from meshd.host.jobfiles import read
+
+PAGE = (Path(__file__).parents[3] / "docs/guide/jobs.md").read_text(encoding="utf-8")
+"""The text of the job guide."""
+
+EXAMPLES = re.findall(r"```toml\n(.+?)```", PAGE, re.DOTALL)
+"""The TOML examples in the guide."""
+
+KEYS = PAGE.partition("\n## What runs\n")[2].partition("\n## Long work\n")[0]
+"""The sections of the guide that document the keys of a job file."""
+
+ROWS = re.findall(r"^\| (`.+?`) \| (.+) \|$", KEYS, re.MULTILINE)
+"""The table rows in those sections, each as (keys, explanation)."""
+
+RECORDS = (client.Job, client.Stage, client.Limits, client.Placement, client.Region)
+"""The structs whose fields the guide must document."""
+
+
+def test_every_example_is_a_job(tmp_path: Path) -> None:
+    shutil.copy(DIGITS / "digits.onnx", tmp_path / "labels.onnx")
+    shutil.copy(DIGITS / "images.npy", tmp_path / "pictures.npy")
+    assert len(EXAMPLES) == 3
+    for text in EXAMPLES:
+        (tmp_path / "job.toml").write_text(text, encoding="utf-8")
+        read.read_job(tmp_path / "job.toml")
+
+
+@pytest.mark.parametrize("record", RECORDS)
+def test_every_key_is_explained_and_no_other(record: type[msgspec.Struct]) -> None:
+    explained = {name for keys, _ in ROWS for name in re.findall(r"`(\w+)`", keys)}
+    inside = {name for _, explanation in ROWS for name in re.findall(r"`(\w+)[` ]", explanation)}
+    assert set(record.__struct_fields__) - {"limits", "placement"} <= explained | inside
+    known = {name for each in RECORDS for name in each.__struct_fields__}
+    assert explained <= known

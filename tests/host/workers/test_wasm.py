@@ -1,0 +1,250 @@
+"""Tests the inputs, results and limits of WebAssembly modules that run in real workers."""
+
+from __future__ import annotations
+
+import psutil
+import pytest
+import trio
+from executor_harness import ExecutorHarness
+from wasmtime import wat2wasm
+
+from meshd.core import ShardFinished
+from meshd.host.workers.pool import STDERR_BYTES_MAX
+from protocols.types import SECOND
+from tests import patience
+
+WASI = '(import "wasi_snapshot_preview1" "{}" (func ${} {}))'
+"""A WAT template that imports a WASI function, given its name, local name and signature."""
+
+READ = WASI.format("fd_read", "read", "(param i32 i32 i32 i32) (result i32)")
+"""The WAT import of WASI's `fd_read`."""
+
+WRITE = WASI.format("fd_write", "write", "(param i32 i32 i32 i32) (result i32)")
+"""The WAT import of WASI's `fd_write`."""
+
+EXIT = WASI.format("proc_exit", "exit", "(param i32)")
+"""The WAT import of WASI's `proc_exit`."""
+
+OPEN = WASI.format("path_open", "open", "(param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)")
+"""The WAT import of WASI's `path_open`."""
+
+ARGS = WASI.format("args_get", "args", "(param i32 i32) (result i32)")
+"""The WAT import of WASI's `args_get`."""
+
+BASE = """
+(module {imports} (memory (export "memory") 2)
+  (func $copy (param $from i32) (param $to i32)
+    (loop $more
+      (i32.store (i32.const 0) (i32.const 1024))
+      (i32.store (i32.const 4) (i32.const 4096))
+      (drop (call $read (local.get $from) (i32.const 0) (i32.const 1) (i32.const 8)))
+      (if (i32.load (i32.const 8)) (then
+        (i32.store (i32.const 4) (i32.load (i32.const 8)))
+        (drop (call $write (local.get $to) (i32.const 0) (i32.const 1) (i32.const 8)))
+        (br $more)))))
+  {data}
+  (func (export "_start") {start}))
+"""
+"""A WAT module template with a function `$copy` that copies one file descriptor to another.
+
+Its memory has an iovec at offset 0, a byte count at 8, a new descriptor at 12, and the buffer at
+1,024.
+"""
+
+
+def program(start: str, data: str = "", imports: str = READ + WRITE) -> bytes:
+    return bytes(wat2wasm(BASE.format(start=start, data=data, imports=imports)))
+
+
+def bare(start: str, more: str = "") -> bytes:
+    return bytes(wat2wasm(f'(module {more} (func (export "_start") {start}))'))
+
+
+CAT = program("(call $copy (i32.const 0) (i32.const 1))")
+"""A WebAssembly module that copies stdin to stdout."""
+
+MEMORY = '(memory (export "memory") 1)'
+"""The WAT declaration of an exported memory of one page."""
+
+SPIN = bare("(loop $on (br $on))")
+"""A WebAssembly module that loops forever."""
+
+
+def open_call(folder: int, path: str, *, write: bool) -> tuple[str, str]:
+    """Return WAT that opens a file in a preopened folder, and the data segment with its name.
+
+    The new file descriptor is stored at offset 12.
+    """
+    name = f'(data (i32.const 512) "{path}")'
+    rights, flags = ("64", "1") if write else ("2", "0")
+    call = (
+        f"(call $open (i32.const {folder}) (i32.const 0) (i32.const 512) (i32.const {len(path)})"
+        f" (i32.const {flags}) (i64.const {rights}) (i64.const 0) (i32.const 0) (i32.const 12))"
+    )
+    return call, name
+
+
+async def run(
+    harness: ExecutorHarness, module: bytes, data: bytes = b"", **fields: object
+) -> ShardFinished:
+    inputs = (harness.blobs.put(data),)
+    shard = {"kind": "wasm", "inputs": inputs, "model": harness.blobs.put(module), **fields}
+    return await harness.outcome(**shard)
+
+
+def output_of(harness: ExecutorHarness, finished: ShardFinished) -> bytes:
+    assert finished.code == "ok", finished
+    assert finished.output is not None
+    return bytes(harness.blobs.get(finished.output) or b"")
+
+
+async def test_standard_input_goes_in_and_standard_output_comes_out(
+    harness: ExecutorHarness,
+) -> None:
+    data = bytes(range(256)) * 1_000
+    assert output_of(harness, await run(harness, CAT, data)) == data
+
+
+async def test_inputs_are_concatenated_and_each_is_a_file_too(harness: ExecutorHarness) -> None:
+    cids = tuple(harness.blobs.put(data) for data in (b"one ", b"two ", b"three"))
+    assert output_of(harness, await run(harness, CAT, inputs=cids)) == b"one two three"
+    call, name = open_call(3, "1", write=False)
+    copy = f"(drop {call}) (call $copy (i32.load (i32.const 12)) (i32.const 1))"
+    second = program(copy, name, READ + WRITE + OPEN)
+    assert output_of(harness, await run(harness, second, inputs=cids)) == b"two "
+
+
+async def test_files_are_read_and_a_result_is_written_as_a_file(harness: ExecutorHarness) -> None:
+    call, name = open_call(4, "words/en", write=False)
+    copy = f"(drop {call}) (call $copy (i32.load (i32.const 12)) (i32.const 1))"
+    reader = program(copy, name, READ + WRITE + OPEN)
+    files = (("words/en", harness.blobs.put(b"hello")),)
+    assert output_of(harness, await run(harness, reader, files=files)) == b"hello"
+    call, name = open_call(5, "result", write=True)
+    copy = f"(drop {call}) (call $copy (i32.const 0) (i32.load (i32.const 12)))"
+    writer = program(copy, name, READ + WRITE + OPEN)
+    assert output_of(harness, await run(harness, writer, b"left")) == b"left"
+
+
+async def test_input_files_are_read_only_and_others_out_of_reach(harness: ExecutorHarness) -> None:
+    for path, write in (("words", True), ("../stdin", False), ("/etc/passwd", False)):
+        call, name = open_call(4, path, write=write)
+        module = program(f"(if (i32.eqz {call}) (then unreachable))", name, READ + WRITE + OPEN)
+        files = (("words", harness.blobs.put(b"hello")),)
+        assert output_of(harness, await run(harness, module, files=files)) == b""
+
+
+async def test_arguments_follow_the_name(harness: ExecutorHarness) -> None:
+    start = """(drop (call $args (i32.const 64) (i32.const 1024)))
+      (i32.store (i32.const 0) (i32.const 1024)) (i32.store (i32.const 4) (i32.const 19))
+      (drop (call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 8)))"""
+    module = program(start, imports=READ + WRITE + ARGS)
+    finished = await run(harness, module, command=("two", "words"))
+    assert output_of(harness, finished) == b"main.wasm\0two\0words"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("module", "fields", "code"),
+    [
+        (b"not a module", {}, "bad-module"),
+        (CAT[:-20], {}, "bad-module"),
+        (bytes(wat2wasm("(module)")), {}, "bad-module"),
+        (bare("", '(import "env" "system" (func))'), {}, "unknown-import"),
+        (bare("", '(import "wasi_snapshot_preview1" "sock_dial" (func))'), {}, "unknown-import"),
+        (bare("", "(memory 65536)"), {}, "memory-limit"),
+        (
+            bare(
+                "(if (i32.eq (memory.grow (i32.const 65535)) (i32.const -1)) (then unreachable))",
+                "(memory 1)",
+            ),
+            {},
+            "wasm-failed",
+        ),
+        (SPIN, {"wall_ns": SECOND // 2}, "wall-limit"),
+        (SPIN, {"fuel": 1_000_000}, "fuel-limit"),
+        (
+            program(
+                "(loop $on (call $copy (i32.const 0) (i32.const 1)) (i32.store (i32.const 0) "
+                "(i32.const 1024)) (i32.store (i32.const 4) (i32.const 60000)) (if (call $write "
+                "(i32.const 1) (i32.const 0) (i32.const 1) (i32.const 8)) (then unreachable)) "
+                "(br $on))"
+            ),
+            {"output_bytes_max": 1 << 20},
+            "output-limit",
+        ),
+        (bare("(call $exit (i32.const 3))", EXIT + MEMORY), {}, "wasm-failed"),
+        (bare("unreachable"), {}, "wasm-failed"),
+        (bare("(call $deep)", "(func $deep (call $deep))"), {}, "wasm-failed"),
+    ],
+)
+async def test_a_module_that_breaks_a_limit_ends_with_a_code(
+    harness: ExecutorHarness, module: bytes, fields: dict[str, int], code: str
+) -> None:
+    finished = await run(harness, module, **fields)
+    assert (finished.code, finished.output) == (code, None), finished
+    assert finished.message
+    (worker,) = harness.pool._workers
+    pid = psutil.Process(worker._process.pid) if worker.alive else None
+    assert output_of(harness, await run(harness, CAT, b"and goes on")) == b"and goes on"
+    if code not in ("memory-limit", "crashed"):
+        assert pid == psutil.Process(worker._process.pid)  # the worker and its cache survived
+
+
+async def test_fuel_is_counted_the_same_in_every_run(harness: ExecutorHarness) -> None:
+    more = "(local.tee $n (i32.add (local.get $n) (i32.const 1)))"
+    loop = bare(f"(local $n i32) (loop $on (br_if $on (i32.lt_u {more} (i32.const 10000))))")
+    codes = [(await run(harness, loop, fuel=fuel)).code for fuel in (40_000, 100_000, 40_000)]
+    assert codes == ["fuel-limit", "ok", "fuel-limit"]
+
+
+async def test_a_module_is_stopped_while_it_runs(harness: ExecutorHarness) -> None:
+    spin = harness.blobs.put(SPIN)
+    running = harness.order(kind="wasm", model=spin)
+    waiting = harness.order(kind="wasm", model=spin)
+    harness.executor.stop(waiting)
+    harness.executor.stop(running)
+    assert {(await harness.answer(name)).code for name in (running, waiting)} == {"stopped"}
+
+
+async def test_a_symlink_as_result_is_ignored(harness: ExecutorHarness) -> None:
+    script = "ln -s /etc/hostname out/result; printf said"
+    finished = await harness.command("sh", "-c", script)
+    assert output_of(harness, finished) == b"said"
+
+
+async def test_a_program_that_creates_too_many_files_is_ended(harness: ExecutorHarness) -> None:
+    script = "i=0; while :; do i=$((i+1)); : > f$i; done"
+    finished = await harness.command("sh", "-c", script, scratch_bytes_max=1 << 20)
+    assert finished.code == "scratch-limit" and "1000 files" in finished.message
+
+
+async def test_commands_get_files_and_several_inputs(harness: ExecutorHarness) -> None:
+    cids = tuple(harness.blobs.put(data) for data in (b"b", b"a"))
+    files = (("lib/x", harness.blobs.put(b"!")),)
+    finished = await harness.command(
+        "sh", "-c", "cat in/1 in/0 files/lib/x > out/result; cat", inputs=cids, files=files
+    )
+    assert output_of(harness, finished) == b"ab!"
+
+
+async def test_standard_error_is_passed_on_at_once_and_up_to_a_limit(
+    harness: ExecutorHarness,
+) -> None:
+    script = "echo begun >&2; until [ -e go ]; do sleep 0.05; done; rm go; echo over >&2"
+    run_ = harness.order(kind="command", command=("sh", "-c", script))
+    with patience.fail_after(20):
+        while not harness.logged:  # noqa: ASYNC110 - a list has no event to wait for
+            await trio.sleep(0.02)
+    assert (harness.logged[0].run, harness.logged[0].text) == (run_, "begun\n")
+    (work,) = harness.pool._command_workers[0].folder.glob("run/work")
+    (work / "go").touch()
+    assert (await harness.answer(run_)).code == "ok"
+    assert "".join(event.text for event in harness.logged) == "begun\nover\n"
+    harness.logged.clear()
+    await harness.command("sh", "-c", "head -c 200000 /dev/zero | tr '\\0' x >&2")
+    text = "".join(event.text for event in harness.logged)
+    assert 60_000 < len(text) <= STDERR_BYTES_MAX and text.endswith("not passed on]\n")
+    harness.logged.clear()
+    await harness.command("true")
+    assert harness.logged == []  # the previous run's stderr is not repeated

@@ -1,0 +1,435 @@
+"""Tests that letters are retransmitted, stored until read, deduplicated and kept in
+stream order.
+"""
+
+from __future__ import annotations
+
+import itertools
+import random
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import protocols
+from meshd.core import (
+    Effect,
+    LetterArrived,
+    LetterKept,
+    LetterPosted,
+    LetterSettled,
+    LetterTaken,
+    PayloadArrived,
+    PayloadLost,
+    PayloadOffered,
+    Persist,
+    RoutesChanged,
+    Started,
+    TimerFired,
+)
+from meshd.network.letters import mailbox as mailboxes
+from meshd.network.letters import outbox as outbox_module
+from meshd.network.letters import quotas
+from meshd.network.letters.letters import Letters
+from meshd.network.letters.outbox import LETTER_PORT, REVIEW_NS
+from meshd.routing.plan_router import PlanRouter
+from meshd.routing.router import PredictedHop, Prediction
+from protocols.bounds import LETTER_BYTES_MAX
+from protocols.letter import Letter, Receipt
+from protocols.types import SECOND, Instant, NodeId, PacketId
+
+T0 = 1_000 * SECOND
+"""Mission time at which each test starts."""
+
+A = NodeId("A")
+B = NodeId("B")
+
+
+class LetterNode:
+    """One node's `Letters` state machine, with a simulated disk for its rows."""
+
+    def __init__(self, me: NodeId) -> None:
+        self.me = me
+        self.rows: dict[str, bytes] = {}
+        self.reported: list[Effect] = []
+        self.machine = Letters(me, PlanRouter(me))
+
+    def restart(self, now: Instant) -> None:
+        self.machine = Letters(self.me, PlanRouter(self.me))
+        self.machine.handle(Started(tuple(sorted(self.rows.items()))), now)
+
+    def do(self, effects: list[Effect]) -> list[PayloadOffered]:
+        """Apply effects in order, and return the payloads that they send."""
+        offers = []
+        for effect in effects:
+            if isinstance(effect, PayloadOffered):
+                offers.append(effect)
+            elif isinstance(effect, Persist):
+                self._persist(effect)
+            else:
+                self.reported.append(effect)
+        return offers
+
+    def _persist(self, row: Persist) -> None:
+        if row.value is None:
+            self.rows.pop(row.key, None)
+        else:
+            self.rows[row.key] = row.value
+
+    def post(
+        self,
+        name: str,
+        now: Instant = T0,
+        stream: str = "",
+        lifetime_s: int = 3_600,
+        body: bytes = b"hi",
+    ) -> list[PayloadOffered]:
+        event = LetterPosted(PacketId(name), B, "inbox", body, lifetime_s * SECOND, stream)
+        return self.do(self.machine.handle(event, now))
+
+    def get(self, offer: PayloadOffered, source: NodeId, now: Instant = T0) -> list[PayloadOffered]:
+        arrived = PayloadArrived(offer.packet, source, offer.port, offer.payload, now, (), ())
+        return self.do(self.machine.handle(arrived, now))
+
+    def wake(self) -> tuple[Instant, list[PayloadOffered]]:
+        at = self.machine.next_deadline()
+        assert at is not None
+        return at, self.do(self.machine.handle(TimerFired(), at))
+
+    @property
+    def unread(self) -> list[str]:
+        return [stored.letter.id for _, stored in self.machine.mailbox.unread("inbox")]
+
+
+def letter_of(offer: PayloadOffered) -> Letter:
+    letter = protocols.LETTER.decode(offer.payload)
+    assert isinstance(letter, Letter)
+    return letter
+
+
+def test_a_letter_is_stored_then_sent_and_settled_by_its_receipt() -> None:
+    a = LetterNode(A)
+    b = LetterNode(B)
+    (offer,) = a.post("x")
+    assert a.reported == [LetterKept(PacketId("x"))] and list(a.rows) == ["letter/x"]
+    assert (offer.destination, offer.port, offer.durable) == (B, LETTER_PORT, True)
+    (receipt,) = b.get(offer, A)
+    assert b.unread == ["x"] and b.reported == [LetterArrived(1, "inbox")]
+    assert a.get(receipt, B) == []
+    assert a.reported[-1] == LetterSettled(PacketId("x"), B, "ok")
+    assert a.rows == {} and a.machine.next_deadline() is None
+
+
+class ContactRouter(PlanRouter):
+    """A fake router with one route to each node, which may have to wait for a contact."""
+
+    wait_ns = 0
+
+    def delays_from(self, node: NodeId, now: Instant) -> dict[NodeId, int]:
+        return {A: self.wait_ns, B: self.wait_ns}
+
+    def round_trip(self, destination: NodeId, at: Instant) -> tuple[Prediction, Prediction]:
+        forward = Prediction(at, A, (PredictedHop(B, at, at + self.wait_ns),))
+        return forward, Prediction(
+            forward.arrive, B, (PredictedHop(A, forward.arrive, forward.arrive),)
+        )
+
+
+def test_a_letter_is_sent_again_when_another_route_opens_before_the_contact() -> None:
+    """The receipt may have been lost, and the original route's contact may be minutes away."""
+    a = LetterNode(A)
+    router = ContactRouter(A)
+    a.machine.outbox._router = router
+    router.wait_ns = 600 * SECOND
+    assert len(a.post("x")) == 1
+    assert a.wake() == (T0 + REVIEW_NS, [])  # there is still no other route
+    router.wait_ns = 0
+    at, repeated = a.wake()
+    assert (at, len(repeated)) == (T0 + 2 * REVIEW_NS, 1)
+
+
+def test_promises_follow_the_row_that_holds_them() -> None:
+    a = LetterNode(A)
+    b = LetterNode(B)
+    event = LetterPosted(PacketId("x"), B, "inbox", b"hi", SECOND, "")
+    kinds = [type(effect) for effect in a.machine.handle(event, T0)]
+    assert kinds == [Persist, LetterKept, PayloadOffered]
+    (offer,) = LetterNode(A).post("x")
+    arrived = PayloadArrived(offer.packet, A, offer.port, offer.payload, T0, (), ())
+    assert [type(e) for e in b.machine.handle(arrived, T0)] == [
+        Persist,
+        LetterArrived,
+        PayloadOffered,
+    ]
+    # A duplicate's receipt also waits for the disk: the original may not be committed yet.
+    assert [type(e) for e in b.machine.handle(arrived, T0)] == [Persist, PayloadOffered]
+
+
+def test_a_receipt_from_another_node_settles_nothing() -> None:
+    a = LetterNode(A)
+    a.post("x")
+    payload = protocols.LETTER.encode(Receipt(PacketId("x"), "ok"))
+    a.get(PayloadOffered(PacketId("r"), A, LETTER_PORT, payload, SECOND), NodeId("C"))
+    assert a.reported == [LetterKept(PacketId("x"))]
+
+
+def test_a_letter_without_a_receipt_is_sent_again_at_growing_intervals_until_it_expires() -> None:
+    a = LetterNode(A)
+    first = a.post("x", lifetime_s=100)
+    packets = {first[0].packet}
+    waits = []
+    previous = T0
+    while True:
+        at, offers = a.wake()
+        waits.append((at - previous) // SECOND)
+        previous = at
+        if not offers:
+            break
+        packets.add(offers[0].packet)
+    assert waits == [10, 20, 40, 30]
+    assert len(packets) == 4  # no packet id is reused
+    assert a.reported[-1] == LetterSettled(PacketId("x"), B, "expired") and a.rows == {}
+
+
+def test_a_lost_packet_does_not_end_its_letter() -> None:
+    a = LetterNode(A)
+    (offer,) = a.post("x")
+    a.machine.handle(PayloadLost(offer.packet, LETTER_PORT, B, "no-route", A), T0)
+    at, offers = a.wake()
+    assert at == T0 + 2 * SECOND and letter_of(offers[0]).id == "x"
+    old = PayloadLost(offer.packet, LETTER_PORT, B, "expired", B)  # refers to an older packet
+    assert a.machine.handle(old, at) == [] and a.machine.next_deadline() == at + 20 * SECOND
+
+
+def test_a_restarted_sender_sends_its_letters_again() -> None:
+    a = LetterNode(A)
+    a.post("x")
+    a.restart(T0 + SECOND)
+    assert a.wake()[0] == T0 + SECOND
+    assert [letter.posted.letter.id for letter in a.machine.outbox.view()] == ["x"]
+
+
+def test_a_letter_that_arrives_again_is_read_once() -> None:
+    a = LetterNode(A)
+    b = LetterNode(B)
+    (offer,) = a.post("x")
+    assert len(b.get(offer, A)) == len(b.get(offer, A)) == 1
+    b.restart(T0)
+    assert len(b.get(offer, A)) == 1 and b.unread == ["x"]
+    b.do(b.machine.handle(LetterTaken(1), T0))
+    assert len(b.get(offer, A)) == 1 and b.unread == []
+    b.restart(T0)
+    assert len(b.get(offer, A)) == 1 and b.unread == []
+
+
+def test_a_letter_that_was_read_is_remembered_until_it_expires() -> None:
+    a = LetterNode(A)
+    b = LetterNode(B)
+    (offer,) = a.post("x", lifetime_s=60)
+    b.get(offer, A)
+    b.do(b.machine.handle(LetterTaken(1), T0))
+    assert list(b.rows) == ["mail-taken/A/x"]
+    assert b.wake() == (T0 + 60 * SECOND, []) and b.rows == {}
+    assert b.get(offer, A, T0 + 60 * SECOND) == [] and b.unread == []
+
+
+def test_a_full_mailbox_refuses_a_letter_that_then_arrives_later(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    a = LetterNode(A)
+    b = LetterNode(B)
+    (first,) = a.post("x")
+    (second,) = a.post("y")
+    monkeypatch.setattr(quotas, "BOX_LETTERS_MAX", 1)
+    b.get(first, A)
+    (receipt,) = b.get(second, A)
+    assert protocols.LETTER.decode(receipt.payload) == Receipt(PacketId("y"), "mailbox-full")
+    a.get(receipt, B)
+    b.do(b.machine.handle(LetterTaken(1), T0))
+    at, (repeated,) = a.wake()
+    assert at == T0 + 2 * SECOND and letter_of(repeated).id == "y"
+    b.get(repeated, A, at)
+    assert b.unread == ["y"]
+
+
+@pytest.mark.parametrize(("limit", "value"), [("BOX_LETTERS_MAX", 1), ("BOX_BYTES_MAX", 3)])
+def test_the_outbox_is_bounded(limit: str, value: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(quotas, limit, value)
+    a = LetterNode(A)
+    assert a.post("x") != [] and a.post("y") == []
+    assert a.reported[-1] == LetterSettled(PacketId("y"), B, "letters-full")
+
+
+def test_letters_that_are_too_large_or_reuse_an_id_are_refused() -> None:
+    a = LetterNode(A)
+    assert a.post("x", body=bytes(LETTER_BYTES_MAX + 1)) == []
+    assert a.reported == [LetterSettled(PacketId("x"), B, "letter-too-large")]
+    assert a.post("y", body=bytes(LETTER_BYTES_MAX)) != [] and a.post("y") == []
+    assert a.reported[-1] == LetterSettled(PacketId("y"), B, "duplicate-id")
+
+
+def test_a_malformed_letter_is_noted() -> None:
+    b = LetterNode(B)
+    b.get(PayloadOffered(PacketId("p"), B, LETTER_PORT, b"\xff", SECOND), A)
+    (note,) = b.reported
+    assert note.code == "bad-message"  # type: ignore[union-attr]
+
+
+# --- streams --------------------------------------------------------------------------------------
+
+
+def test_a_stream_is_read_in_order_though_it_arrives_out_of_order() -> None:
+    a = LetterNode(A)
+    b = LetterNode(B)
+    first, second, third = (a.post(name, stream="s")[0] for name in "xyz")
+    other = a.post("o")[0]
+    b.get(third, A)
+    b.get(other, A)
+    assert b.unread == ["o"]
+    b.restart(T0)
+    b.get(first, A)
+    assert b.unread == ["o", "x"]
+    b.get(second, A)
+    assert b.unread == ["o", "x", "y", "z"]
+    assert [e.number for e in b.reported if isinstance(e, LetterArrived)] == [1, 2, 3, 4]
+
+
+def test_letters_that_become_readable_together_follow_one_commit() -> None:
+    """A second commit would let a later letter overtake the letters that wait for it."""
+    a = LetterNode(A)
+    b = LetterNode(B)
+    first, second, third = (a.post(name, stream="s")[0] for name in "xyz")
+    b.get(second, A)
+    b.get(third, A)
+    arrived = PayloadArrived(first.packet, A, first.port, first.payload, T0, (), ())
+    kinds = [type(effect) is Persist for effect in b.machine.handle(arrived, T0)]
+    assert kinds == sorted(kinds, reverse=True) and kinds.count(False) == 4
+
+
+def test_an_expired_letter_holds_up_its_stream_no_longer() -> None:
+    a = LetterNode(A)
+    b = LetterNode(B)
+    a.post("x", stream="s", lifetime_s=30)
+    b.get(a.post("y", stream="s")[0], A)
+    assert b.unread == []
+    assert b.wake()[0] == T0 + 30 * SECOND
+    assert b.unread == ["y"]
+
+
+def test_numbers_go_on_after_a_restart() -> None:
+    a = LetterNode(A)
+    first = letter_of(a.post("x", stream="s")[0]).number
+    a.restart(T0)
+    assert letter_of(a.post("y", stream="s")[0]).number > first
+
+
+@pytest.mark.parametrize("has_backup", [False, True], ids=["wiped", "restored"])
+def test_a_stream_goes_on_after_its_sender_has_lost_its_disk(has_backup: bool) -> None:
+    """The receiver would acknowledge a letter with a number that it has seen, and discard it."""
+    a = LetterNode(A)
+    b = LetterNode(B)
+    b.get(a.post("x", stream="s")[0], A)
+    backup = {outbox_module.COUNT_ROW: a.rows[outbox_module.COUNT_ROW]} if has_backup else {}
+    for seconds, name in ((5, "y"), (10, "z")):
+        a.rows = dict(backup)
+        a.restart(T0 + seconds * SECOND)
+        b.get(a.post(name, stream="s")[0], A)
+    assert b.unread == ["x", "y", "z"]
+
+
+def test_streams_that_are_remembered_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mailboxes, "STREAMS_MAX", 2)
+    a = LetterNode(A)
+    b = LetterNode(B)
+    for stream in "stu":
+        b.get(a.post(stream, stream=stream)[0], A)
+    assert sorted(key for key in b.rows if key.startswith("mail-stream/")) == [
+        "mail-stream/A/t",
+        "mail-stream/A/u",
+    ]
+
+
+@settings(max_examples=200)
+@given(st.integers(0, 1 << 32))
+def test_letters_arrive_once_and_in_order_despite_loss_copies_delay_and_restarts(
+    seed: int,
+) -> None:
+    """The network drops a third of the packets, duplicates a third and reorders; both
+    ends restart.
+    """
+    rng = random.Random(seed)
+    a = LetterNode(A)
+    b = LetterNode(B)
+    wire: list[tuple[Instant, LetterNode, NodeId, PayloadOffered]] = []
+    read: list[str] = []
+
+    def carry(now: Instant, offers: list[PayloadOffered]) -> None:
+        for offer in offers:
+            to, source = (b, A) if offer.destination == B else (a, B)
+            for _ in range(rng.choice((0, 1, 2))):
+                wire.append((now + rng.randrange(5 * SECOND), to, source, offer))
+
+    now = T0
+    for number in range(8):
+        stream = rng.choice(("", "s"))
+        carry(now, a.post(f"{stream}{number}", now, stream))
+        now += rng.randrange(SECOND)
+    for second in range(3_000):
+        now = T0 + (8 + second) * SECOND
+        for entry in sorted((e for e in wire if e[0] <= now), key=lambda e: e[0]):
+            wire.remove(entry)
+            carry(now, entry[1].get(entry[3], entry[2], now))
+        for end in (a, b):
+            if rng.random() < 0.02:
+                end.restart(now)
+            due = end.machine.next_deadline()
+            if due is not None and due <= now:
+                carry(now, end.do(end.machine.handle(TimerFired(), now)))
+        for mail_number, stored in b.machine.mailbox.unread("inbox")[: rng.choice((0, 0, 1))]:
+            read.append(stored.letter.id)
+            b.do(b.machine.handle(LetterTaken(mail_number), now))
+        if a.machine.outbox.view() == () and not b.unread and len(read) == 8:
+            break
+    assert sorted(name[-1] for name in read) == list("01234567")
+    assert [name for name in read if name[0] == "s"] == sorted(n for n in read if n[0] == "s")
+
+
+def test_a_new_route_ends_the_back_off_of_a_letter(monkeypatch: pytest.MonkeyPatch) -> None:
+    a = LetterNode(A)
+    (offer,) = a.do(
+        a.machine.handle(LetterPosted(PacketId("one"), B, "inbox", b"", 600 * SECOND), T0)
+    )
+    lost = PayloadLost(
+        packet=offer.packet, port=LETTER_PORT, destination=B, code="no-route", node=A
+    )
+    a.machine.handle(lost, T0)
+    a.machine.handle(RoutesChanged(), T0)
+    assert a.machine.next_deadline() == T0 + 2 * SECOND
+    monkeypatch.setattr(PlanRouter, "delays_from", lambda *_: {B: 1})
+    a.machine.handle(RoutesChanged(), T0)
+    assert a.machine.next_deadline() == T0 + outbox_module.ROUTE_BACK_NS
+
+
+def test_a_full_port_and_a_busy_sender_leave_room_for_others() -> None:
+    box = mailboxes.Mailbox()
+    ids = itertools.count()
+
+    def send(source: str, port: str, count: int = 1) -> list[str]:
+        letters = (Letter(PacketId(str(next(ids))), port, b"x", T0 + 1) for _ in range(count))
+        return sorted({box.receive(NodeId(source), letter, T0)[0] for letter in letters})
+
+    assert send("a", "inbx", 1_024) == ["ok"] and send("a", "inbx") == ["port-full"]
+    assert send("b", "inbx", 1_024) == ["ok"] and send("c", "inbx") == ["port-full"]
+    assert send("a", "inbox", 1_024) == ["ok"] and send("a", "third") == ["share-full"]
+    assert send("c", "inbox") == ["ok"] and list(box.refusing) == ["inbx"]
+    box.take(1)
+    assert not box.refusing and send("a", "inbx") == ["ok"]
+
+
+def test_two_letters_with_one_id_and_gaps_out_of_order_do_no_harm() -> None:
+    box = mailboxes.Mailbox()
+    for number, gap_until in ((5, T0 + 9), (6, T0 + 1)):
+        box.receive(A, Letter(PacketId("x"), "p", b"", T0 + 99, "s", number, 4, gap_until), T0)
+    assert box.next_deadline() == T0 + 9
+    box.wake(T0 + 9)
+    assert box.take(1) and box.take(2) and box.usage().letters == 0

@@ -1,0 +1,444 @@
+"""Tests of how the coordinator places shards, tracks their leases and ends a job."""
+
+from __future__ import annotations
+
+from random import Random
+
+import msgspec
+import pytest
+
+import protocols
+from meshd.core import (
+    BlobFailed,
+    BlobUnwanted,
+    BlobWanted,
+    Effect,
+    JobSubmitted,
+    Note,
+    PayloadLost,
+    PayloadOffered,
+    Persist,
+    PlanLoaded,
+    ReportJob,
+    StatementAccepted,
+)
+from meshd.orbits.contacts import plan_from_contacts
+from meshd.routing.plan_router import PlanRouter
+from meshd.scheduler.jobs import coordinator as limits
+from meshd.scheduler.jobs.coordinator import JobCoordinator
+from meshd.scheduler.jobs.leases import CLAIM_WINDOW_NS, FAILURES_MAX
+from meshd.scheduler.jobs.states import JobStatus, Phase, ShardRow
+from meshd.scheduler.placement.explain import FIRST
+from meshd.scheduler.placement.node_loads import LoadTable
+from protocols.cid import cid_of
+from protocols.job import (
+    Accept,
+    Decline,
+    Finished,
+    JobMessage,
+    Leased,
+    Offer,
+    Release,
+    Renew,
+    ResultReady,
+    ResultStored,
+    ResultUnavailable,
+)
+from protocols.jobspec import JobSpec, ShardSpec
+from protocols.record import Beacon, Presence
+from protocols.types import MILLISECOND, SECOND, JobId, NodeId
+
+pytestmark = pytest.mark.usefixtures("no_probes")
+
+T0 = 1_000 * SECOND
+"""The time at which each test starts."""
+
+A, B, C, D = NODES = tuple(NodeId(letter) for letter in "ABCD")
+J = JobId("j")
+OUT = cid_of(b"out")
+"""The output of a successful shard."""
+
+OTHER = cid_of(b"other")
+"""A blob that differs from `OUT`."""
+
+IDLE = Beacon(1, 0, 0, 0, 1.0, ("command",))
+"""The beacon of an idle node with one slot for commands."""
+
+
+class CoordinatorHarness:
+    """A coordinator on node A, with the idle nodes B, C and D at delays of 10, 20 and 30 ms."""
+
+    def __init__(self) -> None:
+        star = [(0, site, T0, T0 + 9_000 * SECOND) for site in (1, 2, 3)]
+        plan = plan_from_contacts(
+            ("satellite",) * 4, star, lambda a, b, at: max(a, b) * 10 * MILLISECOND
+        )
+        self.router = PlanRouter(A)
+        self.router.handle(PlanLoaded(plan), T0)
+        for site, node in enumerate(NODES):
+            self.router.handle(StatementAccepted(node, Presence(node, f"n{site}", ()), T0), T0)
+        self.loads = LoadTable(A, self.router)
+        self.publish_beacons(T0)
+        self.coordinator = JobCoordinator(A, self.router, self.loads, Random(1))
+
+    def publish_beacons(self, at: int, *nodes: NodeId) -> None:
+        for node in nodes or (B, C, D):
+            self.loads.on_beacon(node, IDLE, at)
+
+    def submit(self, count: int = 1, **changes: object) -> list[Effect]:
+        spec = JobSpec("name", "command", (ShardSpec(command=("true",)),) * count)
+        data = msgspec.msgpack.encode(msgspec.structs.replace(spec, **changes))
+        return self.coordinator.submit(JobSubmitted(J, data), T0)
+
+    def expire_lease(self, shard: int) -> list[Effect]:
+        """Expire the lease of a shard, and return the resulting effects."""
+        job = self.coordinator.store.jobs[J]
+        return [
+            *self.coordinator._leases.expire(job, shard, T0),
+            *self.coordinator._advance(job, T0),
+        ]
+
+    def row(self, shard: int = 0) -> ShardRow:
+        job = self.coordinator.find(J)
+        assert job is not None
+        return job.shards[shard].row
+
+    @property
+    def status(self) -> tuple[JobStatus, str]:
+        job = self.coordinator.find(J)
+        assert job is not None
+        return job.row.status, job.row.code
+
+
+def messages(effects: list[Effect]) -> list[tuple[NodeId, JobMessage]]:
+    return [
+        (e.destination, protocols.JOB.decode(e.payload))
+        for e in effects
+        if isinstance(e, PayloadOffered)
+    ]
+
+
+def reports(effects: list[Effect]) -> list[tuple[str, int | None, str]]:
+    return [(e.what, e.shard, e.code) for e in effects if isinstance(e, ReportJob)]
+
+
+def offers(effects: list[Effect]) -> list[tuple[NodeId, int, int]]:
+    return [(to, m.shard, m.epoch) for to, m in messages(effects) if isinstance(m, Offer)]
+
+
+def finished(shard: int = 0, epoch: int = 1, code: str = "ok") -> Finished:
+    output = OUT if code == "ok" else None
+    return Finished(J, shard, epoch, code, "", output, 3, SECOND)
+
+
+def test_state_is_persisted_before_it_is_announced() -> None:
+    effects = CoordinatorHarness().submit(2)
+    kinds = [type(e).__name__ for e in effects]
+    assert kinds == [
+        *("Persist", "ReportJob", "Persist", "Persist"),
+        *("PayloadOffered", "ReportJob", "PayloadOffered", "ReportJob"),
+    ]
+    keys = [e.key for e in effects if isinstance(e, Persist)]
+    assert keys == ["job/j", "shard/j/0", "shard/j/1"]
+    assert offers(effects) == [(B, 0, 1), (C, 1, 1)]
+
+
+def test_a_shard_from_offer_to_delivery() -> None:
+    harness = CoordinatorHarness()
+    harness.submit()
+    assert reports(harness.coordinator.on_message(B, Accept(J, 0, 1), T0)) == [("held", 0, "")]
+    done = harness.coordinator.on_message(B, finished(), T0)
+    assert messages(done) == [(A, ResultReady(J, 0, 1, 0, "name", 1, OUT, B, kind="command"))]
+    assert reports(done) == [("finished", 0, "")]
+    stored = harness.coordinator.on_message(A, ResultStored(J, 0, 1, OUT), T0)
+    assert isinstance(stored[0], Persist)
+    assert messages(stored) == [(B, Release(J, 0, 1, "delivered"))]
+    assert reports(stored) == [("delivered", 0, ""), ("completed", None, "")]
+    assert harness.status == (JobStatus.COMPLETED, "")
+    assert harness.coordinator.next_deadline() is None
+
+
+def test_lease_expiry_replaces_that_shard_alone_under_a_later_epoch() -> None:
+    harness = CoordinatorHarness()
+    harness.submit(2)
+    harness.coordinator.on_message(B, Accept(J, 0, 1), T0)
+    harness.coordinator.on_message(C, Accept(J, 1, 1), T0)
+    harness.coordinator.on_renewal(B, Renew((Leased(J, 0, 1),)), T0 + 2 * SECOND)
+    unchanged = harness.row(0)
+    at = harness.coordinator.next_deadline()
+    assert at == T0 + 3 * SECOND + 2 * 20 * MILLISECOND
+    effects = harness.coordinator.wake(at)
+    assert messages(effects)[0] == (C, Release(J, 1, 1, "lease-expired"))
+    assert offers(effects) == [(D, 1, 2)]
+    assert reports(effects) == [("replaced", 1, "lease-expired"), ("offered", 1, "")]
+    assert harness.row(0) == unchanged and harness.row(1).replaced == 1
+
+
+def test_shards_of_a_lost_node_are_placed_anew_at_once() -> None:
+    harness = CoordinatorHarness()
+    harness.submit(2)
+    harness.coordinator.on_message(B, Accept(J, 0, 1), T0)
+    (other,) = {harness.row(1).holder} - {B}
+    assert reports(harness.coordinator.on_verdict(D, "gone", T0 + SECOND)) == []
+    effects = harness.coordinator.on_verdict(B, "gone", T0 + SECOND)
+    assert reports(effects) == [("replaced", 0, "lease-expired"), ("offered", 0, "")]
+    assert harness.row(0).epoch == 2 and harness.row(0).holder not in (None, B)
+    assert (harness.row(1).epoch, harness.row(1).holder) == (1, other)
+
+
+def test_a_node_that_did_not_answer_gets_no_offer_until_its_next_beacon() -> None:
+    harness = CoordinatorHarness()
+    harness.submit()
+    lost_at = harness.coordinator.next_deadline()
+    assert lost_at is not None
+    assert offers(harness.coordinator.wake(lost_at)) == [(C, 0, 2)]
+    harness.publish_beacons(lost_at + 1, B)
+    harness.coordinator.on_message(C, Decline(J, 0, 2, "queue-full"), lost_at + 2)
+    assert harness.row().holder == B
+
+
+@pytest.mark.parametrize(("work_s", "lease_s"), [(0.1, 1.5), (1.0, 3), (60.0, 6)])
+def test_unrenewed_offer_goes_to_another_node(work_s: float, lease_s: float) -> None:
+    """A shard with a shorter estimate gets a shorter lease."""
+    harness = CoordinatorHarness()
+    harness.submit(estimate_s=work_s)
+    at = harness.coordinator.next_deadline()
+    assert at == T0 + round(lease_s * SECOND) + 2 * 10 * MILLISECOND
+    assert offers(harness.coordinator.wake(at)) == [(C, 0, 2)]
+
+
+@pytest.mark.parametrize(
+    ("source", "report", "code"),
+    [
+        (B, Accept(J, 0, 2), "stale-epoch"),
+        (C, Accept(J, 0, 1), "not-the-holder"),
+        (C, finished(), "not-the-holder"),
+        (B, ResultStored(J, 0, 1, OUT), "not-the-holder"),
+        (B, Accept(J, 9, 1), "unknown-shard"),
+        (B, Accept(JobId("k"), 0, 1), "unknown-job"),
+    ],
+)
+def test_reports_of_other_nodes_are_refused(
+    source: NodeId, report: Accept | Finished | ResultStored, code: str
+) -> None:
+    harness = CoordinatorHarness()
+    harness.submit()
+    before = harness.row()
+    effects = harness.coordinator.on_message(source, report, T0)
+    assert effects[0] == Note(code, {"job": report.job, "shard": report.shard, "node": source})
+    # A node that reports on an invalid lease is sent a release.
+    stop = (
+        []
+        if isinstance(report, ResultStored)
+        else [Release(report.job, report.shard, report.epoch, code)]
+    )
+    assert messages(effects) == [(source, release) for release in stop]
+    assert harness.row() == before
+
+
+def test_reports_of_a_former_holder_are_ignored() -> None:
+    harness = CoordinatorHarness()
+    harness.submit()
+    harness.coordinator.on_message(B, Decline(J, 0, 1, "queue-full"), T0)
+    effects = harness.coordinator.on_message(B, finished(epoch=1), T0)
+    assert messages(effects) == [(B, Release(J, 0, 1, "stale-epoch"))]
+    renew = Renew((Leased(J, 0, 1),))
+    # The first release may still be in flight, so it is not repeated yet.
+    assert harness.coordinator.on_renewal(B, renew, T0 + 5 * SECOND) == []
+    renewal = harness.coordinator.on_renewal(B, renew, T0 + 6 * SECOND)
+    assert messages(renewal) == [(B, Release(J, 0, 1, "stale-epoch"))]
+    assert harness.row() == ShardRow(Phase.OFFERED, 2, C)
+
+
+def test_a_result_counts_once() -> None:
+    harness = CoordinatorHarness()
+    harness.submit(2)
+    harness.coordinator.on_message(B, finished(), T0)
+    assert harness.coordinator.on_message(B, finished(), T0 + SECOND) == []
+    assert reports(harness.coordinator.on_message(A, ResultStored(J, 0, 1, OUT), T0)) == [
+        ("delivered", 0, "")
+    ]
+    assert harness.coordinator.on_message(A, ResultStored(J, 0, 1, OUT), T0) == []
+    assert harness.coordinator.on_message(B, finished(), T0) == []
+    assert harness.coordinator.on_message(A, ResultUnavailable(J, 0, 1, "fetch-timeout"), T0) == []
+    assert harness.row().phase is Phase.DELIVERED
+
+
+def test_a_decline_after_delivery_has_no_effect() -> None:
+    harness = CoordinatorHarness()
+    harness.submit(2)
+    harness.coordinator.on_message(B, finished(), T0)
+    harness.coordinator.on_message(A, ResultStored(J, 0, 1, OUT), T0)
+    assert harness.coordinator.on_message(B, Decline(J, 0, 1, "queue-full"), T0) == []
+    assert harness.row().phase is Phase.DELIVERED
+
+
+def test_restart_restores_jobs_and_places_unclaimed_shards_anew() -> None:
+    harness = CoordinatorHarness()
+    effects = harness.submit(2)
+    effects += harness.coordinator.on_message(B, finished(0), T0)
+    effects += harness.coordinator.on_message(A, ResultStored(J, 0, 1, OUT), T0)
+    rows = {e.key: e.value for e in effects if isinstance(e, Persist) and e.value is not None}
+    restored = CoordinatorHarness()
+    assert reports(restored.coordinator.restore(tuple(rows.items()), T0)) == [
+        ("restored", None, "")
+    ]
+    assert restored.row(0).phase is Phase.DELIVERED
+    assert restored.coordinator.next_deadline() == T0 + CLAIM_WINDOW_NS
+    assert offers(restored.coordinator.wake(T0 + CLAIM_WINDOW_NS)) == [(B, 1, 2)]
+
+
+def test_job_fails_when_a_shard_fails_too_often() -> None:
+    harness = CoordinatorHarness()
+    harness.submit()
+    codes = []
+    for epoch in (1, 2, 3):
+        holder = harness.row().holder
+        assert holder is not None
+        codes += reports(
+            harness.coordinator.on_message(holder, finished(0, epoch, "wall-limit"), T0)
+        )
+    assert codes == [
+        ("replaced", 0, "wall-limit"),
+        ("offered", 0, ""),
+        ("replaced", 0, "wall-limit"),
+        ("offered", 0, ""),
+        ("failed", None, "wall-limit"),
+    ]
+    assert FAILURES_MAX == 3
+    assert harness.status == (JobStatus.FAILED, "wall-limit")
+
+
+def test_declined_shard_goes_elsewhere() -> None:
+    harness = CoordinatorHarness()
+    harness.submit()
+    assert offers(harness.coordinator.on_message(B, Decline(J, 0, 1, "queue-full"), T0)) == [
+        (C, 0, 2)
+    ]
+    assert offers(harness.coordinator.on_message(C, Decline(J, 0, 2, "low-charge"), T0)) == [
+        (D, 0, 3)
+    ]
+    placement = harness.coordinator.placement_of(J, 0)
+    assert placement is not None
+    reasons = {choice.node: choice.why for choice in placement[1]}
+    assert reasons == {D: FIRST, B: "declined: queue-full", C: "declined: low-charge"}
+    effects = harness.coordinator.on_message(D, Decline(J, 0, 3, "queue-full"), T0)
+    assert reports(effects)[-1] == ("starved", None, "no-candidates")
+    assert harness.coordinator.next_deadline() == T0 + SECOND
+    assert offers(harness.coordinator.wake(T0 + SECOND)) == [
+        (B, 0, 4)
+    ]  # every node is a candidate again
+    assert harness.row().replaced == 0
+
+
+def test_a_returned_shard_has_another_reason_than_a_declined_one() -> None:
+    harness = CoordinatorHarness()
+    harness.submit()
+    harness.coordinator.on_message(B, Accept(J, 0, 1), T0)
+    assert offers(harness.coordinator.on_message(B, Decline(J, 0, 1, "low-charge"), T0)) == [
+        (C, 0, 2)
+    ]
+    placement = harness.coordinator.placement_of(J, 0)
+    assert placement is not None
+    assert {choice.node: choice.why for choice in placement[1]}[
+        B
+    ] == "accepted, then returned: low-charge"
+
+
+def test_shard_that_failed_at_a_node_goes_to_another_first() -> None:
+    harness = CoordinatorHarness()
+    harness.submit()
+    assert offers(harness.coordinator.on_message(B, finished(code="crashed"), T0)) == [(C, 0, 2)]
+    assert harness.coordinator.store.jobs[J].watches[0].reasons[B] == "run failed: crashed"
+
+
+def test_offer_that_cannot_arrive_goes_to_another_node_at_once() -> None:
+    harness = CoordinatorHarness()
+    (sent,) = [e for e in harness.submit() if isinstance(e, PayloadOffered)]
+    lost = PayloadLost(sent.packet, "job", B, "no-route", A)
+    assert offers(harness.coordinator.on_packet_lost(lost, T0)) == []
+    assert harness.coordinator.next_deadline() == T0
+    assert offers(harness.coordinator.wake(T0)) == [(C, 0, 2)]
+    assert harness.coordinator.on_packet_lost(lost, T0) == []
+
+
+def test_job_past_its_deadline_fails() -> None:
+    harness = CoordinatorHarness()
+    harness.submit(deadline_s=3.0)
+    effects = harness.coordinator.wake(T0 + 3 * SECOND)
+    assert reports(effects) == [("failed", None, "deadline")]
+    assert messages(effects) == [(B, Release(J, 0, 1, "deadline"))]
+
+
+def test_cancelled_job_releases_its_shards_once() -> None:
+    harness = CoordinatorHarness()
+    harness.submit(2)
+    effects = harness.coordinator.cancel(J, T0)
+    releases = [(B, Release(J, 0, 1, "cancelled")), (C, Release(J, 1, 1, "cancelled"))]
+    assert messages(effects) == releases
+    assert harness.coordinator.cancel(J, T0) == []
+
+
+def test_blobs_of_a_job_are_stored_while_it_runs() -> None:
+    harness = CoordinatorHarness()
+    effects = harness.submit(model=OUT, shards=(ShardSpec(input=OTHER),))
+    wanted = [e for e in effects if isinstance(e, BlobWanted)]
+    assert wanted == [BlobWanted(cid, A, 600 * SECOND) for cid in (OUT, OTHER)]
+    ended = harness.coordinator.cancel(J, T0)
+    assert [e for e in ended if isinstance(e, BlobUnwanted)] == [
+        BlobUnwanted(OUT),
+        BlobUnwanted(OTHER),
+    ]
+
+
+def test_job_without_its_blobs_fails() -> None:
+    harness = CoordinatorHarness()
+    harness.submit(model=OUT)
+    harness.coordinator.on_blob_failed(BlobFailed(OTHER, "blob-missing"), T0)
+    assert harness.status[0] is JobStatus.RUNNING
+    harness.coordinator.on_blob_failed(BlobFailed(OUT, "blob-missing"), T0)
+    assert harness.status == (JobStatus.FAILED, "blob-missing")
+
+
+def test_same_job_twice_is_refused_and_jobs_are_bounded(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    harness = CoordinatorHarness()
+    harness.submit()
+    assert harness.submit() == [ReportJob(J, "refused", code="job-exists")]
+    monkeypatch.setattr(limits, "JOBS_MAX", 1)
+    spec = msgspec.msgpack.encode(JobSpec("n", "command", (ShardSpec(),)))
+    refused = harness.coordinator.submit(JobSubmitted(JobId("k"), spec), T0)
+    assert refused == [ReportJob(JobId("k"), "refused", code="book-full")]
+
+
+def test_ended_jobs_are_forgotten_oldest_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("meshd.scheduler.jobs.store.ENDED_MAX", 2)
+    harness = CoordinatorHarness()
+    spec = msgspec.msgpack.encode(JobSpec("n", "command", (ShardSpec(),)))
+    deleted = []
+    for number in range(4):
+        job = JobId(f"k{number}")
+        effects = harness.coordinator.submit(JobSubmitted(job, spec), T0 + number)
+        deleted += [e.key for e in effects if isinstance(e, Persist) and e.value is None]
+        harness.coordinator.cancel(job, T0 + number)
+    assert deleted == ["job/k0", "shard/k0/0", "job/k1", "shard/k1/0"]
+
+
+def test_jobs_of_workers_are_forgotten_before_older_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("meshd.scheduler.jobs.store.ENDED_MAX", 2)
+    coordinator = CoordinatorHarness().coordinator
+    for number in range(4):
+        spec = JobSpec("n", "command", (ShardSpec(),), piped=number > 0)
+        job = JobId(f"k{number}")
+        coordinator.submit(JobSubmitted(job, msgspec.msgpack.encode(spec)), T0 + number)
+        coordinator.cancel(job, T0 + number)
+    assert sorted(coordinator.names()) == ["k0", "k3"]
+
+
+def test_old_beacons_and_other_kinds_of_work_are_no_candidates() -> None:
+    harness = CoordinatorHarness()
+    assert [c.node for c in harness.loads.candidates("command", A, T0 + 25 * SECOND)] == [B, C, D]
+    assert harness.loads.candidates("command", A, T0 + 26 * SECOND) == []
+    assert harness.loads.candidates("onnx", A, T0) == []
+    assert harness.loads.candidates("command", NodeId("Z"), T0) == []

@@ -1,0 +1,87 @@
+"""Tests that two jobs with one id never touch each other."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.scheduler.jobs.attempts import attempt_ids
+from meshd.scheduler.jobs.identity import given_id, identities_among, identity_of
+from meshd.scheduler.jobs.states import JobStatus
+from protocols.types import SECOND, JobId, NodeId
+from sim.engine.modelled_shards import expected_outputs
+from tests.scheduler.jobs.guarded_jobs import (
+    answers,
+    full_mesh,
+    guardians_at,
+    spec_of,
+    status_at,
+    submit,
+)
+
+LONG = "nightly-backup-of-customer-db-2026-12-26"
+"""An id of the greatest length."""
+
+
+@pytest.mark.parametrize("length", [1, 28, 29, 40])
+def test_every_attempt_of_an_identity_fits_the_protocol_and_is_found_by_its_id(length):
+    job = JobId(LONG[:length])
+    identity = identity_of(job, NodeId("a"), 5)
+    last = list(attempt_ids(identity))[-1]
+    assert len(last) <= 40
+    assert identities_among(job, [last]) == [identity]
+    assert identities_among(JobId(job[:-1] + "X"), [last]) == []
+
+
+@pytest.mark.parametrize("job", ["nightly", LONG])
+def test_two_jobs_with_one_id_and_one_sink_both_deliver_their_own_result(job):
+    world = full_mesh("abcd")
+    specs = {name: spec_of(world, "b", name, estimate_s=2.0) for name in "ad"}
+    identities = {name: submit(world, name, job, spec) for name, spec in specs.items()}
+    world.run_for(10 * SECOND)
+    sink = world.node("b").scheduler.sink
+    for name, identity in identities.items():
+        (view,) = world.node(name).scheduler.named(JobId(job))
+        assert (view.job, given_id(view), view.row.status) == (identity, job, JobStatus.COMPLETED)
+        assert [sink.result(identity, 0)] == list(expected_outputs(specs[name]))
+    assert sink.origins(JobId(job)) == {identities[n]: world.host(n).id for n in "ad"}
+
+
+def test_a_node_refuses_an_id_that_it_knows():
+    world = full_mesh()
+    told = answers(world)
+    submit(world, "a", "nightly", spec_of(world, "a"))
+    world.run_for(SECOND)
+    for name in "ab":
+        submit(world, name, "nightly", spec_of(world, name, "other"))
+    world.run_for(SECOND)
+    assert told[1:] == [("a", "refused", "job-exists"), ("b", "refused", "job-exists")]
+
+
+def test_guardians_refuse_a_second_job_with_a_bare_id():
+    world = full_mesh("abcd")
+    told = answers(world)
+    spec = spec_of(world, "a", "first", estimate_s=5.0)
+    job = submit(world, "a", "nightly", spec, is_bare=True)
+    world.run_for(SECOND)
+    guardians = guardians_at(world, "a", job)
+    (other,) = set("abcd") - set(guardians)
+    submit(world, other, "nightly", spec_of(world, other, "second"), is_bare=True)
+    world.run_for(10 * SECOND)
+    assert told == [("a", "accepted", ""), (other, "refused", "job-exists")]
+    assert [status_at(world, name, job) for name in guardians] == [JobStatus.COMPLETED] * 3
+    assert [world.node("a").scheduler.sink.result(job, 0)] == list(expected_outputs(spec))
+
+
+def test_jobs_with_one_bare_id_that_were_accepted_in_a_partition_both_finish():
+    world = full_mesh("abcd")
+    world.partition(["d"])
+    world.run_for(10 * SECOND)
+    specs = {name: spec_of(world, name, name, estimate_s=30.0) for name in "ad"}
+    for name, spec in specs.items():
+        job = submit(world, name, "nightly", spec, is_bare=True)
+        world.run_for(SECOND)
+    world.heal()
+    world.run_for(45 * SECOND)
+    for name, spec in specs.items():
+        assert status_at(world, name, job) is JobStatus.COMPLETED
+        assert [world.node(name).scheduler.sink.result(job, 0)] == list(expected_outputs(spec))

@@ -1,0 +1,143 @@
+"""Tests that a sink acknowledges a result only once it is on disk, and keeps the first result."""
+
+from __future__ import annotations
+
+import pytest
+
+import protocols
+from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, PayloadOffered, Persist, ReportJob
+from meshd.scheduler.jobs import sink as limits
+from meshd.scheduler.jobs.sink import Sink
+from protocols.cid import cid_of
+from protocols.job import JobMessage, ResultReady, ResultStored, ResultUnavailable
+from protocols.types import SECOND, Cid, JobId, NodeId
+
+T0 = 1_000 * SECOND
+"""The time at which each test starts."""
+
+ME = NodeId("me")
+"""The sink under test."""
+
+LEADER = NodeId("boss")
+"""The coordinator that announces the results."""
+
+B = NodeId("B")
+"""The first holder of the shard."""
+
+C = NodeId("C")
+"""A later holder of the shard."""
+
+J = JobId("j")
+OUT = cid_of(b"out")
+"""The output of the shard's first run."""
+
+OTHER = cid_of(b"other")
+"""A different output, from a later run."""
+
+
+def ready(output: Cid = OUT, epoch: int = 1, holder: NodeId = B, shard: int = 0) -> ResultReady:
+    return ResultReady(J, shard, epoch, shard, "name", 1, output, holder)
+
+
+def make_sink() -> Sink:
+    return Sink(ME, {OUT: 12, OTHER: 0}.__getitem__)
+
+
+def messages(effects: list[Effect]) -> list[tuple[NodeId, JobMessage]]:
+    return [
+        (e.destination, protocols.JOB.decode(e.payload))
+        for e in effects
+        if isinstance(e, PayloadOffered)
+    ]
+
+
+def test_a_result_is_fetched_stored_and_acknowledged() -> None:
+    sink = make_sink()
+    assert sink.on_ready(LEADER, ready(), T0) == [BlobWanted(OUT, B, 60 * SECOND)]
+    persist, report, message = sink.on_blob_stored(OUT, T0)
+    assert isinstance(persist, Persist) and persist.key == "result/j/0"
+    assert report == ReportJob(J, "stored", 0, B)
+    assert messages([message]) == [(LEADER, ResultStored(J, 0, 1, OUT, 12))]
+    assert sink.view()[J][0].output == OUT
+
+
+def test_result_under_way_is_not_fetched_twice() -> None:
+    sink = make_sink()
+    sink.on_ready(LEADER, ready(), T0)
+    assert sink.on_ready(LEADER, ready(), T0) == []
+
+
+def test_a_later_epoch_replaces_the_fetch_from_the_old_holder() -> None:
+    sink = make_sink()
+    sink.on_ready(LEADER, ready(), T0)
+    effects = sink.on_ready(LEADER, ready(OTHER, 2, C), T0)
+    assert effects == [BlobWanted(OTHER, C, 60 * SECOND), BlobUnwanted(OUT)]
+    assert sink.on_blob_stored(OUT, T0) == []
+    assert messages(sink.on_blob_stored(OTHER, T0)) == [(LEADER, ResultStored(J, 0, 2, OTHER))]
+
+
+def test_first_result_stays() -> None:
+    sink = make_sink()
+    sink.on_ready(LEADER, ready(), T0)
+    sink.on_blob_stored(OUT, T0)
+    assert messages(sink.on_ready(LEADER, ready(OTHER, 2, C), T0)) == [
+        (LEADER, ResultStored(J, 0, 2, OUT, 12))
+    ]
+    stranger = sink.on_ready(C, ready(OTHER, 2, C), T0)
+    assert messages(stranger) == [(C, ResultUnavailable(J, 0, 2, "already-settled"))]
+
+
+def test_two_shards_with_the_same_bytes_are_two_results() -> None:
+    sink = make_sink()
+    sink.on_ready(LEADER, ready(shard=0), T0)
+    sink.on_ready(LEADER, ready(shard=1), T0)
+    acknowledgements = messages(sink.on_blob_stored(OUT, T0))
+    assert acknowledgements == [
+        (LEADER, ResultStored(J, 0, 1, OUT, 12)),
+        (LEADER, ResultStored(J, 1, 1, OUT, 12)),
+    ]
+
+
+def test_a_result_that_cannot_be_fetched_is_reported() -> None:
+    sink = make_sink()
+    sink.on_ready(LEADER, ready(), T0)
+    note, message = sink.on_blob_failed(OUT, "fetch-timeout", T0)
+    assert note == Note("result-unfetched", {"job": J, "code": "fetch-timeout"})
+    assert messages([message]) == [(LEADER, ResultUnavailable(J, 0, 1, "fetch-timeout"))]
+    assert sink.on_ready(LEADER, ready(), T0) == [BlobWanted(OUT, B, 60 * SECOND)]
+
+
+def test_results_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "RESULTS_MAX", 1)
+    sink = make_sink()
+    sink.on_ready(LEADER, ready(), T0)
+    full = sink.on_ready(LEADER, ready(OTHER, shard=1), T0)
+    assert messages(full) == [(LEADER, ResultUnavailable(J, 1, 1, "sink-full"))]
+
+
+def test_a_full_sink_evicts_its_oldest_ended_job_even_after_a_restart(monkeypatch) -> None:
+    monkeypatch.setattr(limits, "RESULTS_MAX", 6)
+    disk: dict[str, bytes | None] = {}
+    sink = make_sink()
+    # The state of a service, a job that lacks a result, one that runs here, and five whole jobs.
+    for at, job in enumerate(("s.1", "part", "running", "z", "y", "x", "w", "v")):
+        sink = Sink(ME, lambda cid: 0, has_ended={"running": False}.get)
+        sink.restore(tuple(sorted((key, row) for key, row in disk.items() if row)), ME)
+        result = ResultReady(JobId(job), 0, 1, 0, job, 1 + (job == "part"), OUT, B)
+        effects = sink.on_ready(LEADER, result, T0 + at) + sink.on_blob_stored(OUT, T0 + at)
+        disk |= {each.key: each.value for each in effects if isinstance(each, Persist)}
+        assert messages(effects) == [(LEADER, ResultStored(JobId(job), 0, 1, OUT, 0))]
+    assert sorted(sink.by_job) == ["part", "running", "s.1", "v", "w", "x"]
+    assert Note("results-evicted", {"jobs": 1, "results": 1}) in effects
+    assert BlobUnwanted(OUT) in effects
+
+
+def test_results_survive_a_restart() -> None:
+    sink = make_sink()
+    sink.on_ready(LEADER, ready(), T0)
+    persist = sink.on_blob_stored(OUT, T0)[0]
+    assert isinstance(persist, Persist) and persist.value is not None
+    restarted = make_sink()
+    effects = restarted.restore(((persist.key, persist.value),), ME)
+    assert effects == [BlobWanted(OUT, ME, 60 * SECOND)]
+    assert restarted.view() == sink.view()
