@@ -35,6 +35,7 @@ from meshd.core import (
 )
 from meshd.core.roster import Member, Roster
 from meshd.orbits.contacts.plan import Contact
+from meshd.orbits.geometry import LatticeGeometry
 from meshd.orbits.lattice import Lattice
 from meshd.orbits.lattice.lattice import light_times_ns
 from meshd.routing.earliest_arrival import transmission_ns
@@ -132,6 +133,7 @@ class LatticeRouter(Router):
     ) -> None:
         super().__init__(me, pace)
         self.lattice = lattice
+        self.geometry = LatticeGeometry(lattice)
         self.plan_ids = _plan_ids(lattice)
         self._keys = keys
         self._site = _site_named(lattice, site)

@@ -38,6 +38,7 @@ from meshd.core import (
 )
 from meshd.core.roster import EMPTY_ROSTER, Member, Roster
 from meshd.orbits.contacts.plan import Contact, ContactPlan
+from meshd.orbits.geometry import Geometry, PlanGeometry
 from meshd.routing.link_load import LinkLoad
 from meshd.routing.local_health import LocalHealth
 from meshd.routing.node_index import NodeIndex, SiteDirectory, TagDirectory, index_roster, pairs_of
@@ -145,6 +146,8 @@ class Router(ABC):
         """The features that a node needs before this one exchanges payloads with it."""
         self.plan: ContactPlan | None = None
         """The contact plan without planned outages, or None if there is none, as in a lattice."""
+        self.geometry: Geometry = PlanGeometry()
+        """The places of the constellation's sites. It is replaced whenever `plan` is."""
         self._loaded_plan: ContactPlan | None = None
         self.outages = Outages(me, pace)
         self.plan_ids = ("", "")
@@ -225,6 +228,7 @@ class Router(ABC):
             self._loaded_plan = event.plan
             self.plan_ids = (event.plan.sky_digest, event.plan.policy_code)
         self.plan = self._loaded_plan and self.outages.applied_to(self._loaded_plan)
+        self.geometry = PlanGeometry(self.plan)
 
     def _load_roster(self, roster: Roster) -> None:
         others = [member for member in self._members.values() if not roster.agrees(member)]

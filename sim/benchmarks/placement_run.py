@@ -15,12 +15,12 @@ from typing import Any, Protocol, TypeAlias
 import numpy as np
 
 from meshd.network.membership.membership import MISSED_NS
+from meshd.orbits.sunlight import ALWAYS_SUNLIT, SunlightProfile
 from meshd.scheduler.jobs.lease_deadline import lease_length_ns
 from meshd.scheduler.placement.estimates import RuntimeEstimates
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import SPACECRAFT
-from meshd.scheduler.power.sunlight import ALWAYS_SUNLIT, SunlightProfile
 from meshd.scheduler.power.supply import Mains, PowerSupply, Usage
 from protocols.errors import InputError
 from protocols.record import Power

@@ -7,10 +7,10 @@ from meshd.daemon.api.schema.jobs import JobReceipt, ShardReceipt
 from meshd.daemon.node_names import NodeNames
 from meshd.node.node import Node
 from meshd.orbits.sky.timescale import format_time
+from meshd.orbits.sunlight import Sunlight
 from meshd.scheduler.jobs.states import JobView, ShardView
 from meshd.scheduler.placement.sunlight import sunlight_at_node
 from meshd.scheduler.power.solar_supply import SolarSupply
-from meshd.scheduler.power.sunlight import Sunlight
 from protocols.receipt import read_receipt
 from protocols.record import Beacon
 from protocols.types import MILLISECOND, Instant, NodeId

@@ -12,14 +12,14 @@ from bisect import bisect_right
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple, Protocol, TypeAlias
 
 import numpy as np
 
 from meshd.orbits.contacts.intervals import Intervals
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.orbits.contacts.plan import ContactPlan
-from meshd.orbits.contacts.trajectory import FloatArray, IntArray, Trajectory
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from meshd.orbits.sky.outline import buffered_outline
 from meshd.orbits.sky.stations import (
     EARTH_MEAN_RADIUS_KM,
@@ -99,54 +99,62 @@ class CoverageTimes:
         )
 
 
-def coverage_of(plan: ContactPlan, region: RegionSpec) -> CoverageTimes:
-    """Return when each site of a plan is over a region, and cache the result in the plan.
+class Motion(Protocol):
+    """The positions of some sites over a period, as a `Trajectory` gives them."""
+
+    @property
+    def positions(self) -> FloatArray: ...
+
+    def knots(self) -> IntArray: ...
+
+    def site_positions_km(self, sites: IntArray, instants: IntArray) -> FloatArray: ...
+
+
+def coverage_of(
+    plan: ContactPlan, region: RegionSpec, policy: LinkPolicy | None = None
+) -> CoverageTimes:
+    """Return `coverage_along` a plan's trajectory, which it must have, and cache it in the plan."""
+    known: dict[object, CoverageTimes] = plan.cache.setdefault("coverage", {})
+    if (region, policy) not in known:
+        assert plan.trajectory is not None
+        known[region, policy] = coverage_along(plan.trajectory, region, policy)
+        if len(known) > REGIONS_MAX:
+            del known[next(iter(known))]
+    return known[region, policy]
+
+
+def coverage_along(
+    motion: Motion, region: RegionSpec, policy: LinkPolicy | None = None
+) -> CoverageTimes:
+    """Return when each site is over a region.
 
     A site is over the region while the point directly below it is within the region's radius of the
-    region's centre or outline, measured along the ground. `plan` must have a trajectory.
+    region's centre or outline, measured along the ground. With a `policy`, it is over the region
+    while it could link to a ground station at the centre.
     """
-    by_region: dict[RegionSpec, CoverageTimes] = plan.cache.setdefault("coverage", {})
-    if region not in by_region:
-        assert plan.trajectory is not None
-        by_region[region] = coverage_along(plan.trajectory, region)
-        if len(by_region) > REGIONS_MAX:
-            del by_region[next(iter(by_region))]
-    return by_region[region]
-
-
-def coverage_along(trajectory: Trajectory, region: RegionSpec) -> CoverageTimes:
-    """Return when each site of a trajectory is over a region, like `coverage_of` but uncached."""
-    return _times(trajectory, partial(region_margin, region))
-
-
-def visible_from_centre(
-    trajectory: Trajectory, region: RegionSpec, policy: LinkPolicy
-) -> CoverageTimes:
-    """Return when each site could link to a ground station at the centre of a region.
-
-    The limit is the policy's maximum ground range if it has one, and its minimum elevation
-    otherwise.
-    """
-    farthest_km = policy.ground_range_max_km
-    lowest = math.sin(math.radians(policy.min_elevation_deg))
-
-    def margin(positions: FloatArray, instants: IntArray) -> FloatArray:
-        up = region_centre(region, instants)
-        away = positions - up * region_radius_km(region)
-        range_km = np.maximum(np.linalg.norm(away, axis=-1), 1e-9)  # 0 if a station is there
-        if farthest_km is not None:
-            return np.asarray(farthest_km - range_km)
-        return np.asarray(np.sum(away * up, axis=-1) / range_km - lowest)
-
-    return _times(trajectory, margin)
-
-
-def _times(trajectory: Trajectory, margin: Margin) -> CoverageTimes:
+    margin = partial(_view_margin, region, policy) if policy else partial(region_margin, region)
     by_site: dict[int, tuple[Span, ...]] = {}
-    intervals = intervals_above_zero(trajectory, margin)
+    intervals = intervals_above_zero(motion, margin)
     for site, begin, finish in zip(*(column.tolist() for column in intervals), strict=True):
         by_site[site] = (*by_site.get(site, ()), (begin, finish))
-    return CoverageTimes(trajectory.start, trajectory.end, by_site)
+    knots = motion.knots()
+    return CoverageTimes(int(knots[0]), int(knots[-1]), by_site)
+
+
+visible_from_centre = coverage_along
+
+
+def _view_margin(
+    region: RegionSpec, policy: LinkPolicy, positions: FloatArray, instants: IntArray
+) -> FloatArray:
+    """Return the margin of a policy's maximum ground range, or else of its minimum elevation."""
+    up = region_centre(region, instants)
+    away = positions - up * region_radius_km(region)
+    range_km = np.maximum(np.linalg.norm(away, axis=-1), 1e-9)  # 0 if a station is there
+    if policy.ground_range_max_km is not None:
+        return np.asarray(policy.ground_range_max_km - range_km)
+    lowest = math.sin(math.radians(policy.min_elevation_deg))
+    return np.asarray(np.sum(away * up, axis=-1) / range_km - lowest)
 
 
 def region_centre(region: RegionSpec, instants: IntArray) -> FloatArray:
@@ -253,7 +261,7 @@ def _planes(plan: ContactPlan) -> list[int]:
 # --- Intervals in which a margin is non-negative ---
 
 
-def intervals_above_zero(trajectory: Trajectory, margin: Margin) -> Intervals:
+def intervals_above_zero(trajectory: Motion, margin: Margin) -> Intervals:
     """Return the intervals of a trajectory in which each site's margin is non-negative.
 
     The `pair` column of the result holds the site index. Interval boundaries are whole milliseconds
@@ -299,7 +307,7 @@ def _peaks(values: FloatArray) -> tuple[IntArray, IntArray]:
 class _EdgeSearch:
     """A search for the instants at which a margin crosses zero, vectorised over many sites."""
 
-    def __init__(self, trajectory: Trajectory, margin: Margin) -> None:
+    def __init__(self, trajectory: Motion, margin: Margin) -> None:
         self._trajectory = trajectory
         self._margin = margin
         self._edges: list[tuple[IntArray, IntArray, IntArray]] = []

@@ -13,8 +13,8 @@ from typing import NamedTuple, TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
+from meshd.orbits.sunlight import ALWAYS_SUNLIT, SunlightProfile, SunlightProfiles
 from meshd.scheduler.power.run_cost import soft_costs_ns
-from meshd.scheduler.power.sunlight import ALWAYS_SUNLIT, SunlightProfile, SunlightProfiles
 from protocols.record import Power
 from protocols.types import SECOND, Duration, Instant, NodeId
 

@@ -1,8 +1,7 @@
 """Placement constraints: which nodes a job may run on, and why the others are ruled out.
 
 `PlacementConstraints` checks what nodes publish about themselves (features, labels and
-certificates). For region and sunlight constraints it uses the orbits in the contact plan, or those
-of the lattice (`lattice_regions`).
+certificates). For region and sunlight constraints it asks the constellation's `Geometry`.
 """
 
 from __future__ import annotations
@@ -10,21 +9,20 @@ from __future__ import annotations
 import heapq
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TypeAlias
 
-from meshd.orbits.contacts.coverage import CoverageTimes, coverage_of, orbital_planes
-from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.contacts.coverage import orbital_planes
+from meshd.orbits.geometry import is_sunlit
+from meshd.orbits.sky.regions import SUNLIT, find_region
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.router import Router
 from meshd.scheduler.placement.candidates import Candidate
-from meshd.scheduler.placement.lattice_regions import lattice_of, position_reason
 from meshd.scheduler.placement.request import PlacementRequest
-from meshd.scheduler.power.sunlight import light_again, sunlight
 from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import ProtocolError
 from protocols.features import ACCELERATOR, PYTHON, features_of, unsupported
-from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, PlacementSpec
+from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, PlacementSpec, RegionSpec
 from protocols.platforms import best_platform, platform_in, pythons_in
 from protocols.types import Duration, Instant, NodeId
 
@@ -60,8 +58,7 @@ class PlacementConstraints:
         plane or operator that has the fewest shards of the job so far, and ties go to the one that
         can start first. A shard that all of those have declined is left out.
         """
-        nodes = self._few_nodes(request.spec.placement)
-        if nodes is not None:
+        if nodes := frozenset(request.spec.placement.nodes):
             candidates = [candidate for candidate in candidates if candidate.node in nodes]
         refused = self.reasons(request, candidates, now)
         if refused:
@@ -120,15 +117,6 @@ class PlacementConstraints:
         reasons = {node: _first_reason(checks, node, 0, 0) for node in nodes}
         return {node: reason for node, reason in reasons.items() if reason}
 
-    def _few_nodes(self, spec: PlacementSpec) -> frozenset[NodeId | None] | None:
-        """Return the only nodes that can satisfy `nodes` or `region`, or None if any node might."""
-        plan = self._router.plan
-        if spec.nodes:
-            return frozenset(spec.nodes)
-        if spec.region is None or plan is None or plan.trajectory is None:
-            return None
-        return frozenset(map(self._router.node_at, coverage_of(plan, spec.region).by_site))
-
     def _group(self, request: PlacementRequest, node: NodeId) -> object:
         """Return the node's orbital plane or operator for `spread`, or the node if it has none."""
         if request.spec.placement.spread == "operators":
@@ -169,19 +157,11 @@ class PlacementConstraints:
 
     def _position_checks(self, spec: PlacementSpec, now: Instant) -> Iterator[Check]:
         """Yield the job's checks that depend on a node's position: region and sunlight."""
-        if spec.region is None and not spec.sunlit:
-            return
-        if lattice_of(self._router) is not None:
-            yield lambda node, start, end: position_reason(self._router, spec, node, now, end)
-            return
-        plan = self._router.plan
-        if plan is None or plan.trajectory is None:
-            yield lambda node, start, end: "its position is unknown: no orbits are loaded"
-            return
-        if spec.region is not None:
-            yield self._over(plan, coverage_of(plan, spec.region))
-        if spec.sunlit:
-            yield self._sunlit(plan)
+        for region in regions_of(spec):
+            if self._router.geometry.has_orbits:
+                yield partial(self._inside, region, now)
+            else:
+                yield lambda node, start, end: "its position is unknown: no orbits are loaded"
 
     def _outage(self, node: NodeId, start: Instant, end: Instant) -> str:
         """Check that a run would not meet a planned outage of its node."""
@@ -248,45 +228,32 @@ class PlacementConstraints:
 
         return check
 
-    def _sunlit(self, plan: ContactPlan) -> Check:
-        """Return a check that a node is in full sunlight for the whole run."""
-        vertex = self._router.table_request().vertex
+    def _inside(
+        self, region: RegionSpec, now: Instant, node: NodeId, start: Instant, end: Instant
+    ) -> str:
+        """Check that a node is over a region, or in sunlight, for the whole run."""
+        geometry = self._router.geometry
+        where = "in sunlight" if is_sunlit(region) else "over the region"
+        site = self._router.site(node)
+        if site is None:
+            return f"it has no orbit, so it is unknown when it is {where}"
+        if geometry.is_lattice:  # An offer there lasts as long as the node's current stay.
+            start = now
+        until = geometry.stays_until(site, [region], start, max(end, start + 1))
+        if until == start:
+            comes = geometry.enters_at(site, region, start)
+            if is_sunlit(region):
+                return "it is in the dark" + (f" until {format_time(comes)}" if comes else "")
+            return f"it is not {where}" + (f" before {format_time(comes)}" if comes else "")
+        if until < end:
+            return f"it is {where} only until {format_time(until)}, before the shard would end"
+        return ""
 
-        def check(node: NodeId, start: Instant, end: Instant) -> str:
-            site = vertex.get(node, plan.n_sites)
-            if site >= plan.n_sites:
-                return "it has no orbit, so it is unknown when it is in sunlight"
-            light = sunlight(plan, site)
-            if light.share(start) < 1:
-                sunrise = light_again(light, start)
-                return "it is in the dark" + (f" until {format_time(sunrise)}" if sunrise else "")
-            change = light.next_change(start)
-            if change is None or change >= end:
-                return ""
-            return f"it is in sunlight only until {format_time(change)}, before the shard would end"
 
-        return check
-
-    def _over(self, plan: ContactPlan, times: CoverageTimes) -> Check:
-        """Return a check that a node is over the region for the whole run."""
-        vertex = self._router.table_request().vertex  # a node with an orbit has its site as vertex
-
-        def check(node: NodeId, start: Instant, end: Instant) -> str:
-            site = vertex.get(node, plan.n_sites)
-            if site >= plan.n_sites:
-                return "it has no orbit, so it is unknown when it is over the region"
-            until = times.until(site, min(start, times.end - 1))
-            if until is None:
-                comes = times.after(site, start)
-                before = f" before {format_time(comes)}" if comes else ""
-                return f"it is not over the region{before}"
-            if until >= min(end, times.end):
-                return ""
-            return (
-                f"it is over the region only until {format_time(until)}, before the shard would end"
-            )
-
-        return check
+def regions_of(placement: PlacementSpec) -> list[RegionSpec]:
+    """Return the regions that a node must be in, with sunlight as one of them."""
+    regions = [placement.region] if placement.region else []
+    return [*regions, find_region(SUNLIT)] if placement.sunlit else regions
 
 
 def missing_features(router: Router, node: NodeId, wanted: frozenset[str]) -> frozenset[str]:

@@ -17,6 +17,7 @@ import numpy as np
 
 from meshd.core.roster import EMPTY_ROSTER, Roster
 from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.sunlight import ALWAYS_SUNLIT, LAST
 from meshd.routing.route_cache import NOWHERE, Delays
 from meshd.routing.router import Router
 from meshd.scheduler.placement.candidates import (
@@ -30,7 +31,6 @@ from meshd.scheduler.placement.candidates import (
 )
 from meshd.scheduler.placement.reputation import Reputation
 from meshd.scheduler.placement.sunlight import sunlight_at_node
-from meshd.scheduler.power.sunlight import ALWAYS_SUNLIT, LAST
 from protocols.bounds import BID_SLOTS_MAX
 from protocols.job import Bid
 from protocols.record import Beacon

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from meshd.orbits.sunlight import ALWAYS_SUNLIT, SimulatedSun, SunlightProfile, sunlight
 from meshd.routing.router import Router
 from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import Shadow, Spacecraft
-from meshd.scheduler.power.sunlight import ALWAYS_SUNLIT, SimulatedSun, SunlightProfile, sunlight
 from meshd.scheduler.power.supply import Mains, PowerSupply
 from protocols.types import NodeId
 

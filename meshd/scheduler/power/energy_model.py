@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import NamedTuple
 
+from meshd.orbits.sunlight import Sunlight
 from meshd.scheduler.power.spacecraft import Spacecraft
-from meshd.scheduler.power.sunlight import Sunlight
 from protocols.types import SECOND, Instant
 
 HALVINGS = 48

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray
-from meshd.scheduler.power.sunlight import SunlightProfiles
+from meshd.orbits.sunlight import SunlightProfiles
 
 # The constants below were measured together, over one night with 528 satellites. Compared with
 # placement without penalties, the mean completion time is the same and batteries supply 12 percent

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from meshd.orbits.sunlight import Sunlight
 from meshd.scheduler.power.energy_model import (
     EnergyFlow,
     PowerLoad,
@@ -25,7 +26,6 @@ from meshd.scheduler.power.energy_model import (
     worst_case,
 )
 from meshd.scheduler.power.spacecraft import Spacecraft
-from meshd.scheduler.power.sunlight import Sunlight
 from meshd.scheduler.power.supply import Usage
 from protocols.record import Power
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant

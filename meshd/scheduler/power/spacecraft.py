@@ -3,18 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Literal, TypeAlias
 
+from meshd.orbits.sunlight import Shadow
 from protocols.errors import InputError
 from protocols.types import SECOND, Duration
-
-Shadow: TypeAlias = Literal["cylinder", "cone"]
-"""The geometric model of the Earth's shadow.
-
-A `cylinder` has a sharp edge. A `cone` has a penumbra, which takes 8.5 s to cross at an altitude of
-550 km. The penumbra counts as half sunlight, which is its average because the Sun's disc is covered
-at an even rate.
-"""
 
 STEFAN_BOLTZMANN_W_M2_K4 = 5.670374419e-8
 """The Stefan-Boltzmann constant, in W/(m^2 K^4)."""

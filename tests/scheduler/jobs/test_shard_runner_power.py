@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import protocols
 from meshd.core import Effect, PayloadOffered, RunShard, StopShard
+from meshd.orbits.sunlight import SimulatedSun
 from meshd.scheduler.jobs.shard_runner import ShardRunner, WorkPolicy
 from meshd.scheduler.power.solar_supply import AMPLE_POWER, SolarSupply
 from meshd.scheduler.power.spacecraft import SPACECRAFT
-from meshd.scheduler.power.sunlight import SimulatedSun
 from protocols.job import Accept, Decline, JobMessage, Offer
 from protocols.jobspec import Limits
 from protocols.types import MINUTE, SECOND, Instant, JobId, NodeId

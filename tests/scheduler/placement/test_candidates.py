@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from meshd.orbits.sunlight import ALWAYS_SUNLIT, NEVER_SUNLIT, SunlightProfile
 from meshd.scheduler.placement.candidates import (
     Candidate,
     CandidateCache,
@@ -14,7 +15,6 @@ from meshd.scheduler.placement.candidates import (
     table_of,
     with_energy_cost,
 )
-from meshd.scheduler.power.sunlight import ALWAYS_SUNLIT, NEVER_SUNLIT, SunlightProfile
 from protocols.record import Power
 from protocols.types import SECOND, NodeId
 

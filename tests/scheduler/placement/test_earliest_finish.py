@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from meshd.orbits.sunlight import SunlightProfile
 from meshd.scheduler.placement.candidates import Candidate, table_of, with_energy_cost
 from meshd.scheduler.placement.earliest_finish import from_beacons
-from meshd.scheduler.power.sunlight import SunlightProfile
 from protocols.record import Power
 from protocols.types import NodeId
 

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from scipy.integrate import solve_ivp
 
+from meshd.orbits.sunlight import ALWAYS_SUNLIT, NEVER_SUNLIT, SimulatedSun
 from meshd.scheduler.power.energy_model import (
     PowerLoad,
     PowerState,
@@ -24,7 +25,6 @@ from meshd.scheduler.power.spacecraft import (
     Spacecraft,
     spacecraft_named,
 )
-from meshd.scheduler.power.sunlight import ALWAYS_SUNLIT, NEVER_SUNLIT, SimulatedSun
 from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, SECOND
 

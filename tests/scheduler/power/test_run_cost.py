@@ -5,13 +5,13 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from meshd.scheduler.power.run_cost import soft_costs_ns
-from meshd.scheduler.power.sunlight import (
+from meshd.orbits.sunlight import (
     ALWAYS_SUNLIT,
     NEVER_SUNLIT,
     SunlightProfile,
     SunlightProfiles,
 )
+from meshd.scheduler.power.run_cost import soft_costs_ns
 from protocols.record import Power
 from protocols.types import SECOND
 

@@ -6,9 +6,9 @@ import random
 
 import pytest
 
+from meshd.orbits.sunlight import ALWAYS_SUNLIT, NEVER_SUNLIT, SimulatedSun
 from meshd.scheduler.power.solar_supply import AMPLE_POWER, SolarSupply
 from meshd.scheduler.power.spacecraft import SPACECRAFT
-from meshd.scheduler.power.sunlight import ALWAYS_SUNLIT, NEVER_SUNLIT, SimulatedSun
 from protocols.types import HOUR, MINUTE, SECOND
 
 BENCH = SPACECRAFT["bench"]

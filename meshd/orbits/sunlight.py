@@ -1,18 +1,17 @@
-"""Eclipse prediction: when each site of a contact plan is in sunlight, and how fully.
+"""Eclipse prediction: when each site of a constellation is in sunlight, and how fully.
 
-`sunlight` computes a site's `SunlightProfile` from the plan's trajectory, so all nodes get the same
-result without exchanging messages. The Earth's shadow is modelled as a cylinder or a cone
-(`shadow_margins`).
+A site's `SunlightProfile` follows from its orbit, so all nodes get the same result without
+exchanging messages. The Earth's shadow is modelled as a cylinder or a cone (`shadow_margins`).
 """
 
 from __future__ import annotations
 
 import math
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import chain
-from typing import Protocol
+from typing import Literal, Protocol, TypeAlias
 
 import numpy as np
 
@@ -20,8 +19,15 @@ from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray, Trajectory
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
 from meshd.orbits.sky.sun import sun_direction, sunlight_margin_km
-from meshd.scheduler.power.spacecraft import Shadow
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
+
+Shadow: TypeAlias = Literal["cylinder", "cone"]
+"""The geometric model of the Earth's shadow.
+
+A `cylinder` has a sharp edge. A `cone` has a penumbra, which takes 8.5 s to cross at an altitude of
+550 km. The penumbra counts as half sunlight, which is its average because the Sun's disc is covered
+at an even rate.
+"""
 
 AHEAD_NS = 130 * MINUTE
 """Time for which sunlight is predicted beyond the end of the plan: one orbit at 2,000 km.
@@ -93,6 +99,10 @@ class SunlightProfile:
     def next_change(self, at: Instant) -> Instant | None:
         place = bisect_right(self.changes, at)
         return self.changes[place] if place < len(self.changes) else None
+
+    def profile_at(self, at: Instant) -> SunlightProfile:
+        """Return this profile, which holds all that is known at any time."""
+        return self
 
 
 ALWAYS_SUNLIT = SunlightProfile((), (1.0,))
@@ -177,29 +187,27 @@ def sunlight(plan: ContactPlan, site: int, shadow: Shadow = "cylinder") -> Sunli
     if site not in by_site:
         first = site - site % SITES_AT_ONCE
         sites = np.arange(first, min(first + SITES_AT_ONCE, plan.n_sites))
-        by_site.update(zip(sites.tolist(), _profiles(plan, sites, shadow), strict=True))
+        orbits = _Orbits(plan.trajectory, np.array([kind == "ground" for kind in plan.kinds]))
+        start = max(plan.start, plan.trajectory.start)
+        profiles = sunlight_profiles(orbits.positions_km, sites, start, plan.end, shadow)
+        by_site.update(zip(sites.tolist(), profiles, strict=True))
     return by_site[site]
 
 
-def light_again(light: Sunlight, at: Instant) -> Instant | None:
-    """Return the first time at or after `at` with any sunlight, or None if none is known."""
-    instant: Instant | None = at
-    while instant is not None and light.share(instant) == 0.0:
-        instant = light.next_change(instant)
-    return instant
-
-
-def _profiles(plan: ContactPlan, sites: IntArray, shadow: Shadow) -> list[SunlightProfile]:
-    """Compute the sunlight profiles of `sites`.
+def sunlight_profiles(
+    positions_km: Callable[[IntArray, IntArray], FloatArray],
+    sites: IntArray,
+    start: Instant,
+    end: Instant,
+    shadow: Shadow,
+) -> list[SunlightProfile]:
+    """Compute the sunlight profiles of `sites` from `start` until `AHEAD_NS` after `end`.
 
     The shadow margins are sampled every `STEP_NS`, and each change of sign is located by bisection.
     """
-    assert plan.trajectory is not None
-    orbits = _Orbits(plan.trajectory, np.array([kind == "ground" for kind in plan.kinds]))
-    start = max(plan.start, plan.trajectory.start)
-    steps = np.arange(start, plan.end + AHEAD_NS + STEP_NS, STEP_NS, dtype=np.int64)
+    steps = np.arange(start, end + AHEAD_NS + STEP_NS, STEP_NS, dtype=np.int64)
     site, at = np.meshgrid(sites, steps, indexing="ij")
-    positions = orbits.positions_km(site.ravel(), at.ravel()).reshape(*site.shape, 3)
+    positions = positions_km(site.ravel(), at.ravel()).reshape(*site.shape, 3)
     lit = shadow_margins(shadow, positions, sun_direction(steps)) > 0  # (edges, sites, steps)
     edge, row, step = np.nonzero(lit[:, :, 1:] != lit[:, :, :-1])
     before = lit[edge, row, step]
@@ -207,9 +215,7 @@ def _profiles(plan: ContactPlan, sites: IntArray, shadow: Shadow) -> list[Sunlig
     high = low + STEP_NS
     for _ in range(HALVINGS):
         middle = (low + high) // 2
-        margins = shadow_margins(
-            shadow, orbits.positions_km(sites[row], middle), sun_direction(middle)
-        )
+        margins = shadow_margins(shadow, positions_km(sites[row], middle), sun_direction(middle))
         same = (margins[edge, np.arange(edge.size)] > 0) == before
         low = np.where(same, middle, low)
         high = np.where(same, high, middle)

@@ -16,8 +16,7 @@ from meshd.orbits.sky import parse_time, sky_from_preset
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM, J2, MU_KM3_S2, TROPICAL_YEAR_S
 from meshd.orbits.sky.sun import sun_direction
 from meshd.orbits.sky.timescale import DAY, FloatArray
-from meshd.scheduler.power.spacecraft import Shadow, spacecraft_named
-from meshd.scheduler.power.sunlight import (
+from meshd.orbits.sunlight import (
     AHEAD_NS,
     SimulatedSun,
     SunlightProfile,
@@ -25,6 +24,7 @@ from meshd.scheduler.power.sunlight import (
     shadow_margins,
     sunlight,
 )
+from meshd.scheduler.power.spacecraft import Shadow, spacecraft_named
 from protocols.types import MINUTE, SECOND
 
 NOON = parse_time("2026-03-20T12:00:00Z")
