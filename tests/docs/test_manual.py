@@ -33,6 +33,9 @@ APPS = {
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 
+GUIDE_WORDS_MAX = 25_000
+"""Maximum number of words in all pages of the guide, counted as `wc -w` does."""
+
 
 def blocks_of(language: str) -> list[Any]:
     """Those in one language, as parameters with readable names."""
@@ -172,3 +175,10 @@ def test_the_front_page_links_to_every_page() -> None:
 
 def test_the_readme_is_short() -> None:
     assert len((ROOT / "README.md").read_text(encoding="utf-8").splitlines()) <= 120
+
+
+def test_the_guide_is_short() -> None:
+    """Corner cases belong in the reference, and what a command's help says is not repeated."""
+    pages = (ROOT / "docs/guide").glob("*.md")
+    words = sum(len(page.read_text(encoding="utf-8").split()) for page in pages)
+    assert 0 < words <= GUIDE_WORDS_MAX

@@ -1,4 +1,4 @@
-"""Tests that the job guide's examples are valid job files and that its tables list every key."""
+"""Tests that the job guide's examples are valid job files and that the reference has every key."""
 
 from __future__ import annotations
 
@@ -12,21 +12,25 @@ import pytest
 from meshd import client
 from meshd.examples import DIGITS
 from meshd.host.jobfiles import read
+from tests.docs.blocks import ROOT
 
-PAGE = (Path(__file__).parents[3] / "docs/guide/jobs.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/guide/jobs.md").read_text(encoding="utf-8")
 """The text of the job guide."""
 
 EXAMPLES = re.findall(r"```toml\n(.+?)```", PAGE, re.DOTALL)
 """The TOML examples in the guide."""
 
-KEYS = PAGE.partition("\n## What runs\n")[2].partition("\n## Long work\n")[0]
-"""The sections of the guide that document the keys of a job file."""
+REFERENCE = (ROOT / "docs/reference/job-file.md").read_text(encoding="utf-8")
+"""The text of the reference page for job files."""
+
+KEYS = REFERENCE.partition("\n## What runs\n")[2].partition("\n## Limits of a shard\n")[0]
+"""The sections of the reference that document the keys of a job file."""
 
 ROWS = re.findall(r"^\| (`.+?`) \| (.+) \|$", KEYS, re.MULTILINE)
 """The table rows in those sections, each as (keys, explanation)."""
 
 RECORDS = (client.Job, client.Stage, client.Limits, client.Placement, client.Region)
-"""The structs whose fields the guide must document."""
+"""The structs whose fields the reference must document."""
 
 
 def test_every_example_is_a_job(tmp_path: Path) -> None:
