@@ -4,7 +4,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
     "Jobs": {
         "bad-job-file": (
             "The job file is invalid.",
-            "Fix each error, which is listed with its line; see [Jobs](../guide/jobs.md).",
+            "Fix each error, which is listed with its line; see [Job files](job-file.md).",
         ),
         "missing-file": (
             "A file that the job names does not exist.",

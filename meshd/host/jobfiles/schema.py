@@ -1,4 +1,4 @@
-"""The schema of a job file, for TOML, JSON and Python. `docs/guide/jobs.md` explains every key.
+"""The schema of a job file, for TOML, JSON and Python. `docs/reference/job-file.md` has every key.
 
     name = "count"
     wasm = "count.wasm"            # or a `model`, or a `command`
