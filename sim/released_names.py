@@ -21,7 +21,10 @@ MEMBERS = {
     "meshd.scheduler.jobs.replicator:JobReplicator": {"guardians": "members_of"},
     "meshd.scheduler.jobs.scheduler:Scheduler": {"guards": "replicator", "holder": "runner"},
     "meshd.scheduler.jobs.shard_runner:HeldShard": {"stage": "state"},
-    "meshd.routing.router:Router": {"delays_at": "peek_delays_from"},
+    "meshd.routing.router:Router": {
+        "delays_at": "peek_delays_from",
+        **{name: f"directory.{name}" for name in ("members", "site", "node_at", "name_of")},
+    },
 }
 """The attributes renamed since release 0.1.0, as a mapping from old to new name for each class."""
 

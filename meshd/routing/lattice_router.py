@@ -12,7 +12,6 @@ it has no site. `docs/design/million.md` explains the design.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from functools import lru_cache, partial
 from itertools import accumulate
 from typing import NamedTuple
@@ -31,13 +30,14 @@ from meshd.core import (
     PathFound,
     PresenceCarried,
     Started,
+    StatementAccepted,
     TimerFired,
 )
-from meshd.core.roster import Member, Roster
 from meshd.orbits.contacts.plan import Contact
 from meshd.orbits.geometry import LatticeGeometry
 from meshd.orbits.lattice import Lattice
 from meshd.orbits.lattice.lattice import light_times_ns
+from meshd.routing.directory import LatticeDirectory
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.neighbourhood import (
     KnownDelays,
@@ -48,7 +48,6 @@ from meshd.routing.neighbourhood import (
     planned_links,
     shortest_paths,
 )
-from meshd.routing.node_sites import NodeSites
 from meshd.routing.own_contacts import OwnContacts
 from meshd.routing.path_cache import KnownPath, PathCache, without_loops
 from meshd.routing.peer_lookups import PeerLookups
@@ -63,7 +62,7 @@ from meshd.routing.router import (
     Routing,
 )
 from protocols.bounds import ROUTED_HOP_LIMIT_MAX
-from protocols.errors import InputError, NotFound, ProtocolError
+from protocols.errors import InputError, ProtocolError
 from protocols.forward import (
     Authenticator,
     Packet,
@@ -74,7 +73,7 @@ from protocols.forward import (
     with_dead_links,
 )
 from protocols.priority import Priority
-from protocols.record import Record, Signer, Verifier
+from protocols.record import Presence, Record, Signer, Verifier
 from protocols.tag import tag_of
 from protocols.types import MINUTE, Duration, Instant, NodeId
 
@@ -92,9 +91,6 @@ STATION_LINKS = 4
 
 SNAPSHOTS_MAX = 6
 """Number of ticks whose neighbourhood is cached. Leases are timed by the routes of later ticks."""
-
-SITE_NAMES_MAX = 65_536
-"""Size of the cache of site numbers by name, which all nodes in a process share."""
 
 
 class SourceKeys(NamedTuple):
@@ -127,30 +123,28 @@ class LatticeRouter(Router):
     """
 
     gossip_hops = NEIGHBOURHOOD_HOPS
+    directory: LatticeDirectory
 
     def __init__(
         self, me: NodeId, site: str, lattice: Lattice, keys: SourceKeys, pace: int = 1
     ) -> None:
         super().__init__(me, pace)
         self.lattice = lattice
-        self.geometry = LatticeGeometry(lattice)
+        self.directory = LatticeDirectory(me, site, LatticeGeometry(lattice))
         self.plan_ids = _plan_ids(lattice)
         self._keys = keys
-        self._site = _site_named(lattice, site)
+        self._site = self.directory.site(me)
         self._address = me if self._site is None else site_address(self._site)
         self._contacts = None if self._site is None else OwnContacts(lattice, self._site)
-        self._claimed: dict[int, str] = {}
-        """The name of each site that some member claims."""
         self._ready: dict[NodeId, Duration] = {}
         """The neighbours that have a usable link, each with the link's measured delay."""
         self._linked: dict[NodeId, Duration] = {}
         """The same, including the links that routes avoid because of a planned outage."""
         self._light_times: dict[NodeId, tuple[Instant, Duration]] = {}
         """The light time to each of those neighbours, with the tick for which it was computed."""
-        self.node_sites = NodeSites(lattice.n_sites)
+        self.node_sites = self.directory.node_sites
         self.paths = PathCache(pace)
         self._snapshots: dict[Instant, _Snapshot] = {}
-        self._alive: bytes | None = None
         self._lookups = PeerLookups(me, pace)
         self._unknown_peers: frozenset[int] = frozenset()
         self._peers_change_at: Instant | None = None
@@ -162,10 +156,12 @@ class LatticeRouter(Router):
         match event:
             case Started(rows=rows):
                 self.node_sites.restore(rows)
+            case StatementAccepted(author=author, body=Presence()) if author in self._ready:
+                self.paths.forget_failures()
             case PathFound():
                 self.paths.end_search(event, now)
             case LivenessHinted(alive=alive):
-                self._alive = alive
+                self.liveness = alive
             case NodeLocated(node=node, site=site):
                 self.node_sites.learn(tag_of(node), site, is_first_hand=True)
                 effects = self.node_sites.store([tag_of(node)])
@@ -203,7 +199,7 @@ class LatticeRouter(Router):
         """Return whether a planned outage rules out this node's link to `peer`."""
         if not self.outages.schedules:
             return False
-        site = None if peer is None or peer in self._standing else self.site(peer)
+        site = None if peer is None or peer in self._standing else self.directory.site(peer)
         by_laser = self.is_transit and site is not None and not self.lattice.is_station(site)
         ends = (self._me,) if peer is None else (self._me, peer)
         return any(self.outages.is_avoided(end, now, by_laser=by_laser) for end in ends)
@@ -215,7 +211,7 @@ class LatticeRouter(Router):
         """
         peers, until = self.planned_peers(now)
         satellites = (site for site in peers if not self.lattice.is_station(site))
-        unknown = [site for site in satellites if self.node_at(site) is None]
+        unknown = [site for site in satellites if self.directory.node_at(site) is None]
         due_at = self._lookups.due_at
         is_due = due_at is not None and due_at <= now
         if self.is_transit:
@@ -229,50 +225,11 @@ class LatticeRouter(Router):
             unknown = []
         return self._lookups.send(unknown if self._ready else (), now) if is_due else []
 
-    def _load_roster(self, roster: Roster) -> None:
-        super()._load_roster(roster)
-        for member in roster.members.values():
-            self._note_site(member)
-
-    def _update_member(self, member: Member) -> bool:
-        self._note_site(member)
-        if member.node in self._ready:
-            self.paths.forget_failures()
-        return super()._update_member(member)
-
-    def _note_site(self, member: Member) -> None:
-        site = _site_named(self.lattice, member.presence.site)
-        if site is not None:
-            self._claimed[site] = member.presence.site
-            self.node_sites.learn(tag_of(member.node), site, is_first_hand=True)
-
-    def _remove_member(self, node: NodeId) -> None:
-        site = self.site(node)
-        super()._remove_member(node)
-        self._tags.remove(node)
-        if site is not None and self.node_at(site) is None:
-            self._claimed.pop(site, None)
-
     def _routes_changed(self) -> list[Effect]:
         self._snapshots = {}
         return super()._routes_changed()
 
     # --- nodes and sites ------------------------------------------------------------------------
-
-    def site(self, node: NodeId) -> int | None:
-        if node == self._me:
-            return self._site
-        if (member := self.members.get(node)) is not None:
-            name = member.presence.site
-            return _site_named(self.lattice, name) if self._sites.has(node, name) else None
-        site = addressed_site(node)
-        if site is None:
-            return self.node_sites.get(node)
-        return site if site < self.lattice.n_sites else None
-
-    def node_at(self, site: int) -> NodeId | None:
-        name = self._claimed.get(site)
-        return None if name is None else self._sites.at(name)
 
     def is_mine(self, destination: NodeId) -> bool:
         return destination in (self._me, self._address)
@@ -282,12 +239,8 @@ class LatticeRouter(Router):
         """Whether this node is no ground station, which would join hundreds of neighbourhoods."""
         return self._site is None or not self.lattice.is_station(self._site)
 
-    def name_of(self, node: NodeId) -> str:
-        site = None if node in self.members else self.site(node)
-        return super().name_of(node) if site is None else self.lattice.name_of(site)
-
     def _address_of(self, node: NodeId) -> NodeId:
-        site = self.site(node)
+        site = self.directory.site(node)
         return node if site is None else site_address(site)
 
     def _node_of(self, address: NodeId) -> NodeId:
@@ -295,10 +248,10 @@ class LatticeRouter(Router):
         if address == self._address:
             return self._me
         site = addressed_site(address)
-        return address if site is None else self.node_at(site) or address
+        return address if site is None else self.directory.node_at(site) or address
 
     def contact(self, node: NodeId, now: Instant) -> Contact | None:
-        peer = None if self._is_interrupted(node, now) else self.site(node)
+        peer = None if self._is_interrupted(node, now) else self.directory.site(node)
         return None if self._contacts is None or peer is None else self._contacts.contact(peer, now)
 
     def planned_peers(self, now: Instant) -> PlannedPeers:
@@ -307,12 +260,16 @@ class LatticeRouter(Router):
         peers = self._contacts.peers(now)
         if not self.outages.schedules:
             return peers
-        sites = [site for site in peers.sites if not self._is_interrupted(self.node_at(site), now)]
+        sites = [
+            site
+            for site in peers.sites
+            if not self._is_interrupted(self.directory.node_at(site), now)
+        ]
         return PlannedPeers(sites, peers.until)
 
     def light_time_ns(self, source: NodeId, destination: NodeId, at: Instant) -> Duration | None:
-        a = self.site(source)
-        b = self.site(destination)
+        a = self.directory.site(source)
+        b = self.directory.site(destination)
         if a is None or b is None:
             return None
         if self._me not in (source, destination):
@@ -395,7 +352,9 @@ class LatticeRouter(Router):
             addresses = ()
         if not addresses:
             if addressed_site(packet.destination) is not None:  # probably nobody is there
-                raise InputError("no-route", f"no path leads to {self.name_of(packet.target)}")
+                raise InputError(
+                    "no-route", f"no path leads to {self.directory.name_of(packet.target)}"
+                )
             return Routing(packet, None)
         here = len(packet.hops) - 1
         route = (*packet.route[:here], *addresses)[: ROUTED_HOP_LIMIT_MAX + 1]
@@ -422,8 +381,8 @@ class LatticeRouter(Router):
 
     def _search(self, packet: RoutedPacket, now: Instant) -> list[Effect] | None:
         """Request a packet's path unless that is done already. Return None if none can exist."""
-        target = self.site(packet.target)
-        exits = self._sites_of(node for node in self._ready if node in self.members)
+        target = self.directory.site(packet.target)
+        exits = self._sites_of(node for node in self._ready if node in self.directory.members)
         if self._site is None or target is None or target == self._site or not exits:
             return None
         number = self.paths.begin_search((packet.target, packet.dead))
@@ -432,10 +391,10 @@ class LatticeRouter(Router):
         pairs = map(self._sites_of, (*packet.dead, *self._down_links()))
         links = sorted({(min(pair), max(pair)) for pair in pairs if len(pair) == 2})
         gone = self._sites_of(self._gone())
-        return [FindPath(number, self._site, target, now, tuple(links), gone, exits, self._alive)]
+        return [FindPath(number, self._site, target, now, tuple(links), gone, exits, self.liveness)]
 
     def _sites_of(self, nodes: Iterable[NodeId]) -> tuple[int, ...]:
-        return tuple(sorted(site for site in map(self.site, nodes) if site is not None))
+        return tuple(sorted(site for site in map(self.directory.site, nodes) if site is not None))
 
     def _hop_to(self, address: NodeId, size_bytes: int, now: Instant) -> NextHop:
         """Return the hop to a neighbour that has a ready link. It arrives at that neighbour."""
@@ -475,7 +434,7 @@ class LatticeRouter(Router):
         if len(back) < 2 or self.paths.get(key, now) == back:
             return
         until = now + RETURN_PATH_NS * self.pace
-        sites = [site for site in map(self.site, back) if site is not None]
+        sites = [site for site in map(self.directory.site, back) if site is not None]
         ends_at = self.lattice.path_until(sites, now, now + RETURN_PATH_NS)
         if now < ends_at < now + RETURN_PATH_NS:  # a path over a standing link seems ended already
             until = ends_at
@@ -495,25 +454,32 @@ class LatticeRouter(Router):
     def _gone(self) -> list[NodeId]:
         """Return the nodes that no path may enter, because they are dead or have an outage."""
         out = [node for node in self.outages.schedules if node != self._me and self._is_out(node)]
-        return out + [node for node, verdict in self._verdicts.items() if verdict == "gone"]
+        return out + [
+            node for node, verdict in self.directory.verdicts.items() if verdict == "gone"
+        ]
 
     def _down_links(self) -> list[tuple[NodeId, NodeId]]:
         """Return the planned links that are reported down, each as (reporting node, its peer)."""
         states = {**self._link_states, self._me: self._link_state()}
-        return [(node, peer) for node, state in states.items() for peer in self.tagged(state.down)]
+        return [
+            (node, peer)
+            for node, state in states.items()
+            for peer in self.directory.tagged(state.down)
+        ]
 
     def _snapshot_at(self, at: Instant) -> _Snapshot:
         """Return the usable links between known nodes at the start of the tick that holds `at`."""
         tick = at - at % TREE_TICK_NS
         if (known := self._snapshots.get(tick)) is not None:
             return known
-        nodes = {site: node for site in self._claimed if (node := self.node_at(site)) is not None}
+        directory = self.directory
+        nodes = {site: node for site in directory.claimed if (node := directory.node_at(site))}
         links = planned_links(self.lattice, nodes, tick)
         for a, b in self._down_links():
             links.get(a, {}).pop(b, None)
             links.get(b, {}).pop(a, None)
         for node, state in self._link_states.items():
-            links[node] = dict(self._tags.ends(state.standing)) | links.get(node, {})
+            links[node] = dict(self.directory.tags.ends(state.standing)) | links.get(node, {})
         own = {peer: ns for peer, ns in links.get(self._me, {}).items() if peer in self._ready}
         links[self._me] = self._standing | own
         gone = frozenset(self._gone())
@@ -543,7 +509,7 @@ class LatticeRouter(Router):
     ) -> list[NodeId]:
         """Return the best path that crosses only known nodes, or [] if there is none."""
         node = self._node_of(target)
-        if node not in self.members and node not in self._ready and node != self._me:
+        if node not in self.directory.members and node not in self._ready and node != self._me:
             return []
         return path_in(self._tree(source, at, dead), node)
 
@@ -591,22 +557,22 @@ class LatticeRouter(Router):
     def _known_path(self, source: NodeId, destination: NodeId, at: Instant) -> Sequence[NodeId]:
         """Return the addresses on the cached path between this node and another, or ()."""
         other = destination if source == self._me else source
-        if self._me not in (source, destination) or self._verdicts.get(other) == "gone":
+        if self._me not in (source, destination) or self.directory.is_gone(other):
             return ()
         path = self.paths.get((self._address_of(other), ()), at) or ()
         return path if source == self._me else path[::-1]
 
     def _delays_along(self, path: Sequence[NodeId], at: Instant) -> list[Duration]:
         """Return the light time from the start of a path to each of its addresses."""
-        sites = [self.site(address) for address in path]
+        sites = [self.directory.site(address) for address in path]
         placed = [site for site in sites if site is not None]
         hops_ns = iter([0, *light_times_ns(self.lattice.hop_lengths_km(placed, at)).tolist()])
         return list(accumulate(0 if site is None else next(hops_ns) for site in sites))
 
     def _estimate_ns(self, source: NodeId, at: Instant, destination: NodeId) -> Duration | None:
-        a = self.site(source)
-        b = self.site(destination)
-        if a is None or b is None or "gone" in map(self._verdicts.get, (source, destination)):
+        a = self.directory.site(source)
+        b = self.directory.site(destination)
+        if a is None or b is None or any(map(self.directory.is_gone, (source, destination))):
             return None
         return int(estimated_delays_ns(self.lattice, a, [b], at - at % TREE_TICK_NS)[0])
 
@@ -618,11 +584,13 @@ class LatticeRouter(Router):
         """
         tree = self._tree(self._me, now)
         links = self._snapshot_at(now).links
-        if node in tree or any(node in links[peer] for peer in links.keys() - self.suspects):
+        if node in tree or any(
+            node in links[peer] for peer in links.keys() - self.directory.suspects
+        ):
             return True
         if self._is_near_accused(node, tree):
             return False
-        return self.site(node) is not None
+        return self.directory.site(node) is not None
 
     def _is_near_accused(self, node: NodeId, tree: Tree) -> bool:
         """Return whether a link to a node is reported down so near that all its peers are known."""
@@ -634,7 +602,7 @@ class LatticeRouter(Router):
         return self._node_of(path[1]) if len(path) > 1 else None
 
     def delays_from(self, node: NodeId, now: Instant) -> Delays:
-        if self._verdicts.get(node) == "gone":
+        if self.directory.is_gone(node):
             return NOWHERE
         snapshot = self._snapshot_at(now)
         delays = snapshot.delays.get(node)
@@ -646,7 +614,7 @@ class LatticeRouter(Router):
 
     def peek_delays_from(self, node: NodeId, at: Instant) -> Delays:
         snapshots = dict(self._snapshots)
-        delays = self._delays(node, at) if self._verdicts.get(node) != "gone" else NOWHERE
+        delays = NOWHERE if self.directory.is_gone(node) else self._delays(node, at)
         self._snapshots = snapshots
         return delays
 
@@ -654,9 +622,11 @@ class LatticeRouter(Router):
         """Return the delays to all members: exact in the neighbourhood, and estimated beyond."""
         tick = at - at % TREE_TICK_NS
         delays = {node: reached.delay_ns for node, reached in self._tree(root, tick).items()}
-        others = self.members.keys() - delays.keys() - set(self._gone())
-        far = {node: site for node in sorted(others) if (site := self.site(node)) is not None}
-        if far and (here := self.site(root)) is not None:
+        others = self.directory.members.keys() - delays.keys() - set(self._gone())
+        far = {
+            node: site for node in sorted(others) if (site := self.directory.site(node)) is not None
+        }
+        if far and (here := self.directory.site(root)) is not None:
             estimates = estimated_delays_ns(self.lattice, here, list(far.values()), tick)
             delays.update(zip(far, estimates.tolist(), strict=True))
         return KnownDelays(delays, partial(self._estimate_ns, root, tick))
@@ -671,12 +641,3 @@ def _prediction(nodes: Sequence[NodeId], delays_ns: Sequence[Duration], at: Inst
 @lru_cache(4)
 def _plan_ids(lattice: Lattice) -> tuple[str, str]:
     return lattice.sky.digest, lattice.policy.code
-
-
-@lru_cache(SITE_NAMES_MAX)
-def _site_named(lattice: Lattice, name: str) -> int | None:
-    """Return the number of the site with exactly this name, or None if there is none."""
-    with suppress(NotFound):
-        if name and lattice.name_of(site := lattice.index_of(name)) == name:
-            return site
-    return None

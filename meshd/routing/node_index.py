@@ -1,27 +1,23 @@
-"""Maps between node ids, sites, link state tags and the vertices of the routing graph.
+"""Numbers the nodes as the vertices of the routing graph.
 
-`NodeIndex` numbers the nodes as graph vertices. `SiteDirectory` tracks the node at each site as
-presence statements arrive. `TagDirectory` resolves the short tags by which link states refer to
-nodes. Anything derived from a roster is computed once for all nodes in a process that share it.
+The index of a roster is computed once for all nodes in a process that share it.
 """
 
 from __future__ import annotations
 
 from collections import ChainMap
-from collections.abc import Iterable, Iterator, Mapping, MutableMapping
+from collections.abc import Iterable, Mapping, MutableMapping
 from dataclasses import dataclass
-from functools import cached_property, lru_cache
+from functools import cached_property
 from typing import Any, TypeAlias
 
 import numpy as np
 from numpy.typing import NDArray
 
-from meshd.core.roster import EMPTY_ROSTER, Member, Roster, members_by_tag
+from meshd.core.roster import Member, Roster
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.contacts.trajectory import IntArray
-from protocols.record import StandingLink
-from protocols.tag import tag_of
-from protocols.types import Duration, NodeId
+from protocols.types import NodeId
 
 ObjectArray: TypeAlias = NDArray[Any]
 
@@ -63,7 +59,7 @@ def index_nodes(
     n_sites = plan.n_sites if plan else 0
     node: dict[int, NodeId] = {}
     nodes: set[NodeId] = set(others)
-    for member in sorted(members, key=_recency):
+    for member in sorted(members, key=recency):
         nodes.add(member.node)
         site = plan.site_of(member.presence.site) if plan else None
         if site is not None:
@@ -128,90 +124,6 @@ def pairs_of(
     return [(min(a, b), max(a, b)) for a, b in ends if a is not None and b is not None]
 
 
-class SiteDirectory:
-    """Tracks which node occupies each site.
-
-    If several nodes claim a site, the most recent presence wins, and the higher node id breaks a
-    tie. The caller owns the `members` mapping and must report each change with `update` or
-    `remove`.
-    """
-
-    def __init__(self, members: Mapping[NodeId, Member], roster: Roster = EMPTY_ROSTER) -> None:
-        self._members = members
-        self._listed = _nodes_by_site(roster)
-        self._changed: dict[str, NodeId | None] = {}
-        """Overrides of the roster: the node that now occupies a site, or None if it is vacant."""
-
-    def at(self, site: str) -> NodeId | None:
-        """Return the node that occupies a site, or None if it is vacant."""
-        return self._changed[site] if site in self._changed else self._listed.get(site)
-
-    def has(self, node: NodeId, site: str) -> bool:
-        """Return whether `node` is the current occupant of `site`."""
-        return self.at(site) == node
-
-    def update(self, member: Member, before: Member | None) -> None:
-        """Record that `member` was added to `members`, replacing its entry `before` if any."""
-        node = member.node
-        site = member.presence.site
-        if before is not None and self.has(node, left := before.presence.site):
-            if left == site and before.issued_at <= member.issued_at:
-                return
-            self._changed[left] = self._latest(left)
-        holder = self.at(site)
-        if holder is not None and self._members[holder].presence.site != site:
-            self._changed[site] = self._latest(site)  # the roster's occupant has moved away
-        elif holder is None or _recency(self._members[holder]) < _recency(member):
-            self._changed[site] = node
-
-    def remove(self, member: Member) -> None:
-        """Record that a member was removed, and give its site to the next most recent claimant."""
-        if self.has(member.node, site := member.presence.site):
-            self._changed[site] = self._latest(site)
-            if self._changed[site] is None and site not in self._listed:
-                del self._changed[site]
-
-    def _latest(self, site: str) -> NodeId | None:
-        """Return the most recent claimant of a site. A full scan is fine, as nodes rarely move."""
-        claims = (member for member in self._members.values() if member.presence.site == site)
-        latest = max(claims, key=_recency, default=None)
-        return latest.node if latest else None
-
-
-@lru_cache(16)
-def _nodes_by_site(roster: Roster) -> Mapping[str, NodeId]:
-    return {m.presence.site: m.node for m in sorted(roster.members.values(), key=_recency)}
-
-
-def _recency(member: Member) -> tuple[int, NodeId]:
+def recency(member: Member) -> tuple[int, NodeId]:
+    """Return the key by which the most recent claim to a site sorts last."""
     return member.issued_at, member.node
-
-
-class TagDirectory:
-    """Resolves tags, the short hashes by which link states refer to nodes, to known node ids.
-
-    If two nodes have the same tag, which no node can bring about on purpose, the first one keeps
-    it.
-    """
-
-    def __init__(self, me: NodeId) -> None:
-        self.roster: Roster = EMPTY_ROSTER
-        """The current roster, whose members are resolved without having been added."""
-        self._nodes = {tag_of(me): me}
-
-    def add(self, node: NodeId) -> None:
-        self._nodes.setdefault(tag_of(node), node)
-
-    def remove(self, node: NodeId) -> None:
-        self._nodes.pop(tag_of(node), None)
-
-    def resolve(self, tags: Iterable[int]) -> list[NodeId]:
-        """Return the nodes that have these tags, skipping tags that are not known yet."""
-        nodes = (self._nodes.get(tag) or members_by_tag(self.roster).get(tag) for tag in tags)
-        return [node for node in nodes if node is not None]
-
-    def ends(self, standing: Iterable[StandingLink]) -> Iterator[tuple[NodeId, Duration]]:
-        """Yield the peer and the delay of each standing link whose peer is known."""
-        for link in standing:
-            for peer in self.resolve((link.peer,)):
-                yield peer, link.delay_ns

@@ -52,6 +52,9 @@ class NodeSites:
         entry = self._entries.get(tag_of(node))
         return None if entry is None else entry.site
 
+    def sites(self) -> set[int]:
+        return {entry.site for entry in self._entries.values()}
+
     def restore(self, rows: Iterable[tuple[str, bytes]]) -> None:
         for key, value in rows:
             if key.startswith(SITE_ROW) and int(value) < self._site_count:

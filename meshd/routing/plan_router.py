@@ -44,26 +44,16 @@ class PlanRouter(Router):
     standing links.
     """
 
-    def site(self, node: NodeId) -> int | None:
-        member = self.members.get(node) if self.plan else None
-        if self.plan is None or member is None:
-            return None
-        site = member.presence.site
-        return self.plan.site_of(site) if self._sites.has(node, site) else None
-
-    def node_at(self, site: int) -> NodeId | None:
-        return self._sites.at(self.plan.names[site]) if self.plan else None
-
     def contact(self, node: NodeId, now: Instant) -> Contact | None:
-        a = self.site(self._me)
-        b = self.site(node)
+        a = self.directory.site(self._me)
+        b = self.directory.site(node)
         if self.plan is None or a is None or b is None:
             return None
         return self.plan.open_contact(a, b, now)
 
     def planned_peers(self, now: Instant) -> PlannedPeers:
         plan = self.plan
-        site = self.site(self._me)
+        site = self.directory.site(self._me)
         if plan is None or site is None:
             return PlannedPeers([], None)
         past = takewhile(lambda contact: contact.begin <= now, plan.contacts_of(site))
@@ -71,20 +61,20 @@ class PlanRouter(Router):
         return PlannedPeers(peers, plan.next_change(site, now))
 
     def light_time_ns(self, source: NodeId, destination: NodeId, at: Instant) -> Duration | None:
-        a = self.site(source)
-        b = self.site(destination)
+        a = self.directory.site(source)
+        b = self.directory.site(destination)
         if self.plan is None or a is None or b is None:
             return None
         return self.plan.light_time_ns(a, b, at)
 
     def peers_of(self, node: NodeId, now: Instant) -> list[NodeId]:
         index = self.node_index
-        site = self.site(node)
+        site = self.directory.site(node)
         standing = self.overlay.standing.get(index.vertex.get(node, -1), ())
         peers: list[NodeId | None] = [index.node[vertex] for vertex, _ in standing]
         if self.plan is not None and site is not None:
             contacts = self.plan.contacts_of(site)
-            peers += [self.node_at(c.peer) for c in contacts if c.begin <= now < c.finish]
+            peers += [self.directory.node_at(c.peer) for c in contacts if c.begin <= now < c.finish]
         return [peer for peer in peers if peer is not None]
 
     def check_neighbour(self, plan_ids: tuple[str, str]) -> None:
@@ -140,7 +130,7 @@ class PlanRouter(Router):
         """
         if self.plan is None or self.plan.routing is None:
             return False
-        return None not in (self.site(source), self.site(destination))
+        return None not in (self.directory.site(source), self.directory.site(destination))
 
     def ruled_hop(
         self, packet: Packet, now: Instant, queued: Mapping[NodeId, int]
@@ -247,14 +237,14 @@ class PlanRouter(Router):
 
     def delays_from(self, node: NodeId, now: Instant) -> Delays:
         vertex = self.node_index.vertex.get(node)
-        if vertex is None or self._verdicts.get(node) == "gone":
+        if vertex is None or self.directory.is_gone(node):
             return NOWHERE
         self._cache.advance(now)
         return self._cache.delays(vertex, lambda: self._delays(node, self._tree(node, now)))
 
     def peek_delays_from(self, node: NodeId, at: Instant) -> Delays:
         vertex = self.node_index.vertex.get(node)
-        if vertex is None or self._verdicts.get(node) == "gone":
+        if vertex is None or self.directory.is_gone(node):
             return NOWHERE
         return self._delays(node, earliest_arrival(self.plan, vertex, at, self.overlay))
 

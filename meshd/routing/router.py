@@ -11,7 +11,6 @@ The other machines of a node do not know which of them they have.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections import ChainMap
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from typing import ClassVar, NamedTuple, TypeAlias
@@ -36,12 +35,13 @@ from meshd.core import (
     TrustRevoked,
     VerdictChanged,
 )
-from meshd.core.roster import EMPTY_ROSTER, Member, Roster
+from meshd.core.roster import Member, Roster
 from meshd.orbits.contacts.plan import Contact, ContactPlan
 from meshd.orbits.geometry import Geometry, PlanGeometry
+from meshd.routing.directory import Directory
 from meshd.routing.link_load import LinkLoad
 from meshd.routing.local_health import LocalHealth
-from meshd.routing.node_index import NodeIndex, SiteDirectory, TagDirectory, index_roster, pairs_of
+from meshd.routing.node_index import NodeIndex, index_roster, pairs_of
 from meshd.routing.outages import Outages
 from meshd.routing.overlay import Overlay
 from meshd.routing.route_cache import DeadLinks, Delays, RouteCache
@@ -128,8 +128,8 @@ QueuedBytes: TypeAlias = Callable[[], Mapping[NodeId, int]]
 class Router(ABC):
     """The state machine that keeps one node's view of the network and computes routes over it.
 
-    This class tracks the node at each site and the links that differ from their prediction. A
-    subclass predicts the links and finds the routes.
+    This class updates the `directory` of nodes, and tracks the links that differ from their
+    prediction. A subclass predicts the links and finds the routes.
     """
 
     gossip_hops: ClassVar[int | None] = None
@@ -146,31 +146,24 @@ class Router(ABC):
         """The features that a node needs before this one exchanges payloads with it."""
         self.plan: ContactPlan | None = None
         """The contact plan without planned outages, or None if there is none, as in a lattice."""
-        self.geometry: Geometry = PlanGeometry()
-        """The places of the constellation's sites. It is replaced whenever `plan` is."""
         self._loaded_plan: ContactPlan | None = None
         self.outages = Outages(me, pace)
         self.plan_ids = ("", "")
         """The constellation digest and the link policy code by which links are predicted."""
-        self._members: dict[NodeId, Member] = {}
-        """Members that are not in the roster, or that have since signed a different presence."""
-        self.members: Mapping[NodeId, Member] = self._members
-        self._sites = SiteDirectory(self.members)
-        self._roster = EMPTY_ROSTER
-        self._tags = TagDirectory(me)
+        self.directory = Directory(me, PlanGeometry())
         self._link_states: dict[NodeId, LinkState] = {}
         """The latest link state that each node has published."""
         self._standing: dict[NodeId, Duration] = {}
         """One-way delay to each neighbour that is connected by a standing (unplanned) link."""
         self._down: dict[NodeId, Instant] = {}
         """Neighbours whose planned link has failed, each with the end of its current contact."""
-        self._verdicts: dict[NodeId, str] = {}
-        """The verdict, "suspect" or "gone", on each node that is not considered alive."""
         self._node_index: NodeIndex | None = None
         self._overlay: Overlay | None = None
         self._cache = RouteCache()
         self.link_load = LinkLoad(self.contact)
         self.local_health = LocalHealth()
+        self.liveness: bytes | None = None
+        """The bitmap of living satellites from the latest `LivenessHinted`, if there was one."""
 
     # --- events ---------------------------------------------------------------------------------
 
@@ -185,9 +178,9 @@ class Router(ABC):
             case PlanLoaded() | OutagesChanged():
                 self._update_plan(event)
             case RosterLoaded(roster=roster):
-                self._load_roster(roster)
+                self.directory.load_roster(roster)
             case StatementAccepted(author=author, body=Presence() as presence):
-                if not self._update_member(Member(author, presence, event.issued_at)):
+                if not self.directory.update(Member(author, presence, event.issued_at)):
                     return []
             case StatementAccepted(author=author, body=LinkState() as state):
                 if author == self._me and state != self._link_state():
@@ -195,14 +188,15 @@ class Router(ABC):
                 if self._link_states.get(author) == state:
                     return []
                 self._link_states[author] = state
-                self._tags.add(author)
+                self.directory.tags.add(author)
                 return self._links_changed(author, state.standing)
             case VerdictChanged(node=node, verdict=verdict):
                 return self._verdict_changed(node, verdict)
             case LinkReady() | LinkLost():
                 return self._link_changed(event, now)
             case TrustRevoked(node=node) | NodeForgotten(node=node):
-                self._remove_member(node)
+                self.directory.remove(node)
+                self._link_states.pop(node, None)
             case TimerFired():
                 return self._forget_ended(now)
             case _:
@@ -217,9 +211,9 @@ class Router(ABC):
 
     def _verdict_changed(self, node: NodeId, verdict: str) -> list[Effect]:
         """Record a membership verdict. Routes avoid a node that is gone, but not a suspect one."""
-        before = self._verdicts.pop(node, "alive")
+        before = self.directory.verdicts.pop(node, "alive")
         if verdict != "alive":
-            self._verdicts[node] = verdict
+            self.directory.verdicts[node] = verdict
         return self._routes_changed() if "gone" in (before, verdict) else []
 
     def _update_plan(self, event: PlanLoaded | OutagesChanged) -> None:
@@ -228,41 +222,12 @@ class Router(ABC):
             self._loaded_plan = event.plan
             self.plan_ids = (event.plan.sky_digest, event.plan.policy_code)
         self.plan = self._loaded_plan and self.outages.applied_to(self._loaded_plan)
-        self.geometry = PlanGeometry(self.plan)
-
-    def _load_roster(self, roster: Roster) -> None:
-        others = [member for member in self._members.values() if not roster.agrees(member)]
-        self._roster = self._tags.roster = roster
-        self._members = {member.node: member for member in others}
-        self.members = ChainMap(self._members, roster.members)
-        self._sites = SiteDirectory(self.members, roster)
-        for member in others:
-            self._sites.update(member, roster.members.get(member.node))
-
-    def _update_member(self, member: Member) -> bool:
-        """Record a node's presence, and return whether it changes the node's details or site."""
-        known = self.members.get(member.node)
-        same = known is not None and known.presence == member.presence
-        # Check before updating: the latest claim wins a site, so a repeat can change its occupant.
-        site = member.presence.site
-        same = same and (not site or self._sites.has(member.node, site))
-        if not same or member.node in self._members or not self._roster.agrees(member):
-            self._members[member.node] = member
-            self._sites.update(member, known)
-            self._tags.add(member.node)
-        return not same
-
-    def _remove_member(self, node: NodeId) -> None:
-        """Forget a node's presence and link state, so that no route uses the node."""
-        member = self._members.pop(node, None)
-        if member is not None:
-            self._sites.remove(member)
-        self._link_states.pop(node, None)
+        self.directory.geometry = PlanGeometry(self.plan)
 
     def _link_changed(self, event: LinkReady | LinkLost, now: Instant) -> list[Effect]:
         """Record that a link of this node came up or went down, and publish any deviation."""
         before = (dict(self._standing), dict(self._down))
-        self._tags.add(node := event.node)
+        self.directory.tags.add(node := event.node)
         match event:
             case LinkReady(planned=planned, delay_ns=delay):
                 self._down.pop(node, None)
@@ -300,7 +265,7 @@ class Router(ABC):
         The node index is invalidated only if it lacks the node or one of its standing peers.
         """
         if self._node_index is not None:
-            ends = (node, *(peer for peer, _ in self._tags.ends(standing)))
+            ends = (node, *(peer for peer, _ in self.directory.tags.ends(standing)))
             if any(node not in self._node_index.vertex for node in ends):
                 self._node_index = None
         return self._routes_changed()
@@ -321,10 +286,12 @@ class Router(ABC):
         if self._node_index is None:
             # Ends of standing links need a vertex though their presence may not be known yet.
             states = self._link_states.values()
-            peers = self._tags.resolve(link.peer for state in states for link in state.standing)
+            peers = self.directory.tags.resolve(
+                link.peer for state in states for link in state.standing
+            )
             others = sorted({self._me, *self._standing, *peers})
-            members = self._members.values()
-            self._node_index = index_roster(self._roster, self.plan, members, others)
+            members = self.directory.unlisted.values()
+            self._node_index = index_roster(self.directory.roster, self.plan, members, others)
         return self._node_index
 
     @property
@@ -334,17 +301,21 @@ class Router(ABC):
             index = self.node_index
             vertex = index.vertex
             states = {**self._link_states, self._me: self._link_state()}
-            down = [(n, peer) for n, s in states.items() for peer in self._tags.resolve(s.down)]
+            down = [
+                (n, peer) for n, s in states.items() for peer in self.directory.tags.resolve(s.down)
+            ]
             standing = {
                 vertex[node]: tuple(
                     (vertex[peer], delay)
-                    for peer, delay in self._tags.ends(state.standing)
+                    for peer, delay in self.directory.tags.ends(state.standing)
                     if not self._is_out(node) and not self._is_out(peer)
                 )
                 for node, state in sorted(states.items())
                 if state.standing and node in vertex
             }
-            gone = [vertex[n] for n, v in self._verdicts.items() if v == "gone" and n in vertex]
+            gone = [
+                vertex[n] for n, v in self.directory.verdicts.items() if v == "gone" and n in vertex
+            ]
             self._overlay = Overlay(
                 absent=index.absent.union(gone),
                 dead=frozenset(pairs_of(vertex, down)),
@@ -357,19 +328,45 @@ class Router(ABC):
         outages = self.outages
         return node in outages.schedules and outages.is_avoided(node, outages.changed_at)
 
-    # --- nodes and sites ------------------------------------------------------------------------
+    # --- nodes and links ------------------------------------------------------------------------
 
-    @abstractmethod
+    @property
+    def geometry(self) -> Geometry:
+        """The places of the constellation's sites. It is replaced whenever `plan` is."""
+        return self.directory.geometry
+
+    @property
+    def members(self) -> Mapping[NodeId, Member]:
+        return self.directory.members
+
+    @property
+    def suspects(self) -> Set[NodeId]:
+        return self.directory.suspects
+
+    @property
+    def roster(self) -> Roster:
+        return self.directory.roster
+
     def site(self, node: NodeId) -> int | None:
-        """Return the index of a node's site in the constellation, or None if it has none."""
+        return self.directory.site(node)
 
-    @abstractmethod
     def node_at(self, site: int) -> NodeId | None:
-        """Return the node that occupies a site, or None if the site is vacant."""
+        return self.directory.node_at(site)
 
     def node_named(self, site: str) -> NodeId | None:
-        """Return the node that occupies the site with exactly this name, or None."""
-        return self._sites.at(site)
+        return self.directory.node_named(site)
+
+    def name_of(self, node: NodeId) -> str:
+        return self.directory.name_of(node)
+
+    def tagged(self, tags: Iterable[int]) -> list[NodeId]:
+        return self.directory.tagged(tags)
+
+    def unknown_among(self, nodes: frozenset[NodeId]) -> frozenset[NodeId]:
+        return self.directory.unknown_among(nodes)
+
+    def is_gone(self, node: NodeId) -> bool:
+        return self.directory.is_gone(node)
 
     def is_mine(self, destination: NodeId) -> bool:
         """Return whether packets with this destination are delivered at this node."""
@@ -379,32 +376,6 @@ class Router(ABC):
     def is_transit(self) -> bool:
         """Whether this node passes on the gossip of other nodes over its planned links."""
         return True
-
-    def name_of(self, node: NodeId) -> str:
-        """Return a node's name, or its id if its presence is not known."""
-        member = self.members.get(node)
-        return member.presence.name if member else node
-
-    def tagged(self, tags: Iterable[int]) -> list[NodeId]:
-        """Return the nodes that have these short tags, skipping tags that are not known yet."""
-        return self._tags.resolve(tags)
-
-    @property
-    def roster(self) -> Roster:
-        return self._roster
-
-    def unknown_among(self, nodes: frozenset[NodeId]) -> frozenset[NodeId]:
-        """Return the subset of `nodes` whose presence this router has not seen."""
-        return nodes.difference(self._roster.members).difference(self._members)
-
-    @property
-    def suspects(self) -> Set[NodeId]:
-        """The nodes that are suspected of having failed or have been declared gone."""
-        return self._verdicts.keys()
-
-    def is_gone(self, node: NodeId) -> bool:
-        """Return whether a node has been declared dead or has left the mesh."""
-        return self._verdicts.get(node) == "gone"
 
     @property
     def missing_neighbours(self) -> tuple[NodeId, ...]:
