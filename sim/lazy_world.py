@@ -365,7 +365,7 @@ class LazyWorld(World):
             return
         peers = self._planned_hosts(host)
         for other in peers:
-            if host.node is not None and other.id not in host.node.router.members:
+            if host.node is not None and other.id not in host.node.router.directory.members:
                 self.deliver(host, self._presence_of(other))
         self._record_blocked_links(host, peers)
         linked = self._linked_hosts(host)

@@ -41,11 +41,11 @@ class NodeNames:
 
     def name_of(self, node: NodeId) -> str:
         """Return a node's display name, or its id if the node is unknown."""
-        return self._router.name_of(node)
+        return self._router.directory.name_of(node)
 
     def site_of(self, node: NodeId) -> str:
         """Return the satellite or station that a node represents, or "" if none is known."""
-        member = self._router.members.get(node)
+        member = self._router.directory.members.get(node)
         return member.presence.site if member else ""
 
     def find(self, text: str, more: Iterable[NodeId] = ()) -> NodeId:
@@ -74,7 +74,7 @@ class NodeNames:
         return self._choose(text, [node for node in matches if node in listed] or matches)
 
     def _matches(self, text: str, more: Iterable[NodeId]) -> list[NodeId]:
-        members = self._router.members
+        members = self._router.directory.members
         known = sorted({*members, *more, self._me})
         if in_base58(text) in known:
             return [in_base58(text)]
@@ -85,7 +85,7 @@ class NodeNames:
         return matches
 
     def _choose(self, text: str, matches: list[NodeId]) -> NodeId:
-        matches = [node for node in matches if not self._router.is_gone(node)] or matches
+        matches = [node for node in matches if not self._router.directory.is_gone(node)] or matches
         if len(matches) > 1:
             message = f"{text!r} matches {len(matches)} nodes; give an id: {' '.join(matches)}"
             raise InputError("ambiguous-node", message)
@@ -94,18 +94,18 @@ class NodeNames:
         return matches[0]
 
     def _folded(self, node: NodeId) -> set[str]:
-        presence = self._router.members[node].presence
+        presence = self._router.directory.members[node].presence
         return {fold(name) for name in (presence.name, presence.site) if name}
 
     def _unknown(self, text: str) -> NotFound:
         plan = self._router.plan
         if plan is not None and any(fold(name) == fold(text) for name in plan.names):
             return NotFound("unknown-node", _vacant(text))
-        members = self._router.members.values()
+        members = self._router.directory.members.values()
         names = [n for m in members for n in (m.presence.name, m.presence.site) if n]
         if self._lattice is not None:
             lattice = self._lattice.lattice
-            site = self._router.site(in_base58(text))
+            site = self._router.directory.site(in_base58(text))
             with suppress(NotFound):
                 site = lattice.index_of(text) if site is None else site
             if site is not None:

@@ -90,14 +90,18 @@ def _trust_warnings(context: DaemonContext, policy: TrustPolicy) -> list[str]:
         return [] if node.trust.policy.open else [message]
 
     def is_refused(member: NodeId) -> bool:
-        certificate = node.router.members[member].presence.certificate
+        certificate = node.router.directory.members[member].presence.certificate
         try:
             verify_certificate(certificate, member, policy, context.verifier)
         except ProtocolError:
             return True
         return False
 
-    others = (n for n in node.router.members if n != context.me and not node.membership.verdict(n))
+    others = (
+        n
+        for n in node.router.directory.members
+        if n != context.me and not node.membership.verdict(n)
+    )
     names = sorted(map(context.names.name_of, filter(is_refused, others)))
     if not names:
         return []

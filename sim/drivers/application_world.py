@@ -144,7 +144,7 @@ class ApplicationWorld(World):
             if isinstance(event, StatementAccepted):
                 other = self.host_of(event.author)
                 if other is not None and other.node is not None:
-                    presence = other.node.router.members[other.id].presence
+                    presence = other.node.router.directory.members[other.id].presence
                     event = StatementAccepted(other.id, presence, self.now)
             yield event
 

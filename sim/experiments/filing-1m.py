@@ -152,7 +152,11 @@ def _kill_a_host(world: LazyWorld, city: str, job: JobId) -> None:
     node = world.node(city)
     running = node.scheduler.coordinator.store.jobs.get(job)
     children = running.split.children.values() if running and running.split else ()
-    sites = (node.router.site(child.host) for child in children if child.host != node.config.node)
+    sites = (
+        node.router.directory.site(child.host)
+        for child in children
+        if child.host != node.config.node
+    )
     world.kill_sites([site for site in sites if site is not None][:1])
 
 

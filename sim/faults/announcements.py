@@ -10,7 +10,7 @@ from sim.engine.simulator import Simulator
 def announce_outage(simulator: Simulator, name: str, outage: PlannedOutage) -> None:
     """Add an outage to the schedule of the named node. A node that is down announces nothing."""
     host = simulator.host(name)
-    member = None if host.node is None else host.node.router.members.get(host.id)
+    member = None if host.node is None else host.node.router.directory.members.get(host.id)
     if host.node is None or member is None:
         return
     outages = host.node.router.outages

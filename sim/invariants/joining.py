@@ -157,7 +157,8 @@ def _may_move(
         and all(_is_near(coordinator, node, now) for node in (victim.config.node, me, job.sink))
         and coordinator.scheduler.loads.reputation.trusts(me, now)
         and thief.scheduler.loads.reputation.trusts(victim.config.node, now)
-        and not {me, victim.config.node} & {*coordinator.router.suspects, *thief.router.suspects}
+        and not {me, victim.config.node}
+        & {*coordinator.router.directory.suspects, *thief.router.directory.suspects}
     )
 
 

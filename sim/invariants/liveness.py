@@ -204,14 +204,14 @@ def _members(hosts: list[Host], lately: Instant) -> None:
                     *number,
                 )
     for host in hosts:
-        members = _node(host).router.members
+        members = _node(host).router.directory.members
         for other in hosts:
             known = members.get(other.id)
             require(
                 known is not None, "every node knows all reachable nodes", host.name, other.name
             )
             assert known is not None
-            own = _node(other).router.members[other.id]
+            own = _node(other).router.directory.members[other.id]
             # A model's controller changes with every gap between contacts.
             listed = (own if own.issued_at < lately else known).presence.features
             models = tuple(feature for feature in listed if feature.startswith(MODEL))
@@ -279,7 +279,7 @@ def _neighbourhoods(simulator: Simulator, graph: nx.DiGraph, reached: Counter[st
         router = _node(host).router
         for near in sorted(nx.ego_graph(settled, name, router.gossip_hops)):
             other = simulator.host(near)
-            known = router.members.get(other.id)
+            known = router.directory.members.get(other.id)
             # No digest in a lattice shows a liar the false presence that it has signed itself.
             is_liar = "presence" in other.waived
             is_known = known is not None and (

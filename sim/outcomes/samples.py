@@ -87,7 +87,7 @@ def snapshot_nodes(
             node=node.config.node,
             packets_held=packets_held_by(node),
             linked=frozenset(linked[name]),
-            unknown_nodes=node.router.unknown_among(everyone) - {node.config.node},
+            unknown_nodes=node.router.directory.unknown_among(everyone) - {node.config.node},
             shards=len(node.scheduler.runner.view()),
             **_supply(node, now),
         )
@@ -164,11 +164,15 @@ class NodeCensus:
         is_whole: dict[Roster, bool] = {}
         unknown: dict[NodeId, frozenset[NodeId]] = {}
         for node in (host.node for host in self._hosts if host.node):
-            roster = node.router.roster
+            roster = node.router.directory.roster
             me = node.config.node
             if roster not in is_whole:
                 is_whole[roster] = everyone <= roster.members.keys()
-            lacking = _NOBODY if is_whole[roster] else node.router.unknown_among(everyone) - {me}
+            lacking = (
+                _NOBODY
+                if is_whole[roster]
+                else node.router.directory.unknown_among(everyone) - {me}
+            )
             unknown[me] = lacking
         return known_share(unknown)
 

@@ -34,7 +34,9 @@ async def star(group: DaemonGroup) -> tuple[Daemon, Daemon, Daemon]:
     b = await group.up("b")
     group.join(station, a)
     group.join(station, b)
-    await until(lambda: all(len(each.node.router.members) == 3 for each in (station, a, b)))
+    await until(
+        lambda: all(len(each.node.router.directory.members) == 3 for each in (station, a, b))
+    )
     return station, a, b
 
 

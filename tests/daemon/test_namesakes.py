@@ -53,11 +53,11 @@ async def test_a_machine_that_was_set_up_again_inherits_its_name(group: DaemonGr
     old = await group.up("old", Config(name="b"))
     group.join(a, old)
     await a.api.records.set_bootstrap(BootstrapRequest(old.addresses[0]))
-    await until(lambda: len(a.node.router.members) == 2)
+    await until(lambda: len(a.node.router.directory.members) == 2)
     await group.kill("old")
     new = await group.up("new", Config(name="b"))
     group.join(a, new)
-    await until(lambda: len(a.node.router.members) == 3 and bool(a.node.membership.gone))
+    await until(lambda: len(a.node.router.directory.members) == 3 and bool(a.node.membership.gone))
     sent = await a.api.letters.send(SendLetterRequest("b", wait_s=20.0), b"hello")
     assert sent.state == "delivered"
     keys = a.api.scene._keys()

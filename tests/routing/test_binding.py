@@ -60,7 +60,7 @@ def test_two_nodes_with_one_roster_share_its_index() -> None:
         router.handle(PlanLoaded(PLAN), 5)
         router.handle(RosterLoaded(shared), 5)
     assert routers[0].node_index.vertex is routers[1].node_index.vertex
-    assert [router.node_at(3) for router in routers] == ["D", "D"]
+    assert [router.directory.node_at(3) for router in routers] == ["D", "D"]
     assert routers[0].members[NodeId("F")].presence.site == "n5"
 
 
@@ -69,7 +69,7 @@ def test_a_newer_statement_moves_a_node_of_the_roster() -> None:
     router.handle(PlanLoaded(PLAN), 0)
     router.handle(RosterLoaded(roster(members({"A": ("n0", 0), "B": ("n1", 0)}))), 0)
     router.handle(StatementAccepted(NodeId("B"), Presence("B", "n4", ()), 9), 9)
-    assert (router.node_at(4), router.node_at(1)) == ("B", None)
+    assert (router.directory.node_at(4), router.directory.node_at(1)) == ("B", None)
 
 
 STATEMENTS = st.tuples(
@@ -93,11 +93,13 @@ def test_the_index_after_every_statement_equals_one_built_anew(
             check_index()
 
     def check_index() -> None:
-        plain = sites(index_nodes(PLAN, router.members.values(), ()))
-        assert {v: router.node_at(v) for v in range(PLAN.n_sites)} == {
+        plain = sites(index_nodes(PLAN, router.directory.members.values(), ()))
+        assert {v: router.directory.node_at(v) for v in range(PLAN.n_sites)} == {
             v: plain.get(v) for v in range(PLAN.n_sites)
         }
-        assert {v: router.site(node) for v, node in plain.items()} == {v: v for v in plain}
+        assert {v: router.directory.site(node) for v, node in plain.items()} == {
+            v: v for v in plain
+        }
 
     receive(before)
     router.handle(RosterLoaded(roster(members(listed))), 0)

@@ -256,7 +256,7 @@ def ring(earlier: bool = False, strict: bool = False) -> tuple[World, Tap, str, 
     tap = Tap(world)
     world.start()
     world.run_for(3 * SECOND)
-    assert world.host(last).id not in world.node(first).router.members
+    assert world.host(last).id not in world.node(first).router.directory.members
     return world, tap, first, last
 
 

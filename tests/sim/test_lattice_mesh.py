@@ -91,7 +91,7 @@ def count_searches(world: World) -> list[str]:
 def test_only_the_source_searches_and_relays_repair_what_it_could_not_know() -> None:
     world = mesh()
     path = best_path()
-    assert world.host("Sydney").id not in world.node("London").router.members
+    assert world.host("Sydney").id not in world.node("London").router.directory.members
     searchers = count_searches(world)
     assert path_taken(world, "London", "Sydney") == path
     assert path_taken(world, "Sydney", "London") == path[::-1]
@@ -143,7 +143,7 @@ def test_a_ping_to_a_site_address_introduces_both_ends_in_a_closed_mesh() -> Non
     world.inject(london, PayloadOffered(packet, address, "ping", b"", MINUTE))
     world.run_for(SECOND)
     for here, there in ((london, sydney), (sydney, london)):
-        assert world.node(here.name).router.members[there.id].presence == there.presence
+        assert world.node(here.name).router.directory.members[there.id].presence == there.presence
         assert world.node(here.name).trust.operator_of(there.id) is not None
 
 
@@ -163,15 +163,19 @@ def test_a_far_node_is_forgotten_but_can_still_be_addressed_after_a_restart() ->
     first = world.node(names[0])
     near = world.host(names[4])
     far = world.host(names[5])
-    assert near.id in first.router.members and far.id not in first.router.members
+    assert (
+        near.id in first.router.directory.members and far.id not in first.router.directory.members
+    )
     path_taken(world, far.name, names[0])
-    assert far.id in first.router.members
+    assert far.id in first.router.directory.members
     world.run_for(NEIGHBOURHOOD_TTL_NS + MINUTE)
-    assert near.id in first.router.members and far.id not in first.router.members
+    assert (
+        near.id in first.router.directory.members and far.id not in first.router.directory.members
+    )
     world.kill(names[0])
     world.restart(names[0])
     world.run_for(SECOND)
-    assert world.node(names[0]).router.site(far.id) == 5
+    assert world.node(names[0]).router.directory.site(far.id) == 5
 
 
 def test_a_node_looks_up_a_planned_peer_that_gossip_cannot_introduce() -> None:

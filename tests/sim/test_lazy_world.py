@@ -100,7 +100,11 @@ def test_a_station_keeps_links_to_the_dormant_satellites_that_rise() -> None:
     seen: set[int | None] = set()
     for _ in range(10):
         world.run_for(MINUTE + SECOND // 2)
-        linked = {london.router.site(each.node) for each in london.neighbours.view() if each.ready}
+        linked = {
+            london.router.directory.site(each.node)
+            for each in london.neighbours.view()
+            if each.ready
+        }
         assert linked == set(world.lattice.peers_of(site, world.now))
         seen |= linked
     assert len(seen) > len(linked) and world.whole_names == ("London",)

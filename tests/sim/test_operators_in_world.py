@@ -36,7 +36,7 @@ def serial_of(host: Host) -> int:
 
 
 def knows(world: World, name: str, other: str) -> bool:
-    return world.host(other).id in world.node(name).router.members
+    return world.host(other).id in world.node(name).router.directory.members
 
 
 def said(world: World, name: str) -> set[tuple[NodeId, int]]:

@@ -510,7 +510,7 @@ class _Answer:
     def _old_nodes(self) -> set[NodeId]:
         """Return the nodes of the model's replicas that are not known to run 0.3.0 or later."""
         assert self._client.directory is not None
-        members = self._client.context.node.router.members
+        members = self._client.context.node.router.directory.members
         nodes = set[NodeId]().union(*replica_nodes(self._client.directory))
         return {n for n in nodes if n not in members or JOBS_3 not in members[n].presence.features}
 
@@ -528,7 +528,7 @@ class _Answer:
         if not needs:
             return set()
         old = self._old_nodes()
-        known = {node for node in old if node in client.context.node.router.members}
+        known = {node for node in old if node in client.context.node.router.directory.members}
         for nodes in replica_nodes(client.directory):
             if nodes and nodes <= known:
                 names = ", ".join(sorted(map(client.context.names.name_of, nodes)))

@@ -158,7 +158,7 @@ class ControllerGroups:
 
     def can_take_tombstones(self, node: NodeId) -> bool:
         """Return whether a node is known to understand `ControlState`."""
-        member = self._context.node.router.members.get(node)
+        member = self._context.node.router.directory.members.get(node)
         return member is not None and JOBS_3 in member.presence.features
 
     def _is_origin_revoked(self, group: ControllerGroup) -> bool:
@@ -170,7 +170,7 @@ class ControllerGroups:
         """
         node = self._context.node
         origin = group.term.origin
-        member = node.router.members.get(origin)
+        member = node.router.directory.members.get(origin)
         if member is not None and member.presence.certificate is not None:
             shown = decode_certificate(member.presence.certificate)
             latest = NodeId(shown.operator), shown.serial
@@ -283,7 +283,7 @@ class _MeshView:
     def can_stand_by(self, node: NodeId) -> bool:
         if not coverage_reader_of(self.context).among([node], ()).delays:
             return False
-        return JOBS_3 in self.context.node.router.members[node].presence.features
+        return JOBS_3 in self.context.node.router.directory.members[node].presence.features
 
     def candidates(self) -> Iterator[NodeId]:
         """Yield the nodes of the replicas, which have the blobs, and then the nearest nodes.

@@ -47,13 +47,15 @@ def published_models(context: DaemonContext) -> list[PublishedModel]:
 def _is_doubtful(context: DaemonContext, node: NodeId) -> bool:
     """Return whether another node is suspected, dead or in an outage, so its news may be stale."""
     router = context.node.router
-    return node != context.me and (node in router.suspects or router.outages.is_leaving(node))
+    return node != context.me and (
+        node in router.directory.suspects or router.outages.is_leaving(node)
+    )
 
 
 def _advertised(context: DaemonContext) -> list[PublishedModel]:
     """Return the models in the presences of all nodes that have not left, sorted by name."""
     found = []
-    for node, member in context.node.router.members.items():
+    for node, member in context.node.router.directory.members.items():
         for feature in member.presence.features:
             if feature.startswith(MODEL) and context.node.membership.verdict(node) != "left":
                 kind, _, name = feature.removeprefix(MODEL).partition(".")

@@ -167,6 +167,6 @@ class ModelsApi:
         return EmbeddingsResponse(serving.gateway, serving.chats, body)
 
     def _model_object(self, model: PublishedModel) -> JsonObject:
-        controller = self._context.node.router.members[model.controller]
+        controller = self._context.node.router.directory.members[model.controller]
         since = {"created": controller.issued_at // SECOND, "owned_by": controller.presence.name}
         return {"id": model.name, "object": "model", **since}

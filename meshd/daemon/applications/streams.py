@@ -293,7 +293,7 @@ class MeshStreams:
         return ticket if is_alive and issued_at == self._presence_time(node) else NO_TICKET
 
     def _presence_time(self, node: NodeId) -> Instant | None:
-        member = self._context.node.router.members.get(node)
+        member = self._context.node.router.directory.members.get(node)
         return None if member is None else member.issued_at
 
     def read_clocks(self) -> tuple[Instant, Instant]:
@@ -329,7 +329,7 @@ class MeshStreams:
 
     def check_node(self, node: NodeId) -> None:
         """Raise `MeshError` "node-too-old" if a node is known not to support streams."""
-        member = self._context.node.router.members.get(node)
+        member = self._context.node.router.directory.members.get(node)
         if member is not None and STREAMS not in member.presence.features:
             message = f"{member.presence.name} runs a release without streams; upgrade it"
             raise MeshError("node-too-old", message)
@@ -361,7 +361,7 @@ class MeshStreams:
         """
         now = trio.current_time()
         self._avoided = {node: entry for node, entry in self._avoided.items() if entry[0] > now}
-        known = (node for node in nodes if node in self._context.node.router.members)
+        known = (node for node in nodes if node in self._context.node.router.directory.members)
         new = [node for node in known if node not in self._avoided and node != self._context.me]
         self._avoided |= {node: (now + ROUTE_AROUND_S, self._links_of(node)) for node in new}
         for streams in self._streams.values() if new else ():

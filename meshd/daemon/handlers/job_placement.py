@@ -131,8 +131,10 @@ def assess_nodes(
     to_sink = router.peek_delays_from(request.sink, now)
     scheduler_delays = SchedulerDelays(request.work.kind, delays, to_sink)
     standing: dict[NodeId, Candidate | str] = {}
-    for member in sorted(router.members, key=lambda member: (delays.get(member, NEVER_NS), member)):
-        if member in router.suspects:
+    for member in sorted(
+        router.directory.members, key=lambda member: (delays.get(member, NEVER_NS), member)
+    ):
+        if member in router.directory.suspects:
             standing[member] = LEFT if node.membership.verdict(member) == "left" else SUSPECTED
         else:
             standing[member] = loads.assess(member, scheduler_delays, now)
@@ -343,7 +345,7 @@ class JobPlanner:
 
     def _energy_j(self, run: PlannedRun) -> float | None:
         """Estimate a run's energy from the node's power per slot; None if it reports no power."""
-        member = self._context.node.router.members.get(run.node)
+        member = self._context.node.router.directory.members.get(run.node)
         slot_w = member.presence.slot_w if member else None
         return None if slot_w is None else slot_w * (run.ends_ns - run.starts_ns) / SECOND
 

@@ -98,7 +98,7 @@ async def forecast_start(
     needs = {}
     for node in check_candidates(context, spec):
         beacon = beacons[node][0]
-        site = context.node.router.site(node)
+        site = context.node.router.directory.site(node)
         if site is not None and (work.kind in beacon.kinds or node == context.me):
             speed = max(beacon.speed, (loads.idle_beacon(node) or beacon).speed)
             run_ns = round(work.estimate_s * shard.weight / speed * SECOND)

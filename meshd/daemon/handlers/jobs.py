@@ -402,7 +402,7 @@ class JobsApi:
         name = self._names.name_of
         ends_at = row.submitted_at + round(row.spec.deadline_s * SECOND)
         sink = name(view.sink)
-        gone = sink if view.sink in self._context.node.router.suspects else ""
+        gone = sink if view.sink in self._context.node.router.directory.suspects else ""
         # A job that is not replicated has this daemon as its only guardian.
         guardians = self._scheduler.replicator.members_of(view.job) or (self._context.me,)
         return JobSummary(

@@ -121,7 +121,9 @@ class LinksApi:
             driver.post(StandingLinkRequested(node, address))
             await driver.wait_until(settled, CONNECT_S)
             if neighbours.ready_link(node) is not None:
-                await driver.wait_until(lambda: node in self._node.router.members, INTRODUCTION_S)
+                await driver.wait_until(
+                    lambda: node in self._node.router.directory.members, INTRODUCTION_S
+                )
                 settled()
         link = next((n for n in neighbours.view() if n.link == neighbours.ready_link(node)), None)
         if link is None:

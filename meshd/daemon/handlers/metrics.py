@@ -78,7 +78,7 @@ class MetricsCollector(Collector):
         yield _gauge(
             "meshd_members",
             "Nodes known to this daemon, including itself.",
-            len(node.router.members),
+            len(node.router.directory.members),
         )
         plan = node.router.plan
         if plan is not None:

@@ -95,7 +95,7 @@ class NodesApi:
             peers=len(ahead_ns),
             links_missing=list(map(self._names.name_of, node.router.missing_neighbours)),
             refused_by=self._refusals(),
-            members=len(node.router.members),
+            members=len(node.router.directory.members),
             membership=self._member_counts(now),
             plan=self._plan(),
             lattice=self._lattice(now),
@@ -129,12 +129,14 @@ class NodesApi:
         gone = self._node.membership.gone
         return sorted(
             self._names.name_of(node)
-            for node, member in self._node.router.members.items()
+            for node, member in self._node.router.directory.members.items()
             if not can_decrypt(member.presence.features) and node not in gone
         )
 
     def _member_counts(self, now: Instant) -> MemberCounts:
-        counts = Counter(self._state_of(member, now)[0] for member in self._node.router.members)
+        counts = Counter(
+            self._state_of(member, now)[0] for member in self._node.router.directory.members
+        )
         return MemberCounts(
             alive=counts["alive"],
             dark=counts["dark"],
@@ -182,7 +184,7 @@ class NodesApi:
             *router.plan_ids,
             sites=self._context.lattice.spec.lattice.n_sites,
             contacts=len(peers),
-            contacts_unknown=sum(router.node_at(site) is None for site in peers),
+            contacts_unknown=sum(router.directory.node_at(site) is None for site in peers),
         )
 
     def _plan(self) -> PlanSummary | None:
@@ -247,7 +249,7 @@ class NodesApi:
         delays = node.router.peek_delays_from(context.me, now)
         drained = drained_nodes(context)
         rows = []
-        for member, known in node.router.members.items():
+        for member, known in node.router.directory.members.items():
             presence = known.presence
             delay = delays.get(member)
             state, dark_until = self._state_of(member, now)
@@ -291,7 +293,7 @@ class NodesApi:
         contact plan, or if it has a standing link.
         """
         router = self._node.router
-        site = router.site(node)
+        site = router.directory.site(node)
         if router.plan is None or site is None or site in router.overlay.standing:
             return None
         coming = [c.begin for c in router.plan.contacts_of(site) if now < c.finish]
@@ -303,7 +305,7 @@ def drained_nodes(context: DaemonContext) -> set[NodeId]:
     node = context.node
     return {
         member
-        for member, known in node.router.members.items()
+        for member, known in node.router.directory.members.items()
         if DRAINED in known.presence.features
         and node.membership.verdict(member) not in ("left", "gone")
     }

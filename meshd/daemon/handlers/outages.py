@@ -47,8 +47,10 @@ class OutagesApi:
         sky = None if source is None else source.sky
         entries = []
         for site, elements in enumerate(sky.elements if sky else ()):
-            if elements.norad_id and (node := self._router.node_at(site)) is not None:
-                entries.append(CatalogEntry(elements.norad_id, node, self._router.name_of(node)))
+            if elements.norad_id and (node := self._router.directory.node_at(site)) is not None:
+                entries.append(
+                    CatalogEntry(elements.norad_id, node, self._router.directory.name_of(node))
+                )
         return entries
 
     async def add(self, request: OutageRequest) -> OutageChange:
@@ -105,7 +107,7 @@ class OutagesApi:
             return None
 
     def _is_satellite(self, node: NodeId) -> bool:
-        site = self._router.site(node)
+        site = self._router.directory.site(node)
         if site is None:
             return False
         if self._context.lattice is not None:
@@ -127,7 +129,7 @@ class OutagesApi:
         """Publish a node's new schedule, or return it unsigned if an operator is to sign it."""
         context = self._context
         name = context.names.name_of(node)
-        schedule = self._outages.revised(self._router.members[node], wanted, now)
+        schedule = self._outages.revised(self._router.directory.members[node], wanted, now)
         try:
             context.node.trust.check_schedule(NodeId(operator or context.me), schedule, now)
         except ProtocolError as error:

@@ -43,7 +43,7 @@ def sunlight_at(node: Node, other: NodeId, now: Instant) -> tuple[bool | None, s
 
     Both values are None if the node is not a satellite of the contact plan.
     """
-    site = node.router.site(other)
+    site = node.router.directory.site(other)
     plan = node.router.plan
     flies = plan is not None and site is not None and plan.kinds[site] == "satellite"
     light = sunlight_at_node(node.router, other) if flies else None

@@ -270,7 +270,7 @@ class Forwarder:
             return self._give_up(packet, "store-full", now)
         hop = self._router.next_hop(offer.destination, now, (), len(packet.payload) + tag_bytes)
         if hop is None:
-            known = offer.destination in self._router.members
+            known = offer.destination in self._router.directory.members
             return self._give_up(packet, "no-route" if known else "unknown-node", now)
         if self._revision >= 2 and _is_answer(offer) and hop.arrive > now + offer.lifetime_ns // 2:
             packet = msgspec.structs.replace(packet, expires_at=hop.arrive + offer.lifetime_ns)

@@ -266,7 +266,9 @@ class Neighbours:
         if not isinstance(event.body, Presence):
             return False
         linked = node in self._ready or node in self._required or node == self._me
-        return linked or node in self._callers or self._router.site(node) in self._open_sites
+        return (
+            linked or node in self._callers or self._router.directory.site(node) in self._open_sites
+        )
 
     def next_deadline(self) -> Instant | None:
         """Return the time of the next link timer or heartbeat, or None if there is none.
@@ -455,7 +457,7 @@ class Neighbours:
             effects = self._close(link, "disconnected", now) if neighbour.dialled_back else effects
             return effects + self._callers.forget(node)
         effects += self._callers.add(node)
-        member = self._router.members.get(node)
+        member = self._router.directory.members.get(node)
         return effects + (self._callers.locate(node, member.presence.addresses) if member else [])
 
     def _on_instance(self, neighbour: Neighbour, instance: Instance) -> list[Effect]:
@@ -631,13 +633,13 @@ class Neighbours:
         required: dict[NodeId, tuple[str, ...]] = {}
         peers, self._next_change = self._router.planned_peers(now)
         self._open_sites = frozenset(peers)
-        for node in map(self._router.node_at, peers):
+        for node in map(self._router.directory.node_at, peers):
             if node is not None:
-                required[node] = self._router.members[node].presence.addresses
+                required[node] = self._router.directory.members[node].presence.addresses
         for node, addresses in self._wanted.view().items():
             if self._router.outages.forbids_link(node, now):
                 continue
-            member = self._router.members.get(node)
+            member = self._router.directory.members.get(node)
             published = member.presence.addresses if member is not None else ()
             required[node] = (*addresses, *(at for at in published if at not in addresses))
         return required

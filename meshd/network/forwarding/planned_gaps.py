@@ -46,7 +46,7 @@ class PlannedGaps:
     @property
     def site(self) -> str:
         """The name of this node's site, or "" if it has none. It is known before the plan is."""
-        member = self._router.members.get(self._me)
+        member = self._router.directory.members.get(self._me)
         return member.presence.site if member else ""
 
     @property
@@ -67,7 +67,9 @@ class PlannedGaps:
             seeds: The configured bootstrap nodes. Without any, nothing is written to disk.
             peers: The neighbours to which the node has, or has just had, a planned link.
         """
-        sites = frozenset(member.presence.site for member in self._router.members.values()) - {""}
+        sites = frozenset(
+            member.presence.site for member in self._router.directory.members.values()
+        ) - {""}
         is_complete = len(sites) <= SITES_MAX and not self._reaches_gossip_limit(peers, now)
         record = JoinRecord(self.site, tuple(seeds), sites if is_complete else None)
         has_changed = record != self._record
@@ -83,7 +85,11 @@ class PlannedGaps:
         This serves a node without seeds, which stores no record.
         """
         router = self._router
-        sites = frozenset(router.members[n].presence.site for n in former if n in router.members)
+        sites = frozenset(
+            router.directory.members[n].presence.site
+            for n in former
+            if n in router.directory.members
+        )
         if self.site and sites - {""}:
             self._record = JoinRecord(self.site, (), sites)
 
@@ -101,13 +107,13 @@ class PlannedGaps:
         router = self._router
         occupied = self._record.occupied
         return not any(
-            occupied is None or router.node_at(site) or self._site_name(site) in occupied
+            occupied is None or router.directory.node_at(site) or self._site_name(site) in occupied
             for site in router.planned_peers(now).sites
         )
 
     def _site_name(self, site: int) -> str:
         plan = self._router.plan
-        return plan.names[site] if plan else self._router.name_of(site_address(site))
+        return plan.names[site] if plan else self._router.directory.name_of(site_address(site))
 
     def _reaches_gossip_limit(self, peers: Iterable[NodeId], now: Instant) -> bool:
         """Return whether the mesh may extend beyond the neighbourhood that gossip describes."""

@@ -69,7 +69,7 @@ class PresenceLookups:
         due = [node for node, at in self._unknown.items() if at <= now]
         for node in due:
             del self._unknown[node]
-        return [self._ping(node, now) for node in due if node not in self._router.members]
+        return [self._ping(node, now) for node in due if node not in self._router.directory.members]
 
     def _ping(self, address: NodeId, now: Instant) -> PayloadOffered:
         return PayloadOffered(self._ids.next(now), address, PING_PORT, b"", self._patience_ns)
@@ -117,4 +117,4 @@ class PresenceLookups:
 
     def _node_at(self, address: NodeId) -> NodeId | None:
         site = addressed_site(address)
-        return None if site is None else self._router.node_at(site)
+        return None if site is None else self._router.directory.node_at(site)

@@ -191,7 +191,7 @@ class Membership:
                 return self._wake(now)
             case StatementAccepted(author=author, body=LinkState(standing=standing)):
                 if author == self._me and event.issued_at < self._started_at:
-                    peers = self._router.tagged(link.peer for link in standing)
+                    peers = self._router.directory.tagged(link.peer for link in standing)
                     self._expect(peers, now + RETURN_NS, restored=True)
                 return self._review_suspects(now)
             case PlanLoaded() | RosterLoaded() | OutagesChanged():
@@ -208,7 +208,7 @@ class Membership:
             missing.suspect_at
             for node, missing in self._missing.items()
             if tag_of(node) not in self._own_suspicions
-            and node in self._router.members
+            and node in self._router.directory.members
             and self._verdicts.get(node) != "left"
         ]
         times += [at for at in (self._refute_at, self._review_at) if at is not None]
@@ -231,7 +231,9 @@ class Membership:
 
     def _dismiss_report(self, author: NodeId, now: Instant) -> list[Effect]:
         """Discard the report of a node that is not trusted, since its suspects cannot refute it."""
-        suspects = self._router.tagged(self._suspicions.update(author, SuspicionReport(()), now))
+        suspects = self._router.directory.tagged(
+            self._suspicions.update(author, SuspicionReport(()), now)
+        )
         others = (node for node in suspects if node not in (self._me, author))
         return [effect for node in others for effect in self._review(node, now)]
 
@@ -302,9 +304,9 @@ class Membership:
         unknown.
         """
         member_epoch = self._epochs.get(node)
-        if member_epoch is not None or node not in self._router.members:
+        if member_epoch is not None or node not in self._router.directory.members:
             return member_epoch
-        return self._router.members[node].issued_at
+        return self._router.directory.members[node].issued_at
 
     # --- statements -------------------------------------------------------------------------------
 
@@ -336,7 +338,7 @@ class Membership:
         effects = self._publish_suspicions(now)
         if tag_of(self._me) in tags:
             effects += self._refute(now)
-        for node in self._router.tagged(tags):
+        for node in self._router.directory.tagged(tags):
             effects += self._review(node, now) if node != self._me else []
         return effects
 
@@ -347,7 +349,7 @@ class Membership:
         may be their only neighbour.
         """
         for suspicion in report.peers:
-            members = self._router.tagged((suspicion.peer,))
+            members = self._router.directory.tagged((suspicion.peer,))
             nodes = [node for node in members if self._epoch(node) == suspicion.epoch]
             self._expect(nodes, now, restored=True)
         return self._publish_suspicions(now) or [

@@ -131,7 +131,7 @@ class JobCoordinator:
         self._sink_failover = SinkFailover(me, router, self.store, self._leases, replicator)
         self._constraints = constraints = PlacementConstraints(router)
         transfer_costs = TransferCosts(me, router)
-        rule = OwnPlacement(placement, router.name_of) if placement else None
+        rule = OwnPlacement(placement, router.directory.name_of) if placement else None
         self.broker = ResourceBroker(me, loads, constraints, transfer_costs, rng, router.pace, rule)
         voters = LastVoters(loads, constraints) if revision >= 2 else None
         batcher = ShardBatcher(router, loads, constraints) if revision >= 2 and not rule else None

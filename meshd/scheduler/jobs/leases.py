@@ -515,7 +515,7 @@ class Leases:
         A shard that failed on that release may need newer worker features, so its retry should go
         to a newer node first.
         """
-        members = self._router.members
+        members = self._router.directory.members
         if holder not in members or WORKERS_2 in members[holder].presence.features:
             return []
         old = [

@@ -228,7 +228,7 @@ class JobReplicator:
 
     def durability(self, job: JobId, spec: JobSpec) -> Durability:
         """Return how well a job that this node coordinates or replicates is protected."""
-        usual = min(REPLICAS, len({self._me, *self._router.members}))
+        usual = min(REPLICAS, len({self._me, *self._router.directory.members}))
         wanted = spec.guardians or usual
         replica = self.replicas.get(job)
         if replica is None:
@@ -237,7 +237,7 @@ class JobReplicator:
 
     def runs_earlier_release(self, node: NodeId) -> bool:
         """Return whether a node is known to run release 0.3.0 or earlier."""
-        member = self._router.members.get(node)
+        member = self._router.directory.members.get(node)
         return member is not None and V4 not in member.presence.features
 
     def possible_leaders(self, job: JobId) -> Members:

@@ -162,7 +162,9 @@ class Scheduler:
             router.local_health,
             revision,
             lambda node: revision >= 2 and accepts_batches(router, node),
-            lambda: platform_in(own.presence.features if (own := router.members.get(me)) else ()),
+            lambda: platform_in(
+                own.presence.features if (own := router.directory.members.get(me)) else ()
+            ),
             router.outages,
         )
         self.sink = Sink(me, receipts.take_byte_hops, router.pace, revision, self._has_ended)
@@ -238,7 +240,11 @@ class Scheduler:
         While nodes of earlier releases take part, it is the bare id, because they would show an
         identity to their users. Guardians then refuse a second job with that id.
         """
-        present = (node for node in self._router.members if node not in self._router.suspects)
+        present = (
+            node
+            for node in self._router.directory.members
+            if node not in self._router.directory.suspects
+        )
         is_mixed = any(map(self.replicator.runs_earlier_release, present))
         return job if is_mixed and self.find(job) is None else identity_of(job, self._me, now)
 

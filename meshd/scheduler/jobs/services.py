@@ -495,7 +495,7 @@ class Services:
         return longest_stay(stays)
 
     def _is_drained(self, node: NodeId | None) -> bool:
-        member = None if node is None else self._router.members.get(node)
+        member = None if node is None else self._router.directory.members.get(node)
         return member is not None and DRAINED in member.presence.features
 
     def _meets_outage(self, service: Service, node: NodeId | None, at: Instant) -> bool:

@@ -99,7 +99,7 @@ class SinkFailover:
         In a lattice that holds whenever it should have links. Elsewhere it holds for a sink without
         a site to which no node has a link, as when it is revoked or its neighbour was wiped.
         """
-        site = self._router.site(sink)
+        site = self._router.directory.site(sink)
         if (lattice := lattice_of(self._router)) is not None:
             return site is None or _has_links(lattice, site, now - now % SECOND)
         peers_of = self._router.peers_of
@@ -136,7 +136,10 @@ class SinkFailover:
 
     def _is_gone(self, sink: NodeId, now: Instant) -> bool:
         """Return whether the sink is both suspected and unreachable; a suspect may be alive."""
-        return sink in self._router.suspects and self._router.predict(self._me, sink, now) is None
+        return (
+            sink in self._router.directory.suspects
+            and self._router.predict(self._me, sink, now) is None
+        )
 
 
 @lru_cache(64)

@@ -147,7 +147,7 @@ class Splitter:
         effects = self._zones.fetch(split.districts, now)
         busy = [child.host for child in split.children.values()]
         hosts = [] if self._me in (*busy, *split.excluded) else [self._me]
-        site_of = self._router.site
+        site_of = self._router.directory.site
         taken = [site for site in map(site_of, (*busy, *hosts)) if site is not None]
         excluded = {site_of(host) for host in (*split.excluded, self._me)}
         sampled = self._zones.sample(room - len(hosts), taken, now, self._host_filter(job, now))
@@ -251,7 +251,9 @@ class Splitter:
         for job in self._store.running.values():
             if job.split and (child := job.split.children.get(report.child)):
                 site = addressed_site(child.host)
-                if source == child.host or (site is not None and self._router.site(source) == site):
+                if source == child.host or (
+                    site is not None and self._router.directory.site(source) == site
+                ):
                     return job, self._on_report(job, child, source, report, now)
         return None, []
 

@@ -128,7 +128,7 @@ class PlacementConstraints:
 
         The signature is not checked here. A mesh with trusted operators has already verified it.
         """
-        member = self._router.members.get(node)
+        member = self._router.directory.members.get(node)
         certificate = member.presence.certificate if member else None
         return None if certificate is None else _operator_in(certificate)
 
@@ -191,7 +191,7 @@ class PlacementConstraints:
 
     def _python(self, version: str) -> Check:
         def check(node: NodeId, start: Instant, end: Instant) -> str:
-            member = self._router.members.get(node)
+            member = self._router.directory.members.get(node)
             features = member.presence.features if member else ()
             if PYTHON + version in features:
                 return ""
@@ -202,7 +202,7 @@ class PlacementConstraints:
 
     def _platform(self, platforms: tuple[str, ...]) -> Check:
         def check(node: NodeId, start: Instant, end: Instant) -> str:
-            member = self._router.members.get(node)
+            member = self._router.directory.members.get(node)
             own = platform_in(member.presence.features if member else ())
             is_served = best_platform(platforms, own) is not None
             return "" if is_served else f"the job has no wheels for its platform {own!r}"
@@ -211,7 +211,7 @@ class PlacementConstraints:
 
     def _labels(self, wanted: frozenset[str]) -> Check:
         def check(node: NodeId, start: Instant, end: Instant) -> str:
-            member = self._router.members.get(node)
+            member = self._router.directory.members.get(node)
             labels = member.presence.labels if member else ()
             if wanted.issubset(labels):
                 return ""
@@ -234,7 +234,7 @@ class PlacementConstraints:
         """Check that a node is over a region, or in sunlight, for the whole run."""
         geometry = self._router.geometry
         where = "in sunlight" if is_sunlit(region) else "over the region"
-        site = self._router.site(node)
+        site = self._router.directory.site(node)
         if site is None:
             return f"it has no orbit, so it is unknown when it is {where}"
         if geometry.is_lattice:  # An offer there lasts as long as the node's current stay.
@@ -263,14 +263,14 @@ def missing_features(router: Router, node: NodeId, wanted: frozenset[str]) -> fr
     """
     if router.required_features:
         wanted |= router.required_features
-    member = router.members.get(node) if wanted else None
+    member = router.directory.members.get(node) if wanted else None
     return unsupported(wanted, member.presence.features) if member else wanted
 
 
 def plane_of(router: Router, node: NodeId) -> NodeId | int:
     """Return the node's orbital plane, or its id if it is on the ground or has no known plane."""
     plan = router.plan
-    site = router.site(node)
+    site = router.directory.site(node)
     plane = -1 if plan is None or site is None else orbital_planes(plan)[site]
     return node if plane < 0 else plane
 

@@ -22,7 +22,7 @@ def stays_until(
     router: Router, regions: Sequence[RegionSpec], node: NodeId, now: Instant, end: Instant
 ) -> Instant:
     """Return the time, from `now` to `end`, until which a node of a lattice is in all regions."""
-    return router.geometry.stays_until(router.site(node), regions, now, end)
+    return router.geometry.stays_until(router.directory.site(node), regions, now, end)
 
 
 def sites_inside(

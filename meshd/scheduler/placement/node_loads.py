@@ -255,7 +255,7 @@ class LoadTable:
             node: self._loads[node].beacon.wait_ns
             for node, (_, issued_at) in self.queues.items()
             if issued_at >= oldest and not self._loads[node].beacon.kinds
-            if node not in self._router.suspects
+            if node not in self._router.directory.suspects
         }
         if not private:
             return []
@@ -324,7 +324,7 @@ class LoadTable:
     def candidate(self, node: NodeId, kind: str, sink: NodeId, now: Instant) -> Candidate | None:
         """Return `node` as a candidate for work of `kind`, or None if it may not get that work."""
         found = self.assess(node, self._delays_for(kind, sink, now), now)
-        return None if isinstance(found, str) or node in self._router.suspects else found
+        return None if isinstance(found, str) or node in self._router.directory.suspects else found
 
     def voters(
         self, nodes: Sequence[NodeId], kind: str, sink: NodeId, now: Instant
@@ -334,7 +334,7 @@ class LoadTable:
         Reputation is ignored, because other nodes must confirm the result anyway.
         """
         delays = self._delays_for(kind, sink, now)
-        suspects = self._router.suspects
+        suspects = self._router.directory.suspects
         found = (
             self.assess(node, delays, now, checked=True) for node in nodes if node not in suspects
         )
@@ -363,7 +363,7 @@ class LoadTable:
     def _able(self, now: Instant) -> Iterator[Candidate]:
         """Yield all nodes that can be given work, nearest first."""
         assessed = self._assessed
-        suspects = self._router.suspects
+        suspects = self._router.directory.suspects
         trusts = self.reputation.trusts
         for node in self._nearest:
             candidate, until = assessed.get(node, NOT_ASSESSED)

@@ -55,7 +55,7 @@ def choose_replicas(
     for node, (beacon, _) in loads.view(now).items():
         if node in taken or node == me or node not in delays or not beacon.kinds:
             continue
-        if node in router.suspects or any(node not in table for table in later):
+        if node in router.directory.suspects or any(node not in table for table in later):
             continue
         worst_ns = max(delays[node], *(table[node] for table in later))
         is_ground = _is_ground_station(router, node)
@@ -70,5 +70,5 @@ def choose_replicas(
 
 
 def _is_ground_station(router: Router, node: NodeId) -> bool:
-    site = router.site(node)
+    site = router.directory.site(node)
     return router.plan is not None and site is not None and router.plan.kinds[site] == "ground"

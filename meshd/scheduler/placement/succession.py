@@ -28,7 +28,7 @@ def longest_stay(stays: Mapping[NodeId, Instant], taken: Container[NodeId] = ())
 def satellite_site(router: Router, node: NodeId) -> int | None:
     """Return a node's site index in the contact plan, or None unless it has a known orbit."""
     plan = router.plan
-    site = router.site(node)
+    site = router.directory.site(node)
     if plan is None or plan.trajectory is None or site is None:
         return None
     return site if plan.kinds[site] == "satellite" else None

@@ -15,7 +15,7 @@ def sunlight_at_node(
 ) -> SunlightProfile | None:
     """Return the node's sunlight profile, or None if the contact plan has no position for it."""
     plan = router.plan
-    site = router.site(node)
+    site = router.directory.site(node)
     if plan is None or site is None or plan.trajectory is None:
         return None
     return sunlight(plan, site, shadow)

@@ -156,7 +156,7 @@ class RollCalls:
         return []
 
     def _satellite_of(self, node: NodeId) -> int | None:
-        site = self._router.site(node)
+        site = self._router.directory.site(node)
         return site if site is not None and site < self._layout.n_satellites else None
 
     def _schedule_round(self, site: int, now: Instant) -> None:
@@ -167,7 +167,7 @@ class RollCalls:
 
     def _neighbour(self, site: int, step: int, now: Instant) -> NodeId | None:
         """Return the next (1) or previous (-1) satellite of the run, or None at its end."""
-        node = self._router.node_at(site + step)
+        node = self._router.directory.node_at(site + step)
         is_in_run = node in self._linked and site + step in self._layout.segment_of(site)
         return node if is_in_run and not self._is_signing_off(node, now) else None
 

@@ -80,7 +80,9 @@ async def test_the_model_of_a_revoked_node_is_cancelled_everywhere(tmp_path: Pat
         origin, host, user = [await certified(group, name, acme) for name in ("o", "host", "user")]
         group.join(origin, host)
         group.join(user, host)
-        await until(lambda: all(len(d.node.router.members) == 3 for d in (origin, host, user)))
+        await until(
+            lambda: all(len(d.node.router.directory.members) == 3 for d in (origin, host, user))
+        )
         with patience.fail_after(90):
             package = package_onnx(DIGITS / "digits.onnx")
             await serve(origin, package, "digits", on=["host"])

@@ -52,7 +52,11 @@ async def star(folder: Path, *names: str) -> AsyncIterator[tuple[DaemonGroup, Da
         for name in names:
             group.join(station, await group.up(name, Config(name=name, emulate_light=True)))
         size = 1 + len(names)
-        await until(lambda: all(len(d.node.router.members) == size for d in fleet.daemons.values()))
+        await until(
+            lambda: all(
+                len(d.node.router.directory.members) == size for d in fleet.daemons.values()
+            )
+        )
         with patience.fail_after(90):
             yield group, station
 

@@ -93,7 +93,7 @@ def test_silence_during_a_contact_is_suspected_and_published_at_once() -> None:
     effects = harness.tell(LinkLost(LinkId(1), B, False, "silent"))
     assert published(effects) == [suspicion_of(B)]
     assert harness.membership.verdict(B) == "suspect", "C may hear it"
-    assert B in harness.router.suspects
+    assert B in harness.router.directory.suspects
 
 
 def test_the_end_of_a_contact_is_no_evidence() -> None:
@@ -144,7 +144,7 @@ def test_a_new_epoch_refutes_every_suspicion() -> None:
     harness.suspected_by(C, B)
     effects = harness.tell(StatementAccepted(B, Presence(B, "n1", ()), T0 + SECOND), T0 + SECOND)
     assert VerdictChanged(B, "alive") in effects
-    assert B not in harness.router.suspects
+    assert B not in harness.router.directory.suspects
 
 
 def test_the_last_verdict_is_reported_last() -> None:
@@ -155,7 +155,7 @@ def test_the_last_verdict_is_reported_last() -> None:
     assert harness.membership.verdict(B) == "gone"
     harness.tell(StatementAccepted(C, SuspicionReport(()), T0 + SECOND), T0 + SECOND)
     assert harness.membership.verdict(B) is None
-    assert B not in harness.router.suspects
+    assert B not in harness.router.directory.suspects
 
 
 def test_a_suspected_node_publishes_its_presence_again_at_limited_intervals() -> None:
