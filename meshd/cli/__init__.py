@@ -1,23 +1,26 @@
 """The `meshd` command line, which starts daemons and talks to them over their control sockets.
 
-Each command is a function of the same name in a submodule. `COMMANDS` and `GROUPS` register them,
-and `SECTIONS` orders them in `--help`. To keep startup fast, trio, libp2p, NumPy and the compiled
-kernels are imported only when a command that needs them runs.
+Each command is a function of the same name in a submodule, and `SECTIONS` and `GROUPS` register
+them. To keep startup fast, trio, libp2p, NumPy and the compiled kernels are imported only when a
+command that needs them runs.
 """
 
 from __future__ import annotations
 
 import re
 import sys
+from collections.abc import Iterable, Mapping
 from functools import cache
 from importlib import import_module
+from itertools import chain
 from typing import Annotated, Any, ClassVar
 
 import typer
 from typer._click.exceptions import ClickException, NoArgsIsHelpError
 from typer._completion_classes import completion_init
-from typer.core import TyperCommand, TyperGroup
+from typer.core import TyperCommand, TyperGroup, TyperOption
 
+from meshd.cli.old_spellings import respell_command, respell_options
 from meshd.cli.output import FAILED, INTERRUPTED, USAGE, print_error
 from meshd.host.adapters.terminal import print_status
 from protocols.errors import InputError, MeshError
@@ -30,60 +33,125 @@ EPILOG = (
 
 
 SECTIONS = {
-    "Try it": ("demo", "local", "example"),
-    "Run a daemon": ("up", "down", "restart", "drain", "undrain", "config", "unit"),
-    "Inspect a daemon": ("dashboard", "top", "status", "id", "events", "doctor"),
-    "Join a mesh": ("connect", "disconnect", "bootstrap", "operator", "peers", "nodes"),
-    "Run work": ("run", "job", "region", "usage"),
-    "Serve models": ("serve", "infer", "model"),
-    "Move data": ("send", "recv", "letters", "blob"),
-    "Tunnel traffic": ("forward", "proxy", "expose"),
-    "Routes": ("route", "table", "ping", "trace"),
-    "Orbits and links": ("constellations", "links", "elements", "topology", "export"),
-    "Outages and close approaches": ("outage", "conjunctions"),
-    "Starlink accounts": ("starlink",),
-    "This program": ("version", "completion"),
+    "Try it": ("demo.demo", "local", "example"),
+    "Run a daemon": (
+        "up.up",
+        "up.down",
+        "maintenance.restart",
+        "maintenance.drain",
+        "maintenance.undrain",
+        "config",
+        "unit.unit",
+        "status.status",
+        "dashboard.dashboard",
+        "top.top",
+        "status.id_",
+        "status.events",
+        "doctor.doctor",
+    ),
+    "Join a mesh": (
+        "connect.connect",
+        "connect.disconnect",
+        "bootstrap",
+        "operator",
+        "status.peers",
+        "status.nodes",
+    ),
+    "Run work": ("script.run", "job", "service", "model", "region", "usage.usage"),
+    "Move data": ("letter", "blob", "tunnel"),
+    "Routes and orbits": (
+        "route.route",
+        "route.table",
+        "connect.ping",
+        "connect.trace",
+        "sky.constellations",
+        "sky.links",
+        "sky.elements",
+        "topology.topology",
+        "export.export",
+        "outage",
+        "conjunctions.conjunctions",
+        "starlink",
+    ),
+    "This program": ("help_command.help_", "status.version", "completion.completion"),
 }
-"""Headings of `meshd --help`, each with the commands listed under it."""
+"""Top-level commands by their heading in the help: "module.function", or a key of `GROUPS`."""
+
+MAIN_COMMANDS = frozenset(
+    {"demo", "up", "down", "config", "status", "dashboard", "doctor", "connect", "nodes"}
+    | {"run", "job", "service", "model", "region", "letter", "blob", "tunnel", "route", "ping"}
+)
+"""The commands that `meshd --help` describes. It only names the others, to fit on 50 lines."""
 
 
 class SectionedGroup(TyperGroup):
-    """A command group that lists its commands under section headings in `--help`.
+    """A program's top-level group, which lists its commands under headings in `--help`.
 
-    Typer can only do this through rich, which takes 0.1 s to import.
+    Typer can only do this through rich, which takes 0.1 s to import. The group also accepts the old
+    spellings of commands.
     """
 
-    sections: ClassVar[dict[str, tuple[str, ...]]] = SECTIONS
+    sections: ClassVar[Mapping[str, tuple[str, ...]]] = SECTIONS
+    described: ClassVar[frozenset[str] | None] = MAIN_COMMANDS
+    """The commands that get a line in the help, or None for all."""
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        return super().resolve_command(ctx, respell_command(str(self.name), args))
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
-        width = max(map(len, self.commands))
+        described = self.described or self.commands.keys()
+        self.write_sections(formatter, {name: self.commands[name] for name in described})
+        if others := sorted(self.commands.keys() - described):
+            with formatter.section(f"More commands (`{self.name} help` describes them all)"):
+                formatter.write_text(", ".join(others))
+
+    def write_sections(self, formatter: Any, commands: Mapping[str, Any]) -> None:
+        """Write a line for each command, such as "up" or "job run", under its heading."""
+        width = max(map(len, commands))
         room = formatter.width - width - 4
-        for title, names in self.sections.items():
-            with formatter.section(title):
-                formatter.write_dl(
-                    [(n.ljust(width), self.commands[n].get_short_help_str(room)) for n in names]
-                )
+        for title, entries in self.sections.items():
+            rows = [
+                (name.ljust(width), command.get_short_help_str(room))
+                for word in map(_name_of, entries)
+                for name, command in commands.items()
+                if name.split()[0] == word
+            ]
+            if rows:
+                with formatter.section(title):
+                    formatter.write_dl(rows)
 
 
-class SignedArgumentsCommand(TyperCommand):
-    """A command that parses a negative number or a point (-17.8,179.9) as an argument.
+class MeshCommand(TyperCommand):
+    """A command that accepts the old spellings of its options, and negative arguments.
 
-    By default, the parser would reject either as an unknown option.
+    By default, the parser would reject a negative number or a point (-17.8,179.9) as an unknown
+    option.
     """
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        options = {
-            name for each in self.get_params(ctx) for name in each.opts + each.secondary_opts
+        takes_value = {
+            name: not each.is_flag
+            for each in self.get_params(ctx)
+            if isinstance(each, TyperOption)
+            for name in each.opts + each.secondary_opts
         }
+        args = respell_options(_full_name(ctx), args, list(filter(takes_value.get, takes_value)))
         before_end = args[: args.index("--")] if "--" in args else args
-        unknown = [a for a in before_end if a.startswith("-") and a.split("=")[0] not in options]
-        ctx.ignore_unknown_options = all(re.fullmatch(r"-[\d.].*", a) for a in unknown)
+        dashed = [word for word in before_end if word.startswith("-")]
+        unknown = [word for word in dashed if word.split("=")[0] not in takes_value]
+        ctx.ignore_unknown_options = all(re.fullmatch(r"-[\d.].*", word) for word in unknown)
         return super().parse_args(ctx, args)
 
 
-def _group(help: str, *commands: str) -> typer.Typer:
-    """Create a Typer application from commands given as "module.function"."""
+def _full_name(ctx: Any) -> str:
+    """Return a command's name, such as "meshd job run", however its program was started."""
+    return f"{_full_name(ctx.parent)} {ctx.command.name}" if ctx.parent else str(ctx.command.name)
+
+
+def _group(word: str, help: str, commands: Iterable[str]) -> typer.Typer:
+    """Create the Typer application named `word` from commands given as "module.function"."""
     group = typer.Typer(
+        name=word,
         help=help,
         epilog=EPILOG,
         no_args_is_help=True,
@@ -98,13 +166,13 @@ def _group(help: str, *commands: str) -> typer.Typer:
         # A command with very many options keeps the rest of its help text in a constant.
         details = getattr(sys.modules[function.__module__], f"{name.upper()}_DETAILS", None)
         text = details and f"{function.__doc__}\n\n{details}"
-        group.command(name, cls=SignedArgumentsCommand, help=text, epilog=EPILOG)(function)
+        group.command(name, cls=MeshCommand, help=text, epilog=EPILOG)(function)
     return group
 
 
 def _name_of(command: str) -> str:
-    """Return the command name for a "module.function" entry, without a trailing underscore."""
-    return command.partition(".")[2].rstrip("_")
+    """Return the name of an entry of `SECTIONS` or `GROUPS`, without a trailing underscore."""
+    return command.rpartition(".")[2].rstrip("_")
 
 
 def _function(command: str) -> Any:
@@ -112,49 +180,6 @@ def _function(command: str) -> Any:
     module, name = command.split(".")
     return getattr(import_module(f"{__name__}.{module}"), name)
 
-
-COMMANDS = (
-    "up.up",
-    "up.down",
-    "maintenance.restart",
-    "maintenance.drain",
-    "maintenance.undrain",
-    "unit.unit",
-    "dashboard.dashboard",
-    "top.top",
-    "status.status",
-    "status.id_",
-    "status.peers",
-    "status.nodes",
-    "status.events",
-    "status.version",
-    "doctor.doctor",
-    "connect.connect",
-    "connect.disconnect",
-    "connect.ping",
-    "connect.trace",
-    "route.route",
-    "route.table",
-    "sky.links",
-    "sky.elements",
-    "sky.constellations",
-    "topology.topology",
-    "export.export",
-    "conjunctions.conjunctions",
-    "usage.usage",
-    "letters.send",
-    "letters.recv",
-    "letters.letters",
-    "script.run",
-    "serve.serve",
-    "infer.infer",
-    "tunnels.forward",
-    "tunnels.proxy",
-    "tunnels.expose",
-    "demo.demo",
-    "completion.completion",
-)
-"""Top-level commands, each as "module.function" within this package."""
 
 GROUPS = {
     "config": (
@@ -186,15 +211,26 @@ GROUPS = {
         "blob.keep",
         "blob.ls",
     ),
-    "region": (
-        "List the satellites over a place and run services on them.",
-        "region_capacity.catalog",
-        "region.show",
-        "region.run",
-        "region.ls",
-        "region.status",
-        "region.ask",
-        "region.stop",
+    "service": (
+        "Run stateful programs that stay over a place.",
+        "services.run",
+        "services.ls",
+        "services.show",
+        "services.ask",
+        "services.stop",
+    ),
+    "region": ("List regions and the satellites over them.", "region.catalog", "region.show"),
+    "letter": (
+        "Send and receive durable messages between nodes.",
+        "letters.send",
+        "letters.recv",
+        "letters.ls",
+    ),
+    "tunnel": (
+        "Carry TCP and UDP traffic across the mesh.",
+        "tunnels.forward",
+        "tunnels.proxy",
+        "tunnels.expose",
     ),
     "outage": (
         "Announce outages, so that the mesh plans around them.",
@@ -203,9 +239,11 @@ GROUPS = {
         "outage.cancel",
     ),
     "model": (
-        "List, inspect and stop served models.",
+        "Serve models and send requests to them.",
+        "serve.serve",
+        "infer.infer",
         "model.ls",
-        "model.status",
+        "model.show",
         "model.endpoint",
         "model.stop",
     ),
@@ -260,16 +298,14 @@ def build_app(word: str = "", second_word: str = "") -> typer.Typer:
             loaded.
         second_word: The second argument, which selects a command within a group.
     """
-    commands = [each for each in COMMANDS if _name_of(each) == word]
-    is_named = bool(commands) or word in GROUPS
-    about = "Run laser-linked satellites as one computer."
-    app = _group(
-        f"{about}\n\nTo try it, run: meshd demo --open", *(commands if is_named else COMMANDS)
-    )
-    for name, (help, *members) in GROUPS.items():
-        if name == word or not is_named:
-            named = [each for each in members if is_named and _name_of(each) == second_word]
-            app.add_typer(_group(help, *(named or members)), name=name)
+    entries = list(chain(*SECTIONS.values()))
+    chosen = [each for each in entries if _name_of(each) == word]
+    about = "Run laser-linked satellites as one computer. To try it: meshd demo --open"
+    app = _group("meshd", about, [each for each in chosen or entries if each not in GROUPS])
+    for name in filter(GROUPS.__contains__, chosen or entries):
+        help, *members = GROUPS[name]
+        named = [each for each in members if chosen and _name_of(each) == second_word]
+        app.add_typer(_group(name, help, named or members))
     app.callback(cls=SectionedGroup)(_options)
     return app
 
@@ -285,7 +321,8 @@ def main() -> None:
     """Run the command in `sys.argv` and exit, reporting errors without a traceback."""
     completion_init()
     try:
-        code = build_app(*sys.argv[1:3])(prog_name="meshd", standalone_mode=False)
+        words = respell_command("meshd", sys.argv[1:3])
+        code = build_app(*words[:2])(prog_name="meshd", standalone_mode=False)
     except NoArgsIsHelpError as error:
         print_status(*error.format_message().splitlines())
         code = USAGE

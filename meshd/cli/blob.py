@@ -112,7 +112,7 @@ def get(
     ] = None,
     output: Annotated[
         Path | None,
-        typer.Option("-o", "--output", help="File to write the blob to. Default: stdout."),
+        typer.Option("--out", "-o", help="File to write the blob to. Default: stdout."),
     ] = None,
     home: Home = None,
     json: Json = False,

@@ -57,7 +57,7 @@ Against = Annotated[
 Start = Annotated[
     str | None,
     typer.Option(
-        "--from",
+        "--at",
         help="Start of the screening, as 2026-06-28T12:00:00Z or relative to now, as +0s. "
         "Default: the epoch of the newest orbital elements, or with --schedule the mesh's time.",
     ),
@@ -145,7 +145,7 @@ def conjunctions(
         others = {"--lasers-only": lasers_only or None, "--operator": operator}
         _refuse_unused({**unused, **others}, "--schedule")
     if messages:
-        period = {"--against": against, "--from": start, "--for": duration}
+        period = {"--against": against, "--at": start, "--for": duration}
         _refuse_unused(period | {"--within-km": distance_km, "--below-km": miss_km}, "--catalog")
         probability = PROBABILITY if probability is None else probability
     else:

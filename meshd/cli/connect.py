@@ -11,7 +11,15 @@ from typing import Annotated, Any
 import typer
 
 from meshd.cli.completion import complete_node
-from meshd.cli.output import Home, Json, exit_code, format_count, format_ms, print_table
+from meshd.cli.output import (
+    Home,
+    Json,
+    exit_code,
+    format_count,
+    format_ms,
+    print_table,
+    seconds_between,
+)
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
 from protocols.errors import MeshError
@@ -79,7 +87,13 @@ def ping(
     ] = 3,
     interval: Annotated[
         float,
-        typer.Option("--interval", "-i", min=0.0, max=60.0, help="Seconds to wait between pings."),
+        typer.Option(
+            "--interval",
+            "-i",
+            parser=seconds_between(0, 60),
+            metavar="DURATION",
+            help="Time between pings, such as 200ms, or a number of seconds.",
+        ),
     ] = 1.0,
     home: Home = None,
     json: Json = False,

@@ -252,7 +252,7 @@ def _models(client: Client) -> Iterator[Finding]:
         return
     for model in models:
         name = model["name"]
-        advice = f"see meshd model status {name}"
+        advice = f"see meshd model show {name}"
         if model["status"] == "ready":
             yield Finding("model", "ok", f"{name} is served")
         elif model["status"] == "failed":

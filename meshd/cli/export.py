@@ -46,7 +46,7 @@ FORMAT_HELP = f"Output format: {', '.join(f'{name} ({text})' for name, text in F
 Start = Annotated[
     str | None,
     typer.Option(
-        "--from",
+        "--at",
         help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Default: now.",
     ),
 ]
@@ -63,8 +63,8 @@ Step = Annotated[
 Output = Annotated[
     str,
     typer.Option(
+        "--out",
         "-o",
-        "--output",
         help="File to write, or - for stdout. The hypatia format needs a new or empty folder.",
     ),
 ]

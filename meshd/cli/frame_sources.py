@@ -1,4 +1,4 @@
-"""Reads the input frames of `meshd infer` from a file or from stdin.
+"""Reads the input frames of `meshd model infer` from a file or from stdin.
 
 A frame is the input of one inference request: a set of arrays, keyed by the model's input names.
 """

@@ -1,4 +1,4 @@
-"""The `meshd infer` command, which sends requests to a served model."""
+"""The `meshd model infer` command, which sends requests to a served model."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ TIMES_MAX = 100_000
 """Number of most recent frames whose timings are kept for the medians in the summary."""
 
 FRAME = "frame"
-"""Name of the array in a stream's `--output` file that holds the frame number of each row."""
+"""Name of the array in a stream's `--out` file that holds the frame number of each row."""
 
 Input = Annotated[
     Path | None,
@@ -82,7 +82,7 @@ Window = Annotated[
 Output = Annotated[
     Path | None,
     typer.Option(
-        "--output",
+        "--out",
         "-o",
         help="Write the outputs of all frames to this .npz, .json or .csv file. With --stream, it "
         "also has the frame number of each row, and is written even if the stream fails.",
@@ -129,14 +129,14 @@ def infer(
     the frames, and none is lost in a handover between satellites. A language model takes a prompt,
     and an embedding model takes one text in the same way.
 
-    Example: meshd infer digits --input images.npy --stream --rate 10
+    Example: meshd model infer digits --input images.npy --stream --rate 10
     """
     client = Client(home)
     if (kind := client.get(served_path(model))["kind"]) != "onnx":
         if (prompt is None) == (input_ is None) or output or rate or latest:
             what = "a language model" if kind == "chat" else "an embedding model"
             message = f"{model} is {what}: give either --prompt or --input"
-            raise InputError("usage", f"{message}, and none of --output, --rate and --latest")
+            raise InputError("usage", f"{message}, and none of --out, --rate and --latest")
         text = prompt if input_ is None else read_user_text(input_)
         if kind == "embedding":
             return _embed(client, model, text or "", json, is_stream=stream)
@@ -253,7 +253,7 @@ def _numbered(answer: Answer) -> dict[str, Any]:
 def _finish(
     tally: _Tally, kept: list[dict[str, Any]], output: Path | None, *, is_stream: bool
 ) -> None:
-    """Print the summary of a stream, and write the collected outputs to the `--output` file."""
+    """Print the summary of a stream, and write the collected outputs to the `--out` file."""
     from meshd.cli.array_formats import format_outputs
     from meshd.cli.frame_sources import as_npz
 

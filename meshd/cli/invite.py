@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from meshd.cli.operator import At, Days, Folder, Roles, Site, folder_of, validity
+from meshd.cli.operator import At, Folder, Roles, Site, folder_of, parse_lifetime, validity
 from meshd.cli.output import Home, Json, format_duration
 from meshd.client.connection import Client
 from meshd.host.adapters.address import split_address
@@ -30,15 +30,18 @@ from protocols.bounds import ADDRESSES_MAX
 from protocols.client import Failure
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.join import JOIN_STREAM, SECRET_BYTES, Certified, Join, invitation_id
-from protocols.types import MINUTE, SECOND
+from protocols.types import SECOND
 
 if TYPE_CHECKING:
     from meshd.core.trust.invitations import JoinToken
 
-Minutes = Annotated[
-    float,
+Lifetime = Annotated[
+    str, typer.Option("--lifetime", help="Lifetime of the token, such as 1h; at most 7d.")
+]
+CertificateLifetime = Annotated[
+    str,
     typer.Option(
-        "--minutes", min=0.01, max=10_080, help="Time until the token expires, in minutes."
+        "--certificate-lifetime", help="Lifetime of the new node's certificate; at most 3650d."
     ),
 ]
 Addresses = Annotated[
@@ -53,11 +56,11 @@ Addresses = Annotated[
 
 def invite(
     operator: Folder = None,
-    minutes: Minutes = 15.0,
+    lifetime: Lifetime = "15m",
     address: Addresses = None,
     site: Site = "",
     role: Roles = None,
-    days: Days = 365.0,
+    certificate_lifetime: CertificateLifetime = "365d",
     at: At = None,
     home: Home = None,
     json: Json = False,
@@ -68,15 +71,17 @@ def invite(
     then signs that node's certificate. Keep the token secret. It becomes useless as soon as this
     command ends, whether by use, expiry or Ctrl-C.
 
-    Example: meshd operator invite --operator acme --minutes 60
+    Example: meshd operator invite --operator acme --lifetime 60m
     """
     from meshd.host.adapters.certificate_authority import CertificateAuthority, check_claims
 
+    lifetime_ns = parse_lifetime(lifetime, "7d")
+    valid = validity(at, certificate_lifetime)
     folder = folder_of(operator)
     roles = tuple(role or ())
     check_claims(site, roles)
     client = Client(home)
-    token = _create_token(client, folder, address or [], minutes, validity(at, days))
+    token = _create_token(client, folder, address or [], lifetime_ns, valid)
     with closing(client.lines_of(f"/v1/invitations/{invitation_id(token.secret)}")) as stream:
         try:
             first = next(stream)  # The token works from now on.
@@ -85,8 +90,9 @@ def invite(
             raise NotFound(error.code, message) from None
         _print_token(token, json)
         request = _await_request(client, chain([first], stream), token, site)
+        valid = validity(at, certificate_lifetime)  # It counts from the end of the wait.
         with CertificateAuthority.locked(folder) as authority:
-            sealed, issued = authority.certify(request.node, site, roles, *validity(at, days))
+            sealed, issued = authority.certify(request.node, site, roles, *valid)
         if not _reply(client, token, request, Certified(sealed)):
             message = f"{request.node} disconnected before it got certificate {issued.serial}"
             raise MeshError("dial-closed", f"{message}; invite it again")
@@ -94,7 +100,7 @@ def invite(
 
 
 def _create_token(
-    client: Client, folder: Path, given: list[str], minutes: float, valid: tuple[int, int]
+    client: Client, folder: Path, given: list[str], lifetime_ns: int, valid: tuple[int, int]
 ) -> JoinToken:
     """Create a token, after checking that the daemon would accept the node that redeems it.
 
@@ -120,7 +126,7 @@ def _create_token(
     if not valid[0] <= parse_time(status["mission_time"]) < sum(valid):
         message = f"the certificate would not be valid at the mesh's time, {status['mission_time']}"
         raise InputError("bad-time", f"{message}; give that time with --at")
-    expires_at = time.time_ns() + round(minutes * MINUTE)
+    expires_at = time.time_ns() + lifetime_ns
     return JoinToken(
         trust, secrets.token_bytes(SECRET_BYTES), _addresses(status, given), expires_at
     )
@@ -195,7 +201,7 @@ def _await_request(client: Client, updates: Iterator[Any], token: JoinToken, sit
                 print_warning(f"refused {request.node}: {refusal.message}")
                 _reply(client, token, request, refusal)
             if now >= token.expires_at:
-                message = "the token has expired unused; allow more time with --minutes"
+                message = "the token has expired unused; allow more time with --lifetime"
                 raise MeshError("invitation-expired", message)
     raise MeshError("daemon-gone", "the daemon has stopped, which cancels the token")
 

@@ -31,8 +31,8 @@ from protocols.errors import InputError, MeshError
 Output = Annotated[
     str | None,
     typer.Option(
+        "--out",
         "-o",
-        "--output",
         help="File to write the combined results to, or FOLDER/ (with the slash) for one "
         "file per shard. Default: stdout.",
     ),
@@ -40,7 +40,7 @@ Output = Annotated[
 Outputs = Annotated[
     Path | None,
     typer.Option(
-        "--outputs",
+        "--out-files",
         metavar="DIR",
         help="Folder for the other files that the programs wrote to out/. Each shard gets a "
         "subfolder, such as DIR/shard-0000.",
@@ -68,7 +68,7 @@ def result(
 
     Run this on the job's sink, the node that stores its results. The output arrays of a model are
     concatenated and written as .csv, .json or .npz, depending on the file's extension. The output
-    of programs is written unchanged. Their other files in out/ are downloaded with --outputs.
+    of programs is written unchanged. Their other files in out/ are downloaded with --out-files.
 
     Example: meshd job result 3f2a -o labels.csv
     """
@@ -103,7 +103,7 @@ def mention_out_files(job: str, rows: list[dict[str, Any]]) -> None:
     """Say on stderr how to download the other files in `out/`, if any of these outputs has some."""
     if count := sum(bool(row.get("files_cid")) for row in rows):
         shards = format_count(count, "shard")
-        print_status(f"{shards} left files in out/: meshd job result {job} --outputs DIR")
+        print_status(f"{shards} left files in out/: meshd job result {job} --out-files DIR")
 
 
 def _write_out_files(client: Client, rows: list[dict[str, Any]], folder: Path) -> None:

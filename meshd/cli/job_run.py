@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import math
 import os
-import re
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -26,7 +24,7 @@ from meshd.cli.job import (
 )
 from meshd.cli.job_result import mention_out_files
 from meshd.cli.job_stdin import STDIN_NAME, note_unread_stdin, spooled_stdin
-from meshd.cli.output import Home, Json, format_count
+from meshd.cli.output import Home, Json, format_count, parse_mebibytes
 from meshd.client.connection import Client, job_path
 from meshd.host.adapters.terminal import print_bytes, print_status, print_warning, working
 from meshd.host.jobfiles.build import BuiltJob, build
@@ -112,7 +110,6 @@ Memory = Annotated[
     str | None,
     typer.Option(
         "--memory",
-        "--memory-mb",
         metavar="SIZE",
         help="Memory limit of each shard, such as 2G, or a number of MiB. "
         f"Default: {Limits().memory_mb}.",
@@ -122,7 +119,6 @@ OutputSize = Annotated[
     str | None,
     typer.Option(
         "--output-size",
-        "--output-mb",
         metavar="SIZE",
         help="Output limit of each shard, such as 100M, or a number of MiB. "
         f"Default: {Limits().output_mb}.",
@@ -145,9 +141,6 @@ Radius = Annotated[
     float | None,
     typer.Option("--radius-km", help="Radius of the region, in kilometres. Default: 1000."),
 ]
-
-_SIZE = re.compile(r"([0-9]{1,12}(?:\.[0-9]+)?) ?(?:([MGT])(?:i?B|i)?)?", re.IGNORECASE)
-"""Pattern of a size in a limit: a number, and an optional unit that counts in powers of 1,024."""
 
 
 def run(
@@ -261,11 +254,8 @@ def _limits(seconds: float, memory: str | None, output_size: str | None) -> dict
     """
     limits = {"wall_s": min(seconds, 86_400)}
     for key, text in (("memory_mb", memory), ("output_mb", output_size)):
-        if text is None:
-            continue
-        if (match := _SIZE.fullmatch(text.strip())) is None:
-            raise InputError("bad-size", f"{text!r} is not a size; write 512, 512M or 2G")
-        limits[key] = math.ceil(float(match[1]) * 1024 ** "MGT".index((match[2] or "M").upper()))
+        if text is not None:
+            limits[key] = parse_mebibytes(text)
     return limits
 
 

@@ -1,4 +1,4 @@
-"""The `meshd send`, `recv` and `letters` commands.
+"""The `meshd letter` commands, which send, receive and list letters.
 
 A letter is a store-and-forward message, which a daemon keeps on disk until it is delivered.
 """
@@ -72,9 +72,9 @@ def send(
     """Send a durable message (a letter) to a node.
 
     The local daemon keeps the letter on disk and retries until the destination has stored it too.
-    Read it there with `meshd recv`.
+    Read it there with `meshd letter recv`.
 
-    Example: meshd send bob 'the pass is at 12:04'
+    Example: meshd letter send bob 'the pass is at 12:04'
     """
     from meshd.orbits.sky.timescale import parse_duration
 
@@ -85,7 +85,7 @@ def send(
     elif wait:
         print_line(f"delivered to {node} ({letter})")
     else:
-        print_line(f"accepted for {node} ({letter}); undelivered letters: meshd letters")
+        print_line(f"accepted for {node} ({letter}); undelivered letters: meshd letter ls")
 
 
 def _body(text: str | None, file: Path | None) -> bytes:
@@ -112,13 +112,13 @@ def recv(
     count: Annotated[
         int | None,
         typer.Option(
-            "--count", "-n", min=1, help="Exit after this many letters. Default: no limit."
+            "--count", "-c", min=1, help="Exit after this many letters. Default: no limit."
         ),
     ] = None,
-    wait: Annotated[
+    timeout: Annotated[
         str,
         typer.Option(
-            "--wait",
+            "--timeout",
             help="Exit if no letter arrives for this long, such as 30s. Default: wait forever.",
         ),
     ] = "",
@@ -130,14 +130,14 @@ def recv(
 ) -> None:
     """Print incoming messages (letters) as they arrive.
 
-    The command runs until Ctrl-C, unless --count or --wait ends it. The daemon deletes each letter
-    once it has been printed.
+    The command runs until Ctrl-C, unless --count or --timeout ends it. The daemon deletes each
+    letter once it has been printed.
 
-    Example: meshd recv --count 1
+    Example: meshd letter recv --count 1
     """
     from meshd.orbits.sky.timescale import parse_duration
 
-    wait_s = parse_duration(wait) / 1e9 if wait else None
+    wait_s = parse_duration(timeout) / 1e9 if timeout else None
     printed = 0
     for letter in Mesh(home).receive(port, wait_s):
         _print(letter, raw, json)
@@ -146,7 +146,7 @@ def recv(
             Mesh(home).take(letter)
             return
     if count is not None:
-        message = f"no letter came to port {port!r} for {wait}; {printed} of {count} are printed"
+        message = f"no letter came to port {port!r} for {timeout}; {printed} of {count} are printed"
         raise MeshError("time-out", message)
 
 
@@ -163,10 +163,10 @@ def _print(letter: Letter, raw: bool, json: bool) -> None:
         )
 
 
-def letters(home: Home = None, json: Json = False) -> None:
+def ls(home: Home = None, json: Json = False) -> None:
     """List outgoing letters that have not been delivered yet.
 
-    Example: meshd letters
+    Example: meshd letter ls
     """
     rows = Client(home).get("/v1/letters")
     if json:

@@ -12,7 +12,7 @@ from meshd.client.connection import Client, served_path
 from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
 
 HANDOVERS_SHOWN = 10
-"""Number of most recent handovers that `meshd model status` lists."""
+"""Number of most recent handovers that `meshd model show` lists."""
 
 Name = Annotated[
     str,
@@ -24,7 +24,7 @@ Name = Annotated[
 ]
 
 _WHY = {"begun": "first", "left": "the one before left", "lost": "the one before was lost"}
-"""Text for the WHY column of `meshd model status`, by the reason code of a handover."""
+"""Text for the WHY column of `meshd model show`, by the reason code of a handover."""
 
 
 def ls(home: Home = None, json: Json = False) -> None:
@@ -38,7 +38,7 @@ def ls(home: Home = None, json: Json = False) -> None:
     print_table(
         ("MODEL", "KIND", "CONTROLLER", "STATUS", "OVER", "NOW ON", "CLIENTS", "HAND-OVERS"),
         [(row["name"], row["kind"], row["keeper"], *_state(row)) for row in models],
-        "no models; serve one with: meshd serve MODEL --over CITY",
+        "no models; serve one with: meshd model serve MODEL --region CITY",
     )
     for model in models:
         _warn_of_conflict(model)
@@ -58,10 +58,10 @@ def _state(model: dict[str, Any]) -> tuple[object, ...]:
     return model["status"], ", ".join(model["over"]) or None, nodes or None, *counts
 
 
-def status(name: Name, home: Home = None, json: Json = False) -> None:
+def show(name: Name, home: Home = None, json: Json = False) -> None:
     """Show the replicas, clients and handovers of a model.
 
-    Example: meshd model status digits
+    Example: meshd model show digits
     """
     model = Client(home).get(served_path(name))
     if json:

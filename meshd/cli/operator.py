@@ -23,7 +23,7 @@ from meshd.host.adapters.terminal import print_json, print_line, print_status
 from protocols.bounds import RECORDS_MAX
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import RegionSpec
-from protocols.types import HOUR, MINUTE, Duration, Instant, NodeId
+from protocols.types import MINUTE, Duration, Instant, NodeId
 
 FOLDER_VARIABLE = "MESHD_OPERATOR"
 """Environment variable that names the operator's folder if `--operator` is not given."""
@@ -45,8 +45,8 @@ _RIGHTS: dict[Right, tuple[Right, ...]] = {
 }
 """Rights that a capability carries for each access level of `meshd operator admit`."""
 
-Hours: TypeAlias = Annotated[
-    float, typer.Option("--hours", min=0.01, max=8_760, help="Lifetime of the token, in hours.")
+TokenLifetime: TypeAlias = Annotated[
+    str, typer.Option("--lifetime", help="Lifetime of the token, such as 8h; at most 365d.")
 ]
 Folder: TypeAlias = Annotated[
     Path | None,
@@ -79,14 +79,14 @@ Roles: TypeAlias = Annotated[
         "for all of the operator's satellites.",
     ),
 ]
-Days: TypeAlias = Annotated[
-    float,
-    typer.Option("--days", min=0.001, max=3_650, help="Lifetime of the certificate, in days."),
+Lifetime: TypeAlias = Annotated[
+    str, typer.Option("--lifetime", help="Lifetime of the certificate, such as 90d; at most 3650d.")
 ]
 CertificateFile: TypeAlias = Annotated[
     Path | None,
     typer.Option(
         "--out",
+        "-o",
         help="File to write the certificate to. Default: NODE.cert, named after the node's id.",
     ),
 ]
@@ -213,7 +213,7 @@ def sign(
     operator: Folder = None,
     site: Site = "",
     role: Roles = None,
-    days: Days = 365.0,
+    lifetime: Lifetime = "365d",
     at: At = None,
     out: CertificateFile = None,
     json: Json = False,
@@ -223,7 +223,7 @@ def sign(
     The certificate states that the node belongs to the operator and, with --site, which satellite
     or ground station it is.
 
-    Example: meshd operator sign 12D3KooW... --site iridium-1-1 --days 90
+    Example: meshd operator sign 12D3KooW... --site iridium-1-1 --lifetime 90d
     """
     from meshd.host.adapters.certificate_authority import CertificateAuthority
     from meshd.host.adapters.trust_files import certificate_text
@@ -231,7 +231,7 @@ def sign(
 
     node = _node_in(words)
     with CertificateAuthority.locked(folder_of(operator)) as authority:
-        record, issued = authority.certify(node, site, tuple(role or ()), *validity(at, days))
+        record, issued = authority.certify(node, site, tuple(role or ()), *validity(at, lifetime))
     path = out or Path(f"{node}.cert")
     write_file(path, [certificate_text(record).encode()])
     facts = {"node": node, "serial": issued.serial, "site": site}
@@ -245,9 +245,18 @@ def sign(
     )
 
 
-def validity(at: str | None, days: float) -> tuple[Instant, Duration]:
-    """Return the start and the length of a new certificate's validity, from --at and --days."""
-    return _instant(at) - BACKDATE_NS, round(days * 24 * HOUR)
+def validity(at: str | None, lifetime: str) -> tuple[Instant, Duration]:
+    """Return the start and the length of a new certificate's validity."""
+    return _instant(at) - BACKDATE_NS, parse_lifetime(lifetime, "3650d")
+
+
+def parse_lifetime(text: str, longest: str) -> Duration:
+    """Parse the lifetime of a token or a certificate, which may be at most `longest`."""
+    from meshd.orbits.sky.timescale import parse_duration
+
+    if not 0 < (lifetime := parse_duration(text)) <= parse_duration(longest):
+        raise InputError("usage", f"the lifetime must be above 0 and at most {longest}, not {text}")
+    return lifetime
 
 
 def _node_in(words: Sequence[str]) -> NodeId:
@@ -344,7 +353,7 @@ def publish_records(client: Client, records: Sequence[Any]) -> None:
 
 def grant(
     operator: Folder = None,
-    hours: Hours = 24.0,
+    lifetime: TokenLifetime = "24h",
     kind: Kinds = None,
     slots: Slots = None,
     region: Regions = None,
@@ -361,14 +370,14 @@ def grant(
     existing token is printed instead. Keep the token secret: anyone who holds it can use it, unless
     --client binds it to one client.
 
-    Example: meshd operator grant --operator acme --kind onnx --slots 8 --hours 2
+    Example: meshd operator grant --operator acme --kind onnx --slots 8 --lifetime 2h
 
     Example: meshd operator grant --operator acme --region europe --region sunlit
     """
     from meshd.daemon.api import auth
     from meshd.host.adapters.certificate_authority import CertificateAuthority
 
-    until = _instant(at) + round(hours * HOUR)
+    until = _instant(at) + parse_lifetime(lifetime, "365d")
     if client:
         client = parse_node_id(client)
     regions = _granted_regions(region or [], radius_km)
@@ -424,7 +433,7 @@ def admit(
         ),
     ],
     operator: Folder = None,
-    hours: Hours = 24.0,
+    lifetime: TokenLifetime = "24h",
     at: At = None,
     json: Json = False,
 ) -> None:
@@ -434,12 +443,12 @@ def admit(
     the token (a capability) and MESHD_DAEMON to HOST:PORT, and can then use meshd as with a local
     daemon. Keep the token secret.
 
-    Example: meshd operator admit read --operator acme --hours 8
+    Example: meshd operator admit read --operator acme --lifetime 8h
     """
     from meshd.daemon.api import auth
     from meshd.host.adapters.certificate_authority import CertificateAuthority
 
-    until = _instant(at) + round(hours * HOUR)
+    until = _instant(at) + parse_lifetime(lifetime, "365d")
     authority = CertificateAuthority.open(folder_of(operator))
     token = auth.grant(authority.seed(), auth.CapabilityBounds(until), _RIGHTS[right])
     _print_capability(token, authority.id, until, json)

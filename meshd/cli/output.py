@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import re
 import shutil
 import textwrap
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any, TypeAlias
 
@@ -71,6 +72,33 @@ LinkRules: TypeAlias = Annotated[
         "as isl=fitted. Can be repeated.",
     ),
 ]
+
+_SIZE = re.compile(r"([0-9]{1,12}(?:\.[0-9]+)?) ?(?:([MGT])(?:i?B|i)?)?", re.IGNORECASE)
+"""Pattern of a size in a limit: a number, and an optional unit that counts in powers of 1,024."""
+
+
+def parse_mebibytes(text: str) -> int:
+    """Parse a limit such as 512, 512M or 2G into MiB, or raise InputError "bad-size"."""
+    if (match := _SIZE.fullmatch(text.strip())) is None:
+        raise InputError("bad-size", f"{text!r} is not a size; write 512, 512M or 2G")
+    return math.ceil(float(match[1]) * (1 << 10 * "MGT".index((match[2] or "M").upper())))
+
+
+def seconds_between(least: float, most: float) -> Callable[[str], float]:
+    """Return the parser of an option that takes a duration such as 500ms, or bare seconds."""
+
+    def parse(text: str) -> float:
+        try:
+            seconds = float(text)
+        except ValueError:
+            from meshd.orbits.sky.timescale import parse_duration  # imports NumPy
+
+            seconds = parse_duration(text) / 1e9
+        if not least <= seconds <= most:
+            raise typer.BadParameter(f"{text} is not between {least:g} and {most:g} seconds")
+        return seconds
+
+    return parse
 
 
 def split_names(text: str | None) -> list[str]:

@@ -1,19 +1,12 @@
-"""The `meshd region` commands, which list the satellites over a place and run services there.
-
-A service is a stateful program that runs periodically on a satellite over a region. Each run is
-called a turn. When the satellite leaves the region, it passes the latest state to its successor.
-"""
+"""The `meshd region` commands, which show the satellites over a place and their capacity."""
 
 from __future__ import annotations
 
-from pathlib import Path
-from typing import Annotated, Any
-from urllib.parse import quote
+from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
 import typer
 
-from meshd.cli.completion import complete_service
 from meshd.cli.output import (
     Catalog,
     Constellation,
@@ -21,32 +14,33 @@ from meshd.cli.output import (
     Json,
     format_duration,
     format_ms,
-    print_fields,
     print_table,
 )
-from meshd.cli.region_capacity import (
-    Origin,
-    Slots,
-    Start,
-    idle_fleet,
-    print_forecast,
-    refuse_offline_options,
-)
 from meshd.client.connection import Client
-from meshd.client.upload import upload
 from meshd.host.adapters.region_files import read_outline
-from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_status, working
+from meshd.host.adapters.terminal import print_json, print_line, print_status, working
 from protocols.errors import InputError
+
+if TYPE_CHECKING:
+    from meshd.orbits.sky.sky import Sky
+    from meshd.queries.region_capacity import Fleet
 
 PLACE_HELP = (
     "A continent, an ocean, a country, sunlit, a GeoJSON file, a city, or LAT,LON such as "
     "50.1,-20.3 or 33.9S,18.4E."
 )
-"""Help text shared by the PLACE argument and the `--place` option."""
+"""Help text shared by the PLACE argument and the `--region` option."""
 
 LATTICE_ROWS_SHOWN = 10
 """Number of current passes, and of upcoming ones, in the table for a lattice or a large
 region. --json has all."""
+
+_BASES = {
+    "prediction": "slots assume an idle fleet",
+    "gossip": "slots as gossiped to this daemon",
+    "zones": "slots from zone summaries",
+}
+"""Describes each source of the figures on slots."""
 
 Radius = Annotated[
     float,
@@ -63,44 +57,84 @@ Heading = Annotated[
         "--heading-deg", help="Heading of a moving place, in degrees clockwise from north."
     ),
 ]
-Name = Annotated[
-    str,
-    typer.Argument(metavar="NAME", help="Name of the service.", autocompletion=complete_service),
-]
 Span = Annotated[
     str, typer.Option("--for", help="Period for which passes are listed, such as 10m or 2h.")
 ]
 Ahead = Annotated[
     str, typer.Option("--forecast", help="Length of the forecast of capacity, such as 24h.")
 ]
-Command = Annotated[
-    list[str] | None,
-    typer.Argument(
-        metavar="[-- COMMAND...]",
-        help="Program to run in each turn and its arguments, after a double dash.",
-    ),
-]
-Kind = Annotated[
-    str,
+Start = Annotated[
+    str | None,
     typer.Option(
-        "--kind",
-        help="Kind of program: command (a native program) or wasm (the WebAssembly module "
-        "given with --model).",
+        "--at",
+        help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Only with "
+        "--constellation or --catalog. Default: now.",
     ),
 ]
-Module = Annotated[
-    Path | None, typer.Option("--model", help="WebAssembly module to run with --kind wasm.")
-]
-Interval = Annotated[
-    str,
+Slots = Annotated[
+    int | None,
     typer.Option(
-        "--every", help="Interval between two runs (turns) of the program, such as 500ms or 1m."
+        "--slots",
+        min=1,
+        max=1_000_000,
+        help="Slots assumed on each satellite. Only with --constellation or --catalog. Default: 1.",
     ),
 ]
-Estimate = Annotated[
-    float,
-    typer.Option("--estimate-s", help="Expected duration of one run of the program, in seconds."),
+Origin = Annotated[
+    str | None,
+    typer.Option(
+        "--from",
+        metavar="PLACE",
+        help="City or LAT,LON from which the round trip is measured, as the lower bound that the "
+        "speed of light sets. Only with --constellation or --catalog.",
+    ),
 ]
+Everything = Annotated[
+    bool, typer.Option("--all", help="List every country and city too, as --json does.")
+]
+
+
+def catalog(
+    everything: Everything = False,
+    start: Start = None,
+    slots: Slots = None,
+    origin: Origin = None,
+    constellation: Constellation = None,
+    catalog: Catalog = None,
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """List the named regions, with their satellites and slots.
+
+    A satellite is in a region while the point below it is inside the outline or within 1,000 km of
+    it. With --constellation or --catalog, no daemon is needed. The outlines are simplified from
+    Natural Earth.
+
+    Example: meshd region catalog --constellation starlink-1 --from London
+    """
+    everything = everything or json
+    if constellation or catalog:
+        from meshd.host.offline import OfflineSource  # imports NumPy (150 ms)
+        from meshd.queries.region_capacity import catalog_regions, region_catalog
+
+        context = OfflineSource(constellation, catalog).open((), allow_lattice=True)
+        assert context.loaded is not None
+        at = context.at(start)
+        context.report_source(at, 1)
+        with working("counting satellites"):
+            fleet = _idle_fleet(context.loaded.sky, slots, origin, at)
+            counted = region_catalog(fleet, catalog_regions(everything=everything), at)
+        answer = msgspec.to_builtins(counted)
+    else:
+        _refuse_offline_options(start, slots, origin)
+        with working("counting satellites"):
+            answer = Client(home).get("/v1/regions", {"all": "yes" if everything else "no"})
+    if json:
+        return print_json(answer)
+    print_status(f"regions at {answer['at']}; {_BASES[answer['basis']]}")
+    _print_capacities(answer["regions"])
+    if not everything:
+        print_status("--all adds countries and cities; meshd region show NAME gives a forecast")
 
 
 def show(
@@ -132,7 +166,7 @@ def show(
     if constellation or catalog:
         passes, forecast = _predict(constellation, catalog, query, ahead, (start, slots, origin))
     else:
-        refuse_offline_options(start, slots, origin)
+        _refuse_offline_options(start, slots, origin)
         with working("predicting passes"):
             passes = _ask(Client(home), "/v1/region", query)
             forecast = _ask(Client(home), "/v1/regions/forecast", query | {"for": ahead})
@@ -142,7 +176,7 @@ def show(
     else:
         _print_region(passes, forecast["capacity"]["kind"])
         print_line("")
-        print_forecast(forecast)
+        _print_forecast(forecast)
 
 
 def _ask(client: Client, path: str, query: dict[str, Any]) -> Any:
@@ -177,7 +211,7 @@ def _predict(
         check_memory(sky.n_sites, region.length())
     with working("predicting passes"):
         passes = region_coverage(sky, context.policy, region, at)
-        forecast = region_forecast(idle_fleet(sky, slots, origin, at), longer, at)
+        forecast = region_forecast(_idle_fleet(sky, slots, origin, at), longer, at)
     return passes, msgspec.to_builtins(forecast)
 
 
@@ -222,192 +256,69 @@ def _nearest(row: dict[str, Any]) -> str:
     return f"{row['satellite']}{'' if row['inside'] else ' (outside the region)'}"
 
 
-def run(
-    name: Name,
-    command: Command = None,
-    place: Annotated[str, typer.Option("--place", help=PLACE_HELP)] = "",
-    radius_km: Radius = 1_000.0,
-    speed_km_h: Speed = 0.0,
-    heading_deg: Heading = 0.0,
-    kind: Kind = "command",
-    model: Module = None,
-    every: Interval = "10s",
-    estimate_s: Estimate = 1.0,
-    home: Home = None,
-    json: Json = False,
-) -> None:
-    """Run a stateful service on the satellites over a place.
-
-    The program runs periodically, and each run is called a turn. A turn reads the previous state
-    from stdin and writes the new state to stdout. When a satellite leaves the region, it passes the
-    state to its successor. --place is required.
-
-    Example: meshd region run count --place London -- sh -c 'read n; echo $((n + 1))'
-    """
-    from meshd.orbits.sky.timescale import parse_duration  # imports NumPy
-    from protocols.types import SECOND
-
-    if not place:
-        raise InputError("usage", "say where the service should run, such as --place London")
-    motion = {"radius_km": radius_km, "speed_km_h": speed_km_h, "heading_deg": heading_deg}
-    work = {"kind": kind, "command": command or [], "estimate_s": estimate_s}
-    if model is not None:
-        work["model"] = str(model.absolute())
-    client = Client(home)
-    every_s = parse_duration(every) / SECOND
-    client.get("/v1/id")  # Fail before reading any files if no daemon is running.
-    spec = _turn(name, work, place, motion, client)
-    answer = client.post("/v1/services", service=name, spec=spec, every_s=every_s)
-    if json:
-        print_json(answer)
-    else:
-        print_status(f"{name} runs over {place}; its state: meshd region status {name}")
+def _refuse_offline_options(start: str | None, slots: int | None, origin: str | None) -> None:
+    """Raise InputError "usage" if an option was given that a daemon's answer would ignore."""
+    for option, value in (("--at", start), ("--slots", slots), ("--from", origin)):
+        if value is not None:
+            raise InputError("usage", f"{option} needs --constellation or --catalog")
 
 
-def _turn(
-    name: str, work: dict[str, Any], place: str, motion: dict[str, float], client: Client
-) -> dict[str, Any]:
-    """Return the job specification for one turn of a service, after uploading its program.
+def _idle_fleet(sky: Sky, slots: int | None, origin: str | None, at: int) -> Fleet:
+    """Return the fleet that the offline options describe."""
+    from meshd.orbits.sky.places import point_of
+    from meshd.queries.region_capacity import Fleet, light_round_trips_ms
 
-    The options are validated in the same way as a job file.
-    """
-    from meshd.host.jobfiles import build, read
-    from meshd.host.jobfiles.parser import JobDocument
-    from meshd.orbits.sky.regions import find_region
-
-    label, outline = read_outline(place, motion["radius_km"])
-    region = find_region(label, motion["radius_km"], outline)
-    document = JobDocument({**work, "placement": {"region": {"place": place, **motion}}}, {})
-    job = build.build(read.check_job(document, Path(), name, name))
-    if region.area and region.area.sunlit:  # Only a region makes a service hand over in time.
-        job.spec["placement"] |= {"region": msgspec.to_builtins(region), "sunlit": False}
-    upload(client, job.blobs)
-    return job.spec
+    fleet = Fleet.idle(sky, slots or 1)
+    if origin is not None:
+        position = sky.with_stations([point_of(origin)]).states(at)[0][-1]
+        fleet.round_trip_ms[:] = light_round_trips_ms(sky, position, at)
+    return fleet
 
 
-def ls(home: Home = None, json: Json = False) -> None:
-    """List the services that this daemon manages.
-
-    Example: meshd region ls
-    """
-    rows = Client(home).get("/v1/services")
-    if json:
-        print_json(rows)
-        return
+def _print_forecast(answer: dict[str, Any]) -> None:
+    """Print a region's capacity now, its forecast and its earliest start."""
+    _print_capacities([answer["capacity"]])
+    print_line("")
     print_table(
-        ("SERVICE", "STATUS", "TURNS", "NOW ON", "NEXT", "HAND-OVERS", "LONGEST GAP", "STATE"),
+        ("FORECAST FROM", "SATELLITES", "SLOTS", "LEAST", "MOST", "SUNLIT"),
         [
             (
-                row["service"],
-                _status(row),
-                row["turns"],
-                row["node_name"],
-                row["next_name"],
-                row["hand_overs"],
-                f"{row['gap_ms_max']:.0f} ms",
-                _brief(row["text"]),
+                row["begin"],
+                f"{row['satellites']:,.1f}",
+                f"{row['slots']:,.1f}",
+                f"{row['slots_min']:,}",
+                f"{row['slots_max']:,}",
+                _percent(row["sunlit_share"]),
+            )
+            for row in answer["forecast"]
+        ],
+        "no forecast",
+    )
+    if answer["sampled_share"] < 1:
+        print_line(f"the forecast is estimated from {answer['sampled_share']:.0%} of the fleet")
+    on = f" on {answer['earliest_satellite']}" if answer["earliest_satellite"] else ""
+    print_line(f"earliest start: {answer['earliest_start'] or 'no slot is coming'}{on}")
+
+
+def _print_capacities(rows: list[dict[str, Any]]) -> None:
+    print_table(
+        ("REGION", "SATELLITES", "REPORTING", "SLOTS", "FREE", "SUNLIT", "ROUND TRIP", "AGE"),
+        [
+            (
+                row["name"],
+                f"{row['satellites']:,}",
+                None if row["reporting"] is None else f"{row['reporting']:,}",
+                f"{row['slots']:,}",
+                f"{row['free_slots']:,}",
+                _percent(row["sunlit_share"]),
+                format_ms(row["round_trip_ms"]),
+                None if row["age_s"] is None else format_duration(row["age_s"]),
             )
             for row in rows
         ],
-        "no services; start one with: meshd region run NAME --place CITY -- COMMAND",
+        "no regions",
     )
 
 
-def _status(row: dict[str, Any]) -> str:
-    if row["code"] == "revoked" and row["status"] == "stopped":
-        return "stopped (revoked)"
-    return f"{row['status']} (last turn: {row['code']})" if row["code"] else str(row["status"])
-
-
-def _brief(text: str | None) -> str | None:
-    line = (text or "").strip().partition("\n")[0]
-    return line[:40] or None
-
-
-def status(name: Name, home: Home = None, json: Json = False) -> None:
-    """Show a service's state and the satellites that ran it.
-
-    Example: meshd region status count
-    """
-    answer = Client(home).get(_path(name))
-    if json:
-        print_json(answer)
-        return
-    if answer["kind"].startswith("model:"):
-        from meshd.cli import model
-
-        return model.status(name, home)
-    print_fields(
-        [
-            ("service", f"{name} ({answer['kind']}), a turn every {answer['every_s']:g} s"),
-            ("status", ": ".join(filter(None, (answer["status"], answer["message"])))),
-            ("turns", answer["turns"]),
-            ("state", _brief(answer["text"]) or answer["state"]),
-            ("now on", answer["node_name"]),
-            ("next", answer["next_name"]),
-        ]
-    )
-    print_line("")
-    print_table(
-        ("SATELLITE", "FROM", "LAST STATE", "TURNS", "GAP BEFORE", "WHY"),
-        [
-            (
-                row["node_name"],
-                row["begin"],
-                row["finish"],
-                row["turns"],
-                f"{row['gap_ms']:.0f} ms",
-                _WHY.get(row["why"], f"the satellite before failed [{row['why']}]"),
-            )
-            for row in answer["tenures"]
-        ],
-        "no satellite has run it yet",
-    )
-
-
-_WHY = {
-    "begun": "the service started",
-    "left": "the satellite before left the region",
-    "restarted": "this daemon restarted",
-}
-"""Text for the WHY column of `meshd region status`, by the reason a satellite took over."""
-
-
-def _path(name: str) -> str:
-    return f"/v1/services/{quote(name, safe='') or '-'}"
-
-
-def ask(
-    name: Name,
-    text: Annotated[
-        str,
-        typer.Argument(
-            metavar="TEXT", help="Text to append to the program's arguments for this run."
-        ),
-    ],
-    home: Home = None,
-    json: Json = False,
-) -> None:
-    """Run a service's program once with an extra argument.
-
-    The command prints the state that this run produces.
-
-    Example: meshd region ask count 5
-    """
-    answer = Client(home).post(f"{_path(name)}/ask", text=text)
-    if json:
-        print_json(answer)
-    else:
-        print_bytes((answer["text"] or answer["state"]).rstrip("\n").encode() + b"\n")
-
-
-def stop(name: Name, home: Home = None, json: Json = False) -> None:
-    """Stop a service. This daemon keeps its last state.
-
-    Example: meshd region stop count
-    """
-    answer = Client(home).post(f"{_path(name)}/stop")
-    if json:
-        print_json(answer)
-    else:
-        print_status(f"{name} has stopped after {answer['turns']} turns")
+def _percent(share: float | None) -> str | None:
+    return None if share is None else f"{share:.0%}"

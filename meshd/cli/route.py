@@ -104,14 +104,16 @@ Stay = Annotated[
 Count = Annotated[
     int,
     typer.Option(
-        "--k",
+        "--paths",
         help="Number of disjoint paths to find. Their total length is minimised, so the single "
         "shortest path may not be among them.",
     ),
 ]
 Disjoint = Annotated[
     str,
-    typer.Option("--disjoint", help="Resource that the --k paths must not share: nodes or links."),
+    typer.Option(
+        "--disjoint", help="Resource that the --paths paths must not share: nodes or links."
+    ),
 ]
 Size = Annotated[
     str | None,

@@ -48,7 +48,6 @@ Memory = Annotated[
     str,
     typer.Option(
         "--memory",
-        "--memory-mb",
         metavar="SIZE",
         help="Memory limit of each shard, such as 2G, or a number of MiB.",
     ),

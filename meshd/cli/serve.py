@@ -1,4 +1,4 @@
-"""The `meshd serve` command, which keeps a model loaded on the nodes nearest to its clients."""
+"""The `meshd model serve` command, which keeps a model loaded on nodes near its clients."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from meshd.cli.output import Home, Json, format_bytes, print_fields, split_names
+from meshd.cli.output import Home, Json, format_bytes, parse_mebibytes, print_fields, split_names
 from meshd.cli.region import Heading, Speed
 from meshd.cli.scratch_folder import scratch_folder
 from meshd.cli.transfer_progress import TransferProgress
@@ -32,13 +32,13 @@ if TYPE_CHECKING:
     from meshd.apps.serving.models.package import ModelPackage
 
 EVERYWHERE = "everywhere"
-"""Value of `--over` that serves the model over each client instead of over fixed places."""
+"""Value of `--region` that serves the model over each client instead of over fixed places."""
 
 POLL_S = 0.2
 """Seconds between status requests while waiting for the model to load."""
 
 UNPLACED_S = 10.0
-"""Seconds after which `meshd serve` gives up if no node is loading the model."""
+"""Seconds after which `meshd model serve` gives up if no node is loading the model."""
 
 Model = Annotated[
     str,
@@ -51,7 +51,7 @@ Model = Annotated[
 Over = Annotated[
     list[str] | None,
     typer.Option(
-        "--over",
+        "--region",
         help="City, LAT,LON point, named region or GeoJSON file over which to keep the model "
         "loaded. Can be repeated. "
         "Default: everywhere, which means over each client.",
@@ -105,7 +105,7 @@ Quota = Annotated[
 Stages = Annotated[
     int | None,
     typer.Option(
-        "--stages",
+        "--split",
         min=1,
         help="Number of pipeline stages to split a language model into. Default: enough to keep "
         "each stage within 512 MB, or as close to that as the model allows.",
@@ -129,11 +129,12 @@ Context = Annotated[
     ),
 ]
 Memory = Annotated[
-    int | None,
+    str | None,
     typer.Option(
-        "--memory-mb",
-        min=1,
-        help="Memory limit for each replica, in MB. Default: estimated from the size of the model.",
+        "--memory",
+        metavar="SIZE",
+        help="Memory limit of each replica, such as 2G, or a number of MiB. Default: estimated "
+        "from the size of the model.",
     ),
 ]
 Wait = Annotated[
@@ -147,7 +148,7 @@ def _places_with_outlines(places: list[str], radius_km: float | None) -> dict[st
     read = [read_outline(place, 1_000.0 if radius_km is None else radius_km) for place in places]
     outlines = {name: outline for name, outline in read if outline}
     if any(outline != outlines.get(name, "") for name, outline in read):
-        raise InputError("usage", "two GeoJSON files of --over have the same name; rename one")
+        raise InputError("usage", "two GeoJSON files of --region have the same name; rename one")
     return {"over": [name for name, _ in read], **({"outlines": outlines} if outlines else {})}
 
 
@@ -165,7 +166,7 @@ def serve(
     stages: Stages = None,
     bits: Bits = None,
     context: Context = None,
-    memory_mb: Memory = None,
+    memory: Memory = None,
     wait: Wait = True,
     home: Home = None,
     json: Json = False,
@@ -173,18 +174,21 @@ def serve(
     """Serve a model from the satellites over a place.
 
     The model is loaded on the next satellite before the current one moves out of range, and stays
-    served until `meshd model stop NAME`. Send requests with `meshd infer`. Language models and
-    embedding models also have an OpenAI-compatible API at the base_url that is printed.
+    served until `meshd model stop NAME`. Send requests with `meshd model infer`. Language models
+    and embedding models also have an OpenAI-compatible API at the base_url that is printed.
 
-    Example: meshd serve digits.onnx --over London
+    Example: meshd model serve digits.onnx --region London
     """
     client = Client(home)
     source = Path(model).expanduser()
+    memory_mb = None if memory is None else parse_mebibytes(memory)
+    if memory_mb == 0:
+        raise InputError("usage", "--memory must be at least 1M")
     places = [place for place in over or () if place.lower() != EVERYWHERE]
     if places and len(places) < len(over or ()):
-        raise InputError("usage", "--over everywhere cannot be combined with other places")
+        raise InputError("usage", "--region everywhere cannot be combined with other places")
     if speed_km_h and not places:
-        raise InputError("usage", "--speed-km-h needs a starting point: add --over PLACE")
+        raise InputError("usage", "--speed-km-h needs a starting point: add --region PLACE")
     own_name = Path(os.path.normpath(source.absolute())).name.removesuffix(".onnx")
     request = {"name": name or own_name, "on": split_names(on), "quota_hz": quota}
     request |= _places_with_outlines(places, radius_km)
@@ -256,7 +260,7 @@ def package_model(
 
 def _refuse_language_options(*options: object) -> None:
     if any(options):
-        raise InputError("usage", "--stages, --bits and --context are for language models")
+        raise InputError("usage", "--split, --bits and --context are for language models")
 
 
 def _is_embedding_model(folder: Path) -> bool:
@@ -336,4 +340,4 @@ def _report(client: Client, answer: dict[str, Any], json: bool) -> None:
     print_line(f"{name} is served {where}")
     if endpoint:
         print_fields([("model", name), *endpoint.items()])
-    print_status(f"ask it: meshd infer {name} {ask}", f"watch it: meshd model status {name}")
+    print_status(f"ask it: meshd model infer {name} {ask}", f"watch it: meshd model show {name}")

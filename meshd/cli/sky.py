@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 Start = Annotated[
     str | None,
     typer.Option(
-        "--from",
+        "--at",
         help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Default: now.",
     ),
 ]

@@ -9,7 +9,15 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.cli.output import Home, Json, format_bytes, format_ms, format_state, table_lines
+from meshd.cli.output import (
+    Home,
+    Json,
+    format_bytes,
+    format_ms,
+    format_state,
+    seconds_between,
+    table_lines,
+)
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import full_screen, print_json, print_line
 from protocols.errors import MeshError
@@ -21,7 +29,12 @@ PARTS = ("status", "nodes", "peers", "jobs")
 def top(
     interval: Annotated[
         float,
-        typer.Option("--interval", min=0.1, max=3_600, help="Seconds between screen refreshes."),
+        typer.Option(
+            "--interval",
+            parser=seconds_between(0.1, 3_600),
+            metavar="DURATION",
+            help="Time between screen refreshes, such as 500ms, or a number of seconds.",
+        ),
     ] = 2.0,
     once: Annotated[
         bool,

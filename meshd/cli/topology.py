@@ -30,7 +30,6 @@ Files = Annotated[
 Policy = Annotated[
     str | None,
     typer.Option(
-        "--policy",
         "--isl",
         help="Policy that chooses the inter-satellite links: plus-grid, fitted, nearest, lattice, "
         "or your own as FILE.py:FUNCTION. Default: depends on the constellation.",
@@ -60,14 +59,14 @@ Against = Annotated[
     Path | None,
     typer.Option(
         "--against",
-        help="Compare the contacts with a plan written by --save, or with those of another file "
+        help="Compare the contacts with a plan written by --out, or with those of another file "
         "of orbital elements.",
     ),
 ]
 Start = Annotated[
     str | None,
     typer.Option(
-        "--from",
+        "--at",
         help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Default: the "
         "epoch of the newest orbital elements.",
     ),
@@ -77,7 +76,7 @@ Span = Annotated[
 ]
 Save = Annotated[
     Path | None,
-    typer.Option("--save", help="Save the contact plan to this file, for a later --against."),
+    typer.Option("--out", "-o", help="Save the contact plan to this file, for a later --against."),
 ]
 
 
@@ -101,7 +100,7 @@ def topology(
     The command detects orbital shells and planes, predicts the links, and reports how well they
     connect the satellites. No daemon is needed.
 
-    Example: meshd topology starlink.tle --policy fitted --for 2h
+    Example: meshd topology starlink.tle --isl fitted --for 2h
 
     Example: meshd topology today.tle --against yesterday.tle
     """

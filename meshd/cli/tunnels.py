@@ -1,4 +1,4 @@
-"""The `meshd forward`, `proxy` and `expose` commands, which tunnel TCP and UDP over the mesh."""
+"""The `meshd tunnel` commands, which carry TCP and UDP over the mesh."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PING_S = 3.0
 """Timeout, in seconds, for the pings that measure the latency of a new tunnel."""
 
 RESTART_S = 60.0
-"""Time for which `meshd forward` and `meshd proxy` wait for their daemon to restart."""
+"""Time for which a forward or a proxy waits for its daemon to restart."""
 
 RETRY_S = 0.25
 """Interval between attempts to reopen a tunnel after its daemon has stopped."""
@@ -39,7 +39,7 @@ Verbose = Annotated[
 Detach = Annotated[
     bool,
     typer.Option(
-        "--detach", help="Save the forwards in the daemon, which reopens them at every start."
+        "--detach", "-d", help="Save the forwards in the daemon, which reopens them at every start."
     ),
 ]
 ListSaved = Annotated[bool, typer.Option("--list", help="List the saved forwards.")]
@@ -72,10 +72,11 @@ def forward(
 ) -> None:
     """Forward a local port to a port on another node.
 
-    The other node must first allow access with `meshd expose PORT`. The command runs until Ctrl-C,
-    and reopens its ports if the daemon restarts. With --detach, the daemon keeps the forward.
+    The other node must first allow access with `meshd tunnel expose PORT`. The command runs until
+    Ctrl-C, and reopens its ports if the daemon restarts. With --detach, the daemon keeps the
+    forward.
 
-    Example: meshd forward 8080:Tokyo:80 5353:Tokyo:53/udp
+    Example: meshd tunnel forward 8080:Tokyo:80 5353:Tokyo:53/udp
     """
     from msgspec.structs import replace
 
@@ -139,10 +140,10 @@ def proxy(
 ) -> None:
     """Run a SOCKS5 proxy into the mesh.
 
-    The host name NODE.mesh reaches the ports that NODE has exposed with `meshd expose`, as in `curl
-    --proxy socks5h://localhost:1080 http://tokyo.mesh/`. The command runs until Ctrl-C.
+    The host name NODE.mesh reaches the ports that NODE has exposed with `meshd tunnel expose`, as
+    in `curl --proxy socks5h://localhost:1080 http://tokyo.mesh/`. The command runs until Ctrl-C.
 
-    Example: meshd proxy --via Tokyo
+    Example: meshd tunnel proxy --via Tokyo
     """
 
     def query(ports: list[int]) -> dict[str, object]:
@@ -280,17 +281,19 @@ def expose(
 ) -> None:
     """Allow other nodes to connect to a port via this node.
 
-    `meshd forward` and `meshd proxy` can only reach ports that have been exposed. HOST defaults to
-    localhost. It can be a host name, an IP address, a network such as 10.0.0.0/8, or `public` for
-    any address on the Internet.
+    `meshd tunnel forward` and `meshd tunnel proxy` can only reach ports that have been exposed.
+    HOST defaults to localhost. It can be a host name, an IP address, a network such as 10.0.0.0/8,
+    or `public` for any address on the Internet.
 
-    Example: meshd expose 80 5201 5201/udp --to London
+    Example: meshd tunnel expose 80 5201 5201/udp --to London
     """
     client = _local_client(home)
     if targets:
         rows = _change_exposed(client, targets, to, remove)
     elif to or remove:
-        raise InputError("usage", "--to and --remove need a target, as in: meshd expose 8080")
+        raise InputError(
+            "usage", "--to and --remove need a target, as in: meshd tunnel expose 8080"
+        )
     else:
         rows = client.get("/v1/tunnels/exposed")
     if json:

@@ -8,7 +8,7 @@ from typing import Annotated, Any, ClassVar
 import typer
 
 from meshd.base.distribution import installed_version
-from meshd.cli import SectionedGroup, SignedArgumentsCommand
+from meshd.cli import MeshCommand, SectionedGroup
 from meshd.host.adapters.compiler import compile_kernels
 from meshd.host.adapters.terminal import print_line, print_status
 from sim.cli import (
@@ -35,6 +35,7 @@ from sim.cli import (
 from sim.cli.output import EXIT_INTERRUPTED
 
 app = typer.Typer(
+    name="meshsim",
     help="Run and analyse experiments on a simulated satellite network.",
     no_args_is_help=True,
     add_completion=False,
@@ -44,7 +45,7 @@ app = typer.Typer(
 )
 
 
-class _Simulating(SignedArgumentsCommand):
+class _Simulating(MeshCommand):
     """A command that first compiles the numba kernels, once for all its worker processes."""
 
     def invoke(self, ctx: Any) -> Any:
@@ -56,6 +57,7 @@ class _Sections(SectionedGroup):
     """The top-level command group, whose help lists the commands under section headings."""
 
     sections: ClassVar[dict[str, tuple[str, ...]]] = {}
+    described = None
 
 
 for section, kind, commands in (
@@ -73,10 +75,10 @@ for section, kind, commands in (
         ),
     ),
     ("Look at a run", _Simulating, (view.view, plot.plot)),
-    ("Read results", None, (compare.compare_, trace.trace, paper.figure)),
+    ("Read results", MeshCommand, (compare.compare_, trace.trace, paper.figure)),
     ("Validate the model", _Simulating, (validate.validate, paper.reproduce, paper.field)),
     ("Find bugs", _Simulating, (swarm.swarm, swarm.shrink, history.history, replay.replay)),
-    ("Look up", None, (scenarios.list_, scenarios.metrics, terminals.rain)),
+    ("Look up", MeshCommand, (scenarios.ls, scenarios.metrics, terminals.rain)),
 ):
     _Sections.sections[section] = tuple(command.__name__.rstrip("_") for command in commands)
     for command in commands:

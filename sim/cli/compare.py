@@ -7,10 +7,9 @@ from typing import Annotated
 
 import typer
 
-from meshd.cli.output import print_table
+from meshd.cli.output import Json, print_table
 from meshd.host.adapters.terminal import print_json, print_line
 from protocols.errors import InputError, MeshError
-from sim.cli.options import JsonOption
 from sim.cli.output import print_warnings, refuse
 from sim.report.run_folder import RunRecord, read_record
 from sim.report.units import format_number
@@ -37,7 +36,7 @@ Everything = Annotated[
 ]
 
 
-def compare_(folders: Folders, everything: Everything = False, json: JsonOption = False) -> None:
+def compare_(folders: Folders, everything: Everything = False, json: Json = False) -> None:
     """Compare the metrics of several runs or sweep settings.
 
     Each folder becomes a column, and may hold one run or runs with several seeds. A sweep gives one

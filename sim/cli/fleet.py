@@ -7,12 +7,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from meshd.cli.output import print_definitions, split_names
+from meshd.cli.output import Json, print_definitions, split_names
 from meshd.host.adapters.terminal import print_line, print_status, working
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.orbits.sky.presets import shell_warnings
 from protocols.errors import InputError
-from sim.cli.options import JsonOption
 from sim.cli.output import EXIT_UNMET, fail, print_warnings
 from sim.cli.studies import NoOut, StudyCommand, studying
 from sim.invariants.checker import Violation
@@ -41,7 +40,11 @@ ShowAssumptions = Annotated[
 ]
 Place = Annotated[
     str | None,
-    typer.Option(help="City or LAT,LON from which the night sky is seen. Default: Cairo."),
+    typer.Option(
+        "--from",
+        metavar="PLACE",
+        help="City or LAT,LON from which the night sky is seen. Default: Cairo.",
+    ),
 ]
 Night = Annotated[
     str | None, typer.Option(help="Local date on which that night begins. Default: 2026-12-21.")
@@ -56,7 +59,9 @@ Only = Annotated[
 PageFolder = Annotated[
     Path | None,
     typer.Option(
-        help="Folder to write report.html and the tables to. Default: a new folder in runs/."
+        "--out",
+        "-o",
+        help="Folder to write report.html and the tables to. Default: a new folder in runs/.",
     ),
 ]
 
@@ -71,7 +76,7 @@ def fleet(
     only: Only = None,
     out: PageFolder = None,
     no_out: NoOut = False,
-    json: JsonOption = False,
+    json: Json = False,
 ) -> None:
     """Report a fleet's power, heat, lifetime, crowding and night sky.
 
@@ -82,7 +87,7 @@ def fleet(
 
     Example: meshsim fleet spacex-odc
 
-    Example: meshsim fleet starcloud --only sky --place London --date 2027-03-20
+    Example: meshsim fleet starcloud --only sky --from London --date 2027-03-20
     """
     from sim.research.fleet.assumptions import assumptions_toml
 
@@ -114,7 +119,7 @@ def _read_questions(only: list[str] | None, is_sky_set: bool) -> list[str]:
         raise InputError("bad-options", message)
     names = select_questions(names)
     if is_sky_set and "sky" not in names:
-        message = "--place and --date apply only to the night sky: add sky to --only, or omit them"
+        message = "--from and --date apply only to the night sky: add sky to --only, or omit them"
         raise InputError("bad-options", message)
     return names
 

@@ -17,7 +17,7 @@ from meshd.base.intake.functions import (
     split_function_name,
 )
 from meshd.base.intake.places import split_places
-from meshd.cli.output import Catalog, Stations, print_table
+from meshd.cli.output import Catalog, Json, Stations, print_table
 from meshd.host.adapters.sky_files import check_memory
 from meshd.host.adapters.terminal import print_json, print_status, working
 from meshd.host.adapters.user_files import (
@@ -34,7 +34,6 @@ from meshd.orbits.sky.walker import WALKER_EPOCH
 from meshd.queries.timeline import check_step
 from protocols.errors import InputError, MeshError
 from sim.benchmarks.grading import BUILT_IN_RULES, Exam, Grade
-from sim.cli.options import JsonOption
 from sim.cli.output import refuse
 
 CITIES = "London,New York,Los Angeles,Sao Paulo,Lagos,Johannesburg,Delhi,Singapore,Tokyo,Sydney"
@@ -75,13 +74,15 @@ Link = Annotated[
 Start = Annotated[
     str | None,
     typer.Option(
-        "--from",
+        "--at",
         help="Start time, such as 2026-01-01T12:00Z. Default: the epoch of the preset, or the "
         "newest epoch in the catalogue.",
     ),
 ]
 Length = Annotated[str, typer.Option("--for", help="Time span to simulate, such as 90s or 1h.")]
-Every = Annotated[str, typer.Option(help="Interval at which each pair of stations sends a packet.")]
+Every = Annotated[
+    str, typer.Option("--interval", help="Interval at which each pair of stations sends a packet.")
+]
 Pairs = Annotated[
     int,
     typer.Option(
@@ -102,7 +103,7 @@ def grade(
     every: Every = "15s",
     pairs: Pairs = 45,
     seed: Seed = 1,
-    json: JsonOption = False,
+    json: Json = False,
 ) -> None:
     """Benchmark your own link policies and routing rules.
 

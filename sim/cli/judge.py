@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from meshd.cli.output import Catalog, print_table
+from meshd.cli.output import Catalog, Json, print_table
 from meshd.host.adapters.terminal import print_json, print_line, print_status, working
 from meshd.host.adapters.user_files import read_user_function
 from meshd.host.offline import OfflineSource
@@ -25,7 +25,7 @@ from sim.benchmarks.scoreboard import (
     score_rows,
 )
 from sim.benchmarks.workloads import WORKLOADS
-from sim.cli.options import JsonOption
+from sim.cli.options import FirstSeed, Processes
 from sim.cli.output import EXIT_USAGE, fail, refuse
 from sim.sweep.bootstrap import ConfidenceInterval
 
@@ -42,9 +42,6 @@ HEADINGS = (
 """Column headings of the table of results."""
 
 Seeds = Annotated[int, typer.Option(min=1, help="Number of random seeds to run per workload.")]
-FirstSeed = Annotated[
-    int, typer.Option("--from", min=0, help="First seed; the others follow consecutively.")
-]
 Workloads = Annotated[
     str,
     typer.Option(
@@ -78,7 +75,6 @@ Link = Annotated[
         "--link", help="Link setting for the constellation, such as isl=nearest. Repeatable."
     ),
 ]
-Jobs = Annotated[int, typer.Option(min=1, max=64, help="Number of worker processes.")]
 
 
 def judge(
@@ -90,8 +86,8 @@ def judge(
     constellation: Constellation = None,
     catalog: Catalog = None,
     link: Link = None,
-    jobs: Jobs = 2,
-    json: JsonOption = False,
+    processes: Processes = 2,
+    json: Json = False,
 ) -> None:
     """Benchmark job placement against an oracle and other policies.
 
@@ -112,7 +108,7 @@ def judge(
     try:
         own = [check_placement(read_user_function(rule)) for rule in dict.fromkeys(rules or ())]
         layout = _layout(constellation, catalog, link or [])
-        results = run_all(workloads, [*names, *own], range(first, first + seeds), jobs, layout)
+        results = run_all(workloads, [*names, *own], range(first, first + seeds), processes, layout)
         for done, result in enumerate(results, 1):
             runs += result
             print_status(f"{done} of {total}: {result[0].world}, seed {result[0].seed}")

@@ -11,7 +11,7 @@ from sim.experiment import DriverName
 ScenarioArgument: TypeAlias = Annotated[
     str,
     typer.Argument(
-        help="Scenario to run: a TOML or Python file, or a bundled scenario from `meshsim list`."
+        help="Scenario to run: a TOML or Python file, or a bundled scenario from `meshsim ls`."
     ),
 ]
 DriverOption: TypeAlias = Annotated[
@@ -29,6 +29,9 @@ AnyDriverOption: TypeAlias = Annotated[
         "three and compare the results."
     ),
 ]
-JsonOption: TypeAlias = Annotated[
-    bool, typer.Option("--json", help="Print the result as JSON on stdout.")
+FirstSeed: TypeAlias = Annotated[
+    int, typer.Option("--first-seed", min=0, help="First seed; the others follow consecutively.")
+]
+Processes: TypeAlias = Annotated[
+    int, typer.Option("--processes", min=1, max=64, help="Number of worker processes.")
 ]

@@ -12,17 +12,19 @@ from typing import Annotated, Any, Literal
 
 import typer
 
-from meshd.cli.output import print_table
+from meshd.cli.output import Json, print_table
 from meshd.host.adapters.terminal import print_line, print_status, working
 from protocols.errors import InputError, MeshError
 from sim import results
-from sim.cli.options import JsonOption
 from sim.cli.output import EXIT_UNMET, fail, refuse
 from sim.cli.studies import NoOut, Out, format_value, studying
 
 Folders = Annotated[list[Path], typer.Argument(help="Result folders of runs, sweeps or studies.")]
 FigureFiles = Annotated[
-    list[Path], typer.Option(help="File to write the figure to: .pdf, .svg or .png. Repeatable.")
+    list[Path],
+    typer.Option(
+        "--out", "-o", help="File to write the figure to: .pdf, .svg or .png. Repeatable."
+    ),
 ]
 CdfColumn = Annotated[
     str | None,
@@ -113,7 +115,7 @@ def reproduce(
         ),
     ] = False,
     out: Out = None,
-    json: JsonOption = False,
+    json: Json = False,
 ) -> None:
     """Reproduce the figures of a published paper.
 
@@ -180,7 +182,7 @@ def field(
     ] = 3,
     out: Out = None,
     no_out: NoOut = False,
-    json: JsonOption = False,
+    json: Json = False,
 ) -> None:
     """Compare speed and results with Hypatia, LEOPath and dsns.
 

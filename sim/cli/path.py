@@ -7,13 +7,20 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.cli.output import Catalog, Constellation, LinkRules, PlanFile, Stations, print_fields
+from meshd.cli.output import (
+    Catalog,
+    Constellation,
+    Json,
+    LinkRules,
+    PlanFile,
+    Stations,
+    print_fields,
+)
 from meshd.host.adapters.access_files import credits_of, read_access
 from meshd.host.adapters.terminal import print_line, print_status, working
 from meshd.orbits.sky import parse_duration
 from protocols.errors import InputError
 from protocols.types import MILLISECOND
-from sim.cli.options import JsonOption
 from sim.cli.output import EXIT_UNMET, fail
 from sim.cli.studies import (
     Access,
@@ -83,7 +90,7 @@ def path(
     stations: Stations = None,
     link: LinkRules = None,
     out: Out = None,
-    json: JsonOption = False,
+    json: Json = False,
 ) -> None:
     """Export a path as a trace for netem, Mahimahi and ns-3.
 
@@ -159,7 +166,7 @@ def readback(
     ] = None,
     out: Out = None,
     no_out: NoOut = False,
-    json: JsonOption = False,
+    json: Json = False,
 ) -> None:
     """Check how accurately a path trace reproduces round-trip times.
 

@@ -30,8 +30,10 @@ def plot(
     out: Annotated[
         Path | None,
         typer.Option(
+            "--out",
+            "-o",
             help="File to write: .html for the report; .svg, .png or .pdf for a plot. Default: "
-            "report.html in the folder, or FIGURE.svg in the current directory."
+            "report.html in the folder, or FIGURE.svg in the current directory.",
         ),
     ] = None,
 ) -> None:

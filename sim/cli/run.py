@@ -14,12 +14,12 @@ import msgspec
 import typer
 
 from meshd.base.intake.functions import is_function_name, output_to_stderr
-from meshd.cli.output import print_fields, print_table
+from meshd.cli.output import Json, print_fields, print_table
 from meshd.host.adapters.access_files import BUNDLED
 from meshd.host.adapters.terminal import print_json, print_line, print_status, working
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND
-from sim.cli.options import AnyDriverOption, JsonOption, ScenarioArgument
+from sim.cli.options import AnyDriverOption, ScenarioArgument
 from sim.cli.output import (
     EXIT_UNMET,
     EXIT_USAGE,
@@ -100,8 +100,10 @@ Placement = Annotated[
 Out = Annotated[
     Path | None,
     typer.Option(
+        "--out",
+        "-o",
         help="Folder to write the results to. Default: runs/SCENARIO-DRIVER-SEED, followed by any "
-        "overrides."
+        "overrides.",
     ),
 ]
 Access = Annotated[
@@ -135,7 +137,7 @@ def run(
     no_out: NoOut = False,
     processes: Processes = 2,
     speed: Speed = 1.0,
-    json: JsonOption = False,
+    json: Json = False,
 ) -> None:
     """Run one scenario and check its expectations.
 

@@ -1,4 +1,4 @@
-"""`meshsim list` lists the bundled scenarios; `meshsim metrics` lists the metrics of a run."""
+"""`meshsim ls` lists the bundled scenarios; `meshsim metrics` lists the metrics of a run."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from sim.outcomes.metrics import METRICS
 from sim.scenario.files import bundled_scenarios
 
 
-def list_() -> None:
+def ls() -> None:
     """List the bundled scenarios and the question each one answers."""
     rows = [
         (name, " ".join(open_scenario(str(path)).scenario.question.split()))

@@ -55,7 +55,9 @@ Gateways: TypeAlias = Annotated[
 Out: TypeAlias = Annotated[
     Path | None,
     typer.Option(
-        "--out", help="Folder to write the tables and figures to. Default: a new folder in runs/."
+        "--out",
+        "-o",
+        help="Folder to write the tables and figures to. Default: a new folder in runs/.",
     ),
 ]
 Access: TypeAlias = Annotated[

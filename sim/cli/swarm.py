@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from meshd.cli.output import print_fields, write_file
+from meshd.cli.output import Json, print_fields, write_file
 from meshd.host.adapters.terminal import (
     ProgressLine,
     print_bytes,
@@ -18,7 +18,7 @@ from meshd.host.adapters.terminal import (
     print_status,
 )
 from protocols.errors import MeshError
-from sim.cli.options import JsonOption
+from sim.cli.options import FirstSeed, Processes
 from sim.cli.output import EXIT_INTERRUPTED, EXIT_UNMET, fail, print_verdict, refuse
 from sim.fuzz.campaign import CampaignResult, run_campaign
 from sim.fuzz.generator import RECOVERY_S, generate_scenario
@@ -35,10 +35,6 @@ FAULTS_LISTED = 4
 Seeds = Annotated[
     int, typer.Option(min=1, help="Number of seeds to run. Each seed generates one scenario.")
 ]
-FirstSeed = Annotated[
-    int, typer.Option("--from", min=0, help="First seed; the others follow consecutively.")
-]
-Jobs = Annotated[int, typer.Option(min=1, max=64, help="Number of worker processes.")]
 FailingScenario = Annotated[
     Path | None,
     typer.Argument(
@@ -49,12 +45,14 @@ FailingScenario = Annotated[
 FailingSeed = Annotated[int, typer.Option(help="Random seed with which the scenario fails.")]
 ShrunkFile = Annotated[
     Path | None,
-    typer.Option(help="File to write the reduced scenario to. Default: shrunk-SEED.toml."),
+    typer.Option(
+        "--out", "-o", help="File to write the reduced scenario to. Default: shrunk-SEED.toml."
+    ),
 ]
 
 
 def swarm(
-    seeds: Seeds = 100, first: FirstSeed = 0, jobs: Jobs = 2, json: JsonOption = False
+    seeds: Seeds = 100, first: FirstSeed = 0, processes: Processes = 2, json: Json = False
 ) -> None:
     """Fuzz random networks with random faults and check invariants.
 
@@ -63,7 +61,7 @@ def swarm(
     Exit status: 0 if every invariant held; 1 if one was violated, or if a long campaign never
     reached a state that it should cover.
 
-    Example: meshsim swarm --from 17 --seeds 1
+    Example: meshsim swarm --first-seed 17 --seeds 1
     """
     if seeds == 1 and not json:
         print_bytes(to_toml(generate_scenario(first).scenario).encode())
@@ -71,7 +69,7 @@ def swarm(
     try:
         with ProgressLine() as line:
             report = _reporter(line, seeds)
-            campaign = run_campaign(range(first, first + seeds), min(jobs, seeds), report)
+            campaign = run_campaign(range(first, first + seeds), min(processes, seeds), report)
     except KeyboardInterrupt:
         fail("interrupted", EXIT_INTERRUPTED)
     wall_s = time.perf_counter() - began
@@ -168,7 +166,7 @@ def _show(campaign: CampaignResult, wall_s: float, missing: tuple[str, ...]) -> 
     for result in campaign.failed:
         print_verdict("broken", f"seed {result.seed}: {result.details[:400]}", good=False)
         seed = result.seed
-        print_line(f"  meshsim swarm --from {seed} --seeds 1; meshsim shrink --seed {seed}")
+        print_line(f"  meshsim swarm --first-seed {seed} --seeds 1; meshsim shrink --seed {seed}")
         print_line(f"  meshsim history --seed {seed}")
     if not campaign.failed and not missing:
         print_verdict("every invariant held", good=True)

@@ -14,7 +14,7 @@ import typer
 
 from meshd.base.distribution import installed_version
 from meshd.base.intake.functions import output_to_stderr
-from meshd.cli.output import format_duration, table_lines
+from meshd.cli.output import Json, format_duration, table_lines
 from meshd.host.adapters.terminal import (
     live_progress,
     print_json,
@@ -23,7 +23,7 @@ from meshd.host.adapters.terminal import (
     working,
 )
 from protocols.errors import InputError, MeshError
-from sim.cli.options import DriverOption, JsonOption, ScenarioArgument
+from sim.cli.options import DriverOption, ScenarioArgument
 from sim.cli.output import EXIT_UNMET, interrupted, print_warnings, refuse
 from sim.cli.run import prepare_aloud
 from sim.experiment import DriverName, open_scenario
@@ -80,7 +80,7 @@ Changes = Annotated[
         "run every combination of values.",
     ),
 ]
-Jobs = Annotated[
+Processes = Annotated[
     int | None,
     typer.Option(
         min=1, max=1_024, help="Number of local worker processes. Default: one per available core."
@@ -96,7 +96,9 @@ DaskAddress = Annotated[
 ]
 Out = Annotated[
     Path | None,
-    typer.Option(help="Folder to write the results to. Default: runs/SCENARIO-DRIVER-sweep."),
+    typer.Option(
+        "--out", "-o", help="Folder to write the results to. Default: runs/SCENARIO-DRIVER-sweep."
+    ),
 ]
 
 
@@ -105,10 +107,10 @@ def sweep(
     seeds: Seeds = "0..7",
     changes: Changes = None,
     driver: DriverOption = "heap",
-    jobs: Jobs = None,
+    processes: Processes = None,
     dask: DaskAddress = "",
     out: Out = None,
-    json: JsonOption = False,
+    json: Json = False,
 ) -> None:
     """Run a scenario with many seeds and parameter values.
 
@@ -119,17 +121,17 @@ def sweep(
     Exit status: 0 if every run met its expectations; 1 if not; 2 if the sweep cannot run; 130 if
     interrupted.
 
-    Example: meshsim sweep quickstart --seeds 0..31 --set link.loss=0,0.01,0.05 --jobs 2
+    Example: meshsim sweep quickstart --seeds 0..31 --set link.loss=0,0.01,0.05 --processes 2
     """
     folder = out
     try:
-        if dask and jobs is not None:
-            raise InputError("bad-options", "give --jobs or --dask, not both")
+        if dask and processes is not None:
+            raise InputError("bad-options", "give --processes or --dask, not both")
         with interruptible():
             prepared = prepare_sweep(scenario, driver, seeds, changes or [], out)
             folder = prepared.folder
             plan = prepared.plan
-            workers = DaskWorkers(dask) if dask else LocalWorkers(jobs or default_jobs())
+            workers = DaskWorkers(dask) if dask else LocalWorkers(processes or default_jobs())
             with _progress() as report:
                 failed = run_sweep(prepared, workers, report)
             summary = _sum_up(folder, plan, failed)

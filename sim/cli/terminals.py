@@ -9,13 +9,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from meshd.base.intake.places import split_places
-from meshd.cli.output import Catalog, Constellation, LinkRules, print_fields, print_table
+from meshd.cli.output import Catalog, Constellation, Json, LinkRules, print_fields, print_table
 from meshd.host.adapters.access_files import credits_of, read_access
 from meshd.host.adapters.sky_files import load_stations
 from meshd.host.adapters.terminal import print_json, print_line, print_status, working
 from meshd.orbits.sky import GroundStation, format_time, parse_duration, parse_time
 from protocols.errors import InputError, MeshError
-from sim.cli.options import JsonOption
 from sim.cli.output import refuse
 from sim.cli.studies import (
     Access,
@@ -145,7 +144,7 @@ def terminals(
     link: LinkRules = None,
     out: Out = None,
     no_out: NoOut = False,
-    json: JsonOption = False,
+    json: Json = False,
 ) -> None:
     """Simulate handovers of fixed and moving user terminals.
 
@@ -271,7 +270,7 @@ def rain(
         ),
     ],
     rules: RainRules = None,
-    json: JsonOption = False,
+    json: Json = False,
 ) -> None:
     """Print a ground link's rain fade and remaining data rate.
 

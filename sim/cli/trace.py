@@ -30,13 +30,13 @@ Node = Annotated[
 Begin = Annotated[
     str,
     typer.Option(
-        "--from", help="Show entries from this time on, measured from the start of the run."
+        "--since", help="Show entries from this time on, measured from the start of the run."
     ),
 ]
 End = Annotated[
     str,
     typer.Option(
-        "--to",
+        "--until",
         help="Show only entries before this time, measured from the start of the run, such as "
         "10.2s. Default: show all up to the end.",
     ),
@@ -60,7 +60,7 @@ def trace(
     heap and full drivers can be traced. A run in the mode `packets` or `paths` has no trace, so it
     is first repeated in the mode `full`.
 
-    Example: meshsim trace runs/quickstart-heap-1 --node London --from 10s --to 10.2s
+    Example: meshsim trace runs/quickstart-heap-1 --node London --since 10s --until 10.2s
     """
     try:
         outcome = read_outcome(folder)

@@ -11,10 +11,17 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import typer
 
 from meshd.base.intake.functions import is_function_name
-from meshd.cli.output import Catalog, Constellation, LinkRules, PlanFile, Stations, print_table
+from meshd.cli.output import (
+    Catalog,
+    Constellation,
+    Json,
+    LinkRules,
+    PlanFile,
+    Stations,
+    print_table,
+)
 from meshd.host.adapters.terminal import print_line, print_status, working
 from protocols.errors import InputError
-from sim.cli.options import JsonOption
 from sim.cli.studies import NoOut, Out, RainRules, Start, StudyCommand, format_gbps, studying
 from sim.report.study_folder import Findings
 
@@ -101,7 +108,7 @@ def traffic(
     link: LinkRules = None,
     out: Out = None,
     no_out: NoOut = False,
-    json: JsonOption = False,
+    json: Json = False,
 ) -> None:
     """Compute throughput and link load for a traffic matrix.
 

@@ -8,9 +8,8 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.cli.output import Catalog, Constellation, LinkRules, PlanFile, print_definitions
+from meshd.cli.output import Catalog, Constellation, Json, LinkRules, PlanFile, print_definitions
 from meshd.host.adapters.terminal import working
-from sim.cli.options import JsonOption
 from sim.cli.studies import NoOut, Out, Start, StudyCommand, format_gbps, studying
 from sim.report.study_folder import Findings
 
@@ -63,7 +62,7 @@ def transfer(
     link: LinkRules = None,
     out: Out = None,
     no_out: NoOut = False,
-    json: JsonOption = False,
+    json: Json = False,
 ) -> None:
     """Plan a large transfer over parallel paths and future contacts.
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 from msgspec.structs import asdict
 
-from meshd.cli.output import Catalog, Constellation, LinkRules, print_fields, print_table
+from meshd.cli.output import Catalog, Constellation, Json, LinkRules, print_fields, print_table
 from meshd.host.adapters.access_files import credits_of, format_access, read_access
 from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.adapters.terminal import print_line, print_status, working
@@ -17,7 +17,6 @@ from meshd.orbits.sky import format_time, parse_time
 from meshd.orbits.sky.places import point_of
 from protocols.errors import InputError
 from protocols.types import HOUR, SECOND
-from sim.cli.options import JsonOption
 from sim.cli.studies import (
     Access,
     AccessSeed,
@@ -128,7 +127,7 @@ def validate(
     link: LinkRules = None,
     out: Out = None,
     no_out: NoOut = False,
-    json: JsonOption = False,
+    json: Json = False,
 ) -> None:
     """Compare measured round-trip times with predicted ones.
 

@@ -9,9 +9,9 @@ from typing import Annotated
 import typer
 
 from meshd.cli.dashboard import NoOpen, Port, show_page
+from meshd.cli.output import Json
 from meshd.host.adapters.terminal import print_status, working
 from protocols.errors import MeshError
-from sim.cli.options import JsonOption
 from sim.cli.output import refuse
 from sim.report.run_folder import read_run
 from sim.report.run_scene import RunScene
@@ -34,7 +34,7 @@ def view(
     ] = False,
     no_open: NoOpen = False,
     port: Port = None,
-    json: JsonOption = False,
+    json: Json = False,
 ) -> None:
     """Play back a finished run in the browser dashboard.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -12,9 +13,10 @@ import pytest
 from typer.main import get_command
 
 from meshd.base.distribution import installed_version
-from meshd.cli import SECTIONS, app
+from meshd.cli import app
 from meshd.client import Job, Mesh
 from tests.cli.conftest import Homes, meshd, up
+from tests.docs.reference_cli import visible_commands
 
 SCRIPTS = {
     "bash": """eval "$(meshd completion bash)"; COMP_WORDS=($LINE)
@@ -33,11 +35,25 @@ def offered(*words: str) -> list[str]:
     return run.out.split()
 
 
-def test_every_command_is_in_one_section_of_the_help() -> None:
-    listed = [name for names in SECTIONS.values() for name in names]
+def test_the_help_names_every_command_on_50_lines() -> None:
+    text = meshd("--help", COLUMNS="80").out
+    assert len(text.splitlines()) <= 50
+    assert max(map(len, text.splitlines())) <= 80
+    assert "\nRun a daemon:\n  up " in text
+    described, _, named = text.partition("More commands")
+    listed = re.findall(r"^  ([a-z]+)  ", described, re.MULTILINE)
+    listed += re.findall(r"[a-z]+", named.partition(":")[2].partition("Exit codes")[0])
     assert sorted(listed) == sorted(get_command(app).commands)
-    assert "\nRun a daemon:\n  up " in meshd("--help").out
     assert meshd().err == meshd("-h").out
+
+
+def test_the_help_command_describes_every_verb_and_explains_one() -> None:
+    listed = re.findall(r"^  (\S.*?)  ", meshd("help").out, re.MULTILINE)
+    assert sorted(f"meshd {name}" for name in listed) == sorted(
+        name for name in visible_commands() if name.startswith("meshd ")
+    )
+    assert meshd("help", "job", "run") == meshd("job", "run", "--help")
+    assert meshd("help", "jbo") == meshd("jbo")
 
 
 def test_the_version_is_a_flag_too() -> None:
@@ -67,7 +83,7 @@ def test_names_of_a_daemon_are_offered_as_plain_words(tmp_path: Path) -> None:
         Mesh(str(tmp_path)).submit(Job(kind="command", command=["true"]), id="first")
         assert offered("job", "show", *home, "f") == ["first"]
         assert offered("ping", *home, "") == ["new-york-id"]
-        assert meshd("send", "new-york-id", "hello", home=tmp_path).code == 0
+        assert meshd("letter", "send", "new-york-id", "hello", home=tmp_path).code == 0
         cid = meshd("blob", "put", __file__, home=tmp_path).out.strip()
         assert offered("blob", "get", *home, cid[:12]) == [cid]
     finally:

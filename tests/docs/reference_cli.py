@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from functools import cache
 from typing import Any
 
 import typer
@@ -27,12 +28,7 @@ standard error. [Errors](errors.md) lists the exit codes and error codes."""
 
 def render() -> str:
     """Return the command reference as Markdown."""
-    apps = {"meshd": meshd.cli.app, "meshsim": sim.cli.app}
-    commands = [
-        command
-        for name, app in apps.items()
-        for command in _commands(name, typer.main.get_command(app))
-    ]
+    commands = visible_commands().items()
     index = table(
         ("command", "what it does"),
         ((f"[`{name}`]({anchor(name)})", _summary(command)) for name, command in commands),
@@ -44,6 +40,16 @@ def render() -> str:
         index,
         *(_section(name, command) for name, command in commands),
     )
+
+
+@cache
+def visible_commands() -> dict[str, Any]:
+    """Return every command of both programs by its full name, such as "meshd job run"."""
+    return {
+        name: command
+        for program, app in (("meshd", meshd.cli.app), ("meshsim", sim.cli.app))
+        for name, command in _commands(program, typer.main.get_command(app))
+    }
 
 
 def _commands(name: str, command: Any) -> Iterator[tuple[str, Any]]:

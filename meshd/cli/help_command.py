@@ -1,0 +1,37 @@
+"""The `meshd help` command, which lists every command with a line of description."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+import typer
+
+from meshd.cli import build_app
+from meshd.cli.output import TABLE_COLUMNS
+from meshd.host.adapters.terminal import print_line
+
+Words = Annotated[
+    list[str] | None,
+    typer.Argument(metavar="[COMMAND]...", help="Command to explain. Default: list all commands."),
+]
+
+
+def help_(context: typer.Context, words: Words = None) -> None:
+    """List every command, or explain one.
+
+    Example: meshd help job run
+    """
+    app = build_app()
+    if words:
+        app([*words, "--help"], prog_name="meshd", standalone_mode=False)
+        return
+    program: Any = typer.main.get_command(app)
+    commands = {
+        f"{word} {verb}".strip(): command
+        for word, group in program.commands.items()
+        for verb, command in getattr(group, "commands", {"": group}).items()
+    }
+    formatter = context.make_formatter()
+    formatter.width = TABLE_COLUMNS
+    program.write_sections(formatter, commands)
+    print_line(*formatter.getvalue().splitlines())

@@ -1,0 +1,252 @@
+"""The `meshd service` commands, which run stateful programs on the satellites over a place.
+
+A service runs periodically on a satellite over a region. Each run is called a turn. When the
+satellite leaves the region, it passes the latest state to its successor.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated, Any
+from urllib.parse import quote
+
+import msgspec
+import typer
+
+from meshd.cli.completion import complete_service
+from meshd.cli.output import (
+    Home,
+    Json,
+    print_fields,
+    print_table,
+)
+from meshd.cli.region import PLACE_HELP, Heading, Radius, Speed
+from meshd.client.connection import Client
+from meshd.client.upload import upload
+from meshd.host.adapters.region_files import read_outline
+from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_status
+from protocols.errors import InputError
+
+Name = Annotated[
+    str,
+    typer.Argument(metavar="NAME", help="Name of the service.", autocompletion=complete_service),
+]
+Command = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="[-- COMMAND...]",
+        help="Program to run in each turn and its arguments, after a double dash.",
+    ),
+]
+Kind = Annotated[
+    str,
+    typer.Option(
+        "--kind",
+        help="Kind of program: command (a native program) or wasm (the WebAssembly module "
+        "given with --model).",
+    ),
+]
+Module = Annotated[
+    Path | None, typer.Option("--model", help="WebAssembly module to run with --kind wasm.")
+]
+Interval = Annotated[
+    str,
+    typer.Option(
+        "--interval", help="Interval between two runs (turns) of the program, such as 500ms or 1m."
+    ),
+]
+Estimate = Annotated[
+    float,
+    typer.Option("--estimate-s", help="Expected duration of one run of the program, in seconds."),
+]
+
+
+def run(
+    name: Name,
+    command: Command = None,
+    place: Annotated[str, typer.Option("--region", help=PLACE_HELP)] = "",
+    radius_km: Radius = 1_000.0,
+    speed_km_h: Speed = 0.0,
+    heading_deg: Heading = 0.0,
+    kind: Kind = "command",
+    model: Module = None,
+    every: Interval = "10s",
+    estimate_s: Estimate = 1.0,
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Run a stateful service on the satellites over a place.
+
+    The program runs periodically, and each run is called a turn. A turn reads the previous state
+    from stdin and writes the new state to stdout. When a satellite leaves the region, it passes the
+    state to its successor. --region is required.
+
+    Example: meshd service run count --region London -- sh -c 'read n; echo $((n + 1))'
+    """
+    from meshd.orbits.sky.timescale import parse_duration  # imports NumPy
+    from protocols.types import SECOND
+
+    if not place:
+        raise InputError("usage", "say where the service should run, such as --region London")
+    motion = {"radius_km": radius_km, "speed_km_h": speed_km_h, "heading_deg": heading_deg}
+    work = {"kind": kind, "command": command or [], "estimate_s": estimate_s}
+    if model is not None:
+        work["model"] = str(model.absolute())
+    client = Client(home)
+    every_s = parse_duration(every) / SECOND
+    client.get("/v1/id")  # Fail before reading any files if no daemon is running.
+    spec = _turn(name, work, place, motion, client)
+    answer = client.post("/v1/services", service=name, spec=spec, every_s=every_s)
+    if json:
+        print_json(answer)
+    else:
+        print_status(f"{name} runs over {place}; its state: meshd service show {name}")
+
+
+def _turn(
+    name: str, work: dict[str, Any], place: str, motion: dict[str, float], client: Client
+) -> dict[str, Any]:
+    """Return the job specification for one turn of a service, after uploading its program.
+
+    The options are validated in the same way as a job file.
+    """
+    from meshd.host.jobfiles import build, read
+    from meshd.host.jobfiles.parser import JobDocument
+    from meshd.orbits.sky.regions import find_region
+
+    label, outline = read_outline(place, motion["radius_km"])
+    region = find_region(label, motion["radius_km"], outline)
+    document = JobDocument({**work, "placement": {"region": {"place": place, **motion}}}, {})
+    job = build.build(read.check_job(document, Path(), name, name))
+    if region.area and region.area.sunlit:  # Only a region makes a service hand over in time.
+        job.spec["placement"] |= {"region": msgspec.to_builtins(region), "sunlit": False}
+    upload(client, job.blobs)
+    return job.spec
+
+
+def ls(home: Home = None, json: Json = False) -> None:
+    """List the services that this daemon manages.
+
+    Example: meshd service ls
+    """
+    rows = Client(home).get("/v1/services")
+    if json:
+        print_json(rows)
+        return
+    print_table(
+        ("SERVICE", "STATUS", "TURNS", "NOW ON", "NEXT", "HAND-OVERS", "LONGEST GAP", "STATE"),
+        [
+            (
+                row["service"],
+                _status(row),
+                row["turns"],
+                row["node_name"],
+                row["next_name"],
+                row["hand_overs"],
+                f"{row['gap_ms_max']:.0f} ms",
+                _brief(row["text"]),
+            )
+            for row in rows
+        ],
+        "no services; start one with: meshd service run NAME --region CITY -- COMMAND",
+    )
+
+
+def _status(row: dict[str, Any]) -> str:
+    if row["code"] == "revoked" and row["status"] == "stopped":
+        return "stopped (revoked)"
+    return f"{row['status']} (last turn: {row['code']})" if row["code"] else str(row["status"])
+
+
+def _brief(text: str | None) -> str | None:
+    line = (text or "").strip().partition("\n")[0]
+    return line[:40] or None
+
+
+def show(name: Name, home: Home = None, json: Json = False) -> None:
+    """Show a service's state and the satellites that ran it.
+
+    Example: meshd service show count
+    """
+    answer = Client(home).get(_path(name))
+    if json:
+        print_json(answer)
+        return
+    if answer["kind"].startswith("model:"):
+        from meshd.cli import model
+
+        return model.show(name, home)
+    print_fields(
+        [
+            ("service", f"{name} ({answer['kind']}), a turn every {answer['every_s']:g} s"),
+            ("status", ": ".join(filter(None, (answer["status"], answer["message"])))),
+            ("turns", answer["turns"]),
+            ("state", _brief(answer["text"]) or answer["state"]),
+            ("now on", answer["node_name"]),
+            ("next", answer["next_name"]),
+        ]
+    )
+    print_line("")
+    print_table(
+        ("SATELLITE", "FROM", "LAST STATE", "TURNS", "GAP BEFORE", "WHY"),
+        [
+            (
+                row["node_name"],
+                row["begin"],
+                row["finish"],
+                row["turns"],
+                f"{row['gap_ms']:.0f} ms",
+                _WHY.get(row["why"], f"the satellite before failed [{row['why']}]"),
+            )
+            for row in answer["tenures"]
+        ],
+        "no satellite has run it yet",
+    )
+
+
+_WHY = {
+    "begun": "the service started",
+    "left": "the satellite before left the region",
+    "restarted": "this daemon restarted",
+}
+"""Text for the WHY column of `meshd service show`, by the reason a satellite took over."""
+
+
+def _path(name: str) -> str:
+    return f"/v1/services/{quote(name, safe='') or '-'}"
+
+
+def ask(
+    name: Name,
+    text: Annotated[
+        str,
+        typer.Argument(
+            metavar="TEXT", help="Text to append to the program's arguments for this run."
+        ),
+    ],
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Run a service's program once with an extra argument.
+
+    The command prints the state that this run produces.
+
+    Example: meshd service ask count 5
+    """
+    answer = Client(home).post(f"{_path(name)}/ask", text=text)
+    if json:
+        print_json(answer)
+    else:
+        print_bytes((answer["text"] or answer["state"]).rstrip("\n").encode() + b"\n")
+
+
+def stop(name: Name, home: Home = None, json: Json = False) -> None:
+    """Stop a service. This daemon keeps its last state.
+
+    Example: meshd service stop count
+    """
+    answer = Client(home).post(f"{_path(name)}/stop")
+    if json:
+        print_json(answer)
+    else:
+        print_status(f"{name} has stopped after {answer['turns']} turns")
