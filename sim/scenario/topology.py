@@ -115,9 +115,8 @@ def _topology(scenario: Scenario, folder: Path) -> Topology:
         _check_size(scenario, len(scenario.members))
         return _with_routing(_topology_of_members(scenario), scenario.link, folder)
     span = scenario.start, scenario.end + PLAN_MARGIN_NS
-    loaded = _sky(scenario, folder).during(*span)
+    loaded, policy = sky_and_policy(scenario, folder)
     sky = loaded.sky
-    policy = _checked_policy(scenario.link, sky, folder)
     lattice = LatticeSpec.of(sky, policy)
     if lattice is not None and is_lazy(scenario, lattice.lattice):
         stations = tuple(station.name for station in sky.stations)
@@ -145,6 +144,12 @@ def _topology(scenario: Scenario, folder: Path) -> Topology:
     return Topology(
         names, own, plan, sky, policy, folder=folder, warnings=warnings, lattice=lattice
     )
+
+
+def sky_and_policy(scenario: Scenario, folder: Path) -> tuple[LoadedSky, LinkPolicy]:
+    """Load the constellation of a scenario without `members`, and its link policy."""
+    loaded = _sky(scenario, folder).during(scenario.start, scenario.end + PLAN_MARGIN_NS)
+    return loaded, _checked_policy(scenario.link, loaded.sky, folder)
 
 
 def roster_of(scenario: Scenario, nodes: int) -> RosterKind:

@@ -1,0 +1,172 @@
+"""Warnings about the keys of a scenario that have no effect in combination with its other keys.
+
+`RULES` lists each such combination. A key that is refused in a combination is not listed, and a key
+that has its default value gets no warning.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+
+from meshd.orbits.contacts import LinkPolicy
+from meshd.orbits.sky import Sky
+from sim.scenario.actions import Disturb, Serve, ServeModel, Submit
+from sim.scenario.errors import ScenarioError
+from sim.scenario.modes import mode_of
+from sim.scenario.schema import Mode, Scenario
+from sim.scenario.topology import sky_and_policy
+
+
+@dataclass(frozen=True, slots=True)
+class Usage:
+    """The circumstances in which a key is used."""
+
+    scenario: Scenario
+    driver: str
+    mode: Mode
+    sky: Sky | None
+    """The constellation, or None if the nodes are `members`."""
+    policy: LinkPolicy | None
+    table: Any
+    """The table or action that has the key."""
+
+    def may_do(self, *kinds: type) -> bool:
+        """Return whether the run may have an action of one of these types, as any script may."""
+        actions = (*self.scenario.jobs, *self.scenario.timeline)
+        return bool(self.scenario.script) or any(isinstance(each, kinds) for each in actions)
+
+    @property
+    def isl(self) -> str:
+        """The name of the link policy, or "" if the nodes are `members`."""
+        return self.policy.isl if self.policy else ""
+
+    @property
+    def has_stations(self) -> bool:
+        return bool(self.sky and self.sky.stations)
+
+
+class Rule(NamedTuple):
+    """A combination in which some keys have no effect."""
+
+    keys: str
+    """The keys, separated by spaces. The key of an action follows the action's name and a dot."""
+    applies: Callable[[Usage], object]
+    reason: str
+
+
+RULES = (
+    Rule(
+        "stations subset.satellites subset.every subset.count_max link.isl link.step link.terminals"
+        " link.min_elevation_deg link.cross_plane_latitude_max_deg link.grazing_altitude_km"
+        " link.isl_range_max_km link.isl_range_min_km link.slew_max_deg_s link.sun_exclusion_deg"
+        " link.acquisition_ns link.age_margin link.isl_rate_bps link.isl_full_rate_km"
+        " link.ground_range_max_km link.ground link.antennas link.ground_rate_bps link.rules",
+        lambda use: use.scenario.members,
+        "members have no orbits, and their links are the scenario's contacts and cables",
+    ),
+    Rule(
+        "node.ground_slots",
+        lambda use: use.scenario.members,
+        "all members count as satellites, whose slots node.slots sets",
+    ),
+    Rule("contact_light", lambda use: not use.scenario.contacts, "the scenario has no contacts"),
+    Rule(
+        "node.upsets_per_h",
+        lambda use: use.scenario.members and not use.scenario.contacts,
+        "members without contacts have no site, and so no radiation",
+    ),
+    Rule(
+        "node.ground_slots link.ground link.antennas link.ground_rate_bps",
+        lambda use: not use.has_stations,
+        "the scenario has no stations",
+    ),
+    Rule(
+        "link.min_elevation_deg link.ground_range_max_km",
+        lambda use: not use.has_stations and not use.may_do(ServeModel),
+        "the scenario has no stations",
+    ),
+    Rule(
+        "link.min_elevation_deg",
+        lambda use: use.scenario.link.ground_range_max_km,
+        "link.ground_range_max_km replaces it",
+    ),
+    Rule(
+        "link.antennas",
+        lambda use: use.policy and use.policy.ground == "all",
+        'with ground = "all", a station links to every satellite in view',
+    ),
+    Rule(
+        "link.terminals link.isl_range_min_km",
+        lambda use: use.isl in ("plus-grid", "listed"),
+        "the link policies plus-grid and listed have fixed pairs of satellites",
+    ),
+    Rule(
+        "link.rules",
+        lambda use: use.scenario.constellation and use.isl not in ("fitted", "nearest"),
+        "the versions differ only for catalogues and for the link policies fitted and nearest",
+    ),
+    Rule(
+        "link.age_margin",
+        lambda use: use.sky and use.sky.satellites.epochs() is None,
+        "the orbits of this constellation do not age",
+    ),
+    Rule("link.dishes", lambda use: not use.scenario.link.access, "link.access is not set"),
+    Rule("node.whole", lambda use: use.isl != "lattice", "the nodes are not in a lattice"),
+    Rule(
+        "invariants link.lost_frames node.commit node.crypto node.beats node.blobs node.roster"
+        " node.operators node.upsets_per_h",
+        lambda use: use.driver != "heap",
+        "only the heap driver models it",
+    ),
+    Rule(
+        "link.lost_frames",
+        lambda use: not use.scenario.link.loss and not use.may_do(Disturb),
+        "no frame is lost without link.loss or a `disturb`",
+    ),
+    Rule("invariants", lambda use: use.mode != "full", "only mode full checks invariants"),
+    Rule(
+        "node.slots node.ground_slots node.speed node.blobs node.upsets_per_h node.placement"
+        " slow.speed",
+        lambda use: use.mode != "full" or not use.may_do(Submit, Serve, ServeModel),
+        "the scenario runs no jobs, services or models",
+    ),
+    Rule("packets.durable", lambda use: use.table.ping, "a ping is never written to disk"),
+    Rule("infer.window infer.wait", lambda use: use.table.tokens, "it applies only to frames"),
+)
+"""The combinations in which keys have no effect. A key gets the reason of its first rule."""
+
+
+def unused_key_warnings(scenario: Scenario, folder: Path, driver: str) -> Iterator[str]:
+    """Yield a warning for each key that a scenario sets, but that has no effect under a driver."""
+    try:
+        mode = mode_of(scenario, folder, driver)
+        loaded, policy = (None, None) if scenario.members else sky_and_policy(scenario, folder)
+    except ScenarioError:  # The run reports it, with its line.
+        return
+    for where, key, table in _given_keys(scenario, "", ""):
+        use = Usage(scenario, driver, mode, loaded.sky if loaded else None, policy, table)
+        reasons = (rule.reason for rule in RULES if key in rule.keys.split() and rule.applies(use))
+        if reason := next(reasons, ""):
+            yield f"{where} has no effect: {reason}"
+
+
+def _given_keys(table: msgspec.Struct, path: str, kind: str) -> Iterator[tuple[str, str, Any]]:
+    """Yield the path, the name in `RULES` and the table of each key that is not at its default."""
+    if tag := table.__struct_config__.tag:
+        kind = f"{tag}."
+    for field in msgspec.structs.fields(table):
+        value = getattr(table, field.name)
+        where = path + field.encode_name
+        key = kind + field.encode_name
+        if value != field.default:
+            yield where, key, table
+        if isinstance(value, msgspec.Struct):
+            yield from _given_keys(value, f"{where}.", f"{key}.")
+        for index, item in enumerate(value if isinstance(value, tuple) else ()):
+            if isinstance(item, msgspec.Struct):
+                yield from _given_keys(item, f"{where}[{index}].", f"{key}.")

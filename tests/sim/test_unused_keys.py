@@ -1,0 +1,163 @@
+"""The warnings about keys of a scenario that have no effect."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, get_args
+
+import msgspec
+import pytest
+
+from sim.experiment import open_scenario
+from sim.scenario.actions import Action
+from sim.scenario.files import bundled_scenarios
+from sim.scenario.schema import Scenario
+from sim.scenario.unused_keys import RULES, unused_key_warnings
+from tests.sim.modes.drawn_traffic import run_in, scenario_with
+
+ALWAYS_USED = {
+    "": "name question method expectation duration constellation catalog members contacts cables"
+    " subset epoch link node packets letters jobs timeline liveness script sample_every expect mode"
+    " epoch_within parameters",
+    "link": "routing sources loss access",
+    "link.access": "*",
+    "node": "craft asleep",
+    "contacts": "between from to",
+    "cables": "between light",
+    "packets": "count rate_hz pairs size_bytes at lifetime ping drawn_pairs",
+    "letters": "count pairs rate_hz size_bytes stream at lifetime",
+    "liveness": "at within",
+    "send": "size_bytes lifetime durable",
+    "ping": "size_bytes lifetime",
+    "post": "size_bytes stream lifetime",
+    "submit": "shards name estimate_s deadline_s model_bytes input_bytes stages gather verify"
+    " checkpoint_s id guardians strict varying",
+    "cancel": "job",
+    "retry": "job",
+    "serve": "name turns every estimate_s program_bytes",
+    "stream": "size_bytes writes rate_hz",
+    "serve-model": "name on over replicas compute stages model_bytes",
+    "stop-model": "name",
+    "infer": "model count rate_hz size_bytes tokens",
+    "kill": "torn",
+    "partition": "one_way",
+    "outage": "warning",
+    "announce": "warning",
+    "cut": "between one_way",
+    "mend": "between",
+    "disturb": "loss burst duplicate reorder corrupt replay delay rate outbox_bytes",
+    "slow": "lag",
+    "skew": "by drift_ppm",
+    "falsify": "together",
+    "tell": "lie",
+}
+"""The keys of each table and action that have an effect wherever they are not refused."""
+
+OF_EVERY_ACTION = ("at", "nodes", "for", "from", "to")
+
+JOB = {"jobs": [{"from": "a", "to": "a", "shards": 2, "estimate_s": 0.5}]}
+CABLED = {"duration": "3s", "members": ["a", "b"], "cables": [{"between": ["a", "b"]}]}
+CONTACTS = {"duration": "3s", "members": ["a", "b"], "contacts": [{"between": ["a", "b"]}]}
+RING = {"duration": "2s", "constellation": "D:20000:55:3/1/0"}
+LONDON = {**RING, "stations": ["London"]}
+PINGS = {"count": 1, "at": "1s", "ping": True}
+CHAT = {"do": "infer", "from": "a", "tokens": 1}
+
+UNUSED: list[tuple[dict[str, Any], str, Any, str]] = [
+    (CABLED | JOB, "node.ground_slots", 4, "all members count as satellites"),
+    (CABLED, "stations", ["London"], "members have no orbits"),
+    (CONTACTS, "link.isl_rate_bps", 1e3, "members have no orbits"),
+    (CABLED, "subset.count_max", 1, "members have no orbits"),
+    (CABLED, "contact_light", "1s", "no contacts"),
+    (CABLED | JOB, "node.upsets_per_h", 1e9, "no radiation"),
+    (RING, "link.ground_rate_bps", 1e3, "no stations"),
+    (RING, "link.min_elevation_deg", 80.0, "no stations"),
+    (LONDON | {"link": {"ground_range_max_km": 3e4}}, "link.min_elevation_deg", 80.0, "replaces"),
+    (LONDON, "link.antennas", 2, "every satellite in view"),
+    (RING, "link.terminals", 1, "fixed pairs"),
+    (RING, "link.rules", 1, "versions differ only"),
+    (RING, "link.age_margin", True, "do not age"),
+    (CABLED, "link.dishes", "a", "link.access is not set"),
+    (RING, "node.whole", "all", "not in a lattice"),
+    (CABLED, "link.lost_frames", "dropped", "no frame is lost"),
+    (CABLED, "invariants", False, "only mode full"),
+    (CABLED, "node.speed", 2.0, "runs no jobs"),
+]
+"""A scenario, a key that it ignores, a value of that key, and a part of the reason."""
+
+
+def with_key(keys: dict[str, Any], key: str, value: Any) -> dict[str, Any]:
+    table, _, name = key.rpartition(".")
+    return keys | ({table: keys.get(table, {}) | {name: value}} if table else {name: value})
+
+
+def warnings_of(keys: dict[str, Any], driver: str = "heap") -> list[str]:
+    return list(unused_key_warnings(scenario_with(keys), Path(), driver))
+
+
+def keys_of(table: type[msgspec.Struct], name: str) -> Iterator[tuple[str, str]]:
+    """Yield the table's name and the key for all keys of a table, and of the tables in it."""
+    tag = table.__struct_config__.tag
+    for field in msgspec.structs.fields(table):
+        if not tag or field.encode_name not in OF_EVERY_ACTION:
+            yield str(tag or name), field.encode_name
+        for inner in (field.type, *get_args(field.type)):
+            if isinstance(inner, type) and issubclass(inner, msgspec.Struct):
+                yield from keys_of(inner, f"{name}.{field.encode_name}".lstrip("."))
+
+
+def test_every_key_has_a_rule_or_always_has_an_effect() -> None:
+    found = {pair for table in (Scenario, *get_args(Action)) for pair in keys_of(table, "")}
+    keys = {f"{table}.{key}" for table, key in found if ALWAYS_USED.get(table) != "*"}
+    used = [f"{table}.{key}" for table, own in ALWAYS_USED.items() for key in own.split()]
+    ruled = {key if "." in key else f".{key}" for rule in RULES for key in rule.keys.split()}
+    assert keys == {*ruled, *used} - {"link.access.*"}, "add the key to RULES or to ALWAYS_USED"
+    assert not ruled.intersection(used)
+
+
+@pytest.mark.parametrize(("keys", "key", "value", "reason"), UNUSED)
+def test_an_ignored_key_is_named_with_its_reason(
+    keys: dict[str, Any], key: str, value: Any, reason: str
+) -> None:
+    assert warnings_of(keys) == []
+    (warning,) = warnings_of(with_key(keys, key, value))
+    assert warning.startswith(f"{key} has no effect: ") and reason in warning
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("keys", "key", "value"), [row[:3] for row in UNUSED])
+def test_a_key_with_a_warning_does_not_change_the_run(
+    keys: dict[str, Any], key: str, value: Any
+) -> None:
+    plain, changed = (run_in("full", each) for each in (keys, with_key(keys, key, value)))
+    assert (changed.samples, changed.jobs) == (plain.samples, plain.jobs)
+    assert changed.counters == plain.counters or key == "invariants"
+
+
+@pytest.mark.parametrize(
+    ("keys", "driver", "named"),
+    [
+        (CABLED | {"node": {"commit": "5ms"}}, "heap", []),
+        (CABLED | {"node": {"commit": "5ms"}}, "full", ["node.commit"]),
+        (CABLED | {"node": {"operators": 2}}, "real", ["node.operators"]),
+        (CABLED | {"packets": [PINGS, PINGS | {"durable": True}]}, "heap", ["packets[1].durable"]),
+        (CABLED | {"timeline": [CHAT | {"window": 2}]}, "heap", ["timeline[0].window"]),
+        (CABLED | JOB | {"node": {"speed": 2.0}}, "heap", []),
+        (LONDON | {"link": {"ground": "highest", "antennas": 2}}, "heap", []),
+        (RING | {"link": {"isl": "nearest", "terminals": 2}}, "heap", []),
+        (RING | {"link": {"isl": "lattice"}, "node": {"whole": "reached"}}, "heap", []),
+    ],
+)
+def test_a_warning_depends_on_the_driver_and_on_the_other_keys(
+    keys: dict[str, Any], driver: str, named: list[str]
+) -> None:
+    assert [warning.split()[0] for warning in warnings_of(keys, driver)] == named
+
+
+@pytest.mark.long
+def test_bundled_experiments_have_no_unused_key() -> None:
+    runs = [(name, "heap") for name in bundled_scenarios()]
+    for name, driver in [*runs, ("three-drivers", "full"), ("three-drivers", "real")]:
+        document = open_scenario(name)
+        assert list(unused_key_warnings(document.scenario, document.folder, driver)) == [], name
