@@ -58,7 +58,7 @@ class Pair:
             clock=SimpleNamespace(now=real_now, real=real_now),
             driver=SimpleNamespace(post=post, report=lambda note: self.notes.append(note.code)),
             node=SimpleNamespace(
-                router=SimpleNamespace(members={}, pace=1),
+                router=SimpleNamespace(directory=SimpleNamespace(members={}), pace=1),
                 membership=SimpleNamespace(verdict=lambda node: None),
             ),
         )
