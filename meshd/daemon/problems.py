@@ -72,7 +72,9 @@ def _full_ports(context: DaemonContext) -> Iterator[Problem]:
     unread = mailbox.ports()
     for port in list(mailbox.refusing)[:SHOWN_MAX]:
         message = f"port {port!r} is full and refuses letters: {unread.get(port, 0):,} are unread"
-        yield Problem("mailbox-full", message, f"read them: meshd recv --port {shlex.quote(port)}")
+        yield Problem(
+            "mailbox-full", message, f"read them: meshd letter recv --port {shlex.quote(port)}"
+        )
 
 
 def problems_of(context: DaemonContext, events: EventLog) -> Iterator[Problem]:

@@ -47,7 +47,10 @@ TAKEOVER_S = 12.0
 LOCATE_EVERY = 5
 """Number of heartbeat intervals between two `Locate` requests to a model's controller."""
 
-_INPUTS = {"chat": "messages (use meshd infer --prompt)", "embedding": "texts at /v1/embeddings"}
+_INPUTS = {
+    "chat": "messages (use meshd model infer --prompt)",
+    "embedding": "texts at /v1/embeddings",
+}
 """The input that each kind of model takes instead of arrays, for "wrong-kind" errors."""
 
 SessionReply: TypeAlias = Inferred | Rejected | SampledToken | CacheMiss

@@ -1,6 +1,6 @@
 """The allowlist of hosts and ports that other nodes may reach through a tunnel to this node.
 
-The module also parses the arguments of `meshd expose` and `meshd forward`.
+The module also parses the arguments of `meshd tunnel expose` and `meshd tunnel forward`.
 """
 
 from __future__ import annotations
@@ -149,7 +149,7 @@ def _subtract(rule: Exposure, removal: Exposure) -> list[Exposure]:
     if removal.nodes and not rule.nodes:
         message = (
             f"{rule} is exposed to every node, so single nodes cannot be removed; "
-            f"name those that keep access with: meshd expose {rule} --to NODE,NODE"
+            f"name those that keep access with: meshd tunnel expose {rule} --to NODE,NODE"
         )
         raise InputError("exposed-to-all", message)
     first = max(rule.first_port, removal.first_port)
@@ -161,7 +161,7 @@ def _subtract(rule: Exposure, removal: Exposure) -> list[Exposure]:
 
 
 def parse_exposure(text: str) -> Exposure:
-    """Parse an argument of `meshd expose`, which has the form `[HOST:]PORT[-PORT][/udp]`.
+    """Parse an argument of `meshd tunnel expose`, which has the form `[HOST:]PORT[-PORT][/udp]`.
 
     Raises:
         InputError: "bad-port" if the text does not have this form.
@@ -216,7 +216,7 @@ def parse_listener(text: str) -> tuple[str, int, Transport] | None:
 
 
 def parse_forward(text: str) -> Forward:
-    """Parse an argument of `meshd forward`: `[BIND:]PORT:NODE[:HOST]:PORT[/udp]`, as in `ssh -L`.
+    """Parse an argument of `tunnel forward`: `[BIND:]PORT:NODE[:HOST]:PORT[/udp]`, as in `ssh -L`.
 
     Raises:
         InputError: "bad-port" if the text does not have this form.

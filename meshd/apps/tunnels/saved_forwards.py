@@ -44,7 +44,7 @@ class _Running:
 
 
 class SavedForwards:
-    """The forwards of `meshd forward --detach`, which last until they are removed.
+    """The forwards of `meshd tunnel forward --detach`, which last until they are removed.
 
     Each is saved with its actual port and its node's id. It therefore keeps its address, and can
     listen before the daemon has heard from that node again.
@@ -68,7 +68,7 @@ class SavedForwards:
             pass
         except (OSError, InputError, *MALFORMED) as error:
             message = f"{self._path} cannot be read, so no port is forwarded: {error}"
-            advice = "add the forwards again: meshd forward --detach"
+            advice = "add the forwards again: meshd tunnel forward --detach"
             self._context.restore_failures.add(self._path, "unreadable-file", message, advice)
         for forward, running in self._running.items():
             self._nursery.start_soon(self._run, forward, running, self._reopen(forward, running))

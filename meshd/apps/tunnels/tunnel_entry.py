@@ -44,7 +44,7 @@ Report = Callable[[TunnelReport], None]
 
 
 class TunnelEntry:
-    """The listening sockets of one `meshd forward` or `meshd proxy` command.
+    """The listening sockets of one `meshd tunnel forward` or `meshd tunnel proxy` command.
 
     Each accepted connection is tunnelled through a mesh stream, and is reported to the `report`
     callback when it closes or fails.
@@ -310,7 +310,9 @@ async def _socks_request(local: trio.SocketStream) -> tuple[str, int]:
     port = int.from_bytes(await _read_exactly(local, 2))
     if command != 1:
         await _socks_reply(local, _NO_SUCH_COMMAND)
-        raise MeshError("bad-request", "the proxy is TCP only; for UDP use meshd forward PORTS/udp")
+        raise MeshError(
+            "bad-request", "the proxy is TCP only; for UDP use meshd tunnel forward PORTS/udp"
+        )
     return host, port
 
 

@@ -30,7 +30,8 @@ CONNECT_S = 10.0
 class TunnelExit:
     """Accepts tunnels from other nodes, and connects them to the targets that this node exposes.
 
-    Every target is denied unless `meshd expose` has allowed it. The allowlist survives a restart.
+    Every target is denied unless `meshd tunnel expose` has allowed it. The allowlist survives a
+    restart.
     """
 
     def __init__(self, context: DaemonContext, path: Path) -> None:
@@ -44,7 +45,7 @@ class TunnelExit:
             self._path,
             list[Exposure],
             loss="nothing is exposed",
-            advice="expose the ports again: meshd expose PORT",
+            advice="expose the ports again: meshd tunnel expose PORT",
         )
 
     def save(self, after: list[Exposure]) -> None:
@@ -113,7 +114,9 @@ class TunnelExit:
         host = "" if target.host == LOCALHOST else f"{target.host}:"
         wanted = f"{host}{target.port}{'/udp' * (target.service == 'udp')}"
         self._context.driver.report(Note("not-exposed", {"node": stream.node, "target": wanted}))
-        message = f"{self._name} does not expose {wanted} to this node; on it, run: meshd expose "
+        message = (
+            f"{self._name} does not expose {wanted} to this node; on it, run: meshd tunnel expose "
+        )
         return MeshError("not-exposed", message + wanted)
 
     @property

@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from protocols.stream import Target
 
 EXPOSURES_FILE = "exposed.json"
-"""Name of the file in the daemon's home that stores the allowlist of `meshd expose`."""
+"""Name of the file in the daemon's home that stores the exposed ports."""
 
 FORWARDS_FILE = "forwards.json"
-"""Name of the file in the daemon's home that stores the forwards of `meshd forward --detach`."""
+"""Name of the file in the daemon's home that stores the saved forwards."""
 
 
 class Applications:

@@ -50,7 +50,7 @@ It gives a reader that has just disconnected time to release its letter.
 
 _REFUSALS = {
     "letters-full": (
-        "too many letters to this node or port are undelivered (`meshd letters` lists them); "
+        "too many letters to this node or port are undelivered (`meshd letter ls` lists them); "
         "try again later"
     ),
     "letter-too-large": f"a letter has at most {LETTER_BYTES_MAX} bytes; send more as a blob",

@@ -155,7 +155,7 @@ def test_published_shapes_fit_their_blobs_by_default(fields: dict, tmp_path: Pat
     plan = plan_stages(config, 8, None)
     assert STAGE_BYTES < max(stage.size_bytes for stage in plan) <= BLOB_BYTES_MAX
     assert [n for stage in plan for n in stage.layers] == list(range(config.num_hidden_layers))
-    with pytest.raises(MeshError, match="raise --stages to"):
+    with pytest.raises(MeshError, match="raise --split to"):
         plan_stages(config, 8, 2)
 
 

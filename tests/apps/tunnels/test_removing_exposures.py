@@ -1,4 +1,4 @@
-"""`meshd expose --remove` takes away exactly what it names."""
+"""`meshd tunnel expose --remove` takes away exactly what it names."""
 
 from __future__ import annotations
 

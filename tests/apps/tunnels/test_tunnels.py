@@ -84,7 +84,7 @@ async def test_a_forward_leads_only_where_it_may_and_ends_with_its_request(tmp_p
                 async with await trio.open_tcp_stream("127.0.0.1", local) as stream:
                     with pytest.raises(trio.BrokenResourceError):
                         await stream.receive_some()
-                assert f"meshd expose {port}" in (await anext(rows)).message
+                assert f"meshd tunnel expose {port}" in (await anext(rows)).message
             far.api.tunnels.expose(ExposeRequest([str(port)], ["near"]))
             assert await echoed(await trio.open_tcp_stream("127.0.0.1", local), b"hi") == b"hi"
             closed = await anext(rows)

@@ -60,7 +60,7 @@ def plan_stages(config: DecoderConfig, bits: int, stages: int | None) -> list[St
     if largest[stages] > BLOB_BYTES_MAX:
         fitting = [count for count in plans if largest[count] <= BLOB_BYTES_MAX]
         hint = "lower --bits, or serve a smaller model" if bits > 4 else "serve a smaller model"
-        hint = f"raise --stages to {fitting[0]} or more" if fitting else hint
+        hint = f"raise --split to {fitting[0]} or more" if fitting else hint
         message = f"the largest of {stages} stages has {largest[stages]:,} bytes at {bits} bits"
         raise InputError("file-too-large", f"{message}; the limit is {BLOB_BYTES_MAX:,}: {hint}")
     return plans[stages]

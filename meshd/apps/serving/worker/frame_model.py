@@ -67,7 +67,7 @@ class FrameModel:
         except MeshError as error:
             return Reply(code=error.code, message=error.message)
         except MemoryError:  # fail only this frame, or its retries would take down every replica
-            return Reply(code="memory-limit", message="this frame needs more than --memory-mb")
+            return Reply(code="memory-limit", message="this frame needs more than --memory allows")
 
     def _as_batch(self, frames: list[bytes]) -> list[Reply] | None:
         """Run frames as one batch and return a reply for each, or None if that is not possible."""
