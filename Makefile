@@ -85,7 +85,7 @@ sim: setup ## Run one simulated experiment: make sim SEED=7
 	$(BIN)/meshsim run quickstart --seed $(SEED)
 
 swarm: setup ## Simulate random meshes under random faults: make swarm SEEDS=500
-	$(BIN)/meshsim swarm --seeds $(SEEDS) --jobs 2
+	$(BIN)/meshsim swarm --seeds $(SEEDS) --processes 2
 
 mutants: setup ## Check that the swarm catches every planted bug within 200 seeds
 	$(BIN)/python -m tests.mutants --seeds 200
@@ -96,7 +96,7 @@ soak: setup ## Run real daemons under churn and kills (ARGS='--minutes 5 --kills
 long: test-long test-extended ## Also run all bundled experiments, 5,000 seeds and the search for mutants
 	$(BIN)/python -m tests.experiments
 	MESHD_PARITY_SEEDS=50 $(BIN)/python -m pytest -n 2 tests/parity
-	$(BIN)/meshsim swarm --seeds 5000 --jobs 2
+	$(BIN)/meshsim swarm --seeds 5000 --processes 2
 	$(BIN)/python -m tests.mutants --seeds 200
 	$(BIN)/python -m tests.odd_peers 1 2
 

@@ -162,7 +162,7 @@ class OpenStream(_Action, frozen=True, kw_only=True, tag="stream"):
 
 
 class ServeModel(_Action, frozen=True, kw_only=True, tag="serve-model"):
-    """An action that serves a model from the node `from`, as `meshd serve` does.
+    """An action that serves a model from the node `from`, as `meshd model serve` does.
 
     With neither `on` nor `over`, replicas are placed near the model's clients.
     """

@@ -147,7 +147,7 @@ def find_scenario(name: str) -> Path:
     bundled = bundled_scenarios()
     if name not in bundled:
         hint = did_you_mean(name, bundled)
-        raise ScenarioError(f"no scenario is called {name!r}{hint}; `meshsim list` shows all")
+        raise ScenarioError(f"no scenario is called {name!r}{hint}; `meshsim ls` shows all")
     return bundled[name]
 
 

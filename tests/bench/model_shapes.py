@@ -1,4 +1,4 @@
-"""Measures the memory that `meshd serve` and the replicas need for the shapes of large models.
+"""Measures the memory that `meshd model serve` and the replicas need for large models.
 
 The weights are sparse files of zeros. The run takes 18 GB of disk and 11 GB of memory, and needs
 Linux, whose `/proc` tells a process's own memory from the pages of the files that it maps.

@@ -298,7 +298,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "invitation-expired": (
             "The join token was not used in time.",
-            "Run `meshd operator invite` again, with more `--minutes` if necessary.",
+            "Run `meshd operator invite` again, with a longer `--lifetime` if necessary.",
         ),
         "invitation-exists": (
             "Another client already waits for the same invitation.",
@@ -437,7 +437,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "bad-plan": (
             "The file is not a contact plan, or is corrupt.",
-            "Regenerate it with `meshd topology --save`.",
+            "Regenerate it with `meshd topology --out`.",
         ),
         "other-sky": (
             "The contact plan was computed from different orbital elements or stations.",

@@ -22,7 +22,7 @@ SIMULATION_CODES: dict[str, dict[str, tuple[str, str]]] = {
     "Experiments (meshsim)": {
         "worker-died": (
             "The process of a run died, and died again when retried.",
-            "Give it more memory, or reduce `--jobs`.",
+            "Give it more memory, or reduce `--processes`.",
         ),
         "bad-scenario": (
             "The scenario is invalid.",

@@ -244,7 +244,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "unknown-letter": (
             "The letter does not exist here, or has already been acknowledged.",
-            "List undelivered letters with `meshd letters`.",
+            "List undelivered letters with `meshd letter ls`.",
         ),
         "port-full": (
             "The receiver has too many unread letters at that port.",
@@ -286,7 +286,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "service-exists": (
             "A service or model of this name is already running.",
-            "Stop it with `meshd region stop` or `meshd model stop`.",
+            "Stop it with `meshd service stop` or `meshd model stop`.",
         ),
         "name-conflict": (
             "A model was cancelled, because another was served later under the same name.",
@@ -298,7 +298,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "unknown-service": (
             "This daemon has no such service.",
-            "List the services with `meshd region ls`.",
+            "List the services with `meshd service ls`.",
         ),
     },
     "Served models": {
@@ -341,7 +341,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "not-exposed": (
             "The other node has not exposed that target to this node.",
-            "Run `meshd expose` on the other node.",
+            "Run `meshd tunnel expose` on the other node.",
         ),
         "target-unreachable": (
             "The other node cannot connect to the target.",
@@ -367,9 +367,12 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "unknown-forward": (
             "No saved forward matches.",
-            "See `meshd forward --list`. Stop a forward that runs in a terminal with Ctrl-C.",
+            "See `meshd tunnel forward --list`. Stop a forward in a terminal with Ctrl-C.",
         ),
-        "forwards-full": ("Too many forwards are saved.", "Remove some, or use `meshd proxy`."),
+        "forwards-full": (
+            "Too many forwards are saved.",
+            "Remove some, or use `meshd tunnel proxy`.",
+        ),
         "exposures-full": (
             "Too many targets are exposed.",
             "Combine them into port ranges or networks.",

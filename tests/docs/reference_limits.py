@@ -470,7 +470,7 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit(
             "whole nodes at once in a simulated lattice", "sim:WHOLE_NODES_MAX", "", "bad-scenario"
         ),
-        Limit("alternative routes (`--k`)", "meshd.routing:ALTERNATIVES_MAX", "", "bad-count"),
+        Limit("alternative routes (`--paths`)", "meshd.routing:ALTERNATIVES_MAX", "", "bad-count"),
         Limit(
             "how far in the future new orbital elements may take effect",
             "meshd.orbits.sky:AHEAD_MAX_NS",
