@@ -18,6 +18,7 @@ from typer.main import get_command
 
 import meshd.cli
 import sim.cli
+from meshd.cli.old_spellings import OLD_COMMANDS, OLD_OPTIONS
 from meshd.host.adapters.trust_files import read_trust
 from meshd.host.config import Config
 from meshd.host.jobfiles.schema import Job
@@ -182,3 +183,10 @@ def test_the_guide_is_short() -> None:
     pages = (ROOT / "docs/guide").glob("*.md")
     words = sum(len(page.read_text(encoding="utf-8").split()) for page in pages)
     assert 0 < words <= GUIDE_WORDS_MAX
+
+
+def test_the_upgrade_guide_lists_every_earlier_spelling() -> None:
+    page = (ROOT / "docs/guide/upgrade.md").read_text(encoding="utf-8")
+    options = {old for renamed in OLD_OPTIONS.values() for old in renamed}
+    named = set(re.findall(r"`(-[\w-]+)[` ]", page)) | set(re.findall(r"`([^`]+)`", page))
+    assert sorted({*OLD_COMMANDS, *options} - named) == []
