@@ -14,18 +14,20 @@ from itertools import islice
 import msgspec
 from msgspec.structs import replace
 
+import protocols
 from meshd.core import BlobUnwanted, BlobWanted, Effect, JobSubmitted
 from meshd.core.refusals import refusal
-from meshd.scheduler.jobs.child_messenger import ChildMessenger
 from meshd.scheduler.jobs.coordinator import JobCoordinator
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.replicated_rows import abridged
 from meshd.scheduler.jobs.sink import FETCH_NS, Sink
-from meshd.scheduler.jobs.split import can_split
+from meshd.scheduler.jobs.split import CHILD_MESSAGE_NS, can_split
 from meshd.scheduler.jobs.states import JobRow, Phase, job_specs, read_job_row
+from meshd.scheduler.placement.messenger import Messenger
 from protocols.appended import shortened
 from protocols.children import (
     CHILD_MARK,
+    CHILD_PORT,
     LOG_CHUNKS_MAX,
     ChildReport,
     EndChild,
@@ -100,7 +102,7 @@ class ChildHost:
         self._sink = sink
         self._refusal_of = refusal_of
         self._pace = pace
-        self._messenger = ChildMessenger(me, "v", pace)
+        self._messenger = Messenger(me, "v", CHILD_PORT, protocols.CHILD, CHILD_MESSAGE_NS * pace)
         self.children: dict[JobId, HostedChild] = {}
 
     def next_deadline(self) -> Instant | None:
@@ -219,7 +221,8 @@ class ChildHost:
         is_all = is_all and (not log or log[-1].number + 1 == job.log.count)
         report = ChildReport(poll.child, _end_code(job) * is_all, poll.first, outcomes, log)
         outputs = dict.fromkeys(each.output for each in outcomes if poll.sink != self._me)
-        pushes = [self._messenger.push(poll.sink, cid, now) for cid in outputs if cid is not None]
+        push = self._messenger.push_stored
+        pushes: list[Effect] = [push(poll.sink, cid, now) for cid in outputs if cid is not None]
         if not pushes:
             return [self._messenger.send(child.parent, report, now)]
         child.report = now + PUSH_LEAD_NS * self._pace, report

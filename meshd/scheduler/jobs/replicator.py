@@ -17,7 +17,7 @@ from typing import TypeAlias
 import msgspec
 
 import protocols
-from meshd.core import BlobPushed, Effect, PayloadArrived, PayloadOffered, Persist, ReportJob
+from meshd.core import BlobPushed, Effect, PayloadArrived, Persist, ReportJob
 from meshd.core.refusals import refusal
 from meshd.core.revision import REVISION
 from meshd.routing.router import Router
@@ -41,7 +41,7 @@ from meshd.scheduler.jobs.replicated_rows import (
 )
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from meshd.scheduler.placement.constraints import missing_features
-from meshd.scheduler.placement.messenger import PUSHED_MAX
+from meshd.scheduler.placement.messenger import PUSHED_MAX, Messenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.replicas import choose_replicas
 from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS
@@ -51,7 +51,6 @@ from meshd.scheduler.replication.state import END_KEY, RaftOutput, fits_messages
 from protocols.bounds import GUARDIANS_MAX, PARTS_MAX, SHARDS_MAX, SPLIT_PARTS_MAX
 from protocols.errors import ProtocolError
 from protocols.features import V4, features_of
-from protocols.forward import PacketIds
 from protocols.guard import (
     AppendReply,
     AppendRows,
@@ -67,7 +66,6 @@ from protocols.guard import (
     VoteReply,
 )
 from protocols.jobspec import JobSpec
-from protocols.priority import Priority
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
 
 GUARD_PORT = "guard"
@@ -176,7 +174,7 @@ class JobReplicator:
         self._revision = revision
         self._router = router
         self._loads = loads
-        self._ids = PacketIds(me, "g")
+        self._messenger = Messenger(me, "g", GUARD_PORT, protocols.GUARD, MESSAGE_LIFETIME_NS)
         self.replicas: dict[JobId, ReplicatedJob] = {}
         self.live: dict[JobId, ReplicatedJob] = {}
         """The replicas that still need timers. Lapsed and fully ended jobs are removed from it."""
@@ -563,14 +561,7 @@ class JobReplicator:
                 return message
 
     def _send(self, node: NodeId, message: GuardMessage, now: Instant) -> Effect:
-        return PayloadOffered(
-            packet=self._ids.next(now),
-            destination=node,
-            port=GUARD_PORT,
-            payload=protocols.GUARD.encode(message),
-            lifetime_ns=MESSAGE_LIFETIME_NS,
-            priority=Priority.CONTROL,
-        )
+        return self._messenger.send(node, message, now)
 
     def _report_ready(self, name: JobId, replica: ReplicatedJob, now: Instant) -> None:
         """Emit `ReplicationReady` once the guardians have the job, or the wait has timed out.

@@ -6,13 +6,16 @@ from dataclasses import dataclass, field
 
 from meshd.scheduler.jobs.states import ShardRow
 from protocols.jobspec import JobSpec
-from protocols.types import Instant, JobId, NodeId
+from protocols.types import SECOND, Instant, JobId, NodeId
 
 CHILD_SHARDS_MAX = 1_000
 """Maximum number of shards in a child job. In a lattice, a job with more shards is split."""
 
 SPLIT_BYTES_MAX = 16 << 20
 """Maximum size of the specification of a job that must be split, so that Raft can replicate it."""
+
+CHILD_MESSAGE_NS = 10 * SECOND
+"""Time after which an undelivered message to or from a child's host is dropped."""
 
 
 @dataclass(slots=True)

@@ -15,22 +15,30 @@ from random import Random
 import msgspec
 from msgspec.structs import replace
 
+import protocols
 from meshd.core import Effect, ReportJob
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.child_messenger import ChildMessenger
 from meshd.scheduler.jobs.identity import untagged
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.leases import Leases
 from meshd.scheduler.jobs.replicated_rows import result_rows
 from meshd.scheduler.jobs.replicator import JobReplicator
-from meshd.scheduler.jobs.split import CHILD_SHARDS_MAX, ChildJob, SplitState, can_split
+from meshd.scheduler.jobs.split import (
+    CHILD_MESSAGE_NS,
+    CHILD_SHARDS_MAX,
+    ChildJob,
+    SplitState,
+    can_split,
+)
 from meshd.scheduler.jobs.states import IDLE, Phase
 from meshd.scheduler.jobs.store import JobStore
 from meshd.scheduler.placement.lattice_regions import lattice_of, regions_of, sites_inside
+from meshd.scheduler.placement.messenger import Messenger
 from meshd.scheduler.zones.directory import SiteFilter, ZoneDirectory
 from protocols.children import (
     CHILD_BYTES_MAX,
     CHILD_MARK,
+    CHILD_PORT,
     OUTCOMES_MAX,
     ChildReport,
     EndChild,
@@ -85,13 +93,13 @@ class Splitter:
     ) -> None:
         self._me = me
         self._router = router
-        self._pace = router.pace
+        self._pace = pace = router.pace
         self._store = store
         self._leases = leases
         self._replicator = replicator
         self._zones = zones
         self._rng = rng
-        self._messenger = ChildMessenger(me, "u", router.pace)
+        self._messenger = Messenger(me, "u", CHILD_PORT, protocols.CHILD, CHILD_MESSAGE_NS * pace)
 
     def takes(self, job: ActiveJob) -> bool:
         """Return whether a job runs in children, and make it do so from now on if it should."""

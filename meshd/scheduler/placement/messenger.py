@@ -1,17 +1,22 @@
-"""Wraps job protocol messages in packets, each with a unique packet id."""
+"""Wraps the scheduler's messages in packets, each with a unique packet id."""
 
 from __future__ import annotations
 
 from collections import OrderedDict
+from typing import Generic, TypeVar
 
 import protocols
-from meshd.core import Effect, PayloadOffered
+from meshd.core import Effect, PayloadOffered, ReadBlob
 from meshd.network.blobs.disk_effects import BLOB_PORT
 from protocols.blob import Chunk
+from protocols.bounds import PUSHED_BYTES_MAX
+from protocols.codecs import Codec
 from protocols.forward import PacketIds
 from protocols.job import JobMessage
 from protocols.priority import Priority
-from protocols.types import SECOND, Cid, Instant, NodeId
+from protocols.types import SECOND, Cid, Duration, Instant, NodeId
+
+T = TypeVar("T")
 
 JOB_PORT = "job"
 """The mesh port to which job protocol messages are addressed."""
@@ -29,35 +34,68 @@ ANSWERS_MAX = 4_096
 """Maximum number of replies remembered to suppress duplicates. The oldest is evicted first."""
 
 
-class JobMessenger:
-    """Builds the effects that send job messages for one component of a node.
+class Messenger(Generic[T]):
+    """Builds the effects that send the messages of one protocol for one component of a node.
 
     Args:
         me: This node's id.
         use: A short tag that keeps this component's packet ids distinct from those of others.
-        pace: Factor by which timeouts are stretched when mission time runs faster than real time.
+        lifetime_ns: Time after which an undelivered message is dropped.
     """
 
-    def __init__(self, me: NodeId, use: str, pace: int = 1) -> None:
-        self._lifetime_ns = MESSAGE_LIFETIME_NS * pace
-        self._answer_gap_ns = ANSWER_GAP_NS * pace
+    def __init__(
+        self, me: NodeId, use: str, port: str, codec: Codec[T], lifetime_ns: Duration
+    ) -> None:
         self._ids = PacketIds(me, use)
-        self._answered: OrderedDict[tuple[NodeId, JobMessage], Instant] = OrderedDict()
+        self._port = port
+        self._codec = codec
+        self._lifetime_ns = lifetime_ns
 
     def send(
-        self, node: NodeId, message: JobMessage, now: Instant, haul_bytes: int | None = None
+        self, node: NodeId, message: T, now: Instant, haul_bytes: int | None = None
     ) -> PayloadOffered:
-        """Return the effect that sends `message` to `node`.
+        """Return the effect that sends `message` to a node or to a site address.
 
         `haul_bytes` announces how many bytes the recipient will fetch from this node as a result,
         so that links can account for the transfer. A value of 0 only asks for the link load.
         """
-        return self._payload(node, JOB_PORT, protocols.JOB.encode(message), now, haul_bytes)
+        return self._payload(node, self._port, self._codec.encode(message), now, haul_bytes)
 
     def push(self, node: NodeId, cid: Cid, data: bytes, now: Instant) -> PayloadOffered:
         """Return the effect that pushes a small blob to a node that is about to need it."""
         chunk = protocols.BLOB.encode(Chunk(cid, 0, len(data), data))
         return self._payload(node, BLOB_PORT, chunk, now)
+
+    def push_stored(self, node: NodeId, cid: Cid, now: Instant) -> ReadBlob:
+        """Return the effect that pushes a stored blob to a node, provided that it is small."""
+        packet = self._ids.next(now)
+        return ReadBlob(packet, cid, 0, PUSHED_BYTES_MAX, node, self._lifetime_ns, whole=True)
+
+    def _payload(
+        self, node: NodeId, port: str, data: bytes, now: Instant, haul_bytes: int | None = None
+    ) -> PayloadOffered:
+        return PayloadOffered(
+            packet=self._ids.next(now),
+            destination=node,
+            port=port,
+            payload=data,
+            lifetime_ns=self._lifetime_ns,
+            priority=Priority.CONTROL,
+            haul_bytes=haul_bytes,
+        )
+
+
+class JobMessenger(Messenger[JobMessage]):
+    """The messenger of the job protocol, which also suppresses duplicate replies.
+
+    Args:
+        pace: Factor by which timeouts are stretched when mission time runs faster than real time.
+    """
+
+    def __init__(self, me: NodeId, use: str, pace: int = 1) -> None:
+        super().__init__(me, use, JOB_PORT, protocols.JOB, MESSAGE_LIFETIME_NS * pace)
+        self._answer_gap_ns = ANSWER_GAP_NS * pace
+        self._answered: OrderedDict[tuple[NodeId, JobMessage], Instant] = OrderedDict()
 
     def answer(self, node: NodeId, message: JobMessage, now: Instant) -> list[Effect]:
         """Reply to a retransmitted request, unless the same reply was sent within `ANSWER_GAP_NS`.
@@ -73,16 +111,3 @@ class JobMessenger:
         if len(self._answered) > ANSWERS_MAX:
             self._answered.popitem(last=False)
         return [self.send(node, message, now)]
-
-    def _payload(
-        self, node: NodeId, port: str, data: bytes, now: Instant, haul_bytes: int | None = None
-    ) -> PayloadOffered:
-        return PayloadOffered(
-            packet=self._ids.next(now),
-            destination=node,
-            port=port,
-            payload=data,
-            lifetime_ns=self._lifetime_ns,
-            priority=Priority.CONTROL,
-            haul_bytes=haul_bytes,
-        )

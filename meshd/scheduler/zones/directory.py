@@ -9,12 +9,12 @@ from random import Random
 from typing import TypeAlias
 
 from meshd.core import Effect
+from meshd.scheduler.placement.messenger import Messenger
 from meshd.scheduler.zones.aggregator import TALLY_TTL_NS, is_within
 from meshd.scheduler.zones.layout import ROUND_NS, ZoneLayout
-from meshd.scheduler.zones.messenger import ZoneMessenger
 from protocols.forward import site_address
 from protocols.types import SECOND, Instant
-from protocols.zones import Tallies, TalliesWanted, Tally
+from protocols.zones import Tallies, TalliesWanted, Tally, ZoneMessage
 
 ANSWER_NS = 2 * SECOND
 """Time that an aggregator has to answer before the district's next aggregator is asked."""
@@ -46,7 +46,7 @@ class ZoneDirectory:
     """Fetches and caches the tallies of districts, and samples satellites by free capacity."""
 
     def __init__(
-        self, layout: ZoneLayout, messenger: ZoneMessenger, rng: Random, pace: int = 1
+        self, layout: ZoneLayout, messenger: Messenger[ZoneMessage], rng: Random, pace: int = 1
     ) -> None:
         self.layout = layout
         self._messenger = messenger
@@ -73,7 +73,7 @@ class ZoneDirectory:
         Calling this again retries with the next aggregator. After all have been silent, the
         district is left alone for a round.
         """
-        effects = []
+        effects: list[Effect] = []
         for district in districts:
             if district in self._answers and now < self._answers[district][1] + self._round_ns:
                 continue

@@ -27,11 +27,11 @@ from meshd.core import (
 )
 from meshd.core.refusals import refusal
 from meshd.routing.router import Router
+from meshd.scheduler.placement.messenger import Messenger
 from meshd.scheduler.zones.aggregator import Aggregator
 from meshd.scheduler.zones.directory import ZoneDirectory
 from meshd.scheduler.zones.layout import AGGREGATORS, ROUND_NS, ZoneLayout
 from meshd.scheduler.zones.liveness import CLOCK_ERROR_NS, LivenessMap, oldest_versions
-from meshd.scheduler.zones.messenger import ZoneMessenger
 from protocols.errors import ProtocolError
 from protocols.forward import site_address
 from protocols.record import Beacon
@@ -47,6 +47,9 @@ from protocols.zones import (
     Tally,
     ZoneMessage,
 )
+
+ZONE_MESSAGE_NS = ROUND_NS // 3
+"""Time after which an undelivered zone message is dropped. None is ever retransmitted."""
 
 PULLS = 3
 """Number of random other aggregators that an aggregator asks for liveness pages in each round."""
@@ -96,7 +99,9 @@ class RollCalls:
         self._rng = rng
         self._is_active = is_active
         self._round_ns = ROUND_NS * router.pace
-        self._messenger = ZoneMessenger(me, router.pace)
+        self._messenger = Messenger(
+            me, "z", ZONE_PORT, protocols.ZONE, ZONE_MESSAGE_NS * router.pace
+        )
         self.directory = ZoneDirectory(layout, self._messenger, rng, router.pace)
         self.liveness = LivenessMap(layout)
         self.aggregator: Aggregator | None = None
@@ -190,7 +195,7 @@ class RollCalls:
         number = now // self._round_ns
         is_retry = number % RETRY_ROUNDS == 0
         live = [each for each in sites if is_retry or self._unanswered[each] < UNANSWERED_MAX]
-        effects = []
+        effects: list[Effect] = []
         for rank, aggregator in enumerate(live):
             self._unanswered[aggregator] += 1
             is_asked = rank == (number + site) % len(live)
