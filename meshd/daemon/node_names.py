@@ -98,9 +98,6 @@ class NodeNames:
         return {fold(name) for name in (presence.name, presence.site) if name}
 
     def _unknown(self, text: str) -> NotFound:
-        plan = self._router.plan
-        if plan is not None and any(fold(name) == fold(text) for name in plan.names):
-            return NotFound("unknown-node", _vacant(text))
         members = self._router.directory.members.values()
         names = [n for m in members for n in (m.presence.name, m.presence.site) if n]
         if self._lattice is not None:
@@ -111,4 +108,6 @@ class NodeNames:
             if site is not None:
                 return FarSite(lattice.name_of(site), site)
             names += lattice.sky.suggested_names()
+        elif fold(text) in map(fold, self._router.geometry.names):
+            return NotFound("unknown-node", _vacant(text))
         return not_found("unknown-node", "node", text, sorted(set(names)))

@@ -244,13 +244,13 @@ def plan_source_of(config: Config, *, both_rules: bool = False) -> PlanSource | 
     return replace(source, earlier_rules=tuple(versions[:-1]))
 
 
-def is_in_lattice(config: Config) -> bool:
-    """Return whether the configured link policy is `lattice`, without reading any catalogue."""
+def isl_policy_of(config: Config) -> str:
+    """Return the configured policy of laser links, or "" if it depends on reading a catalogue."""
     if isl := config.isl or rules_of(config.link).get("isl"):
-        return bool(isl == "lattice")
+        return str(isl)
     if not config.constellation:
-        return False
-    return policy_for(sky_from_constellation(config.constellation, ()).sky).isl == "lattice"
+        return ""
+    return policy_for(sky_from_constellation(config.constellation, ()).sky).isl
 
 
 class ContactPlanner:

@@ -97,11 +97,8 @@ def _trust_warnings(context: DaemonContext, policy: TrustPolicy) -> list[str]:
             return True
         return False
 
-    others = (
-        n
-        for n in node.router.directory.members
-        if n != context.me and not node.membership.verdict(n)
-    )
+    members = node.router.directory.members
+    others = (n for n in members if n != context.me and not node.membership.verdict(n))
     names = sorted(map(context.names.name_of, filter(is_refused, others)))
     if not names:
         return []

@@ -23,7 +23,7 @@ from meshd.core import Note
 from meshd.daemon.api.schema import FollowRequest, JsonObject
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.daemon.machine_watch import ClockSetBack
-from meshd.daemon.planner import is_in_lattice
+from meshd.daemon.planner import isl_policy_of
 from meshd.daemon.problems import problems_at_start
 from meshd.daemon.restart import Restarter
 from meshd.host.adapters.clock import is_synchronised
@@ -123,7 +123,7 @@ def _load_kernels(config: Config, report: Tell) -> None:
     from meshd.host.adapters.compiler import compile_kernels, compile_lattice_kernels
     from meshd.queries.warm_up import load_compiled
 
-    if is_in_lattice(config):
+    if isl_policy_of(config) == "lattice":
         compile_lattice_kernels(report)
     else:
         compile_kernels(report)

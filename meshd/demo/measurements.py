@@ -23,6 +23,7 @@ from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.links import LinksApi
 from meshd.demo.digits_job import DigitsJob, labels_of
 from meshd.demo.fleet import DaemonFleet
+from meshd.orbits.contacts.plan import ContactPlan
 from meshd.queries.answer import route_answer
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from protocols.errors import MeshError
@@ -132,6 +133,13 @@ class FleetProbe:
     def daemons(self) -> dict[str, Daemon]:
         return self.fleet.daemons
 
+    @property
+    def plan(self) -> ContactPlan:
+        """The current contact plan, which every daemon has loaded by the time it is started."""
+        plan = next(iter(self.daemons.values())).node.router.plan
+        assert plan is not None
+        return plan
+
     # --- links ----------------------------------------------------------------------------------
 
     async def wait_linked(self, tell: Callable[[str], None]) -> LinkFacts:
@@ -158,9 +166,7 @@ class FleetProbe:
 
     def open_contacts(self) -> list[tuple[str, str]]:
         """Return the names at both ends of each contact that is open now."""
-        plan = next(iter(self.daemons.values())).node.router.plan
-        if plan is None:
-            return []
+        plan = self.plan
         pairs = plan.open_at(self.fleet.shared.clock.now())
         return [(plan.names[a], plan.names[b]) for a, b in pairs]
 
@@ -190,8 +196,7 @@ class FleetProbe:
             MeshError: If there is no route, or no ping is answered for `STALL_S`.
         """
         daemon = self.daemons[source]
-        plan = daemon.node.router.plan
-        assert plan is not None
+        plan = self.plan
         now = self.fleet.shared.clock.now()
         route = route_answer(plan, plan.index_of(source), plan.index_of(target), now)
         if route is None:

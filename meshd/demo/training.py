@@ -61,10 +61,9 @@ async def training_demo(tell: Tell) -> TrainingFacts:
         allow_command=True,
     )
     async with running_fleet(config, tell, _nearest_sites, SATELLITES) as fleet:
-        await FleetProbe(fleet).wait_linked(tell)
-        plan = fleet.daemons[CITY].node.router.plan
-        assert plan is not None
-        farthest = _nearest_sites(plan)[-1]  # no other satellite depends on it for its route
+        probe = FleetProbe(fleet)
+        await probe.wait_linked(tell)
+        farthest = _nearest_sites(probe.plan)[-1]  # no other satellite depends on it for its route
 
         def kill() -> None:
             trio.from_thread.run_sync(fleet.kill, farthest)

@@ -109,6 +109,11 @@ class Directory:
         """The nodes that are suspected of having failed or have been declared gone."""
         return self.verdicts.keys()
 
+    @property
+    def gone(self) -> list[NodeId]:
+        """The nodes that have been declared dead or have left the mesh."""
+        return [node for node, verdict in self.verdicts.items() if verdict == "gone"]
+
     def is_gone(self, node: NodeId) -> bool:
         """Return whether a node has been declared dead or has left the mesh."""
         return self.verdicts.get(node) == "gone"

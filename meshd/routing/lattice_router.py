@@ -260,11 +260,8 @@ class LatticeRouter(Router):
         peers = self._contacts.peers(now)
         if not self.outages.schedules:
             return peers
-        sites = [
-            site
-            for site in peers.sites
-            if not self._is_interrupted(self.directory.node_at(site), now)
-        ]
+        node_at = self.directory.node_at
+        sites = [site for site in peers.sites if not self._is_interrupted(node_at(site), now)]
         return PlannedPeers(sites, peers.until)
 
     def light_time_ns(self, source: NodeId, destination: NodeId, at: Instant) -> Duration | None:
@@ -352,9 +349,8 @@ class LatticeRouter(Router):
             addresses = ()
         if not addresses:
             if addressed_site(packet.destination) is not None:  # probably nobody is there
-                raise InputError(
-                    "no-route", f"no path leads to {self.directory.name_of(packet.target)}"
-                )
+                name = self.directory.name_of(packet.target)
+                raise InputError("no-route", f"no path leads to {name}")
             return Routing(packet, None)
         here = len(packet.hops) - 1
         route = (*packet.route[:here], *addresses)[: ROUTED_HOP_LIMIT_MAX + 1]
@@ -454,18 +450,7 @@ class LatticeRouter(Router):
     def _gone(self) -> list[NodeId]:
         """Return the nodes that no path may enter, because they are dead or have an outage."""
         out = [node for node in self.outages.schedules if node != self._me and self._is_out(node)]
-        return out + [
-            node for node, verdict in self.directory.verdicts.items() if verdict == "gone"
-        ]
-
-    def _down_links(self) -> list[tuple[NodeId, NodeId]]:
-        """Return the planned links that are reported down, each as (reporting node, its peer)."""
-        states = {**self._link_states, self._me: self._link_state()}
-        return [
-            (node, peer)
-            for node, state in states.items()
-            for peer in self.directory.tagged(state.down)
-        ]
+        return out + self.directory.gone
 
     def _snapshot_at(self, at: Instant) -> _Snapshot:
         """Return the usable links between known nodes at the start of the tick that holds `at`."""
@@ -584,9 +569,8 @@ class LatticeRouter(Router):
         """
         tree = self._tree(self._me, now)
         links = self._snapshot_at(now).links
-        if node in tree or any(
-            node in links[peer] for peer in links.keys() - self.directory.suspects
-        ):
+        trusted = links.keys() - self.directory.suspects
+        if node in tree or any(node in links[peer] for peer in trusted):
             return True
         if self._is_near_accused(node, tree):
             return False
@@ -623,10 +607,9 @@ class LatticeRouter(Router):
         tick = at - at % TREE_TICK_NS
         delays = {node: reached.delay_ns for node, reached in self._tree(root, tick).items()}
         others = self.directory.members.keys() - delays.keys() - set(self._gone())
-        far = {
-            node: site for node in sorted(others) if (site := self.directory.site(node)) is not None
-        }
-        if far and (here := self.directory.site(root)) is not None:
+        site_of = self.directory.site
+        far = {node: site for node in sorted(others) if (site := site_of(node)) is not None}
+        if far and (here := site_of(root)) is not None:
             estimates = estimated_delays_ns(self.lattice, here, list(far.values()), tick)
             delays.update(zip(far, estimates.tolist(), strict=True))
         return KnownDelays(delays, partial(self._estimate_ns, root, tick))

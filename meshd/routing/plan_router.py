@@ -72,9 +72,8 @@ class PlanRouter(Router):
         site = self.directory.site(node)
         standing = self.overlay.standing.get(index.vertex.get(node, -1), ())
         peers: list[NodeId | None] = [index.node[vertex] for vertex, _ in standing]
-        if self.plan is not None and site is not None:
-            contacts = self.plan.contacts_of(site)
-            peers += [self.directory.node_at(c.peer) for c in contacts if c.begin <= now < c.finish]
+        if site is not None:
+            peers += map(self.directory.node_at, self.geometry.peers_of(site, now))
         return [peer for peer in peers if peer is not None]
 
     def check_neighbour(self, plan_ids: tuple[str, str]) -> None:

@@ -301,9 +301,6 @@ class Router(ABC):
             index = self.node_index
             vertex = index.vertex
             states = {**self._link_states, self._me: self._link_state()}
-            down = [
-                (n, peer) for n, s in states.items() for peer in self.directory.tags.resolve(s.down)
-            ]
             standing = {
                 vertex[node]: tuple(
                     (vertex[peer], delay)
@@ -313,15 +310,19 @@ class Router(ABC):
                 for node, state in sorted(states.items())
                 if state.standing and node in vertex
             }
-            gone = [
-                vertex[n] for n, v in self.directory.verdicts.items() if v == "gone" and n in vertex
-            ]
+            gone = [vertex[node] for node in self.directory.gone if node in vertex]
             self._overlay = Overlay(
                 absent=index.absent.union(gone),
-                dead=frozenset(pairs_of(vertex, down)),
+                dead=frozenset(pairs_of(vertex, self._down_links())),
                 standing=standing,
             )
         return self._overlay
+
+    def _down_links(self) -> list[tuple[NodeId, NodeId]]:
+        """Return the planned links that are reported down, each as (reporting node, its peer)."""
+        states = {**self._link_states, self._me: self._link_state()}
+        tagged = self.directory.tagged
+        return [(node, peer) for node, state in states.items() for peer in tagged(state.down)]
 
     def _is_out(self, node: NodeId) -> bool:
         """Return whether routes currently avoid all links of a node, for a planned outage."""

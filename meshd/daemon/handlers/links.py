@@ -121,9 +121,8 @@ class LinksApi:
             driver.post(StandingLinkRequested(node, address))
             await driver.wait_until(settled, CONNECT_S)
             if neighbours.ready_link(node) is not None:
-                await driver.wait_until(
-                    lambda: node in self._node.router.directory.members, INTRODUCTION_S
-                )
+                directory = self._node.router.directory
+                await driver.wait_until(lambda: node in directory.members, INTRODUCTION_S)
                 settled()
         link = next((n for n in neighbours.view() if n.link == neighbours.ready_link(node)), None)
         if link is None:

@@ -134,9 +134,8 @@ class NodesApi:
         )
 
     def _member_counts(self, now: Instant) -> MemberCounts:
-        counts = Counter(
-            self._state_of(member, now)[0] for member in self._node.router.directory.members
-        )
+        members = self._node.router.directory.members
+        counts = Counter(self._state_of(member, now)[0] for member in members)
         return MemberCounts(
             alive=counts["alive"],
             dark=counts["dark"],

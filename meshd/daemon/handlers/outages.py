@@ -46,11 +46,10 @@ class OutagesApi:
         source = self._context.plan_source
         sky = None if source is None else source.sky
         entries = []
+        directory = self._router.directory
         for site, elements in enumerate(sky.elements if sky else ()):
-            if elements.norad_id and (node := self._router.directory.node_at(site)) is not None:
-                entries.append(
-                    CatalogEntry(elements.norad_id, node, self._router.directory.name_of(node))
-                )
+            if elements.norad_id and (node := directory.node_at(site)) is not None:
+                entries.append(CatalogEntry(elements.norad_id, node, directory.name_of(node)))
         return entries
 
     async def add(self, request: OutageRequest) -> OutageChange:
@@ -65,7 +64,8 @@ class OutagesApi:
         begin = now if request.at.strip().lower() == "now" else parse_time(request.at, now)
         finish = begin + parse_duration(request.duration)
         outage = PlannedOutage(begin, finish, request.lasers_only, request.reason)
-        if outage.lasers_only and not self._is_satellite(node):
+        site = self._router.directory.site(node)
+        if outage.lasers_only and not self._router.geometry.is_satellite(site):
             message = f"{request.node} is not a satellite, so it has no lasers: omit --lasers-only"
             raise InputError("bad-outage", message)
         replaced = {*request.replaces, _id_of(node, outage)}
@@ -105,14 +105,6 @@ class OutagesApi:
             return self._context.names.find(text)
         except NotFound:
             return None
-
-    def _is_satellite(self, node: NodeId) -> bool:
-        site = self._router.directory.site(node)
-        if site is None:
-            return False
-        if self._context.lattice is not None:
-            return not self._context.lattice.spec.lattice.is_station(site)
-        return self._router.plan is not None and self._router.plan.kinds[site] == "satellite"
 
     def _pending(self, now: Instant) -> list[tuple[NodeId, PlannedOutage]]:
         outages = self._outages

@@ -266,9 +266,8 @@ class Neighbours:
         if not isinstance(event.body, Presence):
             return False
         linked = node in self._ready or node in self._required or node == self._me
-        return (
-            linked or node in self._callers or self._router.directory.site(node) in self._open_sites
-        )
+        site_of = self._router.directory.site
+        return linked or node in self._callers or site_of(node) in self._open_sites
 
     def next_deadline(self) -> Instant | None:
         """Return the time of the next link timer or heartbeat, or None if there is none.

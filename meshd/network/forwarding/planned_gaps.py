@@ -13,7 +13,6 @@ import msgspec
 
 from meshd.core import Effect, Persist
 from meshd.routing.router import Router
-from protocols.forward import site_address
 from protocols.types import Instant, NodeId
 
 JOINED_ROW = "joined/"
@@ -67,9 +66,8 @@ class PlannedGaps:
             seeds: The configured bootstrap nodes. Without any, nothing is written to disk.
             peers: The neighbours to which the node has, or has just had, a planned link.
         """
-        sites = frozenset(
-            member.presence.site for member in self._router.directory.members.values()
-        ) - {""}
+        members = self._router.directory.members
+        sites = frozenset(member.presence.site for member in members.values()) - {""}
         is_complete = len(sites) <= SITES_MAX and not self._reaches_gossip_limit(peers, now)
         record = JoinRecord(self.site, tuple(seeds), sites if is_complete else None)
         has_changed = record != self._record
@@ -84,12 +82,8 @@ class PlannedGaps:
 
         This serves a node without seeds, which stores no record.
         """
-        router = self._router
-        sites = frozenset(
-            router.directory.members[n].presence.site
-            for n in former
-            if n in router.directory.members
-        )
+        members = self._router.directory.members
+        sites = frozenset(members[node].presence.site for node in former if node in members)
         if self.site and sites - {""}:
             self._record = JoinRecord(self.site, (), sites)
 
@@ -106,14 +100,11 @@ class PlannedGaps:
             return False
         router = self._router
         occupied = self._record.occupied
+        names = router.geometry.names
         return not any(
-            occupied is None or router.directory.node_at(site) or self._site_name(site) in occupied
+            occupied is None or router.directory.node_at(site) or names[site] in occupied
             for site in router.planned_peers(now).sites
         )
-
-    def _site_name(self, site: int) -> str:
-        plan = self._router.plan
-        return plan.names[site] if plan else self._router.directory.name_of(site_address(site))
 
     def _reaches_gossip_limit(self, peers: Iterable[NodeId], now: Instant) -> bool:
         """Return whether the mesh may extend beyond the neighbourhood that gossip describes."""

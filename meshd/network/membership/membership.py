@@ -231,9 +231,8 @@ class Membership:
 
     def _dismiss_report(self, author: NodeId, now: Instant) -> list[Effect]:
         """Discard the report of a node that is not trusted, since its suspects cannot refute it."""
-        suspects = self._router.directory.tagged(
-            self._suspicions.update(author, SuspicionReport(()), now)
-        )
+        tags = self._suspicions.update(author, SuspicionReport(()), now)
+        suspects = self._router.directory.tagged(tags)
         others = (node for node in suspects if node not in (self._me, author))
         return [effect for node in others for effect in self._review(node, now)]
 

@@ -240,11 +240,8 @@ class Scheduler:
         While nodes of earlier releases take part, it is the bare id, because they would show an
         identity to their users. Guardians then refuse a second job with that id.
         """
-        present = (
-            node
-            for node in self._router.directory.members
-            if node not in self._router.directory.suspects
-        )
+        directory = self._router.directory
+        present = (node for node in directory.members if node not in directory.suspects)
         is_mixed = any(map(self.replicator.runs_earlier_release, present))
         return job if is_mixed and self.find(job) is None else identity_of(job, self._me, now)
 
