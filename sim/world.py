@@ -50,6 +50,7 @@ from meshd.core.roster import Roster, roster_of
 from meshd.node.node import Node, NodeConfig
 from meshd.orbits.contacts.access_profile import AccessLink, AccessProfile
 from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.geometry import Geometry, LatticeGeometry, PlanGeometry
 from meshd.orbits.lattice import PathFinder
 from meshd.orbits.sky import parse_duration
 from meshd.routing.lattice_spec import LatticeSpec
@@ -207,7 +208,9 @@ class World(Simulator):
             self, self.medium, self.links, self.recorder, self.authorities
         )
         self._executors: list[HostExecutor] = []
-        self._finder = PathFinder(options.lattice.lattice) if options.lattice else None
+        lattice = options.lattice.lattice if options.lattice else None
+        self.geometry: Geometry = LatticeGeometry(lattice) if lattice else PlanGeometry(plan)
+        self._finder = PathFinder(lattice) if lattice else None
         """The memory for searches of the lattice, which all nodes share."""
         self.handlers |= {
             FindPath: self._find_path,
@@ -262,7 +265,7 @@ class World(Simulator):
         host.cipher = cipher_of(scheme, self.seed, name, me)
         host.blobs.keeps_released = self.options.keeps_released_blobs
         self.add_host(host)
-        self._executors.append(HostExecutor(self, host, self.options.upsets_per_h))
+        self._executors.append(HostExecutor(self, host, self.geometry, self.options.upsets_per_h))
         self._packet_ids[name] = PacketIds(me, APPLICATION_IDS)
         if site and self.plan is not None:
             self.medium.set_site(index, self.plan.index_of(site))

@@ -26,12 +26,8 @@ NUMBERS = "biufc"
 
 
 def upset_strength(router: Router, site: str, clock: ClockPort) -> float:
-    """Return the upset rate at a site's current position, relative to a quiet low Earth orbit.
-
-    The result is 1.0 if there is no contact plan or the node has no site.
-    """
-    plan = router.plan
-    return upset_rate_factor(plan, plan.index_of(site), clock.now()) if plan and site else 1.0
+    """Return the upset rate at a site's current position, relative to a quiet low Earth orbit."""
+    return upset_rate_factor(router.geometry, router.geometry.site_of(site), clock.now())
 
 
 class UpsetInjector:

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache, lru_cache
-from typing import ClassVar
+from typing import ClassVar, TypeAlias
 
 import numpy as np
 
@@ -34,7 +34,13 @@ from meshd.orbits.lattice.rings import Rings
 from meshd.orbits.sky.sky import Kind
 from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM
 from meshd.orbits.sky.walker import WALKER_EPOCH
-from meshd.orbits.sunlight import Shadow, SunlightProfile, sunlight, sunlight_profiles
+from meshd.orbits.sunlight import (
+    ALWAYS_SUNLIT,
+    Shadow,
+    SunlightProfile,
+    sunlight,
+    sunlight_profiles,
+)
 from protocols.errors import NotFound
 from protocols.jobspec import RegionSpec
 from protocols.types import HOUR, SECOND, Duration, Instant
@@ -59,6 +65,9 @@ BLOCKS_MAX = 8_192
 
 SITE_NAMES_MAX = 65_536
 """Size of the cache of a lattice's site numbers by name, which all nodes in a process share."""
+
+SiteSunlight: TypeAlias = "SunlightProfile | LatticeSunlight"
+"""The `Sunlight` at a site, whose `profile_at` gives it as a step function for the next orbit."""
 
 
 class Geometry(ABC):
@@ -108,8 +117,8 @@ class Geometry(ABC):
         """
 
     @abstractmethod
-    def sunlight(self, site: int, shadow: Shadow = "cylinder") -> SunlightProfile | LatticeSunlight:
-        """Return the visible fraction of the Sun at a site as a function of time."""
+    def sunlight(self, site: int | None, shadow: Shadow = "cylinder") -> SiteSunlight:
+        """Return the visible fraction of the Sun at a site over time, or 1 if it has no orbit."""
 
     @abstractmethod
     def passes(
@@ -204,8 +213,8 @@ class PlanGeometry(Geometry):
         assert trajectory is not None
         return trajectory.site_positions_km(sites, instants.clip(trajectory.start, trajectory.end))
 
-    def sunlight(self, site: int, shadow: Shadow = "cylinder") -> SunlightProfile:
-        return sunlight(self._plan, site, shadow)
+    def sunlight(self, site: int | None, shadow: Shadow = "cylinder") -> SiteSunlight:
+        return ALWAYS_SUNLIT if site is None else sunlight(self._plan, site, shadow)
 
     def passes(
         self,
@@ -268,8 +277,8 @@ class LatticeGeometry(Geometry):
     def positions_km(self, sites: IntArray, instants: IntArray) -> FloatArray:
         return self.lattice.positions(sites, instants)
 
-    def sunlight(self, site: int, shadow: Shadow = "cylinder") -> LatticeSunlight:
-        return LatticeSunlight(self.lattice, site, shadow)
+    def sunlight(self, site: int | None, shadow: Shadow = "cylinder") -> SiteSunlight:
+        return ALWAYS_SUNLIT if site is None else LatticeSunlight(self.lattice, site, shadow)
 
     def passes(
         self,

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 
 from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished
+from meshd.orbits.geometry import Geometry
 from meshd.scheduler.power.radiation import upset_probability, upset_rate_factor
 from protocols.cid import cid_of
 from protocols.errors import InputError, MeshError
@@ -175,7 +176,9 @@ class HostExecutor(ModelledExecutor):
     The host may be slowed down, have a full disk, falsify its results or suffer radiation upsets.
     """
 
-    def __init__(self, simulator: Simulator, host: Host, upsets_per_h: float) -> None:
+    def __init__(
+        self, simulator: Simulator, host: Host, geometry: Geometry, upsets_per_h: float
+    ) -> None:
         super().__init__(
             simulator.call_after,
             host.blobs,
@@ -185,6 +188,7 @@ class HostExecutor(ModelledExecutor):
         self.runs = host.runs
         self.host = host
         self._simulator = simulator
+        self._geometry = geometry
         self._upsets_per_h = upsets_per_h
 
     def replace_store(self) -> None:
@@ -229,10 +233,10 @@ class HostExecutor(ModelledExecutor):
         The salt is different for every upset, and empty if the run was not affected.
         """
         simulator = self._simulator
-        site = self.host.config.site
-        if not self._upsets_per_h or simulator.plan is None or not site:
+        site = self._geometry.site_of(self.host.config.site)
+        if not self._upsets_per_h or site is None:
             return ""
-        factor = upset_rate_factor(simulator.plan, simulator.plan.index_of(site), simulator.now)
+        factor = upset_rate_factor(self._geometry, site, simulator.now)
         probability = upset_probability(self._upsets_per_h * factor, took_ns)
         key = ("upset", self.host.name, shard.run, simulator.now)
         return f"{key}" if random_fraction(simulator.seed, *key) < probability else ""

@@ -17,6 +17,7 @@ from scipy.spatial.distance import cdist
 
 from meshd.orbits.contacts import build_plan
 from meshd.orbits.contacts.link_policy import policy_for
+from meshd.orbits.geometry import PlanGeometry
 from meshd.orbits.sky import (
     WALKER_EPOCH,
     GroundStation,
@@ -265,7 +266,9 @@ def test_the_mean_upset_rate_is_that_of_the_daemons():
     sky = sky_from_shells(shells_of("D:700:30:12/12/1"))
     plan = build_plan(sky, policy_for(sky), WALKER_EPOCH, WALKER_EPOCH + 200 * MINUTE)
     instants = range(plan.start, plan.end, 2 * MINUTE)
-    factors = [upset_rate_factor(plan, site, at) for site in range(12) for at in instants]
+    factors = [
+        upset_rate_factor(PlanGeometry(plan), site, at) for site in range(12) for at in instants
+    ]
     (shell,) = shells_of("D:700:30:12/12/1")
     assert lifetime.mean_upset_factor(shell) == pytest.approx(np.mean(factors), rel=0.05)
     assert lifetime.mean_upset_factor(replace(shell, altitude_km=1_100)) == 10

@@ -40,7 +40,7 @@ from protocols.certificate import decode_certificate
 from protocols.errors import ProtocolError
 from protocols.features import DRAINED, accelerators_in, can_decrypt
 from protocols.record import Beacon, Presence
-from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
+from protocols.types import HOUR, MILLISECOND, SECOND, Duration, Instant, NodeId
 
 
 class NodesApi:
@@ -288,15 +288,17 @@ class NodesApi:
     def _dark_until(self, node: NodeId, now: Instant) -> Instant | None:
         """Return the start of a node's next contact if it has no open contact now.
 
-        The result is None if a contact is open, if none is predicted, if the node is not in the
-        contact plan, or if it has a standing link.
+        The result is None if a contact is open, if none is predicted, or if the node has no site or
+        has a standing link.
         """
         router = self._node.router
         site = router.directory.site(node)
-        if router.plan is None or site is None or site in router.overlay.standing:
+        if site is None or router.node_index.vertex.get(node) in router.overlay.standing:
             return None
-        coming = [c.begin for c in router.plan.contacts_of(site) if now < c.finish]
-        return min(coming) if coming and min(coming) > now else None
+        if router.geometry.peers_of(site, now):
+            return None
+        contacts = router.geometry.contacts_of(site, now, now + HOUR)
+        return next((contact.begin for contact in contacts if contact.begin > now), None)
 
 
 def drained_nodes(context: DaemonContext) -> set[NodeId]:

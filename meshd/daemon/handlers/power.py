@@ -9,7 +9,6 @@ from meshd.node.node import Node
 from meshd.orbits.sky.timescale import format_time
 from meshd.orbits.sunlight import Sunlight
 from meshd.scheduler.jobs.states import JobView, ShardView
-from meshd.scheduler.placement.sunlight import sunlight_at_node
 from meshd.scheduler.power.solar_supply import SolarSupply
 from protocols.receipt import read_receipt
 from protocols.record import Beacon
@@ -41,13 +40,10 @@ def own_supply(node: Node, now: Instant) -> PowerStatus | None:
 def sunlight_at(node: Node, other: NodeId, now: Instant) -> tuple[bool | None, str | None]:
     """Return whether the node `other` is predicted to be in sunlight, and when that next changes.
 
-    Both values are None if the node is not a satellite of the contact plan.
+    Both values are None if the node is not a satellite with a known orbit.
     """
-    site = node.router.directory.site(other)
-    plan = node.router.plan
-    flies = plan is not None and site is not None and plan.kinds[site] == "satellite"
-    light = sunlight_at_node(node.router, other) if flies else None
-    return (None, None) if light is None else _light(light, now)
+    site = node.router.directory.satellite(other)
+    return (None, None) if site is None else _light(node.router.geometry.sunlight(site), now)
 
 
 def _light(light: Sunlight, now: Instant) -> tuple[bool, str | None]:

@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache, partial
 from typing import TypeAlias
 
-from meshd.orbits.contacts.coverage import orbital_planes
 from meshd.orbits.geometry import is_sunlit
 from meshd.orbits.sky.regions import SUNLIT, find_region
 from meshd.orbits.sky.timescale import format_time
@@ -269,10 +268,8 @@ def missing_features(router: Router, node: NodeId, wanted: frozenset[str]) -> fr
 
 def plane_of(router: Router, node: NodeId) -> NodeId | int:
     """Return the node's orbital plane, or its id if it is on the ground or has no known plane."""
-    plan = router.plan
-    site = router.directory.site(node)
-    plane = -1 if plan is None or site is None else orbital_planes(plan)[site]
-    return node if plane < 0 else plane
+    plane = router.geometry.plane_of(router.directory.site(node))
+    return node if plane is None else plane
 
 
 def _first_reason(checks: Sequence[Check], node: NodeId, start: Instant, end: Instant) -> str:

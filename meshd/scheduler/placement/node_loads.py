@@ -30,7 +30,6 @@ from meshd.scheduler.placement.candidates import (
     utilization,
 )
 from meshd.scheduler.placement.reputation import Reputation
-from meshd.scheduler.placement.sunlight import sunlight_at_node
 from protocols.bounds import BID_SLOTS_MAX
 from protocols.job import Bid
 from protocols.record import Beacon
@@ -421,7 +420,8 @@ class LoadTable:
         light = ALWAYS_SUNLIT
         if power is not None:
             wait_ns = max(wait_ns, power.begins_at - now)
-            light = sunlight_at_node(self._router, node) or ALWAYS_SUNLIT
+            site = self._router.directory.site(node)
+            light = self._router.geometry.sunlight(site).profile_at(now)
         return Candidate(
             node=node,
             slots=beacon.slots,

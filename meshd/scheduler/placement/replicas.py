@@ -1,4 +1,4 @@
-"""Chooses the nodes that replicate a job's state (its guardians), using the contact plan."""
+"""Chooses the nodes that replicate a job's state (its guardians), from predicted routes."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def choose_replicas(
         if node in router.directory.suspects or any(node not in table for table in later):
             continue
         worst_ns = max(delays[node], *(table[node] for table in later))
-        is_ground = _is_ground_station(router, node)
+        is_ground = router.geometry.is_ground(router.directory.site(node))
         ranked.append((worst_ns // GAP_NS, is_ground, delays[node], node))
     in_plane = Counter(plane_of(router, node) for node in (me, *taken))
     spread: list[tuple[Duration, bool, int, Duration, NodeId]] = []
@@ -67,8 +67,3 @@ def choose_replicas(
         spread.append((gap, is_ground, in_plane[plane], trip_ns, node))
         in_plane[plane] += 1
     return [node for *_, node in sorted(spread)]
-
-
-def _is_ground_station(router: Router, node: NodeId) -> bool:
-    site = router.directory.site(node)
-    return router.plan is not None and site is not None and router.plan.kinds[site] == "ground"

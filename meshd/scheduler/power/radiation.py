@@ -12,7 +12,7 @@ import math
 import numpy as np
 
 from meshd.orbits.contacts.coverage import region_margin
-from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.geometry import Geometry
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
 from protocols.jobspec import RegionSpec
 from protocols.types import HOUR, Duration, Instant
@@ -38,22 +38,21 @@ BELT_KM = 1_000.0
 """Altitude above which an orbit is in the inner radiation belt and has the anomaly's upset rate."""
 
 
-def upset_rate_factor(plan: ContactPlan, site: int, at: Instant) -> float:
+def upset_rate_factor(geometry: Geometry, site: int | None, at: Instant) -> float:
     """Return the upset rate at a site at time `at`, relative to a quiet low Earth orbit.
 
     The factor is 0 for a ground station, which the atmosphere shields, and 1 if the orbit is
-    unknown. Outside the time span of the plan's trajectory, the position at its nearer end is used.
+    unknown.
     """
-    if plan.kinds[site] == "ground":
+    if geometry.is_ground(site):
         return 0.0
-    if plan.trajectory is None:
+    if site is None or not geometry.has_orbits:
         return 1.0
-    at = min(max(at, plan.trajectory.start), plan.trajectory.end)
-    position = np.array(plan.trajectory.position_km(site, at))
-    instant = np.array(at)
+    instant = np.array([at])
+    position = geometry.positions_km(np.array([site]), instant)
     if float(np.linalg.norm(position)) > EARTH_RADIUS_KM + BELT_KM:
         return ANOMALY_STRENGTH
-    inside = any(region_margin(circle, position, instant) >= 0 for circle in ANOMALY)
+    inside = any(region_margin(circle, position, instant)[0] >= 0 for circle in ANOMALY)
     return ANOMALY_STRENGTH if inside else 1.0
 
 

@@ -235,7 +235,7 @@ class SolarSupply:
 
     def reported(self, now: Instant) -> tuple[float, Power | None]:
         light = self.light()
-        if self._report is not None and now < self._report_until and self._report_light is light:
+        if self._report is not None and now < self._report_until and self._report_light == light:
             return self._report
         state = self.at(now)
         craft = self.craft

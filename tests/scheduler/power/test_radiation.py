@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 from meshd.orbits.contacts import ContactPlan, build_plan, plan_from_contacts, policy_for
+from meshd.orbits.geometry import PlanGeometry
 from meshd.orbits.sky import find_city, sky_from_preset
 from meshd.orbits.sky.timescale import gmst_rad
 from meshd.scheduler.power.radiation import ANOMALY_STRENGTH, upset_probability, upset_rate_factor
@@ -36,7 +37,7 @@ def test_the_anomaly_is_where_instruments_are_switched_off(plan: ContactPlan) ->
     for at in range(plan.start, plan.end, 5 * MINUTE):
         for site in range(200):
             latitude, longitude = ground_point(plan, site, at)
-            in_anomaly = upset_rate_factor(plan, site, at) == ANOMALY_STRENGTH
+            in_anomaly = upset_rate_factor(PlanGeometry(plan), site, at) == ANOMALY_STRENGTH
             if -25 < latitude < -15 and -80 < longitude < -5:
                 inside += 1
                 assert in_anomaly, (latitude, longitude)
@@ -49,10 +50,12 @@ def test_the_anomaly_is_where_instruments_are_switched_off(plan: ContactPlan) ->
 def test_rates_are_high_in_the_belt_and_zero_on_the_ground(plan: ContactPlan) -> None:
     sky = sky_from_preset("oneweb")  # 1,200 km
     high = build_plan(sky, policy_for(sky), plan.start, plan.start + MINUTE)
-    assert {upset_rate_factor(high, site, plan.start) for site in range(588)} == {ANOMALY_STRENGTH}
-    assert upset_rate_factor(plan, plan.index_of("Sao Paulo"), plan.start) == 0.0
+    assert {upset_rate_factor(PlanGeometry(high), site, plan.start) for site in range(588)} == {
+        ANOMALY_STRENGTH
+    }
+    assert upset_rate_factor(PlanGeometry(plan), plan.index_of("Sao Paulo"), plan.start) == 0.0
     without_orbits = plan_from_contacts(["satellite"] * 2, [(0, 1, 0, HOUR)], MILLISECOND)
-    assert upset_rate_factor(without_orbits, 0, 0) == 1.0
+    assert upset_rate_factor(PlanGeometry(without_orbits), 0, 0) == 1.0
 
 
 def test_upset_probability_follows_poisson() -> None:
