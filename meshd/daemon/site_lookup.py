@@ -38,7 +38,7 @@ class SiteLookup:
 
         Handlers resolve names before they change anything, so a second call is safe.
         """
-        return handler if self._context.lattice is None else partial(self._call, handler)
+        return partial(self._call, handler)
 
     async def _call(self, handler: Callable[..., Any], /, **arguments: Any) -> Any:
         asked: set[int] = set()

@@ -7,13 +7,13 @@ This module loads NumPy and the compiled kernels, so import it only when a comma
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import cache, partial
 from pathlib import Path
 from statistics import median
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from meshd.base.intake.places import name_of_place
 from meshd.host.adapters.atomic_file import write_atomically
@@ -24,7 +24,6 @@ from meshd.host.adapters.terminal import print_notice, print_warning, working
 from meshd.host.adapters.user_files import expand_station_files, read_user_text, with_user_functions
 from meshd.host.jobfiles.content import Content
 from meshd.orbits.contacts import ContactPlan, LinkPolicy, build_plan, policy_with, rules_of
-from meshd.orbits.contacts.explain import LinkGeometry
 from meshd.orbits.contacts.link_policy import routing_of
 from meshd.orbits.contacts.plan_builder import check_plannable
 from meshd.orbits.contacts.plan_diff import diff_plans
@@ -38,16 +37,12 @@ from meshd.orbits.sky.rules import SKY_RULES
 from meshd.orbits.sky.sources import LoadedSky, describe_rejections, sky_from_constellation
 from meshd.orbits.sky.staleness import ages
 from meshd.orbits.sky.timescale import DAY
-from meshd.queries.answer import lattice_links, link_json, links_span, plan_links, predict_links
-from meshd.queries.explain import LinkGeometrySource
+from meshd.queries.answer import LinkAnswer, link_json, links_span, plan_links, predict_links
 from meshd.queries.interchange.ion import ImportedPlan, read_ion
-from meshd.queries.lattice_query import (
-    check_lattice_query,
-    finder_for,
-    lattice_instant,
-    lattice_timeline,
-)
-from meshd.queries.query import RouteQuery, TimelineAnswer, answer_instant, answer_timeline
+from meshd.queries.lattice_predictor import LatticePredictor, check_lattice_query
+from meshd.queries.plan_predictor import PlanPredictor
+from meshd.queries.predictor import FoundRoute, Predictor
+from meshd.queries.query import RouteQuery
 from meshd.routing.own_rule import check_rule
 from protocols.errors import InputError, MeshError
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant
@@ -55,6 +50,13 @@ from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant
 # The topology metrics are imported lazily, because SciPy would add a quarter to a route's time.
 if TYPE_CHECKING:
     from meshd.orbits.lattice.metrics import LatticeMetrics
+
+
+LONGER_NS = (HOUR, 6 * HOUR, DAY, 3 * DAY, 7 * DAY)
+"""Increasingly long search windows, tried in turn until a store-and-forward path is found."""
+
+SEARCHED_SITES_MAX = 200
+"""Maximum number of sites for which the search for a path looks more than one day ahead."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,10 +110,11 @@ class OfflineSource:
         policy = policy_with(sky, with_user_functions(rules))
         if not allow_lattice:
             check_plannable(policy)
-        if self.constellation and policy.isl != "lattice":
+        kind = LatticeContext if policy.isl == "lattice" else OfflineContext
+        if self.constellation and kind is OfflineContext:
             compile_kernels(print_notice)
             now = MissionClock().now()  # Compiling may have taken minutes.
-        return OfflineContext(names, first_instant(sky, now), replace(loaded, sky=sky), policy)
+        return kind(names, first_instant(sky, now), replace(loaded, sky=sky), policy)
 
     def load(self, rules: int) -> LoadedSky:
         """Load the constellation or catalog, using version `rules` of `orbits/sky/rules.py`."""
@@ -157,10 +160,8 @@ class OfflineContext:
     imported: ImportedPlan | None = field(default=None, repr=False)
     """The contact plan read from `--plan`, or None for a constellation."""
 
-    @property
-    def is_lattice(self) -> bool:
-        """Whether links follow from the policy `lattice`, so that there is no contact plan."""
-        return self.policy is not None and self.policy.isl == "lattice"
+    is_lattice: ClassVar[bool] = False
+    """Whether links follow from the policy `lattice`, so that there is no contact plan."""
 
     def lattice(self) -> Lattice:
         """Return the lattice of a context for which `is_lattice` is true."""
@@ -204,16 +205,31 @@ class OfflineContext:
             raise InputError("bad-window", message)
         return plan if plan.start <= start else replace(plan, start=start, cache={})
 
-    def geometry(self) -> LinkGeometrySource:
-        """Return a function that gives the link geometry at a time, to explain missing links.
+    def check(self, query: RouteQuery) -> None:
+        """Refuse a query before any work is done, if this source can never answer it."""
 
-        For an imported plan, which has no positions, the function always returns None.
-        """
-        loaded = self.loaded
-        policy = self.policy
-        if loaded is None or policy is None:
-            return lambda at: None
-        return lambda at: LinkGeometry.of(loaded.sky, policy, at)
+    def predictor(self, start: Instant, length: Duration) -> Predictor:
+        """Return a predictor for the period of `length` that begins at `start`."""
+        plan = self.plan(start, self.end_of(start, length))
+        return PlanPredictor(plan, self.loaded.sky if self.loaded else None, self.policy)
+
+    def longer_periods(self) -> Iterator[Duration]:
+        """Yield ever longer periods in which to look for a path that waits for contacts."""
+        sites = self.loaded.sky.n_sites if self.loaded else 1
+        for length in LONGER_NS:
+            if (length <= DAY or sites <= SEARCHED_SITES_MAX) and fits_memory(sites, length):
+                yield length
+
+    def links(self, name: str, start: Instant, end: Instant) -> list[LinkAnswer]:
+        """List the contacts of the named site that overlap [start, end)."""
+        if self.loaded is None or self.policy is None:
+            return plan_links(self.plan(start, end), name, start, end)
+        with working("predicting contacts") as advance:
+            return predict_links(self.loaded.sky, self.policy, name, (start, end), advance)
+
+    def check_passes(self, length: Duration) -> None:
+        """Raise MeshError if following every satellite for `length` would exhaust the memory."""
+        check_memory(self.loaded.sky.n_sites if self.loaded else 0, length)
 
     def report_source(self, at: Instant, length: Duration) -> dict[str, Any]:
         """Print warnings about the source data, and return the fields that describe it in JSON.
@@ -248,6 +264,30 @@ class OfflineContext:
         }
 
 
+class LatticeContext(OfflineContext):
+    """A constellation with the link policy `lattice`, in which nothing needs a contact plan."""
+
+    is_lattice = True
+
+    def check(self, query: RouteQuery) -> None:
+        check_lattice_query(query)
+
+    def predictor(self, start: Instant, length: Duration) -> LatticePredictor:
+        return LatticePredictor(self.lattice())
+
+    def longer_periods(self) -> Iterator[Duration]:
+        """Yield nothing, because a path in a lattice never waits."""
+        return iter(())
+
+    def links(self, name: str, start: Instant, end: Instant) -> list[LinkAnswer]:
+        predictor = self.predictor(start, end - start)
+        with working("predicting contacts"):
+            return predictor.links(predictor.index_of(name), start, end)
+
+    def check_passes(self, length: Duration) -> None:
+        """Accept any length, because only the satellites near a region are followed."""
+
+
 # --- meshd links ----------------------------------------------------------------------------------
 
 
@@ -257,7 +297,7 @@ def offline_links(
     """Return the JSON result of `meshd links`: the predicted contacts of `places[0]`.
 
     Any further places are added as ground stations. `start` and `duration` are the unparsed values
-    of `--from` and `--for`.
+    of `--at` and `--for`.
     """
     length = links_span(duration)
     _check_ends(places[:1])
@@ -266,41 +306,17 @@ def offline_links(
     begin = context.at(start)
     end = context.end_of(begin, length)
     about = context.report_source(begin, length)
-    if context.loaded is None or context.policy is None:
-        rows = plan_links(context.plan(begin, end), name, begin, end)
-    elif context.is_lattice:
-        lattice = context.lattice()
-        with working("predicting contacts"):
-            rows = lattice_links(lattice, lattice.index_of(name), begin, end)
-    else:
-        with working("predicting contacts") as advance:
-            rows = predict_links(context.loaded.sky, context.policy, name, (begin, end), advance)
     now = format_time(context.now)
     return {
         "node": name,
         "from": format_time(begin),
         "until": format_time(end),
-        "links": [link_json(row, name, now) for row in rows],
+        "links": [link_json(row, name, now) for row in context.links(name, begin, end)],
         **about,
     }
 
 
 # --- meshd route ----------------------------------------------------------------------------------
-
-LONGER_NS = (HOUR, 6 * HOUR, DAY, 3 * DAY, 7 * DAY)
-"""Increasingly long search windows, tried in turn until a store-and-forward path is found."""
-
-SEARCHED_SITES_MAX = 200
-"""Maximum number of sites for which the search for a path looks more than one day ahead."""
-
-
-class FoundRoute(NamedTuple):
-    """The result of a route query for one pair of endpoints in one constellation or plan."""
-
-    answer: dict[str, Any]
-    """The result in the JSON form of `meshd route`."""
-    timelines: TimelineAnswer | None = None
-    """The paths over time for a `--timeline` query, or None for a single instant."""
 
 
 def offline_routes(
@@ -320,8 +336,8 @@ def offline_routes(
     places = [place for pair in pairs for place in pair]
     _check_ends(places)
     contexts = [source.open((*places, *stations), allow_lattice=True) for source in sources]
-    if any(context.is_lattice for context in contexts):
-        check_lattice_query(query)
+    for context in contexts:
+        context.check(query)
     found: list[FoundRoute] = []
     first = contexts[0].now
     for source, context in zip(sources, contexts, strict=True):
@@ -329,11 +345,11 @@ def offline_routes(
             context = replace(context, now=first)
         start = context.at(query.at)
         about = {"sky": source.name, **context.report_source(start, query.window_ns())}
-        search = (_lattice_search if context.is_lattice else _plan_search)(context, start, query)
+        predict = cache(partial(context.predictor, start))  # All pairs share each contact plan.
         for number in range(len(pairs)):
             names = context.names[2 * number], context.names[2 * number + 1]
             try:
-                answer, timelines = search(names)
+                answer, timelines = _route(context, predict, names, start, query)
             except MeshError as error:
                 if error.code != "no-route" or len(pairs) * len(sources) == 1:
                     raise
@@ -344,96 +360,39 @@ def offline_routes(
     return found
 
 
-_Search: TypeAlias = Callable[[tuple[str, str]], FoundRoute]
-"""A function that answers one query for a pair of site names."""
-
-
-def _plan_search(context: OfflineContext, start: Instant, query: RouteQuery) -> _Search:
-    """Return a search that predicts each contact plan only once for all pairs."""
-    predict = cache(partial(_predict, context, start))
-
-    def search(names: tuple[str, str]) -> FoundRoute:
-        if not query.timeline:
-            return FoundRoute(_instant(context, names, predict, query))
-        timelines = _timeline(context, names, predict(query.window_ns()), query)
-        return FoundRoute(timelines.answer, timelines)
-
-    return search
-
-
-def _lattice_search(context: OfflineContext, start: Instant, query: RouteQuery) -> _Search:
-    lattice = context.lattice()
-    finder = finder_for(lattice, query)
-    length = query.window_ns()
-
-    def search(names: tuple[str, str]) -> FoundRoute:
-        ends = lattice.index_of(names[0]), lattice.index_of(names[1])
-        with working("following paths") as advance:
-            if not query.timeline:
-                return FoundRoute(lattice_instant(finder, ends, start, query))
-            window = start, start + length
-            timelines = lattice_timeline(
-                finder, ends, window, query, lambda at: advance((at - start) / length)
-            )
-        return FoundRoute(timelines.answer, timelines)
-
-    return search
-
-
-class _Prediction(NamedTuple):
-    """A contact plan and the period for which it was requested."""
-
-    plan: ContactPlan
-    start: Instant
-    end: Instant
-
-    def ends(self, names: tuple[str, str]) -> tuple[int, int]:
-        """Return the plan's site indices for a pair of endpoint names."""
-        return self.plan.index_of(names[0]), self.plan.index_of(names[1])
-
-
-def _instant(
+def _route(
     context: OfflineContext,
+    predict: Callable[[Duration], Predictor],
     names: tuple[str, str],
-    predict: Callable[[Duration], _Prediction],
+    start: Instant,
     query: RouteQuery,
-) -> dict[str, Any]:
-    """Find the route at one instant, looking further ahead until a path is found."""
-    answer: dict[str, Any] = {}
-    sites = context.loaded.sky.n_sites if context.loaded else 1
-    longer = (span for span in LONGER_NS if span <= DAY or sites <= SEARCHED_SITES_MAX)
-    for length in (query.window_ns(), *(span for span in longer if fits_memory(sites, span))):
-        plan, start, end = prediction = predict(length)
-        answer = answer_instant(plan, prediction.ends(names), start, query, context.geometry())
-        if answer["path"] or _arrives(answer) or end < start + length:
+) -> FoundRoute:
+    """Answer a query for one pair, looking further ahead until a path is found."""
+    for length in (query.window_ns(), *context.longer_periods()):
+        predictor = predict(length)
+        found = _consult(predictor, names, (start, context.end_of(start, length)), query)
+        is_last = context.end_of(start, length) < start + length
+        if query.timeline or is_last or _arrives(found.answer):
             break
-    return answer
+    return found
 
 
-def _predict(context: OfflineContext, start: Instant, length: Duration) -> _Prediction:
-    end = context.end_of(start, length)
-    return _Prediction(context.plan(start, end), start, end)
+def _consult(
+    predictor: Predictor, names: tuple[str, str], window: tuple[Instant, Instant], query: RouteQuery
+) -> FoundRoute:
+    """Ask a predictor for a route while showing progress."""
+    start, end = window
+    with working("following paths") as advance:
+        ends = predictor.sites_of(*names)
+        return predictor.route(
+            ends, window, query, lambda at: advance((at - start) / (end - start))
+        )
 
 
 def _arrives(answer: dict[str, Any]) -> bool:
-    """Return whether a packet or transfer reaches its destination by waiting for contacts."""
+    """Return whether a packet or transfer reaches its destination, if need be by waiting."""
     rides = answer.get("explain", {}).get("rides", ())
-    return bool(rides) or answer.get("transfer", {}).get("arrive") is not None
-
-
-def _timeline(
-    context: OfflineContext, names: tuple[str, str], prediction: _Prediction, query: RouteQuery
-) -> TimelineAnswer:
-    plan, start, end = prediction
-    with working("following paths") as advance:
-        return answer_timeline(
-            plan,
-            prediction.ends(names),
-            (start, end),
-            query,
-            context.geometry(),
-            lambda at: advance((at - start) / (end - start)),
-        )
+    return bool(answer["path"] or rides) or answer.get("transfer", {}).get("arrive") is not None
 
 
 # --- meshd topology -------------------------------------------------------------------------------
@@ -588,7 +547,7 @@ def build_report(
     Args:
         source: The catalog files or the preset to analyse.
         rules: Link rules that override those in `source`. Values of None are ignored.
-        start: The value of `--from`, or None for the epoch of the newest elements.
+        start: The value of `--at`, or None for the epoch of the newest elements.
         duration: The length of the period, such as "2h".
         places: Ground stations to add.
         needs_plan: Whether the plan is to be saved or compared, which rules out a lattice.
@@ -628,7 +587,7 @@ def build_report(
 
 
 def _start(sky: Sky, text: str | None) -> Instant:
-    """Parse `--from`, defaulting to the newest elements' epoch rounded down to a minute."""
+    """Parse `--at`, defaulting to the newest elements' epoch rounded down to a minute."""
     now = MissionClock().now()
     if text is not None:
         return parse_time(text, now)

@@ -125,7 +125,7 @@ def screen_files(
         raise InputError(
             "usage",
             f"fewer than two objects have a position from {format_time(begin)} to "
-            f"{format_time(end)}: add objects with --against, or change --from and --for",
+            f"{format_time(end)}: add objects with --against, or change --at and --for",
         )
     return ScreeningReport(
         start=begin,
@@ -140,7 +140,7 @@ def screen_files(
 
 
 def _start_of(loaded: LoadedSky, text: str | None) -> Instant:
-    """Parse `--from`, defaulting to the newest elements' epoch rounded down to a minute."""
+    """Parse `--at`, defaulting to the newest elements' epoch rounded down to a minute."""
     now = MissionClock().now()
     if text is not None:
         return parse_time(text, now)

@@ -11,19 +11,16 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise
-from typing import Any
+from typing import Any, TypeAlias
 
 import numpy as np
 
-from meshd.orbits.contacts.interruptions import Interruption
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.orbits.contacts.plan import SPAN_MAX_NS, ContactPlan
 from meshd.orbits.contacts.plan_builder import build_plan
-from meshd.orbits.lattice import Lattice
 from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM
 from meshd.orbits.sky.timescale import DAY, FloatArray, format_time, parse_duration
-from meshd.queries.lattice_outages import InterruptedLattice
 from meshd.queries.timeline import positions_of, valid_until
 from meshd.routing.earliest_arrival import ArrivalHop, earliest_arrival
 from meshd.routing.shortest_path import DELAY, Objective, snapshot_route
@@ -39,6 +36,8 @@ from protocols.types import (
     light_time,
 )
 
+Json: TypeAlias = dict[str, Any]
+
 ROUTE_WINDOW_NS = 5 * MINUTE
 """How far ahead to search for the moment at which a route stops being the best."""
 
@@ -47,12 +46,6 @@ LINKS_NS = 20 * MINUTE
 
 CHUNK_SITE_HOURS = 40_000
 """Size, in sites times hours, of each plan that `predict_links` builds: about 400 MB."""
-
-LATTICE_CONTACTS_MAX = 300_000
-"""Maximum number of contacts of one site that a query of a lattice lists."""
-
-_PASS_NS = 4 * MINUTE
-"""Typical duration of a ground contact, from which the length of a list is estimated."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,7 +203,7 @@ def ground_rtt_ms(positions: FloatArray | None) -> float:
     return 2 * angle * EARTH_MEAN_RADIUS_KM / SPEED_OF_LIGHT_KM_S * 1e3
 
 
-def route_json(answer: RouteAnswer) -> dict[str, Any]:
+def route_json(answer: RouteAnswer) -> Json:
     """Convert a route to the JSON object that the API returns."""
     return {
         "from": answer.from_,
@@ -239,6 +232,11 @@ def rounded(value: float | None) -> float | None:
     return None if value is None or math.isnan(value) else round(value, 6)
 
 
+def seconds(length: Duration) -> float:
+    """Convert a duration to seconds, with the six decimals that the API shows."""
+    return round(length / SECOND, 6)
+
+
 @dataclass(frozen=True, slots=True)
 class LinkAnswer:
     """One predicted contact between the sites `a` and `b`.
@@ -257,7 +255,7 @@ class LinkAnswer:
     rate_bps: float
 
 
-def link_json(row: LinkAnswer, name: str, now: str) -> dict[str, Any]:
+def link_json(row: LinkAnswer, name: str, now: str) -> Json:
     """Convert a contact of the site `name` to the API's JSON object, as of the ISO time `now`.
 
     The keys "node" and "up" are None, because only a daemon knows their values.
@@ -276,16 +274,20 @@ def link_json(row: LinkAnswer, name: str, now: str) -> dict[str, Any]:
 
 
 def links_span(text: str | None) -> Duration:
-    """Parse the period for which to list contacts, such as `2h`. The default is `LINKS_NS`.
+    """Parse the period for which to list contacts, such as `2h`. The default is `LINKS_NS`."""
+    return parse_period(text) if text else LINKS_NS
+
+
+def parse_period(text: str, what: str = "the period") -> Duration:
+    """Parse the length of a prediction. `what` names it in the error message.
 
     Raises:
         InputError: "bad-duration" if the text is invalid, or the period is zero or too long.
     """
-    length = parse_duration(text) if text else LINKS_NS
+    length = parse_duration(text)
     if not 0 < length <= SPAN_MAX_NS:
-        raise InputError(
-            "bad-duration", f"the period must be longer than 0 and at most {SPAN_MAX_NS // DAY}d"
-        )
+        message = f"{what} must be longer than 0 and at most {SPAN_MAX_NS // DAY}d"
+        raise InputError("bad-duration", message)
     return length
 
 
@@ -349,48 +351,6 @@ def predict_links(
                 ending[row.a, row.b, row.finish] = place
         advance((window[1] - start) / (end - start))
     return rows
-
-
-def lattice_links(
-    lattice: Lattice,
-    site: int,
-    start: Instant,
-    end: Instant,
-    outages: tuple[Interruption, ...] = (),
-) -> list[LinkAnswer]:
-    """List the contacts of one site of a lattice in [start, end), sorted by start time.
-
-    Raises:
-        InputError: "bad-duration" if there would be more than about `LATTICE_CONTACTS_MAX`.
-    """
-    if lattice.is_station(site):
-        instants = range(start, end, (end - start) // 48 + 1)
-        in_view = np.mean([lattice.access_satellites(site, at).size for at in instants])
-        if in_view * (end - start) > LATTICE_CONTACTS_MAX * _PASS_NS:
-            minutes = int(0.7 * LATTICE_CONTACTS_MAX * _PASS_NS / in_view / MINUTE)
-            message = (
-                f"{lattice.name_of(site)} has about {in_view:,.0f} links at a time, and at most "
-                f"{LATTICE_CONTACTS_MAX:,} contacts can be listed: try --for {minutes}m"
-            )
-            raise InputError("bad-duration", message)
-    contacts = InterruptedLattice(lattice, outages).contacts_of(site, start, end)
-    peers = np.repeat([contact.peer for contact in contacts], 2)
-    edges = np.array([(contact.begin, contact.finish) for contact in contacts], np.int64).ravel()
-    offsets = lattice.positions(peers, edges) - lattice.positions(np.full(peers.size, site), edges)
-    ranges_km = np.linalg.norm(offsets, axis=1).reshape(-1, 2).tolist()
-    return [
-        LinkAnswer(
-            a=lattice.name_of(min(site, contact.peer)),
-            b=lattice.name_of(max(site, contact.peer)),
-            begin=format_time(contact.begin),
-            finish=format_time(contact.finish),
-            duration_s=(contact.finish - contact.begin) / SECOND,
-            range_begin_km=begin_km,
-            range_finish_km=finish_km,
-            rate_bps=contact.rate_bps,
-        )
-        for contact, (begin_km, finish_km) in zip(contacts, ranges_km, strict=True)
-    ]
 
 
 def _joined(first: LinkAnswer, then: LinkAnswer) -> LinkAnswer:

@@ -43,7 +43,7 @@ def disjoint_routes(
         InputError: "bad-count" if `k` is not between 1 and 64, or both ends are the same site.
     """
     if not 1 <= k <= ALTERNATIVES_MAX or ends[0] == ends[1]:
-        message = f"--k must be between 1 and {ALTERNATIVES_MAX}, and the two sites must differ"
+        message = f"--paths must be between 1 and {ALTERNATIVES_MAX}, and the two sites must differ"
         raise InputError("bad-count", message)
     flow = _Flow(2 * plan.n_sites)
     _add_links(flow, plan, ends, at, apart, objective)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated
 
 import msgspec
 import numpy as np
@@ -22,18 +22,16 @@ from meshd.orbits.contacts.coverage import (
     visible_from_centre,
 )
 from meshd.orbits.contacts.link_policy import LinkPolicy
-from meshd.orbits.contacts.plan import SPAN_MAX_NS
 from meshd.orbits.contacts.trajectory import Trajectory, make_trajectory
 from meshd.orbits.lattice import Lattice
 from meshd.orbits.lattice.coverage import NearestSeconds, region_passes
 from meshd.orbits.sky.regions import RADIUS_KM, find_region
 from meshd.orbits.sky.sky import Sky
-from meshd.orbits.sky.timescale import DAY, format_time, parse_duration
+from meshd.orbits.sky.timescale import format_time
+from meshd.queries.answer import Json, parse_period
 from protocols.errors import InputError
 from protocols.jobspec import Outline, RegionSpec
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, light_time
-
-Json: TypeAlias = dict[str, Any]
 
 
 class RegionQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -71,18 +69,8 @@ class RegionQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return replace(still, speed_km_h=self.speed_km_h, heading_deg=self.heading_deg, at=at)
 
     def length(self) -> Duration:
-        """Return the period to predict, in nanoseconds.
-
-        Raises:
-            InputError: "bad-duration" if the period is invalid, zero or too long.
-        """
-        length = parse_duration(self.span)
-        if not 0 < length <= SPAN_MAX_NS:
-            raise InputError(
-                "bad-duration",
-                f"the period must be longer than 0 and at most {SPAN_MAX_NS // DAY}d",
-            )
-        return length
+        """Return the period to predict, or raise InputError "bad-duration" if it is invalid."""
+        return parse_period(self.span)
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,17 +101,19 @@ def region_coverage(sky: Sky, policy: LinkPolicy, query: RegionQuery, now: Insta
     """
     region = query.region(now)
     end = now + query.length()
-    is_listed = policy.isl != "lattice" or not region.area
+    remarks: Json = {}
     stays: list[CoverageInterval] = []
     nearest: list[NearestSite] = []
-    if policy.isl == "lattice" and is_listed:
+    if policy.isl != "lattice":
+        stays, nearest = _passes_along_trajectory(sky, policy, region, (now, end))
+    elif region.area:
+        remarks = {"basis": "lattice", "passes_listed": False}
+    else:
+        remarks = {"basis": "lattice"}
         stays, seconds = region_passes(Lattice.from_sky(sky, policy), region, now, end)
         nearest = _nearest_intervals(seconds, (now, end))
-    elif is_listed:
-        stays, nearest = _passes_along_trajectory(sky, policy, region, (now, end))
     return {
-        **({"basis": "lattice"} if policy.isl == "lattice" else {}),
-        **({} if is_listed else {"passes_listed": False}),
+        **remarks,
         "place": query.place,
         "latitude_deg": region.latitude_deg,
         "longitude_deg": region.longitude_deg,

@@ -11,12 +11,12 @@ from typing import Any
 
 import numpy as np
 
-from meshd.orbits.contacts.explain import LinkGeometry
 from meshd.orbits.contacts.plan import ContactPlan, FixedLightTimes, plan_from_contacts
 from meshd.orbits.sky import GroundStation, Kind, parse_duration
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
 from meshd.orbits.sky.stations import ecef_km
-from meshd.queries.scene.prediction import frame_of, pair_reasons, route_spans
+from meshd.queries.plan_predictor import PlanPredictor
+from meshd.queries.scene.prediction import frame_of
 from meshd.queries.scene.schema import (
     FRAME_NS,
     InstantRequest,
@@ -181,8 +181,9 @@ class RunScene:
         return SceneRoute(spans, "members", measured[:: 1 + len(measured) // 2_000])
 
     def _spans(self, ends: tuple[str, str], window: tuple[Instant, Instant]) -> list[RouteSpan]:
+        predictor = self._predictor_at(window[0])
         try:
-            return route_spans(self._plan_at(window[0]), ends, window, self._geometry_at)
+            return predictor.route_spans(predictor.sites_of(*ends), window)
         except InputError as error:  # a user's routing rule failed; still show the run
             return [
                 RouteSpan(window[0] / SECOND, window[1] / SECOND, [], None, None, error.message)
@@ -191,17 +192,14 @@ class RunScene:
     def pair(self, request: PairRequest) -> PairReasons:
         """Explain why two sites can or cannot link at the requested instant."""
         at = min(max(request.at, self._start), self._end)
-        return pair_reasons(self._plan_at(at), (request.a, request.b), at, self._geometry_at)
+        predictor = self._predictor_at(at)
+        return predictor.pair_reasons(predictor.sites_of(request.a, request.b), at)
 
-    def _plan_at(self, at: Instant) -> ContactPlan:
-        """Return the contact plan without the nodes and links that are down at `at`."""
+    def _predictor_at(self, at: Instant) -> PlanPredictor:
+        """Return a predictor without the nodes and links that are down at `at`."""
         since = max(change for change in self._outages if change <= at)
-        return self._outages[since].applied(self._plan, frozenset(self._outcome.nodes))
-
-    def _geometry_at(self, at: Instant) -> LinkGeometry | None:
-        sky = self._topology.sky
-        policy = self._topology.policy
-        return LinkGeometry.of(sky, policy, at) if sky and policy else None
+        plan = self._outages[since].applied(self._plan, frozenset(self._outcome.nodes))
+        return PlanPredictor(plan, self._topology.sky, self._topology.policy)
 
     def answers(self) -> list[tuple[Any, Any]]:
         """Precompute the (request, response) pairs that the dashboard needs without a server.

@@ -10,10 +10,10 @@ import msgspec
 import pytest
 
 from meshd.core import BlobStored, JobSubmitted, Note, PayloadArrived, PayloadOffered
+from meshd.daemon import predictions
 from meshd.daemon.api.schema import NodeRequest, RouteEnds
 from meshd.daemon.daemon import Daemon
 from meshd.daemon.driver import Notification
-from meshd.daemon.handlers import routes
 from meshd.host.config import Config
 from meshd.queries.query import RouteQuery
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
@@ -108,11 +108,11 @@ async def test_a_slow_route_query_times_out(
     """The timed-out query's thread must end, so that the next query can be answered."""
     sky = {"constellation": "iridium", "stations": ("London", "Sydney")}
     a = await group.up("a", Config(name="a", city="London", **sky))  # type: ignore[arg-type]
-    monkeypatch.setattr(routes, "QUERY_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(predictions, "QUERY_TIMEOUT_S", 0.5)
     with pytest.raises(MeshError, match="shorter timeline") as refused:
         await a.api.routes.route(CITIES, RouteQuery(timeline="6h"))
     assert refused.value.code == "time-out"
-    monkeypatch.setattr(routes, "QUERY_TIMEOUT_S", 60.0)
+    monkeypatch.setattr(predictions, "QUERY_TIMEOUT_S", 60.0)
     assert (await a.api.routes.route(CITIES, RouteQuery(by="hops")))["path"]
 
 

@@ -16,10 +16,12 @@ from meshd.orbits.contacts import (
     policy_for,
 )
 from meshd.orbits.contacts.explain import LinkGeometry, why_ended, why_unlinked
-from meshd.orbits.sky import Sky, find_city, parse_time, sky_from_preset
-from meshd.queries.explain import explain_route
+from meshd.orbits.sky import Sky, find_city, format_time, parse_time, sky_from_preset
+from meshd.queries.answer import Json
+from meshd.queries.plan_predictor import PlanPredictor
+from meshd.queries.query import RouteQuery
 from meshd.routing.shortest_path import snapshot_route
-from protocols.types import MINUTE, SECOND
+from protocols.types import MILLISECOND, MINUTE, SECOND, Instant
 
 T0 = parse_time("2026-06-28T12:00:00Z")
 """Start of the contact plans under test."""
@@ -28,8 +30,11 @@ CITIES = [find_city(name) for name in ("London", "Sydney")]
 """The ground stations at the two ends of the explained routes."""
 
 
-def geometry_at(sky: Sky, policy: LinkPolicy):  # type: ignore[no-untyped-def]
-    return lambda at: LinkGeometry.of(sky, policy, at)
+def explained(plan: ContactPlan, sky: Sky, policy: LinkPolicy, at: Instant) -> Json:
+    """Return the explained route between the two cities."""
+    predictor = PlanPredictor(plan, sky, policy)
+    ends = predictor.sites_of("London", "Sydney")
+    return predictor.route(ends, (at, plan.end), RouteQuery(explain=True)).answer
 
 
 @pytest.fixture(scope="module")
@@ -50,27 +55,27 @@ def test_the_next_best_path_is_networkxs_second_path(
             if all(plan.kinds[s] == "satellite" or s in ends for s in (a, b)):
                 graph.add_edge(a, b, light=plan.light_time_ns(a, b, at))
         first, second = islice(networkx.shortest_simple_paths(graph, *ends, "light"), 2)
-        explanation = explain_route(plan, ends, at, geometry_at(sky, policy))
-        assert explanation.route is not None and explanation.next_best is not None
-        assert explanation.route.path == tuple(first)
-        assert explanation.next_best.one_way_ns == networkx.path_weight(graph, second, "light")
+        answer = explained(plan, sky, policy, at)
+        assert list(map(plan.index_of, answer["path"])) == first
+        rtt_ns = 2 * networkx.path_weight(graph, second, "light")
+        assert round(answer["explain"]["next_best"]["rtt_ms"] * MILLISECOND) == rtt_ns
 
 
 def test_the_contacts_of_a_route_are_listed_and_the_first_to_end_has_a_reason(
     iridium: tuple[Sky, LinkPolicy, ContactPlan],
 ) -> None:
     sky, policy, plan = iridium
-    ends = plan.index_of("London"), plan.index_of("Sydney")
-    explanation = explain_route(plan, ends, T0, geometry_at(sky, policy))
-    assert explanation.route is not None and explanation.ends is not None
+    answer = explained(plan, sky, policy, T0)
+    explanation = answer["explain"]
     finishes = []
-    for (a, b), contact in zip(pairwise(explanation.route.path), explanation.contacts, strict=True):
-        assert contact == plan.open_contact(a, b, T0)
+    for (a, b), row in zip(pairwise(answer["path"]), explanation["contacts"], strict=True):
+        contact = plan.open_contact(plan.index_of(a), plan.index_of(b), T0)
+        assert contact is not None
+        assert (row["begin"], row["finish"]) == tuple(map(format_time, contact[1:3]))
         finishes.append(contact.finish)
-    place, why = explanation.ends
-    assert finishes[place] == min(finishes)
-    assert why is not None and "too low: 8.20 degrees" in why
-    assert all(hop.wait_ns == 0 for hop in explanation.arrival)
+    assert explanation["ends"]["finish"] == format_time(min(finishes))
+    assert "too low: 8.20 degrees" in explanation["ends"]["why"]
+    assert all(hop["wait_s"] == 0 for hop in explanation["rides"])
 
 
 def test_every_shortcut_is_closed_and_would_save_as_much_as_stated(
@@ -78,20 +83,18 @@ def test_every_shortcut_is_closed_and_would_save_as_much_as_stated(
 ) -> None:
     sky, policy, plan = iridium
     ends = plan.index_of("London"), plan.index_of("Sydney")
-    explanation = explain_route(plan, ends, T0, geometry_at(sky, policy))
-    assert explanation.route is not None and len(explanation.shortcuts) > 2
-    for cut in explanation.shortcuts:
-        assert plan.open_contact(cut.a, cut.b, T0) is None
-        contacts = [(a, b, T0, T0 + SECOND) for a, b in plan.open_at(T0)]
-        more = plan_from_contacts(
-            plan.kinds, [*contacts, (cut.a, cut.b, T0, T0 + SECOND)], plan.light_time_ns
-        )
+    answer = explained(plan, sky, policy, T0)
+    assert len(answer["explain"]["shortcuts"]) > 2
+    for cut in answer["explain"]["shortcuts"]:
+        link = plan.index_of(cut["from"]), plan.index_of(cut["to"])
+        assert plan.open_contact(*link, T0) is None
+        contacts = [(a, b, T0, T0 + SECOND) for a, b in (*plan.open_at(T0), link)]
+        more = plan_from_contacts(plan.kinds, contacts, plan.light_time_ns)
         with_it = snapshot_route(more, *ends, T0)
         assert with_it is not None
         # Another path over the new link may save a little more still.
-        assert explanation.route.one_way_ns - with_it.one_way_ns >= cut.saves_ns - 2 * len(
-            plan.kinds
-        )
+        promised_ns = (answer["one_way_ms"] - cut["saves_ms"] / 2) * MILLISECOND
+        assert with_it.one_way_ns <= promised_ns + 2 * len(plan.kinds)
 
 
 def test_a_shortcut_is_listed_once() -> None:
@@ -100,10 +103,8 @@ def test_a_shortcut_is_listed_once() -> None:
     policy = policy_for(sky)
     at = parse_time("2026-01-01T00:00:00Z")
     plan = build_plan(sky, policy, at, at + SECOND)
-    ends = plan.index_of("London"), plan.index_of("Sydney")
-    cuts = [
-        {cut.a, cut.b} for cut in explain_route(plan, ends, at, geometry_at(sky, policy)).shortcuts
-    ]
+    shortcuts = explained(plan, sky, policy, at)["explain"]["shortcuts"]
+    cuts = [{cut["from"], cut["to"]} for cut in shortcuts]
     assert len(cuts) > 2 and all(cuts.count(cut) == 1 for cut in cuts)
 
 
@@ -171,9 +172,9 @@ def test_a_later_contact_is_announced_and_unconnected_sites_have_no_route() -> N
     )
     assert why_unlinked(plan, None, 1, 2, 0) == "its contact begins in 2.0 s"
     assert why_unlinked(plan, None, 0, 2, 0) == "the plan has no contact between them"
-    explanation = explain_route(plan, (0, 2), 0, lambda at: None)
-    assert explanation.route is None and explanation.shortcuts == ()
-    assert [(hop.to, hop.wait_ns, hop.light_ns) for hop in explanation.arrival] == [
-        (1, 0, 5),
-        (2, 2 * SECOND - 5, 5),
+    answer = PlanPredictor(plan).route((0, 2), (0, plan.end), RouteQuery(explain=True)).answer
+    assert answer["path"] == [] == answer["explain"]["shortcuts"]
+    assert answer["explain"]["rides"] == [
+        {"to": plan.names[1], "wait_s": 0.0, "light_ms": 5 / MILLISECOND},
+        {"to": plan.names[2], "wait_s": 2.0, "light_ms": 5 / MILLISECOND},
     ]

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from meshd.orbits.contacts import ContactPlan, plan_from_contacts
-from meshd.queries.explain import why_no_route
-from meshd.queries.query import RouteQuery, answer_instant
+from meshd.queries.plan_predictor import PlanPredictor
+from meshd.queries.query import RouteQuery
 from meshd.routing import snapshot_route
 from meshd.routing.overlay import EMPTY, Overlay, without_failures
 from protocols.errors import InputError
@@ -37,7 +37,7 @@ def test_a_site_without_a_daemon_does_not_relay(diamond: ContactPlan) -> None:
     assert path(without_failures(diamond, Overlay(absent=frozenset({1})), 0), 0) == (0, 2, 3)
     isolated = without_failures(diamond, Overlay(absent=frozenset({1, 2, 77})), 0)
     assert path(isolated, 0) is None
-    assert "crosses a node or link that is down" in why_no_route(isolated, 0, 3, 0)
+    assert "crosses a node or link that is down" in PlanPredictor(isolated).why_no_route((0, 3), 0)
 
 
 def test_a_failed_link_is_avoided_until_its_contact_ends(diamond: ContactPlan) -> None:
@@ -52,9 +52,11 @@ def test_a_failed_link_is_distinguished_from_one_that_was_never_predicted(
     chain = [(0, 1, 0, 90), (1, 2, 0, 90), (0, 2, 0, 90)]
     plan = plan_from_contacts(("satellite",) * 3, chain, lambda a, b, at: 1_000 + 10 * (a + b))
     remaining = without_failures(plan, Overlay(dead=frozenset({(0, 2)})), 5)
-    explanation = answer_instant(remaining, (0, 2), 5, RouteQuery(explain=True), lambda at: None)[
-        "explain"
-    ]
+    explanation = (
+        PlanPredictor(remaining)
+        .route((0, 2), (5, remaining.end), RouteQuery(explain=True))
+        .answer["explain"]
+    )
     assert [cut["why_not"] for cut in explanation["shortcuts"]] == [
         "predicted, but a node is away or the link is down"
     ]

@@ -16,7 +16,8 @@ from meshd.orbits.sky import Elements, find_city, parse_time, sky_from_preset
 from meshd.orbits.sky.timescale import DAY
 from meshd.queries import answer
 from meshd.queries.interchange.czml import write_czml
-from meshd.queries.query import RouteQuery, answer_instant, answer_timeline
+from meshd.queries.plan_predictor import PlanPredictor
+from meshd.queries.query import RouteQuery
 from protocols.errors import MeshError
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.experiment import run_experiment
@@ -61,7 +62,7 @@ def test_contacts_are_the_same_in_pieces(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_a_route_over_three_days_is_that_of_networkx() -> None:
     sky = sky_from_preset("iridium", [find_city("London"), find_city("Sydney")])
     plan = build_plan(sky, policy_for(sky), T0, T0 + 3 * DAY)
-    found = answer_timeline(plan, (66, 67), (T0, plan.end), RouteQuery(), lambda at: None)
+    found = PlanPredictor(plan).timeline((66, 67), (T0, plan.end), RouteQuery())
     for interval in Random(1).sample(found.shown.intervals, 300):
         graph = plan.snapshot((interval.begin + interval.finish) // 2)
         best = networkx.shortest_path_length(graph, "London", weight="delay_ns").get("Sydney", 0)
@@ -105,7 +106,7 @@ def test_a_contact_that_closes_while_light_is_under_way_is_not_taken() -> None:
     def route(*later: tuple[int, int, int, int]) -> dict:
         contacts = [(0, 1, 0, HOUR), (1, 2, 0, 30 * SECOND), *later]
         plan = plan_from_contacts(["satellite"] * 3, contacts, MINUTE)
-        return answer_instant(plan, (0, 2), 0, RouteQuery(), lambda at: None)
+        return PlanPredictor(plan).route((0, 2), (0, plan.end), RouteQuery()).answer
 
     assert route((1, 2, 10 * MINUTE, HOUR))["one_way_ms"] == 11 * 60_000
     with pytest.raises(MeshError, match="n1 - n2 has closed when light gets there"):

@@ -15,7 +15,8 @@ from meshd.core.trust.trust import Trust
 from meshd.host.adapters.identity import Identity, verify
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.orbits.contacts.interruptions import Interruption, interrupted
-from meshd.queries.query import RouteQuery, answer_instant
+from meshd.queries.plan_predictor import PlanPredictor
+from meshd.queries.query import RouteQuery
 from meshd.routing.outages import Outages
 from protocols.certificate import Certificate
 from protocols.errors import InputError, ProtocolError
@@ -100,5 +101,5 @@ def test_cancellation_wins_in_either_order_of_arrival() -> None:
 def test_an_explanation_blames_the_outage_that_ends_a_path() -> None:
     plan = plan_from_contacts(["satellite", "satellite"], [(0, 1, 0, 60 * SECOND)], 1_000)
     plan = interrupted(plan, (Interruption(1, 10 * SECOND, 20 * SECOND, False),))
-    answer = answer_instant(plan, (0, 1), 0, RouteQuery(explain=True), lambda at: None)
+    answer = PlanPredictor(plan).route((0, 1), (0, plan.end), RouteQuery(explain=True)).answer
     assert "planned outage" in answer["explain"]["ends"]["why"]

@@ -109,8 +109,8 @@ class RegionsApi:
         fleet = Fleet.idle(sky, 0, "gossip")
         delays = router.peek_delays_from(context.me, now)
         for node, (beacon, issued_at) in context.node.scheduler.loads.view(now).items():
-            site = router.site(node)
-            if site is None or site >= sky.n_satellites or node in router.suspects:
+            site = router.directory.site(node)
+            if site is None or site >= sky.n_satellites or node in router.directory.suspects:
                 continue
             if blocked := router.outages.blocked_starts(node, 0):
                 fleet.outages[site] = blocked

@@ -12,12 +12,11 @@ from msgspec.structs import replace
 from meshd.daemon.api.schema import FaultRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
-from meshd.daemon.handlers.lattice_scene import LatticeScene
 from meshd.daemon.handlers.nodes import drained_nodes
 from meshd.daemon.handlers.power import own_supply
 from meshd.daemon.handlers.routes import RoutesApi
 from meshd.daemon.work_log import WorkLog
-from meshd.queries.scene.prediction import frame_of, pair_reasons, route_spans
+from meshd.queries.predictor import Pair, Predictor
 from meshd.queries.scene.schema import (
     FrameRequest,
     PairReasons,
@@ -51,11 +50,10 @@ class SceneApi:
 
     def __init__(self, context: DaemonContext, routes: RoutesApi, events: EventLog) -> None:
         self._context = context
-        self._routes = routes
+        self._predictions = routes.predictions
         self._events = events
         self._node = context.node
         self._router = context.node.router
-        self._lattice = None if context.lattice is None else LatticeScene(context, context.lattice)
         self.work = WorkLog(context)
         self._counted: tuple[Instant, dict[tuple[NodeId, NodeId, LinkId], int]] = (0, {})
         self._rates: dict[tuple[NodeId, NodeId], float] = {}
@@ -65,7 +63,6 @@ class SceneApi:
         cursors.
         """
         context = self._context
-        plan = self._router.plan
         keys = self._keys()
         now = context.clock.now()
         config = context.config
@@ -80,9 +77,9 @@ class SceneApi:
             me=keys.get(context.me, context.me),
             start_s=context.started_at / SECOND,
             now_s=now / SECOND,
-            end_s=(plan.end if plan else now) / SECOND,
+            end_s=now / SECOND,
             speed=context.clock.speed,
-            sky=f"{plan.sky_digest} {plan.policy_code}" if plan else "",
+            sky="",
             has_orbits=context.plan_source is not None,
             routes=self._suggested(keys),
             states=[SceneState(now / SECOND, list(self._nodes(keys, now)), self._links(keys))],
@@ -92,7 +89,7 @@ class SceneApi:
             has_more=has_more,
             faults=faults if context.light_delay == "held" else None,
         )
-        return update if self._lattice is None else self._lattice.complete(update)
+        return self._predictions.complete(update)
 
     def _keys(self) -> dict[NodeId, str]:
         """Return the key that identifies each node on the dashboard: its site, or else its name.
@@ -103,12 +100,18 @@ class SceneApi:
         """
         router = self._router
         plan = self._router.plan
-        keys = {node: member.presence.site for node, member in router.members.items()}
-        placeless = {node: router.name_of(node) for node in keys if router.site(node) is None}
+        keys = {node: member.presence.site for node, member in router.directory.members.items()}
+        placeless = {
+            node: router.directory.name_of(node)
+            for node in keys
+            if router.directory.site(node) is None
+        }
         counts = Counter(placeless.values())
-        living = Counter(name for node, name in placeless.items() if not router.is_gone(node))
+        living = Counter(
+            name for node, name in placeless.items() if not router.directory.is_gone(node)
+        )
         for node, name in placeless.items():
-            is_shared = (counts if router.is_gone(node) else living)[name] > 1
+            is_shared = (counts if router.directory.is_gone(node) else living)[name] > 1
             is_taken = is_shared or (plan is not None and plan.site_of(name) is not None)
             keys[node] = f"{name} {node[-6:]}" if is_taken or not name else name
         return keys
@@ -130,7 +133,7 @@ class SceneApi:
         drained = drained_nodes(self._context)
         for node, key in keys.items():
             row = SceneNode(
-                key, membership.verdict(node) or "alive", self._router.name_of(node), node
+                key, membership.verdict(node) or "alive", self._router.directory.name_of(node), node
             )
             row.drained = node in drained
             if row.state != "alive":
@@ -204,28 +207,18 @@ class SceneApi:
 
     async def frame(self, request: FrameRequest) -> SceneFrame:
         """Return the orbits and contacts for the five-minute frame that contains an instant."""
-        if self._lattice is not None:
-            return await self._lattice.frame(request)
-        begin, end = request.frame
-        return await self._routes.with_plan(
-            (begin, end), (), lambda view: frame_of(view.plan, view.sky, begin)
-        )
+        return await self._predictions.frame(request)
 
     async def route(self, request: PairRequest) -> SceneRoute:
         """Return the routes between two sites or nodes during a five-minute frame."""
-        ends = (request.a, request.b)
         window = request.frame
+
+        def predict(predictor: Predictor, sites: Pair) -> SceneRoute:
+            return SceneRoute(predictor.route_spans(sites, window), predictor.basis)
+
         if route := self._over_standing_links(request):
             return route
-        if self._lattice is not None:
-            return await self._lattice.route(request)
-        return await self._routes.with_plan(
-            window,
-            ends,
-            lambda view: SceneRoute(
-                route_spans(view.plan, ends, window, view.geometry_at), view.basis
-            ),
-        )
+        return await self._predictions.consult(window, (request.a, request.b), predict)
 
     def _over_standing_links(self, request: PairRequest) -> SceneRoute | None:
         """Return the current route between two nodes if the contact plan cannot predict it.
@@ -247,7 +240,7 @@ class SceneApi:
             router.node_index.vertex.get(node, -1) for node in (there.path if there else ())
         )
         standing = any(v in dict(router.overlay.standing.get(u, ())) for u, v in pairwise(vertices))
-        if not standing and None not in (router.site(a), router.site(b)):
+        if not standing and None not in (router.directory.site(a), router.directory.site(b)):
             return None
         begin_s, finish_s = (edge / SECOND for edge in request.frame)
         span = RouteSpan(
@@ -261,13 +254,10 @@ class SceneApi:
 
     async def pair(self, request: PairRequest) -> PairReasons:
         """Explain why two sites are or are not linked at an instant."""
-        if self._lattice is not None:
-            return await self._lattice.pair(request)
-        ends = request.a, request.b
-        return await self._routes.with_plan(
+        return await self._predictions.consult(
             request.frame,
-            ends,
-            lambda view: pair_reasons(view.plan, ends, request.at, view.geometry_at),
+            (request.a, request.b),
+            lambda predictor, sites: predictor.pair_reasons(sites, request.at),
         )
 
     def set_fault(self, request: FaultRequest) -> FaultRequest:

@@ -13,8 +13,7 @@ from meshd.orbits.lattice.explain import why_link_ended
 from meshd.orbits.lattice.metrics import lattice_metrics
 from meshd.orbits.sky import parse_time
 from meshd.orbits.sky.timescale import DAY
-from meshd.queries.answer import lattice_links
-from meshd.queries.lattice_query import check_lattice_query, lattice_instant, lattice_timeline
+from meshd.queries.lattice_predictor import LatticePredictor, check_lattice_query
 from meshd.queries.query import RouteQuery
 from meshd.queries.region import RegionQuery, region_coverage
 from protocols.errors import InputError, MeshError
@@ -27,7 +26,9 @@ def test_a_timeline_has_the_best_path_of_each_step(step: str | None) -> None:
     finder = PathFinder(lattice_of("kuiper"))
     ends = finder.lattice.index_of("Nairobi"), 7
     window = START + 300 * MILLISECOND, START + 60 * SECOND
-    found = lattice_timeline(finder, ends, window, RouteQuery(timeline="1m", step=step))
+    found = LatticePredictor(finder.lattice).timeline(
+        ends, window, RouteQuery(timeline="1m", step=step)
+    )
     assert len(found.shown.intervals) > 1
     assert (found.shown.start, found.shown.end) == window
     for at in range(*window, 20 * SECOND if step == "20s" else 4_900 * MILLISECOND):
@@ -42,8 +43,8 @@ def test_a_stable_path_is_whole_and_nearly_as_short_as_the_best() -> None:
     lattice = lattice_of("kuiper")
     ends = lattice.index_of("Nairobi"), lattice.index_of("Lima")
     query = RouteQuery(timeline="5m", by="stable", stay_percent=5)
-    answer, shown, best = lattice_timeline(
-        PathFinder(lattice), ends, (START, START + 5 * MINUTE), query
+    answer, shown, best = LatticePredictor(lattice).timeline(
+        ends, (START, START + 5 * MINUTE), query
     )
     assert answer["against_best"]["changes"] < answer["against_best"]["changes_best"]
     for kept in shown.intervals:
@@ -55,7 +56,11 @@ def test_a_stable_path_is_whole_and_nearly_as_short_as_the_best() -> None:
 def test_an_explanation_names_the_link_that_ends_the_path() -> None:
     finder = PathFinder(lattice_of("kuiper"))
     ends = finder.lattice.index_of("Nairobi"), finder.lattice.index_of("Lima")
-    answer = lattice_instant(finder, ends, START, RouteQuery(explain=True))
+    answer = (
+        LatticePredictor(finder.lattice)
+        .route(ends, (START, START + HOUR), RouteQuery(explain=True))
+        .answer
+    )
     explained = answer["explain"]
     assert explained["ends"]["finish"] == answer["valid_until"]
     assert len(explained["contacts"]) == answer["hops"]
@@ -80,7 +85,7 @@ def test_a_station_without_satellites_is_told_when_it_gets_one() -> None:
     lattice = lattice_of("D:725:98.3:5565/1/0")
     london = lattice.index_of("London")
     with pytest.raises(MeshError, match="dark until") as refusal:
-        lattice_instant(PathFinder(lattice), (london, 0), START + 2 * HOUR, RouteQuery())
+        LatticePredictor(lattice).route((london, 0), (START + 2 * HOUR, START + DAY), RouteQuery())
     dawn = parse_time(refusal.value.message.rpartition(" ")[2])
     assert lattice.peers_of(london, dawn) and not lattice.peers_of(london, dawn - 1)
 
@@ -123,7 +128,7 @@ def test_topology_metrics_of_a_small_lattice_are_those_of_its_contacts() -> None
 @pytest.mark.parametrize(
     ("query", "reason"),
     [
-        (RouteQuery(k=2), "--k needs a contact plan"),
+        (RouteQuery(k=2), "--paths needs a contact plan"),
         (RouteQuery(size="1GB"), "--size needs a contact plan"),
         (RouteQuery(by="energy"), "--by energy needs a contact plan"),
         (RouteQuery(by="cost"), "cost"),
@@ -142,7 +147,7 @@ def test_a_query_that_a_lattice_cannot_answer_is_refused(query: RouteQuery, reas
 def test_lists_that_would_be_too_long_are_refused() -> None:
     lattice = lattice_of("spacex-odc")
     with pytest.raises(InputError, match="try --for"):
-        lattice_links(lattice, lattice.index_of("Nairobi"), START, START + 31 * DAY)
+        LatticePredictor(lattice).links(lattice.index_of("Nairobi"), START, START + 31 * DAY)
     with pytest.raises(InputError, match="at most 1d"):
         lattice_metrics(lattice, START, START + 2 * DAY, lambda share: None)
     for query, reason in (

@@ -11,8 +11,9 @@ import pytest
 from meshd.orbits.lattice import Avoid, PathFinder
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
 from meshd.orbits.sky.stations import to_fixed
+from meshd.queries.lattice_predictor import LatticePredictor
 from meshd.queries.scene.known_loads import ZONES_MAX, zone_loads
-from meshd.queries.scene.lattice import lattice_frame, next_span
+from meshd.queries.scene.lattice import lattice_frame
 from meshd.queries.scene.schema import SceneNode, SceneZone
 from meshd.scheduler.zones.directory import ZoneSummary
 from meshd.scheduler.zones.layout import layout_of
@@ -25,7 +26,7 @@ def test_the_formula_of_a_shell_gives_the_names_and_positions_of_its_satellites(
     preset: str,
 ) -> None:
     lattice = lattice_of(preset)
-    frame = lattice_frame(lattice, START, (), None)
+    frame = lattice_frame(LatticePredictor(lattice), START, (), None)
     assert frame.satellites == 0 and len(msgspec.json.encode(frame)) < 50_000
     at = START + 200 * SECOND
     for site in np.random.default_rng(1).integers(lattice.n_satellites, size=50).tolist():
@@ -44,7 +45,7 @@ def test_the_formula_of_a_shell_gives_the_names_and_positions_of_its_satellites(
 
 def test_a_frame_lists_the_contacts_among_known_sites_and_all_of_the_requested_one() -> None:
     lattice = lattice_of("spacex-odc")
-    frame = lattice_frame(lattice, START, (5, 6, 900), 300_000)
+    frame = lattice_frame(LatticePredictor(lattice), START, (5, 6, 900), 300_000)
     rows = np.frombuffer(frame.contacts, "<i4").reshape(-1, 4)
     sites = list(map(lattice.index_of, frame.names))
     linked = {frozenset((sites[a], sites[b])) for a, b, begin, _ in rows.tolist() if begin == 0}
@@ -56,17 +57,19 @@ def test_a_span_avoids_a_failed_satellite_and_names_the_path_that_it_replaces() 
     finder = PathFinder(lattice_of("kuiper"))
     lattice = finder.lattice
     ends = lattice.index_of("Nairobi"), lattice.index_of("Lima")
-    window = START, START + MINUTE
+    window = START, START + SECOND
     best = finder.find(*ends, START).sites
-    whole, finish = next_span(finder, ends, window, Avoid(), None)
+    whole, *_ = LatticePredictor(lattice).route_spans(ends, (START, START + MINUTE))
+    finish = round(whole.finish_s) * SECOND
     assert whole.path == list(map(lattice.name_of, best)) and not whole.instead_of
     assert lattice.path_until(best, START, finish) == finish > START
     for failed in (Avoid([best[2]]), Avoid(links=[(best[2], best[1])])):
-        repaired, _ = next_span(finder, ends, window, failed, None)
+        (repaired,) = LatticePredictor(lattice, failed=failed).route_spans(ends, window)
         expected = finder.find(*ends, START, failed).sites
         assert repaired.path == list(map(lattice.name_of, expected)) != whole.path
         assert repaired.instead_of == whole.path
-    cut_off, _ = next_span(finder, ends, window, Avoid(lattice.peers_of(ends[0], START)), None)
+    failed = Avoid(lattice.peers_of(ends[0], START))
+    (cut_off,) = LatticePredictor(lattice, failed=failed).route_spans(ends, window)
     assert cut_off.path == [] and "has failed" in cut_off.why
 
 

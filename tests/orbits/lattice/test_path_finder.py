@@ -11,7 +11,7 @@ import pytest
 from meshd.orbits.lattice import Avoid, PathFinder
 from meshd.orbits.lattice.search import HOP_KM
 from meshd.orbits.sky import GroundStation
-from meshd.queries.lattice_query import FEWEST_HOPS_KM
+from meshd.queries.lattice_predictor import FEWEST_HOPS_KM
 from protocols.types import MINUTE
 from tests.orbits.lattice.whole_graph import START, WholeGraph, lattice_of
 
