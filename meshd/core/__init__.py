@@ -244,6 +244,7 @@ Effect: TypeAlias = (
     | Persist
     | FindPath
     | LivenessHinted
+    | ZonesWanted
     | RunShard
     | StopShard
     | OpenBlob

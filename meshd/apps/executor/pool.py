@@ -12,6 +12,7 @@ import math
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from random import Random
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -28,6 +29,7 @@ from meshd.scheduler.placement.candidates import Candidate
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from meshd.scheduler.placement.request import PlacementRequest
+from meshd.scheduler.zones.scout import Scout
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
 from protocols.types import SECOND, Cid, JobId, NodeId
@@ -47,6 +49,12 @@ NO_NODE_S = 120.0
 
 WAITING_S = 5.0
 """Time after which a worker that waits for a slot is reported, or moved to a free slot."""
+
+UNHEARD_S = 20.0
+"""Time after which a worker that has not started on a node whose load is unknown is moved."""
+
+SCOUT_S = 10.0
+"""Time for which a new executor in a lattice looks for far nodes before it is refused."""
 
 RELEASE_S = 3.0
 """Time that a released worker's job has to complete with a receipt, before it is cancelled."""
@@ -117,6 +125,9 @@ class ExecutorPool:
         self._size = request.workers
         self._wait_s = NO_NODE_S if request.wait_s is None else request.wait_s
         self._report = report
+        calls = context.node.roll_calls
+        self._zones = calls.directory if calls else None
+        self._scout = Scout(context.me, name[:5], context.node.router, self._zones, Random())
         self._numbers = 0
         self._pinned: set[Cid] = set()
         self._avoided: dict[NodeId, float] = {}
@@ -187,6 +198,13 @@ class ExecutorPool:
                 self._tell("started", worker)
                 return True
         return False
+
+    async def find_nodes(self) -> None:
+        """Look for far nodes until one qualifies, for at most `SCOUT_S`, if there may be any."""
+        with trio.move_on_after(SCOUT_S if self._zones else 0):
+            while not self._usable(self._assess(), trio.current_time()):
+                self._look_farther()
+                await trio.sleep(TICK_S)
 
     def check_nodes(self) -> None:
         """Raise `MeshError` "no-candidates", with the reasons, if no node qualifies now."""
@@ -298,10 +316,13 @@ class ExecutorPool:
         self._search_at = now + len(nodes) * SEARCH_S_PER_NODE
         able = self._usable(nodes, now)
         holders = {worker: self._holder_of(worker) for worker in live}
-        slots = _free_slots(able, Counter(holders.values()))
+        slots = _free_slots(able, Counter([*holders.values(), *self._other_holders()]))
+        if all(each.node in self._avoided for each in slots) and len(live) < self._size:
+            self._look_farther()
         self._watch_wait(nodes, bool(able), len(slots), now)
         if slots:
             self._release_stuck(starting, able, now)
+        self._release_unheard(starting, now)
         if None not in holders.values():  # Otherwise it is not known yet which slots stay free.
             indexes = sorted(set(range(self._size)).difference(worker.index for worker in live))
             if slots:
@@ -319,6 +340,34 @@ class ExecutorPool:
             holder = view and view.rows[0].holder
             if (holder is None or holder in crowded) and now > worker.submitted_at + WAITING_S:
                 self.release(worker)
+
+    def _release_unheard(self, starting: list[PlacedWorker], now: float) -> None:
+        """Release the workers that are slow to start on nodes whose beacons do not reach this one.
+
+        Such a node seems idle although it holds a worker, which may be queued behind other work.
+        Building a Python environment takes any time, so those workers are left alone.
+        """
+        loads = self._context.node.scheduler.loads
+        for worker in () if self._spec.environments else starting:
+            holder = self._holder_of(worker)
+            if holder is not None and now > worker.submitted_at + UNHEARD_S:
+                beacon, _ = loads.view(self._context.clock.now()).get(holder, (None, 0))
+                if beacon == loads.idle_beacon(holder):
+                    self._avoided[holder] = now + NO_NODE_S
+                    self.release(worker)
+
+    def _look_farther(self) -> None:
+        """Look up nodes beyond the neighbourhood that suit a worker, if there may be any."""
+        now = self._context.clock.now()
+        end = now + round(self._spec.estimate_s * SECOND)
+        for event in self._scout.search(self._spec.placement, now, now, end):
+            self._context.driver.post(event)
+
+    def _other_holders(self) -> list[NodeId | None]:
+        """Return the node of each worker of this daemon's other executors."""
+        own = {worker.job for worker in self.workers.values()}
+        jobs = self._context.node.scheduler.coordinator.store.running.values()
+        return [job.shards[0].holder for job in jobs if job.row.spec.piped and job.name not in own]
 
     async def _fill(self, indexes: list[int], slots: list[Candidate]) -> None:
         """Submit workers, each with its own share of the free slots, so that none has to queue."""
@@ -393,7 +442,8 @@ class ExecutorPool:
         name_of = self._context.names.name_of
         reasons = [f"{name_of(node)}: {why}" for node, why in nodes if isinstance(why, str)]
         some = "; ".join(reasons[:_REASONS_LISTED])
-        return f"none of the {len(nodes)} nodes known here can run a worker now ({some})"
+        far = ", and no far satellite that could has answered" if self._zones else ""
+        return f"none of the {len(nodes)} nodes known here can run a worker now ({some}){far}"
 
     def _holder_of(self, worker: PlacedWorker) -> NodeId | None:
         view = self._view(worker)
@@ -416,7 +466,7 @@ def _free_slots(able: list[Candidate], own: Counter[NodeId | None]) -> list[Cand
     """List each node once for each of its free slots: all first slots, then all second ones.
 
     Args:
-        own: The number of the executor's workers on each node, which a beacon may not show yet.
+        own: The number of this daemon's workers on each node, which a beacon may not show.
     """
     free = [(each, min(each.room - QUEUE_MAX, each.slots - own[each.node])) for each in able]
     most = min(WORKERS_MAX, max((count for _, count in free), default=0))

@@ -18,7 +18,7 @@ from meshd.daemon.handlers.nodes import drained_nodes
 from meshd.daemon.node_names import NodeNames
 from meshd.host.adapters.address import in_base58
 from meshd.host.jobfiles import validate
-from meshd.scheduler.jobs.split import SPLIT_BYTES_MAX, can_split, is_divisible
+from meshd.scheduler.jobs.split import SPLIT_BYTES_MAX, is_divisible
 from meshd.scheduler.jobs.verification import rule_of
 from meshd.scheduler.placement.constraints import PlacementConstraints, missing_features
 from protocols.bounds import SHARDS_MAX
@@ -76,7 +76,7 @@ def _size_faults(context: DaemonContext, spec: JobSpec) -> list[str]:
     if len(spec.shards) <= SHARDS_MAX:
         return []
     limit = f"it has {len(spec.shards):,} shards, and a job may have more than {SHARDS_MAX:,} only"
-    if context.lattice is None:
+    if context.node.scheduler.host is None:  # Only child jobs can have more.
         return [f"{limit} in a lattice, such as --constellation spacex-odc; submit several jobs"]
     if not is_divisible(spec):
         settings = "stages, verify, live output, placement.nodes or placement.spread"
@@ -118,7 +118,7 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
     """
     beacons = _usable_beacons(context, spec)
     has_workers = any(beacon.slots and beacon.kinds for beacon in beacons.values())
-    if context.lattice is not None and can_split(spec) and not has_workers:
+    if context.node.roll_calls and not (has_workers or spec.placement.nodes):
         return []  # Zone summaries may show capacity beyond the neighbourhood.
     closed = [
         context.names.name_of(n)

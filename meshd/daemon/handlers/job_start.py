@@ -150,7 +150,7 @@ def outage_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
     A lattice gets no warning, because a job may run on nodes that this daemon does not know.
     """
     outages = context.node.router.outages
-    if not _has_outage_now(context) or context.lattice is not None:
+    if not _has_outage_now(context) or context.node.router.gossip_hops is not None:
         return []
     now = context.clock.now()
     beacons = context.node.scheduler.loads.view(now)

@@ -59,6 +59,7 @@ from meshd.scheduler.jobs.replicator import (
     RowsCommitted,
 )
 from meshd.scheduler.jobs.sink_failover import SinkFailover
+from meshd.scheduler.jobs.split import can_split
 from meshd.scheduler.jobs.splitter import Splitter
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, Phase, job_specs
 from meshd.scheduler.jobs.stealing import may_move
@@ -71,6 +72,7 @@ from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
 from meshd.scheduler.placement.transfer_cost import TransferCosts
 from meshd.scheduler.zones.directory import ZoneDirectory
+from meshd.scheduler.zones.scout import Scout
 from protocols.children import ChildReport
 from protocols.job import (
     RESULTS_LOST,
@@ -138,10 +140,11 @@ class JobCoordinator:
         self._dispatcher = ShardDispatcher(
             self.store, self._leases, self.broker, rng, voters, batcher
         )
+        self.scout = scout = Scout(me, "o", router, zones, rng)
         self._splitter = (
             None
             if zones is None
-            else Splitter(me, router, self.store, self._leases, replicator, zones, rng)
+            else Splitter(me, router, self.store, self._leases, replicator, zones, scout, rng)
         )
         """The part that runs jobs in child jobs, or None outside a lattice."""
 
@@ -574,6 +577,8 @@ class JobCoordinator:
             effects += self._splitter.advance(job, now)
             return persist_first([*effects, *self._settle(job, now)])
         effects += self._dispatcher.place(job, now)
+        if job.unplaceable_count and job.waiting and not can_split(job.row.spec):
+            effects += self.scout.search(job.row.spec.placement, now, now, now + job.next_run_ns)
         has_failed = job.failure_code == BAD_FUNCTION
         return persist_first([*effects, *(self._settle(job, now) if has_failed else [])])
 

@@ -184,6 +184,12 @@ class ActiveJob:
         """Return the specification of the shard that row `number` runs."""
         return self.row.spec.shards[self.shard_of(number)]
 
+    @property
+    def next_run_ns(self) -> Duration:
+        """The submitter's estimate of the run time of the first waiting shard, which must exist."""
+        shard = self.spec_of(next(iter(self.waiting)))
+        return round(self.row.spec.work(shard).estimate_s * shard.weight * SECOND)
+
     def producer_of(self, shard: int) -> int | None:
         """Return the number of the row whose holder has a shard's accepted output, or None."""
         accepted = self.outputs.get(shard)

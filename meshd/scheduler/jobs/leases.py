@@ -28,8 +28,7 @@ from meshd.scheduler.jobs.replicated_rows import TERM_BITS, failed_rows
 from meshd.scheduler.jobs.replicator import JobReplicator
 from meshd.scheduler.jobs.states import IDLE, Phase, ShardRow
 from meshd.scheduler.jobs.store import JobStore
-from meshd.scheduler.placement.constraints import PlacementConstraints
-from meshd.scheduler.placement.lattice_regions import lattice_of, regions_of, stays_until
+from meshd.scheduler.placement.constraints import PlacementConstraints, regions_of
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.request import Lot
@@ -92,7 +91,6 @@ class Leases:
         self._revision = revision
         self._me = me
         self._router = router
-        self._is_in_lattice = lattice_of(router) is not None
         self._loads = loads
         self._store = store
         self._replicator = replicator
@@ -125,9 +123,10 @@ class Leases:
         leaders = self._leaders(job.name)
         offer = stages.offer_of(job, shard, self._me, lease_ns, leaders, now)
         offer = replace(offer, expected_ns=lot.work_ns)
-        if self._is_in_lattice and (regions := regions_of(job.row.spec.placement)):
+        if self._router.geometry.is_lattice and (regions := regions_of(job.row.spec.placement)):
             # The holder discards the shard before it leaves, however late the shard has started.
-            leaves_at = stays_until(self._router, regions, node, now, job.deadline)
+            site = self._router.directory.site(node)
+            leaves_at = self._router.geometry.stays_until(site, regions, now, job.deadline)
             offer = replace(offer, ends_at=leaves_at)
         return [*discarded, *self._send_lease(job, offer, now, lot.size_bytes)]
 
@@ -561,7 +560,8 @@ class Leases:
         is_announced = watch.is_announced(trip_ns, DELIVERY_NS, now)
         if job.consumers[shard] or job.producer_of(shard) != number or is_announced:
             return []
-        is_watched = self._is_in_lattice and job.split is None and job.sink != self._me
+        may_be_far = self._router.gossip_hops is not None and job.sink != self._me
+        is_watched = may_be_far and job.split is None
         is_silent = is_watched and job.sink_heard_at <= watch.announced_at
         if watch.deliveries >= DELIVERIES_MAX and not is_silent:
             return self.reclaim(job, number, "undelivered", now)

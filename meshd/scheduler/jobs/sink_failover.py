@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
-
 from meshd.core import Effect, ReportJob
-from meshd.orbits.lattice import Lattice
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.leases import Leases
@@ -13,7 +10,6 @@ from meshd.scheduler.jobs.replicated_rows import sink_row
 from meshd.scheduler.jobs.replicator import JobReplicator
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.jobs.store import JobStore
-from meshd.scheduler.placement.lattice_regions import lattice_of
 from protocols.types import MINUTE, SECOND, Instant, NodeId
 
 LOST_NS = 2 * MINUTE
@@ -96,12 +92,13 @@ class SinkFailover:
     def _is_unwatched(self, sink: NodeId, now: Instant) -> bool:
         """Return whether only its silence can show that a sink is lost.
 
-        In a lattice that holds whenever it should have links. Elsewhere it holds for a sink without
-        a site to which no node has a link, as when it is revoked or its neighbour was wiped.
+        Where gossip has a limited reach, that holds whenever it should have links. Elsewhere it
+        holds for a sink without a site to which no node has a link, as when it is revoked or its
+        neighbour was wiped.
         """
         site = self._router.directory.site(sink)
-        if (lattice := lattice_of(self._router)) is not None:
-            return site is None or _has_links(lattice, site, now - now % SECOND)
+        if self._router.gossip_hops is not None:
+            return site is None or bool(self._router.geometry.peers_of(site, now - now % SECOND))
         peers_of = self._router.peers_of
         return site is None and not any(sink in peers_of(peer, now) for peer in peers_of(sink, now))
 
@@ -140,9 +137,3 @@ class SinkFailover:
             sink in self._router.directory.suspects
             and self._router.predict(self._me, sink, now) is None
         )
-
-
-@lru_cache(64)
-def _has_links(lattice: Lattice, site: int, at: Instant) -> bool:
-    """Return whether a site has any link. It is cached because one renewal covers many shards."""
-    return bool(lattice.peers_of(site, at))

@@ -8,7 +8,6 @@ replicated: if its host is lost, the shards that the sink lacks go into a new ch
 
 from __future__ import annotations
 
-from functools import partial
 from itertools import islice
 from random import Random
 
@@ -32,9 +31,10 @@ from meshd.scheduler.jobs.split import (
 )
 from meshd.scheduler.jobs.states import IDLE, Phase
 from meshd.scheduler.jobs.store import JobStore
-from meshd.scheduler.placement.lattice_regions import lattice_of, regions_of, sites_inside
+from meshd.scheduler.placement.constraints import regions_of
 from meshd.scheduler.placement.messenger import Messenger
-from meshd.scheduler.zones.directory import SiteFilter, ZoneDirectory
+from meshd.scheduler.zones.directory import ZoneDirectory
+from meshd.scheduler.zones.scout import Scout
 from protocols.children import (
     CHILD_BYTES_MAX,
     CHILD_MARK,
@@ -89,6 +89,7 @@ class Splitter:
         leases: Leases,
         replicator: JobReplicator | None,
         zones: ZoneDirectory,
+        scout: Scout,
         rng: Random,
     ) -> None:
         self._me = me
@@ -98,6 +99,7 @@ class Splitter:
         self._leases = leases
         self._replicator = replicator
         self._zones = zones
+        self._scout = scout
         self._rng = rng
         self._messenger = Messenger(me, "u", CHILD_PORT, protocols.CHILD, CHILD_MESSAGE_NS * pace)
 
@@ -113,7 +115,7 @@ class Splitter:
             return False
         work_s = sum(spec.work(shard).estimate_s * shard.weight for shard in spec.shards)
         width = min(CHILDREN_MAX, max(CHILDREN_MIN, round(work_s / WORK_PER_HOST_S)))
-        job.split = SplitState(self._zones.choose_districts(), width, len(job.row.sinks))
+        job.split = SplitState(self._scout.choose_districts(), width, len(job.row.sinks))
         return True
 
     def advance(self, job: ActiveJob, now: Instant) -> list[Effect]:
@@ -158,25 +160,17 @@ class Splitter:
         site_of = self._router.directory.site
         taken = [site for site in map(site_of, (*busy, *hosts)) if site is not None]
         excluded = {site_of(host) for host in (*split.excluded, self._me)}
-        sampled = self._zones.sample(room - len(hosts), taken, now, self._host_filter(job, now))
+        regions = regions_of(job.row.spec.placement)
+        instants = now, now + POLL_NS + job.next_run_ns
+        inside = self._scout.survey(regions, instants) if regions else None
+        sampled = self._scout.sample(room - len(hosts), taken, now, inside)
         hosts += [site_address(site) for site in sampled if site not in excluded]
         if not hosts and not split.children:
-            split.districts = self._zones.choose_districts()
+            split.districts = self._scout.choose_districts(inside)
             split.recruit_at += POLL_NS * self._pace
         for host in hosts:
             effects += self._start(job, split, host, now)
         return effects
-
-    def _host_filter(self, job: ActiveJob, now: Instant) -> SiteFilter | None:
-        """Return a filter for the sites that are in a job's regions for its next shard, if any."""
-        spec = job.row.spec
-        lattice = lattice_of(self._router)
-        regions = regions_of(spec.placement)
-        if lattice is None or not regions:
-            return None
-        shard = job.spec_of(next(iter(job.waiting)))
-        run_ns = round(spec.work(shard).estimate_s * shard.weight * SECOND)
-        return partial(sites_inside, lattice, regions, instants=(now, now + POLL_NS + run_ns))
 
     def _start(self, job: ActiveJob, split: SplitState, host: NodeId, now: Instant) -> list[Effect]:
         """Lease the next waiting shards to a host as one child job."""

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import groupby
-from random import Random
-from typing import TypeAlias
 
 from meshd.core import Effect
 from meshd.scheduler.placement.messenger import Messenger
@@ -18,15 +16,6 @@ from protocols.zones import Tallies, TalliesWanted, Tally, ZoneMessage
 
 ANSWER_NS = 2 * SECOND
 """Time that an aggregator has to answer before the district's next aggregator is asked."""
-
-SAMPLED_DISTRICTS = 4
-"""Number of districts from which a coordinator samples zones. They have about a thousand."""
-
-FILTERED_SITES = 2_048
-"""Number of satellites, spread over all known zones, that one sample tests with a filter."""
-
-SiteFilter: TypeAlias = Callable[[list[int]], list[int]]
-"""A function that returns those of some sites that are suitable, such as those over a region."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,14 +32,13 @@ class ZoneSummary:
 
 
 class ZoneDirectory:
-    """Fetches and caches the tallies of districts, and samples satellites by free capacity."""
+    """Fetches and caches the tallies of districts."""
 
     def __init__(
-        self, layout: ZoneLayout, messenger: Messenger[ZoneMessage], rng: Random, pace: int = 1
+        self, layout: ZoneLayout, messenger: Messenger[ZoneMessage], pace: int = 1
     ) -> None:
         self.layout = layout
         self._messenger = messenger
-        self._rng = rng
         self._pace = pace
         self._answers: dict[int, tuple[Tallies, Instant]] = {}
         """The latest answer from each district, with the time of its arrival."""
@@ -96,49 +84,9 @@ class ZoneDirectory:
             ordered = tuple(sorted(valid, key=lambda tally: tally.first))
             self._answers[district] = Tallies(ordered, answer.age_ns), now
 
-    def choose_districts(self) -> list[int]:
-        """Return a random sample of the districts whose satellites run jobs."""
-        working = self.layout.working_districts
-        return self._rng.sample(working, min(SAMPLED_DISTRICTS, len(working)))
-
-    def sample(
-        self, count: int, avoid: Collection[int], now: Instant, only: SiteFilter | None = None
-    ) -> list[int]:
-        """Return the sites of up to `count` live satellites, each in a different zone.
-
-        A zone is chosen with a probability proportional to its free slots less its queue. Zones
-        that contain one of the sites in `avoid` are left out. With `only`, so are those in which
-        that filter accepts none of a random sample of satellites.
-        """
-        satellites = self.layout.n_satellites
-        taken = {self.layout.zone_of(site).start for site in avoid if site < satellites}
-        tallies = [tally for each in self.known(now) for tally in self._answers[each][0].tallies]
-        spare = [tally for tally in tallies if tally.free > tally.queued]
-        suitable: dict[int, list[int]] = {}
-        if only is not None:
-            suitable = self._suitable(spare, only)
-            spare = [tally for tally in spare if suitable[tally.first]]
-        # Sorting by exponential variates gives a weighted sample without replacement.
-        spare.sort(key=lambda tally: self._rng.expovariate(tally.free - tally.queued))
-        chosen: list[int] = []
-        for tally in spare:
-            if len(chosen) == count:
-                break
-            if (zone := self.layout.zone_of(tally.first).start) not in taken:
-                taken.add(zone)
-                sites = suitable.get(tally.first) or _sites_of(tally)
-                chosen.append(sites[self._rng.randrange(len(sites))])
-        return chosen
-
-    def _suitable(self, tallies: list[Tally], only: SiteFilter) -> dict[int, list[int]]:
-        """Return the sampled satellites of each tally that pass a filter, by its first site."""
-        share = max(1, FILTERED_SITES // max(1, len(tallies)))
-        tried = {
-            tally.first: self._rng.sample(_sites_of(tally), min(share, tally.satellites))
-            for tally in tallies
-        }
-        passed = set(only([site for sites in tried.values() for site in sites]))
-        return {first: [s for s in sites if s in passed] for first, sites in tried.items()}
+    def tallies(self, now: Instant) -> list[Tally]:
+        """Return the tallies of all districts whose summaries are cached."""
+        return [tally for each in self.known(now) for tally in self._answers[each][0].tallies]
 
     @property
     def _round_ns(self) -> int:
@@ -148,10 +96,6 @@ class ZoneDirectory:
         """Return the districts whose summaries are cached and have not expired."""
         ttl_ns = TALLY_TTL_NS * self._pace
         return sorted(each for each, (_, at) in self._answers.items() if now < at + ttl_ns)
-
-
-def _sites_of(tally: Tally) -> range:
-    return range(tally.first, tally.first + tally.satellites)
 
 
 def summaries_of(layout: ZoneLayout, tallies: Iterable[Tally], as_of: Instant) -> list[ZoneSummary]:

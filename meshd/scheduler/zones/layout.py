@@ -63,6 +63,10 @@ class ZoneLayout:
     def district_of(self, satellite: int) -> int:
         return bisect_right(self.district_starts, satellite) - 1
 
+    def runs_jobs(self, site: int) -> bool:
+        """Return whether a site is a satellite that may run jobs, and so no station or relay."""
+        return self.district_of(site) in self.working_districts
+
     def district(self, number: int) -> range:
         """Return the sites of a district."""
         return range(self.district_starts[number], self.district_starts[number + 1])

@@ -102,7 +102,7 @@ class RollCalls:
         self._messenger = Messenger(
             me, "z", ZONE_PORT, protocols.ZONE, ZONE_MESSAGE_NS * router.pace
         )
-        self.directory = ZoneDirectory(layout, self._messenger, rng, router.pace)
+        self.directory = ZoneDirectory(layout, self._messenger, router.pace)
         self.liveness = LivenessMap(layout)
         self.aggregator: Aggregator | None = None
         self._linked: dict[NodeId, None] = {}

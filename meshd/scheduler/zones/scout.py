@@ -1,0 +1,222 @@
+"""Finds satellites beyond a node's neighbourhood in a lattice, from its zones and its geometry.
+
+The zone summaries say where slots are free, the orbits say who is over a region, and the liveness
+bitmap says who is alive. A site that they suggest becomes the host of a child job, or is looked up
+with a ping. The reply carries the node's presence, which makes it a candidate like any neighbour.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
+from functools import lru_cache
+from random import Random
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from meshd.core import PayloadOffered, ZonesWanted
+from meshd.routing.peer_lookups import LOOKUP_LIFETIME_NS, LOOKUP_PORT
+from meshd.routing.router import Router
+from meshd.scheduler.placement.constraints import regions_of
+from meshd.scheduler.zones.directory import ZoneDirectory
+from meshd.scheduler.zones.layout import ZoneLayout
+from protocols.forward import PacketIds, site_address
+from protocols.jobspec import PlacementSpec, RegionSpec
+from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
+
+SAMPLED_DISTRICTS = 4
+"""Number of districts from which a coordinator samples zones. They have about a thousand."""
+
+SURVEYED_SITES = 2_048
+"""Number of satellites, spread evenly over the fleet, whose positions one survey computes."""
+
+SURVEYS_MAX = 8
+"""Maximum number of surveys in one search for the satellites over a small region."""
+
+LOOKUPS_MAX = 8
+"""Maximum number of sites that one search looks up."""
+
+SEARCH_GAP_NS = SECOND
+"""Shortest interval between two searches for the same purpose."""
+
+SEARCH_GAP_MAX_NS = 32 * SECOND
+"""Interval up to which searches back off while nobody answers, as in a mesh of a few daemons."""
+
+SEARCH_MEMORY_NS = MINUTE
+"""Time for which a search is remembered, and a site that has not answered is left alone."""
+
+
+class _Search(NamedTuple):
+    """The latest search for one purpose."""
+
+    at: Instant
+    gap_ns: Duration
+    sites: list[int]
+    """The sites that were looked up."""
+
+
+class Scout:
+    """Suggests far satellites for some work, and looks them up. It never changes its node.
+
+    Args:
+        use: A short tag that keeps this scout's packet ids distinct from those of others.
+        zones: The node's zone summaries, or None if the node knows all others and needs no scout.
+    """
+
+    def __init__(
+        self, me: NodeId, use: str, router: Router, zones: ZoneDirectory | None, rng: Random
+    ) -> None:
+        self._ids = PacketIds(me, use)
+        self._router = router
+        self._zones = zones
+        self._rng = rng
+        self._searches: dict[Hashable, _Search] = {}
+        self._asked_at: dict[int, Instant] = {}
+
+    # --- lookups ----------------------------------------------------------------------------------
+
+    def search(
+        self, placement: PlacementSpec, now: Instant, begin: Instant, end: Instant
+    ) -> list[PayloadOffered | ZonesWanted]:
+        """Look up some unknown nodes that suit a placement at `begin` and at `end`, if that is due.
+
+        Call this whenever no known node will do. Those that answer are members a round trip later.
+        """
+        if placement.nodes:
+            sites = map(self._router.directory.site, placement.nodes)
+            return [*self.look_up(lambda: (s for s in sites if s is not None), now, placement)]
+        if self._zones is None or self._next_gap_ns(placement, now) is None:
+            return []
+        regions = regions_of(placement)
+        layout = self._zones.layout
+        likely = [s for s in self._likely_sites(now) if layout.runs_jobs(s)]
+        inside = self._router.geometry.sites_inside(regions, likely, (begin, end))
+        inside += self.survey(regions, (begin, end))
+        unknown = sorted({site for site in inside if self._is_worth_asking(site, now)})
+        spare = self.sample(LOOKUPS_MAX, (), now, unknown)
+        wanted = [*spare, *self._rng.sample(unknown, len(unknown))]
+        lookups = self.look_up(lambda: wanted, now, placement)
+        if len(spare) == LOOKUPS_MAX or not lookups:
+            return [*lookups]
+        return [*lookups, ZonesWanted(tuple(self.choose_districts(unknown)))]
+
+    def look_up(
+        self, wanted: Callable[[], Iterable[int]], now: Instant, purpose: Hashable = None
+    ) -> list[PayloadOffered]:
+        """Ping the first few of some sites whose nodes are unknown, if a search is due.
+
+        Half of the pings go to sites that are likely to have a daemon, so that a search also crawls
+        along a mesh in which most sites are vacant.
+
+        Args:
+            wanted: Returns the sites, best first. It is called only if a search is due.
+            purpose: Any value. Searches for different purposes do not delay each other.
+        """
+        if self._zones is None or (gap_ns := self._next_gap_ns(purpose, now)) is None:
+            return []
+        pace = self._router.pace
+        oldest = now - SEARCH_MEMORY_NS * pace
+        self._searches = {key: each for key, each in self._searches.items() if each.at > oldest}
+        self._asked_at = {site: at for site, at in self._asked_at.items() if at > oldest}
+        unknown = [site for site in wanted() if self._is_worth_asking(site, now)]
+        likely = set(self._likely_sites(now) if unknown else ())
+        first = [site for site in unknown if site in likely][: LOOKUPS_MAX // 2]
+        sites = list(dict.fromkeys([*first, *unknown]))[:LOOKUPS_MAX]
+        self._searches[purpose] = _Search(now, gap_ns, sites)
+        self._asked_at |= dict.fromkeys(sites, now)
+        lifetime_ns = LOOKUP_LIFETIME_NS * pace
+        return [
+            PayloadOffered(self._ids.next(now), site_address(site), LOOKUP_PORT, b"", lifetime_ns)
+            for site in sites
+        ]
+
+    def _next_gap_ns(self, purpose: Hashable, now: Instant) -> Duration | None:
+        """Return the interval that has had to pass since the last search, or None if it has not."""
+        last = self._searches.get(purpose)
+        if last is None:
+            return SEARCH_GAP_NS
+        is_futile = last.sites and not any(map(self._router.directory.node_at, last.sites))
+        gap_ns = min(2 * last.gap_ns, SEARCH_GAP_MAX_NS) if is_futile else SEARCH_GAP_NS
+        return gap_ns if now >= last.at + gap_ns * self._router.pace else None
+
+    def _is_worth_asking(self, site: int, now: Instant) -> bool:
+        """Return whether a site's node is unknown, is not known to be dead, and was not asked."""
+        bits = (self._router.liveness or b"")[site // 8 : site // 8 + 1]
+        is_dead = self._router.geometry.is_satellite(site) and bits and not bits[0] >> site % 8 & 1
+        asked_at = self._asked_at.get(site)
+        is_asked = asked_at is not None and now < asked_at + SEARCH_MEMORY_NS * self._router.pace
+        return not (is_dead or is_asked or self._router.directory.node_at(site))
+
+    def _likely_sites(self, now: Instant) -> list[int]:
+        """Return the sites to which the known satellites have links."""
+        directory = self._router.directory
+        sites = (directory.satellite(node) for node in directory.members)
+        peers_of = self._router.geometry.peers_of
+        return [peer for site in sites if site is not None for peer in peers_of(site, now)]
+
+    # --- suggestions ------------------------------------------------------------------------------
+
+    def survey(self, regions: Sequence[RegionSpec], instants: Sequence[Instant]) -> list[int]:
+        """Return a sorted sample of the live satellites that run jobs and are in some regions.
+
+        Each survey tests every n-th satellite of the fleet, from a random one on.
+        """
+        assert self._zones is not None
+        working = _working_sites(self._zones.layout, self._router.liveness)
+        stride = -(-working.size // SURVEYED_SITES)
+        inside: list[int] = []
+        for first in self._rng.sample(range(stride), min(stride, SURVEYS_MAX)):
+            if len(inside) < LOOKUPS_MAX:
+                sites = working[first::stride].tolist()
+                inside += self._router.geometry.sites_inside(regions, sites, instants)
+        return sorted(inside)
+
+    def choose_districts(self, among: Sequence[int] | None = None) -> list[int]:
+        """Return a random sample of the districts of some sites, or of all that run jobs."""
+        assert self._zones is not None
+        layout = self._zones.layout
+        districts = sorted({*map(layout.district_of, among)}) if among else layout.working_districts
+        return self._rng.sample(districts, min(SAMPLED_DISTRICTS, len(districts)))
+
+    def sample(
+        self, count: int, avoid: Collection[int], now: Instant, among: Sequence[int] | None = None
+    ) -> list[int]:
+        """Return the sites of up to `count` live satellites, each in a different zone.
+
+        A zone is chosen with a probability proportional to its free slots less its queue.
+
+        Args:
+            avoid: Sites whose zones are left out.
+            among: The only sites that may be chosen, in ascending order, or None for any.
+        """
+        assert self._zones is not None
+        layout = self._zones.layout
+        taken = {layout.zone_of(site).start for site in avoid if site < layout.n_satellites}
+        among = range(layout.n_satellites) if among is None else among
+        spare = [tally for tally in self._zones.tallies(now) if tally.free > tally.queued]
+        # Sorting by exponential variates gives a weighted sample without replacement.
+        spare.sort(key=lambda tally: self._rng.expovariate(tally.free - tally.queued))
+        chosen: list[int] = []
+        for tally in spare:
+            if len(chosen) == count:
+                break
+            end = tally.first + tally.satellites
+            sites = among[bisect_left(among, tally.first) : bisect_left(among, end)]
+            if sites and (zone := layout.zone_of(tally.first).start) not in taken:
+                taken.add(zone)
+                chosen.append(self._rng.choice(sites))
+        return chosen
+
+
+@lru_cache(2)
+def _working_sites(layout: ZoneLayout, liveness: bytes | None) -> NDArray[np.int32]:
+    """Return the sites of the satellites that run jobs, unless a liveness bitmap has them dead."""
+    is_working = np.zeros(layout.n_satellites, np.bool_)
+    for sites in map(layout.district, layout.working_districts):
+        is_working[sites.start : sites.stop] = True
+    if liveness is not None:
+        bits = np.frombuffer(liveness, np.uint8)
+        is_working &= np.unpackbits(bits, count=is_working.size, bitorder="little").view(np.bool_)
+    return np.flatnonzero(is_working).astype(np.int32)
