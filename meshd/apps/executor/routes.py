@@ -40,7 +40,7 @@ class ExecutorsApi:
         self._pools: dict[str, ExecutorPool] = {}
         applications.on_worker_stream = self._on_stream
 
-    def open_executor(self, request: OpenExecutorRequest) -> AsyncIterator[ExecutorReport]:
+    async def open_executor(self, request: OpenExecutorRequest) -> AsyncIterator[ExecutorReport]:
         """Keep workers placed and stream reports, until the executor is closed or the client left.
 
         Raises:
@@ -60,6 +60,7 @@ class ExecutorsApi:
         pool = ExecutorPool(self._context, name, spec, request, reports.send_nowait)
         if not request.wait_s:
             check_candidates(self._context, spec)
+            await pool.find_nodes()
             pool.check_nodes()
         return self._while_read(pool, reports, rows)
 
