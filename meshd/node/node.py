@@ -223,7 +223,8 @@ class Node:
         self.set_aside: tuple[str, ...] = ()
         self._revision = revision
         me = config.node
-        self.router = self._new_router(signer, verifier)
+        keys = SourceKeys(signer, verifier, lambda: self.gossip.presence(me))
+        self.router, self.roll_calls = self._new_router(keys, rng)
         self.trust = Trust(me, config.trust, verifier)
         self.neighbours = Neighbours(
             me, config.name, self.router, self.trust, config.beat_ns, config.instance, revision
@@ -238,7 +239,6 @@ class Node:
         self.blobs = Blobs(me, self.router, revision)
         self.letters = Letters(me, self.router, revision)
         receipts = ReceiptSigner(me, signer, verifier, self.blobs.pins.take_byte_hops)
-        self.roll_calls = self._new_roll_calls(rng)
         zones = self.roll_calls.directory if self.roll_calls else None
         self.scheduler: Scheduler = Scheduler(
             self.router, config.work, self.trust, receipts, rng, revision, zones, config.placement
@@ -279,25 +279,20 @@ class Node:
         cipher = cipher if can_decrypt(config.features) else None
         return Encryption(self.router, authenticator, cipher, is_required=config.require_encryption)
 
-    def _new_roll_calls(self, rng: Random) -> RollCalls | None:
+    def _new_router(self, keys: SourceKeys, rng: Random) -> tuple[Router, RollCalls | None]:
+        """Create the router, and the roll calls that a node needs if it cannot know all others."""
         config = self.config
         if config.lattice is None:
-            return None
-        return RollCalls(
+            return PlanRouter(config.node, config.pace), None
+        router = LatticeRouter(config.node, config.site, config.lattice.lattice, keys, config.pace)
+        return router, RollCalls(
             config.node,
-            self.router,
+            router,
             layout_of(config.lattice.shells),
             lambda now: self.scheduler.runner.current_load(now),
             rng,
             is_active=config.roll_calls,
         )
-
-    def _new_router(self, signer: Signer, verifier: Verifier) -> Router:
-        config = self.config
-        if config.lattice is None:
-            return PlanRouter(config.node, config.pace)
-        keys = SourceKeys(signer, verifier, lambda: self.gossip.presence(config.node))
-        return LatticeRouter(config.node, config.site, config.lattice.lattice, keys, config.pace)
 
     def _table(self, echo: Machine) -> _Subscribers:
         """Return the machines that receive each type of event, in the order of delivery.
