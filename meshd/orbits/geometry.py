@@ -269,7 +269,7 @@ class LatticeGeometry(Geometry):
         return site - self.lattice.address_of(site).slot
 
     def contacts_of(self, site: int, start: Instant, end: Instant) -> Sequence[Contact]:
-        return self.lattice.contacts_of(site, start, end)
+        return _contacts_of(self.lattice, site, start, end)
 
     def peers_of(self, site: int, at: Instant) -> Sequence[int]:
         return self.lattice.peers_of(site, at)
@@ -328,6 +328,12 @@ class LatticeSunlight:
         period_ns, count = SUNLIGHT_GRID
         place = self.site % count
         return _eclipses(self.lattice, self.site - place, at - at % period_ns, self.shadow)[place]
+
+
+@lru_cache(64)
+def _contacts_of(lattice: Lattice, site: int, start: Instant, end: Instant) -> Sequence[Contact]:
+    """Cache a site's contacts, because those of a station take a tenth of a second."""
+    return lattice.contacts_of(site, start, end)
 
 
 @lru_cache(BLOCKS_MAX)

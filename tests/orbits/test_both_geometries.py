@@ -145,6 +145,7 @@ def test_the_upset_rate_depends_on_the_position(isl: str) -> None:
     assert rates == [*np.where(in_anomaly, ANOMALY_STRENGTH, 1.0), 0.0] and in_anomaly.any()
 
 
+@pytest.mark.long
 @both_geometries
 def test_a_battery_drains_at_night_and_other_nodes_know_of_it(isl: str) -> None:
     ring = ring_into_the_night()
@@ -162,6 +163,7 @@ def test_a_battery_drains_at_night_and_other_nodes_know_of_it(isl: str) -> None:
     assert seen == [(power.sunlit, power.light_changes_at) for power in after]
 
 
+@pytest.mark.long
 @both_geometries
 def test_placement_knows_which_candidates_run_on_their_batteries(isl: str) -> None:
     ring = ring_into_the_night()
@@ -173,6 +175,7 @@ def test_placement_knows_which_candidates_run_on_their_batteries(isl: str) -> No
     assert dark == {NAMES[site] for site in ring[2:]}
 
 
+@pytest.mark.long
 @both_geometries
 def test_a_job_that_needs_sunlight_avoids_the_night(isl: str) -> None:
     ring = ring_into_the_night()
@@ -182,6 +185,7 @@ def test_a_job_that_needs_sunlight_avoids_the_night(isl: str) -> None:
 GRID = [plane * SLOTS + slot for plane in range(3) for slot in range(3)]
 
 
+@pytest.mark.long
 @both_geometries
 def test_shards_spread_over_orbital_planes(isl: str) -> None:
     sites = holders(world_of(isl, GRID), 1, 3, PlacementSpec(spread="planes"))
