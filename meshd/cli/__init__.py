@@ -22,7 +22,7 @@ from typer.core import TyperCommand, TyperGroup, TyperOption
 
 from meshd.cli.old_spellings import respell_command, respell_options
 from meshd.cli.output import FAILED, INTERRUPTED, USAGE, print_error
-from meshd.host.adapters.terminal import print_status
+from meshd.host.adapters.terminal import print_line, print_status
 from protocols.errors import InputError, MeshError
 
 EPILOG = (
@@ -270,13 +270,15 @@ GROUPS = {
 """Command groups by name: the group's help text, followed by its "module.function" entries."""
 
 
-def _show_version(wanted: bool) -> None:
+def _show_version(context: typer.Context, wanted: bool) -> None:
     if wanted:
-        _function("status.version")()
+        from meshd.base.distribution import installed_version
+
+        print_line(f"{context.command.name} {installed_version()}")
         raise typer.Exit
 
 
-def _options(
+def program_options(
     version: Annotated[
         bool,
         typer.Option(
@@ -284,7 +286,7 @@ def _options(
         ),
     ] = False,
 ) -> None:
-    pass
+    """Declare the options that `meshd` and `meshsim` take before a command."""
 
 
 @cache
@@ -306,7 +308,7 @@ def build_app(word: str = "", second_word: str = "") -> typer.Typer:
         help, *members = GROUPS[name]
         named = [each for each in members if chosen and _name_of(each) == second_word]
         app.add_typer(_group(name, help, named or members))
-    app.callback(cls=SectionedGroup)(_options)
+    app.callback(cls=SectionedGroup)(program_options)
     return app
 
 

@@ -16,6 +16,7 @@ from meshd.cli.output import (
     Json,
     LinkRules,
     PlanFile,
+    Start,
     Stations,
     format_bytes,
     print_fields,
@@ -43,13 +44,6 @@ FORMATS = {
 FORMAT_HELP = f"Output format: {', '.join(f'{name} ({text})' for name, text in FORMATS.items())}."
 """Help text of the FORMAT argument of `meshd export`."""
 
-Start = Annotated[
-    str | None,
-    typer.Option(
-        "--at",
-        help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Default: now.",
-    ),
-]
 Span = Annotated[
     str, typer.Option("--for", help="Length of the period to export, such as 200s or 1h.")
 ]

@@ -68,6 +68,14 @@ Sink: TypeAlias = Annotated[
         autocompletion=complete_node,
     ),
 ]
+JobId: TypeAlias = Annotated[
+    str | None,
+    typer.Option(
+        "--id",
+        help="Id for the job. Makes the command idempotent: the same job with the same id is not "
+        "submitted twice. Default: a random id.",
+    ),
+]
 Shards: TypeAlias = Annotated[
     int | None,
     typer.Option(
@@ -122,14 +130,7 @@ def submit(
     shards: Shards = None,
     split: Split = 1,
     deadline: Deadline = None,
-    name: Annotated[
-        str | None,
-        typer.Option(
-            "--id",
-            help="Id for the job. Makes the command idempotent: the same job with the same id is "
-            "not submitted twice. Default: a random id.",
-        ),
-    ] = None,
+    name: JobId = None,
     detach: Annotated[
         bool,
         typer.Option(

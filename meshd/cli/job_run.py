@@ -14,6 +14,7 @@ import typer
 
 from meshd.cli.completion import complete_node
 from meshd.cli.job import (
+    JobId,
     Strict,
     StrictTimeout,
     Submission,
@@ -83,7 +84,6 @@ Shards = Annotated[
 Deadline = Annotated[
     str, typer.Option("--deadline", help="Time limit for the job, such as 90s or 5m.")
 ]
-JobId = Annotated[str | None, typer.Option("--id", help="Id for the job. Default: a random id.")]
 Stdin = Annotated[
     bool,
     typer.Option(

@@ -72,6 +72,41 @@ LinkRules: TypeAlias = Annotated[
         "as isl=fitted. Can be repeated.",
     ),
 ]
+Isl: TypeAlias = Annotated[
+    str | None,
+    typer.Option(
+        "--isl",
+        help="Policy that chooses the inter-satellite links: plus-grid, fitted, nearest, lattice, "
+        "or your own as FILE.py:FUNCTION. Default: depends on the constellation.",
+    ),
+]
+Terminals: TypeAlias = Annotated[
+    int | None,
+    typer.Option("--terminals", help="Number of laser terminals on each satellite. Default: 4."),
+]
+Ground: TypeAlias = Annotated[
+    str | None,
+    typer.Option(
+        "--ground",
+        help="Satellites that a ground station links to: all (every one in view), highest (by "
+        "elevation) or longest (by time in view). A lattice takes all or relays. Default: all.",
+    ),
+]
+Antennas: TypeAlias = Annotated[
+    int | None,
+    typer.Option(
+        "--antennas",
+        help="Number of satellites that a ground station links to at once with --ground highest "
+        "or longest. Default: 1.",
+    ),
+]
+Start: TypeAlias = Annotated[
+    str | None,
+    typer.Option(
+        "--at",
+        help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Default: now.",
+    ),
+]
 
 _SIZE = re.compile(r"([0-9]{1,12}(?:\.[0-9]+)?) ?(?:([MGT])(?:i?B|i)?)?", re.IGNORECASE)
 """Pattern of a size in a limit: a number, and an optional unit that counts in powers of 1,024."""

@@ -18,9 +18,11 @@ from meshd.cli.output import (
     NO_ROUTE,
     Catalog,
     Home,
+    Isl,
     Json,
     LinkRules,
     PlanFile,
+    Start,
     Stations,
     format_bytes,
     format_duration,
@@ -61,13 +63,6 @@ Csv = Annotated[
     bool,
     typer.Option(
         "--csv", help="Print CSV, with one row per path, or one row per sample with --step."
-    ),
-]
-At = Annotated[
-    str | None,
-    typer.Option(
-        "--at",
-        help="Departure time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Default: now.",
     ),
 ]
 Span = Annotated[
@@ -139,14 +134,6 @@ Plot = Annotated[
         "or .pdf file. Offline only.",
     ),
 ]
-Isl = Annotated[
-    str | None,
-    typer.Option(
-        "--isl",
-        help="Policy that chooses the inter-satellite links: plus-grid, fitted, nearest, lattice, "
-        "or your own as FILE.py:FUNCTION. Offline only. Default: depends on the constellation.",
-    ),
-]
 Routing = Annotated[
     str | None,
     typer.Option(
@@ -171,7 +158,7 @@ def route(
     source: Place,
     target: Place,
     more: MorePlaces = None,
-    at: At = None,
+    at: Start = None,
     timeline: Span = None,
     step: Step = None,
     by: Objective = "delay",
@@ -196,6 +183,7 @@ def route(
 
     With --constellation, --catalog or --plan, the path is computed offline. Otherwise the daemon
     computes it from its contact plan, avoiding links and nodes that it knows to be down.
+    --isl only works offline.
 
     With --by energy, each hop costs 1 + (range / 2,000 km)^2. With --by stable, a path is kept
     while all its links are up and it is at most --stay percent longer than the best path.
@@ -293,7 +281,7 @@ def _print_answer(answer: dict[str, Any], k: int) -> None:
     if "alternatives" in answer:
         print_alternatives(answer, k)
     if "explain" in answer:
-        _print_explanation(answer["explain"], answer.get("basis") == "lattice")
+        _print_explanation(answer["explain"])
 
 
 def _print_path(answer: dict[str, Any]) -> None:
@@ -369,7 +357,7 @@ def print_alternatives(answer: dict[str, Any], k: int) -> None:
     )
 
 
-def _print_explanation(explanation: dict[str, Any], is_lattice: bool) -> None:
+def _print_explanation(explanation: dict[str, Any]) -> None:
     print_status("")
     print_table(
         ("FROM", "TO", "CONTACT", "REMAINS"),
@@ -391,7 +379,7 @@ def _print_explanation(explanation: dict[str, Any], is_lattice: bool) -> None:
         rows.append(("ends first", contact + reason))
     if (other := explanation["next_best"]) is not None:
         longer = f"{format_ms(other['longer_ms'])} longer"
-        if is_lattice and other["longer_ms"] < 0:
+        if other["longer_ms"] < 0:
             longer = f"{format_ms(-other['longer_ms'])} shorter, but {other['hops']} hops"
         rows.append(("next best", f"{longer}: {_short_path(other['names'])}"))
     for link in explanation["shortcuts"]:
@@ -402,7 +390,7 @@ def _print_explanation(explanation: dict[str, Any], is_lattice: bool) -> None:
         for hop in explanation["rides"]
         if hop["wait_s"]
     ]
-    if is_lattice:
+    if "hop_cost_km" in explanation:
         cost = f"its length plus {explanation['hop_cost_km']:,.0f} km for each laser link"
         rows.append(("cost of a path", cost))
         rows.append(("searched", f"{explanation['settled']:,} satellites, without waiting"))

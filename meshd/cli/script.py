@@ -11,7 +11,7 @@ import typer
 
 from meshd.base.python_version import python_version
 from meshd.cli import job_run
-from meshd.cli.job import Submission
+from meshd.cli.job import JobId, Submission
 from meshd.cli.output import Home, Json
 from meshd.client.connection import Client
 from meshd.client.executor_options import MEMORY_MB
@@ -79,7 +79,7 @@ def run(
     region: job_run.Region = None,
     radius_km: job_run.Radius = None,
     deadline: job_run.Deadline = "10m",
-    name: job_run.JobId = None,
+    name: JobId = None,
     home: Home = None,
     json: Json = False,
 ) -> None:

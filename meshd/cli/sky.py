@@ -23,6 +23,7 @@ from meshd.cli.output import (
     Json,
     LinkRules,
     PlanFile,
+    Start,
     Stations,
     format_ms,
     print_fields,
@@ -37,13 +38,6 @@ if TYPE_CHECKING:
     from meshd.orbits.sky.presets import Constellation as Preset
     from meshd.orbits.sky.walker import Shell
 
-Start = Annotated[
-    str | None,
-    typer.Option(
-        "--at",
-        help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Default: now.",
-    ),
-]
 Span = Annotated[
     str | None,
     typer.Option(

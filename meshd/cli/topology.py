@@ -9,10 +9,14 @@ import typer
 
 from meshd.base.intake.places import split_places
 from meshd.cli.output import (
+    Antennas,
     Constellation,
+    Ground,
+    Isl,
     Json,
     LinkRules,
     Stations,
+    Terminals,
     format_duration,
     print_fields,
     print_table,
@@ -25,34 +29,6 @@ Files = Annotated[
         metavar="[FILE]...",
         help="Files or folders of orbital elements or ephemerides. Omit them to use "
         "--constellation.",
-    ),
-]
-Policy = Annotated[
-    str | None,
-    typer.Option(
-        "--isl",
-        help="Policy that chooses the inter-satellite links: plus-grid, fitted, nearest, lattice, "
-        "or your own as FILE.py:FUNCTION. Default: depends on the constellation.",
-    ),
-]
-Terminals = Annotated[
-    int | None,
-    typer.Option("--terminals", help="Number of laser terminals on each satellite. Default: 4."),
-]
-Ground = Annotated[
-    str | None,
-    typer.Option(
-        "--ground",
-        help="Satellites that a ground station links to: all (every one in view), highest (by "
-        "elevation) or longest (by time in view). A lattice takes all or relays. Default: all.",
-    ),
-]
-Antennas = Annotated[
-    int | None,
-    typer.Option(
-        "--antennas",
-        help="Number of satellites that a ground station links to at once with --ground highest "
-        "or longest. Default: 1.",
     ),
 ]
 Against = Annotated[
@@ -83,7 +59,7 @@ Save = Annotated[
 def topology(
     files: Files = None,
     constellation: Constellation = None,
-    policy: Policy = None,
+    policy: Isl = None,
     start: Start = None,
     duration: Span = "2h",
     terminals: Terminals = None,

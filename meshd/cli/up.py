@@ -10,17 +10,17 @@ import fcntl
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
+from inspect import Parameter, Signature, signature
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, get_type_hints
 
 import typer
-from typer._click.globals import get_current_context
 
 from meshd.base.intake.places import split_places
 from meshd.base.watchdog import Watchdog
 from meshd.cli.config import describe_remembered, remember
 from meshd.cli.detach import fork_daemon
-from meshd.cli.output import OPEN_WARNING, Home, Json, Stations
+from meshd.cli.output import OPEN_WARNING, Antennas, Ground, Home, Isl, Json, Stations, Terminals
 from meshd.client.connection import Client
 from meshd.host.adapters.address import split_address
 from meshd.host.adapters.disk_space import check_space
@@ -48,303 +48,79 @@ certificate and a bootstrap address are saved, but the token is not.
 Example: meshd up --name alice --detach"""
 """The help text of `meshd up` after its first line."""
 
+SETTINGS: dict[str, Any] = {
+    "name": "Name of this node. Default: its satellite or city, or the end of its id.",
+    "listen": "Address to listen on for other nodes, as HOST:PORT or a libp2p multiaddr; port 0 "
+    "picks a free port. Can be repeated. Default: /ip4/127.0.0.1/tcp/0.",
+    "announce": "Address to advertise to other nodes, such as a port mapped by NAT or a container. "
+    "Can be repeated. Default: the addresses that the daemon listens on.",
+    "satellite": "Run as this satellite of the constellation, such as iridium-4-2.",
+    "city": "Run as this ground station, which must be one of --stations.",
+    "constellation": "Constellation for which links are planned: a preset from `meshd "
+    "constellations`, or a code such as D:550:53:1584/72/1.",
+    "catalog": "File or folder of orbits to use instead of --constellation: TLE, OMM, OEM or "
+    "operators' ephemerides. Can be repeated.",
+    "stations": Stations,
+    "slots": "Number of shards (tasks of jobs) that this node runs at once; 0 runs none. Default: "
+    "1.",
+    "craft": "Spacecraft whose battery and temperature are simulated: odc (a data centre of 100 "
+    "kW), ai1 (SpaceX's design of 120 kW), cubesat, bench, or none for mains power. Append :cone "
+    "to model the penumbra, as in odc:cone. Default: none.",
+    "label": "Label that jobs can require of a node, such as gpu. Can be repeated.",
+    "accelerator": "Hardware accelerator to offer to jobs, such as cuda. Can be repeated. Default: "
+    "every accelerator that works on this machine.",
+    "allow_command": "Allow jobs to run arbitrary programs on this node, as your user and within "
+    "--sandbox. Default: not allowed.",
+    "python": "Path of a Python to offer to executors and scripts. Can be repeated. Default: only "
+    "the daemon's own Python and those on its PATH.",
+    "environments_max_mb": "Disk space for the cached Python environments of jobs, in MiB. "
+    "Default: 8192.",
+    "sandbox": "Limit jobs' reach: basic (all but this daemon's home and other jobs' folders), "
+    "strict (only their own folder, and no network) or off. Default: basic, or off in a home of "
+    "release 0.1.0 or 0.2.0.",
+    "accept_jobs": "Whether to run jobs submitted at other nodes: yes, no, or auto (only if all of "
+    "this node's addresses are loopback). Default: auto.",
+    "trust": "Trust the nodes certified by the operator in this operator.toml file. Can be "
+    "repeated. Default: open mode, which trusts every node.",
+    "certificate": "Certificate file of this node, from `meshd operator sign`. Default: node.cert "
+    "in the home folder.",
+    "require_encryption": "Refuse to exchange payloads with nodes that cannot encrypt them end to "
+    "end (release 0.3.0 and earlier). Such nodes still relay. Default: off.",
+    "bootstrap": "Address of a node to dial whenever this one has no link, in order to join the "
+    "mesh. Can be repeated.",
+    "emulate_light": "Delay the traffic on each link by its predicted light travel time, for "
+    "experiments. Default: off.",
+    "emulate_rate_mbps": "Limit the sending rate of each link to this many megabits per second, "
+    "for experiments. Default: no limit.",
+    "access": "Put this ground node behind an emulated user terminal, for experiments: starlink, "
+    "or a profile from `meshsim validate --fit`. Implies --emulate-light. Default: none.",
+    "upsets": "Simulate radiation by corrupting this many results per hour of computing, for "
+    "experiments. Default: 0.",
+    "epoch": "Start the mission clock at this time, such as 2026-06-28T12:00:00Z. TIME@REAL_TIME "
+    "sets it to TIME at the real time REAL_TIME, so that several daemons agree. Default: now.",
+    "speed": "Speed of the mission clock, in mission seconds per real second. Default: 1.",
+    "isl": Isl,
+    "routing": "Python function to use as the routing rule, as FILE.py:FUNCTION. Default: delay, "
+    "the built-in rule that picks the earliest arrival.",
+    "placement": "Python function that places the shards of this daemon's jobs, as "
+    "FILE.py:FUNCTION. Default: the built-in rule that picks the earliest result.",
+    "terminals": Terminals,
+    "ground": Ground,
+    "antennas": Antennas,
+    "link": "Override one link rule, as KEY=VALUE, such as acquisition=15s. Can be repeated.",
+    "blobs_max_mb": "Disk space for stored files (blobs), in MiB. Default: half of the space that "
+    "would be free without them, and at least 2048.",
+    "metrics": "Serve Prometheus metrics at this HOST:PORT, such as 127.0.0.1:9469. Default: off.",
+    "api": "Serve the control API at this loopback HOST:PORT to clients with a token from `meshd "
+    "operator admit`. Requires --trust. Default: off.",
+    "log_json": "Write daemon.log as JSON lines instead of text. Default: text.",
+    "record": "Record all of the daemon's events in this file, for `meshsim replay`.",
+    "record_max_mb": "File size at which --record stops recording, in MB. Default: 1024.",
+}
+"""The fields of `Config` that have a flag, each with its help text or with a shared option."""
 
-def _flag(*names: str, help: str) -> Any:
-    """Declare an option whose default comes from the configuration and is stated in its help."""
-    return typer.Option(*names, help=help, show_default=False)
-
-
-Text = str | None
-Number = int | None
-Texts = list[str] | None
-Switch = bool | None
-
-NameFlag = Annotated[
-    Text,
-    _flag(
-        "--name", help="Name of this node. Default: its satellite or city, or the end of its id."
-    ),
-]
-ListenFlag = Annotated[
-    Texts,
-    _flag(
-        "--listen",
-        help="Address to listen on for other nodes, as HOST:PORT or a libp2p multiaddr; port 0 "
-        "picks a free port. Can be repeated. Default: /ip4/127.0.0.1/tcp/0.",
-    ),
-]
-AnnounceFlag = Annotated[
-    Texts,
-    _flag(
-        "--announce",
-        help="Address to advertise to other nodes, such as a port mapped by NAT or a container. "
-        "Can be repeated. Default: the addresses that the daemon listens on.",
-    ),
-]
-SatelliteFlag = Annotated[
-    Text,
-    _flag("--satellite", help="Run as this satellite of the constellation, such as iridium-4-2."),
-]
-CityFlag = Annotated[
-    Text, _flag("--city", help="Run as this ground station, which must be one of --stations.")
-]
-ConstellationFlag = Annotated[
-    Text,
-    _flag(
-        "--constellation",
-        help="Constellation for which links are planned: a preset from `meshd constellations`, "
-        "or a code such as D:550:53:1584/72/1.",
-    ),
-]
-CatalogFlag = Annotated[
-    Texts,
-    _flag(
-        "--catalog",
-        help="File or folder of orbits to use instead of --constellation: TLE, OMM, OEM or "
-        "operators' ephemerides. Can be repeated.",
-    ),
-]
-SlotsFlag = Annotated[
-    Number,
-    _flag(
-        "--slots",
-        help="Number of shards (tasks of jobs) that this node runs at once; 0 runs none. "
-        "Default: 1.",
-    ),
-]
-CraftFlag = Annotated[
-    Text,
-    _flag(
-        "--craft",
-        help="Spacecraft whose battery and temperature are simulated: odc (a data centre of "
-        "100 kW), ai1 (SpaceX's design of 120 kW), cubesat, bench, or none for mains power. Append "
-        ":cone to model the penumbra, as in odc:cone. Default: none.",
-    ),
-]
-AcceleratorFlag = Annotated[
-    Texts,
-    _flag(
-        "--accelerator",
-        help="Hardware accelerator to offer to jobs, such as cuda. Can be repeated. Default: "
-        "every accelerator that works on this machine.",
-    ),
-]
-LabelFlag = Annotated[
-    Texts,
-    _flag("--label", help="Label that jobs can require of a node, such as gpu. Can be repeated."),
-]
-CommandFlag = Annotated[
-    Switch,
-    _flag(
-        "--allow-command/--no-allow-command",
-        help="Allow jobs to run arbitrary programs on this node, as your user and within "
-        "--sandbox. Default: not allowed.",
-    ),
-]
-PythonFlag = Annotated[
-    Texts,
-    _flag(
-        "--python",
-        help="Path of a Python to offer to executors and scripts. Can be repeated. Default: only "
-        "the daemon's own Python and those on its PATH.",
-    ),
-]
-EnvironmentsFlag = Annotated[
-    Number,
-    _flag(
-        "--environments-max-mb",
-        help="Disk space for the cached Python environments of jobs, in MiB. Default: 8192.",
-    ),
-]
-SandboxFlag = Annotated[
-    Text,
-    _flag(
-        "--sandbox",
-        help="Limit jobs' reach: basic (all but this daemon's home and other jobs' folders), "
-        "strict (only their own folder, and no network) or off. Default: basic, or off in a home "
-        "of release 0.1.0 or 0.2.0.",
-    ),
-]
-AcceptFlag = Annotated[
-    Text,
-    _flag(
-        "--accept-jobs",
-        help="Whether to run jobs submitted at other nodes: yes, no, or auto (only if all of "
-        "this node's addresses are loopback). Default: auto.",
-    ),
-]
-TrustFlag = Annotated[
-    Texts,
-    _flag(
-        "--trust",
-        help="Trust the nodes certified by the operator in this operator.toml file. Can be "
-        "repeated. Default: open mode, which trusts every node.",
-    ),
-]
-CertificateFlag = Annotated[
-    Text,
-    _flag(
-        "--certificate",
-        help="Certificate file of this node, from `meshd operator sign`. Default: node.cert in "
-        "the home folder.",
-    ),
-]
-BootstrapFlag = Annotated[
-    Texts,
-    _flag(
-        "--bootstrap",
-        help="Address of a node to dial whenever this one has no link, in order to join the "
-        "mesh. Can be repeated.",
-    ),
-]
-EncryptionFlag = Annotated[
-    Switch,
-    _flag(
-        "--require-encryption/--no-require-encryption",
-        help="Refuse to exchange payloads with nodes that cannot encrypt them end to end "
-        "(release 0.3.0 and earlier). Such nodes still relay. Default: off.",
-    ),
-]
-LightFlag = Annotated[
-    Switch,
-    _flag(
-        "--emulate-light/--no-emulate-light",
-        help="Delay the traffic on each link by its predicted light travel time, for "
-        "experiments. Default: off.",
-    ),
-]
-RateFlag = Annotated[
-    float | None,
-    _flag(
-        "--emulate-rate-mbps",
-        help="Limit the sending rate of each link to this many megabits per second, for "
-        "experiments. Default: no limit.",
-    ),
-]
-AccessFlag = Annotated[
-    Text,
-    _flag(
-        "--access",
-        help="Put this ground node behind an emulated user terminal, for experiments: starlink, or "
-        "a profile from `meshsim validate --fit`. Implies --emulate-light. Default: none.",
-    ),
-]
-UpsetsFlag = Annotated[
-    float | None,
-    _flag(
-        "--upsets",
-        help="Simulate radiation by corrupting this many results per hour of computing, for "
-        "experiments. Default: 0.",
-    ),
-]
-EpochFlag = Annotated[
-    Text,
-    _flag(
-        "--epoch",
-        help="Start the mission clock at this time, such as 2026-06-28T12:00:00Z. TIME@REAL_TIME "
-        "sets it to TIME at the real time REAL_TIME, so that several daemons agree. Default: "
-        "now.",
-    ),
-]
-SpeedFlag = Annotated[
-    float | None,
-    _flag(
-        "--speed",
-        help="Speed of the mission clock, in mission seconds per real second. Default: 1.",
-    ),
-]
-IslFlag = Annotated[
-    Text,
-    _flag(
-        "--isl",
-        help="Policy that chooses the inter-satellite links: plus-grid, fitted, nearest, lattice, "
-        "or your own as FILE.py:FUNCTION. Default: depends on the constellation.",
-    ),
-]
-RoutingFlag = Annotated[
-    Text,
-    _flag(
-        "--routing",
-        help="Python function to use as the routing rule, as FILE.py:FUNCTION. Default: delay, "
-        "the built-in rule that picks the earliest arrival.",
-    ),
-]
-PlacementFlag = Annotated[
-    Text,
-    _flag(
-        "--placement",
-        help="Python function that places the shards of this daemon's jobs, as FILE.py:FUNCTION. "
-        "Default: the built-in rule that picks the earliest result.",
-    ),
-]
-TerminalsFlag = Annotated[
-    Number, _flag("--terminals", help="Number of laser terminals on each satellite. Default: 4.")
-]
-GroundFlag = Annotated[
-    Text,
-    _flag(
-        "--ground",
-        help="Satellites that a ground station links to: all (every one in view), highest (by "
-        "elevation) or longest (by time in view). Default: all.",
-    ),
-]
-AntennasFlag = Annotated[
-    Number,
-    _flag(
-        "--antennas",
-        help="Number of satellites that a ground station links to at once with --ground highest "
-        "or longest. Default: 1.",
-    ),
-]
-LinkFlag = Annotated[
-    Texts,
-    _flag(
-        "--link",
-        help="Override one link rule, as KEY=VALUE, such as acquisition=15s. Can be repeated.",
-    ),
-]
-BlobsFlag = Annotated[
-    Number,
-    _flag(
-        "--blobs-max-mb",
-        help="Disk space for stored files (blobs), in MiB. Default: half of the space that would "
-        "be free without them, and at least 2048.",
-    ),
-]
-MetricsFlag = Annotated[
-    Text,
-    _flag(
-        "--metrics",
-        help="Serve Prometheus metrics at this HOST:PORT, such as 127.0.0.1:9469. Default: off.",
-    ),
-]
-ApiFlag = Annotated[
-    Text,
-    _flag(
-        "--api",
-        help="Serve the control API at this loopback HOST:PORT to clients with a token from "
-        "`meshd operator admit`. Requires --trust. Default: off.",
-    ),
-]
-LogJsonFlag = Annotated[
-    Switch,
-    _flag(
-        "--log-json/--no-log-json",
-        help="Write daemon.log as JSON lines instead of text. Default: text.",
-    ),
-]
-RecordFlag = Annotated[
-    Text,
-    _flag("--record", help="Record all of the daemon's events in this file, for `meshsim replay`."),
-]
-RecordMaxFlag = Annotated[
-    Number,
-    _flag(
-        "--record-max-mb", help="File size at which --record stops recording, in MB. Default: 1024."
-    ),
-]
 JoinFlag = Annotated[
-    Text,
+    str | None,
     typer.Option(
         "--join",
         metavar="TOKEN",
@@ -377,75 +153,60 @@ DetachFlag = Annotated[
 ]
 
 
+def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
+    """Replace the `**settings` of a command with an option for each of `SETTINGS`.
+
+    Each option takes its name and type from the field of `Config`, and is None unless given.
+    """
+    types = get_type_hints(Config)
+    parameters = []
+    for key, declared in SETTINGS.items():
+        option = _option(key, types[key], declared) if isinstance(declared, str) else declared
+        parameters.append(Parameter(key, Parameter.KEYWORD_ONLY, default=None, annotation=option))
+    *others, _ = signature(command, eval_str=True).parameters.values()
+    command.__signature__ = Signature([*parameters, *others])  # type: ignore[attr-defined]
+    return command
+
+
+def _option(key: str, hint: Any, help: str) -> Any:
+    """Declare the option for a setting. `load_config` checks its value and supplies its default."""
+    kind = next((each for each in (bool, int, float) if hint in (each, each | None)), str)
+    name = key.replace("_", "-")
+    flag = f"--{name}/--no-{name}" if kind is bool else f"--{name}"
+    return Annotated[(list[str] if key in LISTS else kind) | None, typer.Option(flag, help=help)]
+
+
+@_with_settings
 def up(
-    name: NameFlag = None,
-    listen: ListenFlag = None,
-    announce: AnnounceFlag = None,
-    satellite: SatelliteFlag = None,
-    city: CityFlag = None,
-    constellation: ConstellationFlag = None,
-    catalog: CatalogFlag = None,
-    stations: Stations = None,
-    slots: SlotsFlag = None,
-    craft: CraftFlag = None,
-    label: LabelFlag = None,
-    accelerator: AcceleratorFlag = None,
-    allow_command: CommandFlag = None,
-    python: PythonFlag = None,
-    environments_max_mb: EnvironmentsFlag = None,
-    sandbox: SandboxFlag = None,
-    accept_jobs: AcceptFlag = None,
-    trust: TrustFlag = None,
-    certificate: CertificateFlag = None,
-    require_encryption: EncryptionFlag = None,
-    bootstrap: BootstrapFlag = None,
-    emulate_light: LightFlag = None,
-    emulate_rate_mbps: RateFlag = None,
-    access: AccessFlag = None,
-    upsets: UpsetsFlag = None,
-    epoch: EpochFlag = None,
-    speed: SpeedFlag = None,
-    isl: IslFlag = None,
-    routing: RoutingFlag = None,
-    placement: PlacementFlag = None,
-    terminals: TerminalsFlag = None,
-    ground: GroundFlag = None,
-    antennas: AntennasFlag = None,
-    link: LinkFlag = None,
-    blobs_max_mb: BlobsFlag = None,
-    metrics: MetricsFlag = None,
-    api: ApiFlag = None,
-    log_json: LogJsonFlag = None,
-    record: RecordFlag = None,
-    record_max_mb: RecordMaxFlag = None,
+    *,
     join: JoinFlag = None,
     wait_for_clock: WaitFlag = False,
     new_store: NewStoreFlag = False,
     detach: DetachFlag = False,
     home: Home = None,
     json: Json = False,
+    **settings: Any,
 ) -> None:
     """Start a daemon, which runs until Ctrl-C or `meshd down`."""
-    _start_or_join(home, get_current_context().params)
+    flags = _flags(settings)
+    if join is None:
+        return _start(home, flags, wait_for_clock, new_store, detach, json)
+    given = {
+        "--wait-for-clock": wait_for_clock,
+        "--new-store": new_store,
+        "--detach": detach,
+        "--json": json,
+    }
+    _join(home, join, flags, [switch for switch in given if given[switch]])
 
 
-def _start_or_join(home: Path | None, parameters: dict[str, Any]) -> None:
-    if parameters["join"] is not None:
-        return _join(home, parameters["join"], parameters)
-    switches = (parameters[name] for name in ("wait_for_clock", "new_store", "detach", "json"))
-    _start(home, _flags(parameters), *switches)
-
-
-def _join(home: Path | None, token: str, parameters: dict[str, Any]) -> None:
+def _join(home: Path | None, token: str, flags: dict[str, Any], switches: list[str]) -> None:
     """Redeem a join token, and then start the daemon with the other options."""
     from meshd.cli.join import join_and_start  # imports trio
 
     folder = home_folder(home)
-    flags = _flags(parameters)
     _check_new_addresses(flags["listen"] or (), folder)
     check_space(folder)
-    names = ("wait_for_clock", "new_store", "detach", "json")
-    switches = ["--" + name.replace("_", "-") for name in names if parameters[name]]
     join_and_start(folder, token, flags, switches)
 
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import sys
-from typing import Annotated, Any, ClassVar
+from typing import Any, ClassVar
 
 import typer
 
-from meshd.base.distribution import installed_version
-from meshd.cli import MeshCommand, SectionedGroup
+from meshd.cli import MeshCommand, SectionedGroup, program_options
 from meshd.host.adapters.compiler import compile_kernels
-from meshd.host.adapters.terminal import print_line, print_status
+from meshd.host.adapters.terminal import print_status
+from protocols.errors import MeshError
 from sim.cli import (
     compare,
     fleet,
@@ -32,7 +32,7 @@ from sim.cli import (
     validate,
     view,
 )
-from sim.cli.output import EXIT_INTERRUPTED
+from sim.cli.output import EXIT_INTERRUPTED, EXIT_USAGE, fail
 
 app = typer.Typer(
     name="meshsim",
@@ -58,6 +58,13 @@ class _Sections(SectionedGroup):
 
     sections: ClassVar[dict[str, tuple[str, ...]]] = {}
     described = None
+
+    def invoke(self, ctx: Any) -> Any:
+        """Run the chosen command. If it raises a `MeshError`, print it and exit with status 2."""
+        try:
+            return super().invoke(ctx)
+        except MeshError as error:
+            fail(f"{error.message} [{error.code}]", EXIT_USAGE)
 
 
 for section, kind, commands in (
@@ -85,22 +92,7 @@ for section, kind, commands in (
         app.command(command.__name__.rstrip("_"), cls=kind)(command)
 
 
-def _show_version(wanted: bool) -> None:
-    if wanted:
-        print_line(f"meshsim {installed_version()}")
-        raise typer.Exit
-
-
-@app.callback(cls=_Sections)
-def _options(
-    show: Annotated[
-        bool,
-        typer.Option(
-            "--version", callback=_show_version, is_eager=True, help="Print the version and exit."
-        ),
-    ] = False,
-) -> None:
-    pass
+app.callback(cls=_Sections)(program_options)
 
 
 def main() -> None:

@@ -9,8 +9,8 @@ import typer
 
 from meshd.cli.output import Json, print_table
 from meshd.host.adapters.terminal import print_json, print_line
-from protocols.errors import InputError, MeshError
-from sim.cli.output import print_warnings, refuse
+from protocols.errors import InputError
+from sim.cli.output import print_warnings
 from sim.report.run_folder import RunRecord, read_record
 from sim.report.units import format_number
 from sim.scenario.draws import SEEDS_CHANGE_NOTHING
@@ -47,14 +47,11 @@ def compare_(folders: Folders, everything: Everything = False, json: Json = Fals
 
     Example: meshsim compare runs/quickstart-heap-1 runs/quickstart-full-1
     """
-    try:
-        groups = groups_of(folders, _records_in)
-        if len(groups) < 2:
-            message = "nothing to compare with: give two folders, or a sweep with several settings"
-            raise InputError("nothing-to-compare", message)
-        comparison = compare_groups(groups, everything)
-    except MeshError as error:
-        refuse(error)
+    groups = groups_of(folders, _records_in)
+    if len(groups) < 2:
+        message = "nothing to compare with: give two folders, or a sweep with several settings"
+        raise InputError("nothing-to-compare", message)
+    comparison = compare_groups(groups, everything)
     print_warnings(seed_warnings(groups))
     if json:
         print_json(comparison)

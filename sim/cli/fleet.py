@@ -12,8 +12,9 @@ from meshd.host.adapters.terminal import print_line, print_status, working
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.orbits.sky.presets import shell_warnings
 from protocols.errors import InputError
+from sim.cli.options import NoOut
 from sim.cli.output import EXIT_UNMET, fail, print_warnings
-from sim.cli.studies import NoOut, StudyCommand, studying
+from sim.cli.studies import StudyCommand, start_study
 from sim.invariants.checker import Violation
 from sim.report.atomic import check_writable, drafts_folder
 from sim.report.run_folder import REPORT_FILE
@@ -91,23 +92,23 @@ def fleet(
     """
     from sim.research.fleet.assumptions import assumptions_toml
 
-    with studying(context) as command:
-        assumed = _read_assumptions(assumptions, place, date)
-        if show_assumptions:
-            if json:
-                raise InputError("bad-options", "--show-assumptions prints TOML: leave out --json")
-            print_line(*assumptions_toml(assumed).splitlines())
-            return
-        if constellation is None:
-            raise InputError("usage", "name a constellation, as in: meshsim fleet spacex-odc")
-        names = _read_questions(only, is_sky_set=place is not None or date is not None)
-        try:
-            findings = _findings(command, constellation, names, assumed)
-        except Violation as violation:
-            fail(f"an invariant is broken in the scenario no-ground: {violation}", EXIT_UNMET)
-        command.deliver(findings, _show)
-        if command.folder:
-            print_status(f"report: {command.folder / REPORT_FILE}")
+    command = start_study(context)
+    assumed = _read_assumptions(assumptions, place, date)
+    if show_assumptions:
+        if json:
+            raise InputError("bad-options", "--show-assumptions prints TOML: leave out --json")
+        print_line(*assumptions_toml(assumed).splitlines())
+        return
+    if constellation is None:
+        raise InputError("usage", "name a constellation, as in: meshsim fleet spacex-odc")
+    names = _read_questions(only, is_sky_set=place is not None or date is not None)
+    try:
+        findings = _findings(command, constellation, names, assumed)
+    except Violation as violation:
+        fail(f"an invariant is broken in the scenario no-ground: {violation}", EXIT_UNMET)
+    command.deliver(findings, _show)
+    if command.folder:
+        print_status(f"report: {command.folder / REPORT_FILE}")
 
 
 def _read_questions(only: list[str] | None, is_sky_set: bool) -> list[str]:

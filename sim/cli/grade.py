@@ -17,7 +17,7 @@ from meshd.base.intake.functions import (
     split_function_name,
 )
 from meshd.base.intake.places import split_places
-from meshd.cli.output import Catalog, Json, Stations, print_table
+from meshd.cli.output import Catalog, Json, LinkRules, Stations, print_table
 from meshd.host.adapters.sky_files import check_memory
 from meshd.host.adapters.terminal import print_json, print_status, working
 from meshd.host.adapters.user_files import (
@@ -32,9 +32,8 @@ from meshd.orbits.contacts.plan_builder import LaserCounts
 from meshd.orbits.sky import Sky, format_time, parse_duration
 from meshd.orbits.sky.walker import WALKER_EPOCH
 from meshd.queries.timeline import check_step
-from protocols.errors import InputError, MeshError
+from protocols.errors import InputError
 from sim.benchmarks.grading import BUILT_IN_RULES, Exam, Grade
-from sim.cli.output import refuse
 
 CITIES = "London,New York,Los Angeles,Sao Paulo,Lagos,Johannesburg,Delhi,Singapore,Tokyo,Sydney"
 """Ground stations that exchange packets if `--stations` is not given."""
@@ -63,14 +62,6 @@ Constellation = Annotated[
         "starlink-1, unless --catalog is given.",
     ),
 ]
-Link = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--link",
-        help="Link setting that applies to every graded policy, as KEY=VALUE, such as "
-        "acquisition=15s. Repeatable.",
-    ),
-]
 Start = Annotated[
     str | None,
     typer.Option(
@@ -97,7 +88,7 @@ def grade(
     constellation: Constellation = None,
     catalog: Catalog = None,
     stations: Stations = None,
-    link: Link = None,
+    link: LinkRules = None,
     start: Start = None,
     duration: Length = "5m",
     every: Every = "15s",
@@ -114,29 +105,24 @@ def grade(
 
     Example: meshsim grade mine.py --constellation iridium --for 1h
     """
-    try:
-        policies, rules = _functions(file)
-        preset = constellation or (None if catalog else "starlink-1")
-        settings = link or []
-        given = with_user_functions(rules_of(settings))
-        shared = [rule for rule in settings if "isl" in given or "step_ns" not in rules_of([rule])]
-        context = OfflineSource(preset, catalog, None, shared).open(
-            split_places(stations or [CITIES])
-        )
-        assert context.loaded is not None and context.policy is not None
-        sky = context.loaded.sky
-        length = parse_duration(duration)
-        step = parse_duration(every)
-        epochs = sky.satellites.epochs()
-        at = context.at(start) if start else WALKER_EPOCH if epochs is None else int(epochs.max())
-        check_step(step, length)
-        check_memory(sky.n_sites, length)
-        context.report_source(at, length)
-        ends = _pairs([sky.index_of(name) for name in context.names], pairs, seed)
-        exam = Exam(sky, ends, range(at, at + max(length, 1), step))
-        grades = _grades(exam, _policies(sky, context.policy, given, policies), rules)
-    except MeshError as error:
-        refuse(error)
+    policies, rules = _functions(file)
+    preset = constellation or (None if catalog else "starlink-1")
+    settings = link or []
+    given = with_user_functions(rules_of(settings))
+    shared = [rule for rule in settings if "isl" in given or "step_ns" not in rules_of([rule])]
+    context = OfflineSource(preset, catalog, None, shared).open(split_places(stations or [CITIES]))
+    assert context.loaded is not None and context.policy is not None
+    sky = context.loaded.sky
+    length = parse_duration(duration)
+    step = parse_duration(every)
+    epochs = sky.satellites.epochs()
+    at = context.at(start) if start else WALKER_EPOCH if epochs is None else int(epochs.max())
+    check_step(step, length)
+    check_memory(sky.n_sites, length)
+    context.report_source(at, length)
+    ends = _pairs([sky.index_of(name) for name in context.names], pairs, seed)
+    exam = Exam(sky, ends, range(at, at + max(length, 1), step))
+    grades = _grades(exam, _policies(sky, context.policy, given, policies), rules)
     _print_grades(grades, len(ends), every, format_time(at), json)
 
 

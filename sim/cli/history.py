@@ -10,9 +10,9 @@ import typer
 
 from meshd.host.adapters.terminal import print_bytes, print_line, print_status
 from meshd.host.adapters.user_files import read_user_text
-from protocols.errors import InputError, MeshError
+from protocols.errors import InputError
 from protocols.types import SECOND, Instant
-from sim.cli.output import EXIT_UNMET, print_verdict, refuse
+from sim.cli.output import EXIT_UNMET, print_verdict
 from sim.fuzz.generator import generate_scenario
 from sim.fuzz.histories import history_of_run
 from sim.history.checker import check_history
@@ -49,13 +49,10 @@ def history(source: Source = None, seed: Seed = 1, json: JsonLines = False) -> N
 
     Example: meshsim history --seed 17
     """
-    try:
-        entries = _history_of(source, seed)
-        if not entries:
-            message = f"{source} has no history; a run needs [liveness] and the heap driver for one"
-            raise InputError("bad-history", message)
-    except MeshError as error:
-        refuse(error)
+    entries = _history_of(source, seed)
+    if not entries:
+        message = f"{source} has no history; a run needs [liveness] and the heap driver for one"
+        raise InputError("bad-history", message)
     anomalies = check_history(entries)
     if json:
         print_bytes(to_json_lines(entries))

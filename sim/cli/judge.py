@@ -6,13 +6,13 @@ from typing import Annotated
 
 import typer
 
-from meshd.cli.output import Catalog, Json, print_table
+from meshd.cli.output import Catalog, Json, LinkRules, print_table
 from meshd.host.adapters.terminal import print_json, print_line, print_status, working
 from meshd.host.adapters.user_files import read_user_function
 from meshd.host.offline import OfflineSource
 from meshd.orbits.sky import format_time
 from meshd.scheduler.placement.own_rule import check_placement
-from protocols.errors import InputError, MeshError
+from protocols.errors import InputError
 from sim.benchmarks.constellation import RATE_BPS, Layout
 from sim.benchmarks.layout import layout_of
 from sim.benchmarks.scoreboard import (
@@ -26,7 +26,7 @@ from sim.benchmarks.scoreboard import (
 )
 from sim.benchmarks.workloads import WORKLOADS
 from sim.cli.options import FirstSeed, Processes
-from sim.cli.output import EXIT_USAGE, fail, refuse
+from sim.cli.output import EXIT_USAGE, fail
 from sim.sweep.bootstrap import ConfidenceInterval
 
 HEADINGS = (
@@ -69,12 +69,6 @@ Constellation = Annotated[
         "shell of 528 satellites."
     ),
 ]
-Link = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--link", help="Link setting for the constellation, such as isl=nearest. Repeatable."
-    ),
-]
 
 
 def judge(
@@ -85,7 +79,7 @@ def judge(
     rules: Rules = None,
     constellation: Constellation = None,
     catalog: Catalog = None,
-    link: Link = None,
+    link: LinkRules = None,
     processes: Processes = 2,
     json: Json = False,
 ) -> None:
@@ -105,15 +99,12 @@ def judge(
     names = [ORACLE, *(name for name in names if name != ORACLE)]
     runs: list[PolicyRun] = []
     total = len(workloads) * seeds
-    try:
-        own = [check_placement(read_user_function(rule)) for rule in dict.fromkeys(rules or ())]
-        layout = _layout(constellation, catalog, link or [])
-        results = run_all(workloads, [*names, *own], range(first, first + seeds), processes, layout)
-        for done, result in enumerate(results, 1):
-            runs += result
-            print_status(f"{done} of {total}: {result[0].world}, seed {result[0].seed}")
-    except MeshError as error:
-        refuse(error)
+    own = [check_placement(read_user_function(rule)) for rule in dict.fromkeys(rules or ())]
+    layout = _layout(constellation, catalog, link or [])
+    results = run_all(workloads, [*names, *own], range(first, first + seeds), processes, layout)
+    for done, result in enumerate(results, 1):
+        runs += result
+        print_status(f"{done} of {total}: {result[0].world}, seed {result[0].seed}")
     rows = score_rows(runs)
     if json:
         print_json(rows)

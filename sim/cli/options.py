@@ -29,6 +29,17 @@ AnyDriverOption: TypeAlias = Annotated[
         "three and compare the results."
     ),
 ]
+NoOut: TypeAlias = Annotated[
+    bool, typer.Option("--no-out", help="Print the results without writing files.")
+]
+RunCode: TypeAlias = Annotated[
+    bool,
+    typer.Option(
+        "--run-code",
+        help="Allow the Python code saved with the run (script, link policy, routing rule) to "
+        "execute if the run must be repeated.",
+    ),
+]
 FirstSeed: TypeAlias = Annotated[
     int, typer.Option("--first-seed", min=0, help="First seed; the others follow consecutively.")
 ]

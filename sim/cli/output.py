@@ -9,7 +9,6 @@ import typer
 
 from meshd.host.adapters.console import TextConsole, styled
 from meshd.host.adapters.terminal import print_status
-from protocols.errors import MeshError
 from sim.sweep.signals import Terminated
 
 EXIT_UNMET = 1
@@ -46,8 +45,3 @@ def print_verdict(verdict: str, detail: str = "", *, good: bool) -> None:
     """Print a verdict and its detail on stdout. A terminal shows the verdict in green or red."""
     line = styled(verdict, "green" if good else "red", f"  {detail}" if detail else "")
     TextConsole().print(line, soft_wrap=True)
-
-
-def refuse(error: MeshError) -> NoReturn:
-    """Print an error's message and code on stderr, and exit with status 2."""
-    fail(f"{error.message} [{error.code}]", EXIT_USAGE)

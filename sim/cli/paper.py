@@ -14,10 +14,11 @@ import typer
 
 from meshd.cli.output import Json, print_table
 from meshd.host.adapters.terminal import print_line, print_status, working
-from protocols.errors import InputError, MeshError
+from protocols.errors import InputError
 from sim import results
-from sim.cli.output import EXIT_UNMET, fail, refuse
-from sim.cli.studies import NoOut, Out, format_value, studying
+from sim.cli.options import NoOut
+from sim.cli.output import EXIT_UNMET, fail
+from sim.cli.studies import Out, format_value, start_study
 
 Folders = Annotated[list[Path], typer.Argument(help="Result folders of runs, sweeps or studies.")]
 FigureFiles = Annotated[
@@ -80,18 +81,15 @@ def figure(
 
     Example: meshsim figure runs/outage-heap-sweep --metric packets_lost --out lost.svg
     """
-    try:
-        if cdf and metric:
-            raise InputError("bad-options", "give --cdf or --metric, not both")
-        with working("drawing"):
-            loaded = results.load(*folders)
-            if metric:
-                drawn = loaded.sweep(metric, x=by)
-            else:
-                drawn = loaded.cdf(cdf or "latency_ms", by=by, after_s=after)
-            replace(drawn, width_in=width).save(*out)
-    except MeshError as error:
-        refuse(error)
+    if cdf and metric:
+        raise InputError("bad-options", "give --cdf or --metric, not both")
+    with working("drawing"):
+        loaded = results.load(*folders)
+        if metric:
+            drawn = loaded.sweep(metric, x=by)
+        else:
+            drawn = loaded.cdf(cdf or "latency_ms", by=by, after_s=after)
+        replace(drawn, width_in=width).save(*out)
     print_line(*out)
 
 
@@ -126,10 +124,10 @@ def reproduce(
     """
     from sim.research import hypatia_2020
 
-    with studying(context) as command:
-        with working("following 4,950 pairs over three shells") as advance:
-            findings = hypatia_2020.reproduce("honest" if honest else "hypatia", advance=advance)
-        command.deliver(findings, _show_paper)
+    command = start_study(context)
+    with working("following 4,950 pairs over three shells") as advance:
+        findings = hypatia_2020.reproduce("honest" if honest else "hypatia", advance=advance)
+    command.deliver(findings, _show_paper)
 
 
 def _show_paper(summary: dict[str, Any]) -> None:
@@ -196,10 +194,10 @@ def field(
     from sim.research.field import compare_field
 
     pythons = {name: path for name, _, path in (each.partition("=") for each in python or ())}
-    with studying(context) as command:
-        with working("asking each simulator") as advance:
-            findings = compare_field(pythons, instants, advance)
-        command.deliver(findings, _show_field)
+    command = start_study(context)
+    with working("asking each simulator") as advance:
+        findings = compare_field(pythons, instants, advance)
+    command.deliver(findings, _show_field)
     if failed := [n for n, why in findings.summary["missing"].items() if why.startswith("failed")]:
         fail(f"no answer from {', '.join(failed)}", EXIT_UNMET)
 

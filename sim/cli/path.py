@@ -21,19 +21,19 @@ from meshd.host.adapters.terminal import print_line, print_status, working
 from meshd.orbits.sky import parse_duration
 from protocols.errors import InputError
 from protocols.types import MILLISECOND
+from sim.cli.options import NoOut
 from sim.cli.output import EXIT_UNMET, fail
 from sim.cli.studies import (
     Access,
     AccessSeed,
     Length,
-    NoOut,
     Out,
     RainRules,
     Start,
     StudyCommand,
     format_value,
     open_options,
-    studying,
+    start_study,
 )
 from sim.report.study_folder import Findings, read_study
 
@@ -102,8 +102,8 @@ def path(
 
     Example: london/netem.sh --far 'iperf3 -s' iperf3 -c 10.77.0.2
     """
-    with studying(context) as command:
-        command.deliver(_findings(command, context.params), _show_path)
+    command = start_study(context)
+    command.deliver(_findings(command, context.params), _show_path)
 
 
 def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
@@ -181,9 +181,9 @@ def readback(
 
     Example: meshsim readback london --pings pings.txt
     """
-    with studying(context) as command:
-        findings = _read_back(folder, pings)
-        command.deliver(findings, _show_readback)
+    command = start_study(context)
+    findings = _read_back(folder, pings)
+    command.deliver(findings, _show_readback)
     if findings.summary["correlation"] <= CORRELATION_MIN:
         fail(f"the correlation is not above {CORRELATION_MIN}", EXIT_UNMET)
 

@@ -8,8 +8,7 @@ from typing import Annotated
 import typer
 
 from meshd.host.adapters.terminal import print_line, working
-from protocols.errors import MeshError
-from sim.cli.output import EXIT_USAGE, fail, print_warnings, refuse
+from sim.cli.output import EXIT_USAGE, fail, print_warnings
 from sim.report.run_folder import REPORT_FILE, read_run
 from sim.sweep.folder import PLAN
 from sim.sweep.runner import sum_up
@@ -49,8 +48,6 @@ def plot(
     try:
         with working("drawing"):
             print_line(_draw(folder, figure, out))
-    except MeshError as error:
-        refuse(error)
     except OSError as error:
         fail(f"cannot write {error.filename}: {error.strerror}", EXIT_USAGE)
 

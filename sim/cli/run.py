@@ -17,9 +17,9 @@ from meshd.base.intake.functions import is_function_name, output_to_stderr
 from meshd.cli.output import Json, print_fields, print_table
 from meshd.host.adapters.access_files import BUNDLED
 from meshd.host.adapters.terminal import print_json, print_line, print_status, working
-from protocols.errors import InputError, MeshError
+from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND
-from sim.cli.options import AnyDriverOption, ScenarioArgument
+from sim.cli.options import AnyDriverOption, NoOut, ScenarioArgument
 from sim.cli.output import (
     EXIT_UNMET,
     EXIT_USAGE,
@@ -27,7 +27,6 @@ from sim.cli.output import (
     interrupted,
     print_verdict,
     print_warnings,
-    refuse,
 )
 from sim.cli.progress import run_progress
 from sim.experiment import (
@@ -72,6 +71,7 @@ from sim.scenario.overrides import Override, parse_override, with_overrides
 from sim.scenario.schedule import unsent_warnings
 from sim.scenario.schema import Mode, Scenario
 from sim.scenario.topology import Topology
+from sim.scenario.unused_keys import unused_key_warnings
 from sim.sweep.signals import interruptible, undisturbed
 
 DRIVERS: tuple[DriverName, ...] = get_args(DriverName)
@@ -114,7 +114,6 @@ Access = Annotated[
         "scenario's.",
     ),
 ]
-NoOut = Annotated[bool, typer.Option("--no-out", help="Print the results without writing files.")]
 Processes = Annotated[
     int, typer.Option(help="Number of processes that host the daemons under --driver real.")
 ]
@@ -159,8 +158,6 @@ def run(
                 _run_driver(document, overrides, each, seed, options, folders.get(each))
                 for each in drivers
             ]
-    except MeshError as error:
-        refuse(error)
     except Violation as violation:
         fail(f"an invariant is broken (seed {seed}): {violation}", EXIT_UNMET)
     except KeyboardInterrupt as error:
@@ -265,6 +262,7 @@ def _run_driver(
     scenario = document.scenario
     files = files_of(document)
     topology = prepare_aloud(document)
+    print_warnings(unused_key_warnings(scenario, document.folder, driver))
     try:
         mode = mode_of(scenario, document.folder, driver)
     except ScenarioError as error:
@@ -423,8 +421,5 @@ def _write_driver_report(
 ) -> None:
     from sim.report.driver_report import write_driver_report  # matplotlib is slow to import
 
-    try:
-        path = write_driver_report(folder, scenario, results, parities, folders)
-    except MeshError as error:
-        refuse(error)
+    path = write_driver_report(folder, scenario, results, parities, folders)
     print_status(f"side by side: {path}")

@@ -9,7 +9,6 @@ from __future__ import annotations
 import hashlib
 import shlex
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 
@@ -19,8 +18,7 @@ from meshd.base.intake.functions import is_function_name, split_function_name
 from meshd.base.intake.places import split_places
 from meshd.host.adapters.terminal import print_json, print_status, working
 from meshd.orbits.sky import format_time
-from protocols.errors import InputError, MeshError
-from sim.cli.output import refuse
+from protocols.errors import InputError
 from sim.report.study_folder import Findings, StudyRecord, folder_for, study_versions, write_study
 
 if TYPE_CHECKING:
@@ -71,9 +69,6 @@ Access: TypeAlias = Annotated[
 ]
 AccessSeed: TypeAlias = Annotated[
     int, typer.Option("--seed", min=0, help="Random seed of the access model.")
-]
-NoOut: TypeAlias = Annotated[
-    bool, typer.Option("--no-out", help="Print the summary without writing files.")
 ]
 
 _NOT_REPEATED = ("out", "no_out", "json")
@@ -149,22 +144,18 @@ class StudyCommand:
                 yield from flag if each is True else (*flag, str(each))
 
 
-@contextmanager
-def studying(context: typer.Context) -> Iterator[StudyCommand]:
-    """Yield the `StudyCommand` for this invocation, and turn any `MeshError` into exit status 2.
+def start_study(context: typer.Context) -> StudyCommand:
+    """Return the `StudyCommand` for this invocation.
 
     The output folder is checked first, so a folder that is in use is rejected before any work is
     done.
     """
     out = context.params["out"]
     no_out = context.params.get("no_out")
-    try:
-        if out and no_out:
-            raise InputError("bad-options", "give --out or --no-out, not both")
-        folder = None if no_out else folder_for(str(context.info_name), out and Path(out))
-        yield StudyCommand(context, folder)
-    except MeshError as error:
-        refuse(error)
+    if out and no_out:
+        raise InputError("bad-options", "give --out or --no-out, not both")
+    folder = None if no_out else folder_for(str(context.info_name), out and Path(out))
+    return StudyCommand(context, folder)
 
 
 def open_options(options: dict[str, Any], places: Sequence[str], duration: str) -> Study:

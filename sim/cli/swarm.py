@@ -19,7 +19,7 @@ from meshd.host.adapters.terminal import (
 )
 from protocols.errors import MeshError
 from sim.cli.options import FirstSeed, Processes
-from sim.cli.output import EXIT_INTERRUPTED, EXIT_UNMET, fail, print_verdict, refuse
+from sim.cli.output import EXIT_INTERRUPTED, EXIT_UNMET, fail, print_verdict
 from sim.fuzz.campaign import CampaignResult, run_campaign
 from sim.fuzz.generator import RECOVERY_S, generate_scenario
 from sim.fuzz.pairs import all_pairs, never_met
@@ -93,17 +93,14 @@ def shrink(scenario: FailingScenario = None, seed: FailingSeed = 1, out: ShrunkF
 
     Example: meshsim shrink --seed 17
     """
-    try:
-        if scenario is None:
-            original = generate_scenario(seed).scenario
-            folder = Path()
-        else:
-            document = read_scenario(scenario)
-            original = document.scenario
-            folder = document.folder
-        result = run_scenario(original, seed, folder)
-    except MeshError as error:
-        refuse(error)
+    if scenario is None:
+        original = generate_scenario(seed).scenario
+        folder = Path()
+    else:
+        document = read_scenario(scenario)
+        original = document.scenario
+        folder = document.folder
+    result = run_scenario(original, seed, folder)
     if not result.violated:
         fail(f"no invariant breaks under seed {seed}", EXIT_UNMET)
     print_line(f"broken: {result.details}")
@@ -118,9 +115,9 @@ def shrink(scenario: FailingScenario = None, seed: FailingSeed = 1, out: ShrunkF
     text = to_toml(smallest).encode()
     try:
         write_file(path, [text])
-    except MeshError as error:
+    except MeshError:
         print_bytes(text)  # Shrinking may have taken minutes.
-        refuse(error)
+        raise
     result = run_scenario(smallest, seed, folder)
     print_line(f"after {shrinker.tries} tries: {result.details}")
     print_line(f"meshsim run {path} --seed {seed}")

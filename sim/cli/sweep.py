@@ -7,6 +7,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
+from itertools import chain
 from pathlib import Path
 from typing import Annotated
 
@@ -22,13 +23,14 @@ from meshd.host.adapters.terminal import (
     print_status,
     working,
 )
-from protocols.errors import InputError, MeshError
+from protocols.errors import InputError
 from sim.cli.options import DriverOption, ScenarioArgument
-from sim.cli.output import EXIT_UNMET, interrupted, print_warnings, refuse
+from sim.cli.output import EXIT_UNMET, interrupted, print_warnings
 from sim.cli.run import prepare_aloud
 from sim.experiment import DriverName, open_scenario
 from sim.outcomes.metrics import METRICS
 from sim.report.run_folder import REPORT_FILE, files_digest, files_of
+from sim.scenario.unused_keys import unused_key_warnings
 from sim.sweep.folder import SweepPlan
 from sim.sweep.runner import (
     ProgressCallback,
@@ -135,8 +137,6 @@ def sweep(
             with _progress() as report:
                 failed = run_sweep(prepared, workers, report)
             summary = _sum_up(folder, plan, failed)
-    except MeshError as error:
-        refuse(error)
     except KeyboardInterrupt as error:
         hint = f"; finished runs are in {folder}, and the same command continues" if folder else ""
         interrupted(error, hint)
@@ -165,6 +165,9 @@ def prepare_sweep(
     numbers = parse_seeds(seeds)
     trials = trials_of(document, axes, driver, numbers)
     prepare_aloud(trials[0].document)
+    settings = {trial.changes: trial.document.scenario for trial in trials}.values()
+    unused = (unused_key_warnings(each, document.folder, driver) for each in settings)
+    print_warnings(dict.fromkeys(chain.from_iterable(unused)))
     arguments = ["meshsim", "sweep", name, "--driver", driver, "--seeds", seeds]
     for text in texts:
         arguments += ["--set", text]

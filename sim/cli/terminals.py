@@ -14,19 +14,18 @@ from meshd.host.adapters.access_files import credits_of, read_access
 from meshd.host.adapters.sky_files import load_stations
 from meshd.host.adapters.terminal import print_json, print_line, print_status, working
 from meshd.orbits.sky import GroundStation, format_time, parse_duration, parse_time
-from protocols.errors import InputError, MeshError
-from sim.cli.output import refuse
+from protocols.errors import InputError
+from sim.cli.options import NoOut
 from sim.cli.studies import (
     Access,
     Gateways,
     Length,
-    NoOut,
     Out,
     RainRules,
     Start,
     StudyCommand,
     format_value,
-    studying,
+    start_study,
 )
 from sim.report.study_folder import Findings
 
@@ -155,8 +154,8 @@ def terminals(
 
     Example: meshsim terminals --constellation oneweb --flight London,Tokyo --policy longest
     """
-    with studying(context) as command:
-        command.deliver(_findings(command, context.params), _show)
+    command = start_study(context)
+    command.deliver(_findings(command, context.params), _show)
 
 
 def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
@@ -280,10 +279,7 @@ def rain(
 
     Example: meshsim rain Singapore --rain 120 --rain frequency_ghz=28
     """
-    try:
-        rows = _fades(place, rules or [])
-    except MeshError as error:
-        refuse(error)
+    rows = _fades(place, rules or [])
     if json:
         print_json({"fades": rows})
         return

@@ -11,8 +11,8 @@ import typer
 from meshd.host.adapters.compiler import compile_kernels
 from meshd.host.adapters.terminal import print_line, print_status
 from meshd.orbits.sky import parse_duration
-from protocols.errors import InputError, MeshError
-from sim.cli.output import refuse
+from protocols.errors import InputError
+from sim.cli.options import RunCode
 from sim.cli.progress import run_progress
 from sim.experiment import run_experiment
 from sim.report.atomic import check_writable
@@ -41,14 +41,6 @@ End = Annotated[
         "10.2s. Default: show all up to the end.",
     ),
 ]
-RunCode = Annotated[
-    bool,
-    typer.Option(
-        "--run-code",
-        help="Allow the Python code saved with the run (script, link policy, routing rule) to "
-        "execute if the run must be repeated.",
-    ),
-]
 
 
 def trace(
@@ -62,20 +54,17 @@ def trace(
 
     Example: meshsim trace runs/quickstart-heap-1 --node London --since 10s --until 10.2s
     """
-    try:
-        outcome = read_outcome(folder)
-        wanted = set(select_nodes(outcome.nodes, node, "--node"))
-        first = outcome.start + parse_duration(begin)
-        last = outcome.start + parse_duration(end) if end else outcome.finish + 1
-        if outcome.mode != "full" and not (folder / TRACE_FILE).exists():
-            _record_trace(folder, run_code)
-        for entry in read_trace(folder / TRACE_FILE):
-            if entry.at >= last:
-                break
-            if entry.at >= first and outcome.nodes[entry.node] in wanted:
-                print_line(format_entry(entry, outcome.start, outcome.nodes))
-    except MeshError as error:
-        refuse(error)
+    outcome = read_outcome(folder)
+    wanted = set(select_nodes(outcome.nodes, node, "--node"))
+    first = outcome.start + parse_duration(begin)
+    last = outcome.start + parse_duration(end) if end else outcome.finish + 1
+    if outcome.mode != "full" and not (folder / TRACE_FILE).exists():
+        _record_trace(folder, run_code)
+    for entry in read_trace(folder / TRACE_FILE):
+        if entry.at >= last:
+            break
+        if entry.at >= first and outcome.nodes[entry.node] in wanted:
+            print_line(format_entry(entry, outcome.start, outcome.nodes))
 
 
 def _record_trace(folder: Path, run_code: bool) -> None:

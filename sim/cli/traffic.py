@@ -22,7 +22,8 @@ from meshd.cli.output import (
 )
 from meshd.host.adapters.terminal import print_line, print_status, working
 from protocols.errors import InputError
-from sim.cli.studies import NoOut, Out, RainRules, Start, StudyCommand, format_gbps, studying
+from sim.cli.options import NoOut
+from sim.cli.studies import Out, RainRules, Start, StudyCommand, format_gbps, start_study
 from sim.report.study_folder import Findings
 
 if TYPE_CHECKING:
@@ -120,8 +121,8 @@ def traffic(
 
     Example: meshsim traffic --constellation kuiper-1 --demand pairs.csv --for 1h --rain K
     """
-    with studying(context) as command:
-        command.deliver(_findings(command, context.params), _show)
+    command = start_study(context)
+    command.deliver(_findings(command, context.params), _show)
 
 
 def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:

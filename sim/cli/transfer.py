@@ -10,7 +10,8 @@ import typer
 
 from meshd.cli.output import Catalog, Constellation, Json, LinkRules, PlanFile, print_definitions
 from meshd.host.adapters.terminal import working
-from sim.cli.studies import NoOut, Out, Start, StudyCommand, format_gbps, studying
+from sim.cli.options import NoOut
+from sim.cli.studies import Out, Start, StudyCommand, format_gbps, start_study
 from sim.report.study_folder import Findings
 
 Source = Annotated[
@@ -75,8 +76,8 @@ def transfer(
 
     Example: meshsim transfer Paris Tokyo --size 20TB --rate 25Gbps --paths 4 --constellation oneweb
     """
-    with studying(context) as command:
-        command.deliver(_findings(command, context.params), _show)
+    command = start_study(context)
+    command.deliver(_findings(command, context.params), _show)
 
 
 def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:

@@ -17,15 +17,15 @@ from meshd.orbits.sky import format_time, parse_time
 from meshd.orbits.sky.places import point_of
 from protocols.errors import InputError
 from protocols.types import HOUR, SECOND
+from sim.cli.options import NoOut
 from sim.cli.studies import (
     Access,
     AccessSeed,
     Gateways,
-    NoOut,
     Out,
     StudyCommand,
     format_value,
-    studying,
+    start_study,
 )
 from sim.report.study_folder import Findings
 
@@ -138,8 +138,8 @@ def validate(
 
     Example: meshsim validate ping.txt --terminal Oslo --pop London --catalog day.tle --fit my.toml
     """
-    with studying(context) as command:
-        command.deliver(_findings(command, context.params), _show)
+    command = start_study(context)
+    command.deliver(_findings(command, context.params), _show)
 
 
 def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:

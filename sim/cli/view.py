@@ -11,8 +11,6 @@ import typer
 from meshd.cli.dashboard import NoOpen, Port, show_page
 from meshd.cli.output import Json
 from meshd.host.adapters.terminal import print_status, working
-from protocols.errors import MeshError
-from sim.cli.output import refuse
 from sim.report.run_folder import read_run
 from sim.report.run_scene import RunScene
 
@@ -45,19 +43,14 @@ def view(
     from meshd.daemon.api.routes import Operation, control_app  # trio is slow to import
     from meshd.dashboard.server import serve_page
 
-    try:
-        with working("reading the run"):
-            run = RunScene(read_run(folder), run_code)
-        print_status(*filter(None, (run.note, "Press Ctrl-C to stop")))
-        operations = (
-            Operation("GET", "/v1/scene", "", run.scene),
-            Operation("GET", "/v1/scene/frame", "", run.frame),
-            Operation("GET", "/v1/scene/route", "", run.route),
-            Operation("GET", "/v1/scene/pair", "", run.pair),
-            Operation("GET", "/v1/jobs", "", run.jobs),
-        )
-        serve_page(
-            control_app(operations), port, True, partial(show_page, no_open=no_open, json=json)
-        )
-    except MeshError as error:
-        refuse(error)
+    with working("reading the run"):
+        run = RunScene(read_run(folder), run_code)
+    print_status(*filter(None, (run.note, "Press Ctrl-C to stop")))
+    operations = (
+        Operation("GET", "/v1/scene", "", run.scene),
+        Operation("GET", "/v1/scene/frame", "", run.frame),
+        Operation("GET", "/v1/scene/route", "", run.route),
+        Operation("GET", "/v1/scene/pair", "", run.pair),
+        Operation("GET", "/v1/jobs", "", run.jobs),
+    )
+    serve_page(control_app(operations), port, True, partial(show_page, no_open=no_open, json=json))
