@@ -1,4 +1,4 @@
-"""Tests `meshd serve`, `infer`, `model`, `forward` and `expose` from the command line."""
+"""Tests `meshd model` and `meshd tunnel` from the command line."""
 
 from __future__ import annotations
 

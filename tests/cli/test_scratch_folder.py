@@ -27,7 +27,7 @@ serve.Client = Mock()
 serve.package_model = package_model
 serve.serve("model")
 """
-"""A program that runs `meshd serve`, and gets a signal while the stages are being built."""
+"""A program that runs `meshd model serve`, and gets a signal while the stages are being built."""
 
 
 @pytest.mark.long
