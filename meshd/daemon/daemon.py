@@ -313,7 +313,7 @@ class Daemon:
             plan_source=self.plan_source,
             node=self.node,
             driver=self.driver,
-            names=NodeNames(self.identity.node_id, self.node.router, node_config.lattice),
+            names=NodeNames(self.identity.node_id, self.node.router),
             listeners=Listeners(self.home, config, self.identity.node_id),
             restore_failures=RestoreFailures(self.driver),
             store=self.store,

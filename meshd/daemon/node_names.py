@@ -7,7 +7,6 @@ from contextlib import suppress
 
 from meshd.base.names import fold, not_found
 from meshd.host.adapters.address import in_base58
-from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.router import Router
 from protocols.errors import InputError, NotFound
 from protocols.types import NodeId
@@ -34,8 +33,7 @@ def _vacant(name: str) -> str:
 class NodeNames:
     """A resolver that finds nodes by id, id suffix, name or site. Names and sites ignore case."""
 
-    def __init__(self, me: NodeId, router: Router, lattice: LatticeSpec | None = None) -> None:
-        self._lattice = lattice
+    def __init__(self, me: NodeId, router: Router) -> None:
         self._me = me
         self._router = router
 
@@ -98,16 +96,15 @@ class NodeNames:
         return {fold(name) for name in (presence.name, presence.site) if name}
 
     def _unknown(self, text: str) -> NotFound:
-        members = self._router.directory.members.values()
+        router = self._router
+        site = router.directory.site(in_base58(text))
+        with suppress(NotFound):
+            site = router.geometry.index_of(text) if site is None else site
+        if site is not None:
+            if router.gossip_hops is None:  # Gossip brings every node, so no lookup can help.
+                return NotFound("unknown-node", _vacant(text))
+            return FarSite(router.geometry.names[site], site)
+        members = router.directory.members.values()
         names = [n for m in members for n in (m.presence.name, m.presence.site) if n]
-        if self._lattice is not None:
-            lattice = self._lattice.lattice
-            site = self._router.directory.site(in_base58(text))
-            with suppress(NotFound):
-                site = lattice.index_of(text) if site is None else site
-            if site is not None:
-                return FarSite(lattice.name_of(site), site)
-            names += lattice.sky.suggested_names()
-        elif fold(text) in map(fold, self._router.geometry.names):
-            return NotFound("unknown-node", _vacant(text))
+        names += router.geometry.suggested_names()
         return not_found("unknown-node", "node", text, sorted(set(names)))

@@ -91,6 +91,10 @@ class Geometry(ABC):
     def index_of(self, name: str) -> int:
         """Return the number of the site that a user names, or raise NotFound "unknown-site"."""
 
+    def suggested_names(self) -> Iterable[str]:
+        """Return the names of sites to suggest for a misspelt node, besides those of members."""
+        return ()
+
     def is_satellite(self, site: int | None) -> bool:
         return site is not None and self.kinds[site] == "satellite"
 
@@ -262,6 +266,9 @@ class LatticeGeometry(Geometry):
 
     def index_of(self, name: str) -> int:
         return self.lattice.index_of(name)
+
+    def suggested_names(self) -> Iterable[str]:
+        return self.lattice.sky.suggested_names()
 
     def plane_of(self, site: int | None) -> int | None:
         if site is None or self.lattice.is_station(site):
