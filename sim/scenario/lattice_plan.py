@@ -60,7 +60,6 @@ def is_lazy(scenario: Scenario, lattice: Lattice) -> bool:
     needs = {
         "subset": scenario.subset != Subset(),
         "node.roster": node.roster not in (None, "neighbours"),
-        "node.upsets_per_h": node.upsets_per_h,
     }
     for key in filter(needs.get, needs):
         raise ScenarioError(f"{key} needs {ALL_WHOLE}", key)

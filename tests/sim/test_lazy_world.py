@@ -12,17 +12,19 @@ from meshd.scheduler.zones.layout import ROUND_NS, layout_of
 from protocols.types import MICROSECOND, MINUTE, SECOND
 from sim import lazy_world
 from sim.drivers.discrete_event import build_world
+from sim.engine.modelled_shards import expected_outputs
 from sim.experiment import open_scenario, run_experiment
 from sim.lazy_world import RELAY_IDLE_NS, LazyWorld
 from sim.outcomes.outcome import Outcome
 from sim.outcomes.result import result_rows, summarize_run
+from sim.scenario.actions import Submit
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import ScenarioFile, parse_scenario, scenario_from_mapping, to_toml
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.overrides import with_overrides
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
-from sim.world import SEARCH_NS
+from sim.world import SEARCH_NS, submit_job
 
 pytestmark = pytest.mark.long
 
@@ -110,6 +112,19 @@ def test_a_station_keeps_links_to_the_dormant_satellites_that_rise() -> None:
     assert len(seen) > len(linked) and world.whole_names == ("London",)
 
 
+def test_a_satellite_that_becomes_whole_has_nights_and_upsets() -> None:
+    world = world_of(scenario_of(node={"craft": "odc", "upsets_per_h": 1e6}))
+    geometry = world.geometry
+    dark = next(n for n in range(168) if not geometry.sunlight(n).share(world.now + 5 * SECOND))
+    name = geometry.names[dark]
+    job = submit_job(world, Submit(source=name, sink=name, shards=2, estimate_s=1.0))
+    world.run_for(5 * SECOND)
+    assert not world.node(name).scheduler.runner.supply.light().share(world.now)
+    view = world.job(job)
+    assert view.row.status == "completed"
+    assert not {row.output for row in view.rows} & set(expected_outputs(view.row.spec))
+
+
 def test_faults_reach_dormant_and_whole_satellites_and_recovery_ends_them() -> None:
     world = world_of(scenario_of())
     first = path_taken(world, "London", "Sydney")
@@ -190,7 +205,6 @@ def test_names_in_a_constellation_are_selected_as_in_a_list(pattern: str) -> Non
         ({"link": {}}, "needs the link policy lattice"),
         ({"subset": {"every": 2}}, "subset needs a whole node at every site"),
         ({"node": {"roster": "all"}}, "roster needs a whole node"),
-        ({"node": {"upsets_per_h": 1.0}}, "upsets_per_h needs a whole node"),
         ({"timeline": [{"do": "kill", "nodes": "Londn"}]}, "London"),
         ({"parameters": {"packets": 1}}, "only a script reads parameters"),
     ],
