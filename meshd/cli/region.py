@@ -194,7 +194,6 @@ def _predict(
     options: tuple[str | None, int | None, str | None],
 ) -> tuple[dict[str, Any], dict[str, Any]]:
     """Compute a region's passes and its forecast offline. `options` are --at, --slots, --from."""
-    from meshd.host.adapters.sky_files import check_memory
     from meshd.host.offline import OfflineSource  # imports NumPy (150 ms)
     from meshd.queries.region import RegionQuery, region_coverage
     from meshd.queries.region_capacity import region_forecast
@@ -207,8 +206,7 @@ def _predict(
     region = RegionQuery(**{"span" if key == "for" else key: query[key] for key in query})
     longer = msgspec.structs.replace(region, span=ahead)
     context.report_source(at, max(region.length(), longer.length()))
-    if not context.is_lattice:
-        check_memory(sky.n_sites, region.length())
+    context.check_passes(region.length())
     with working("predicting passes"):
         passes = region_coverage(sky, context.policy, region, at)
         forecast = region_forecast(_idle_fleet(sky, slots, origin, at), longer, at)

@@ -21,7 +21,7 @@ from meshd.cli.output import (
     print_fields,
     print_table,
 )
-from meshd.host.adapters.terminal import print_json, print_warning, working
+from meshd.host.adapters.terminal import print_json
 
 Files = Annotated[
     list[str] | None,
@@ -80,25 +80,12 @@ def topology(
 
     Example: meshd topology today.tle --against yesterday.tle
     """
-    from meshd.host.offline import (  # imports NumPy and SciPy
-        LatticeReport,
-        OfflineSource,
-        build_report,
-    )
+    from meshd.host.offline import OfflineSource, offline_topology  # imports NumPy
 
     rules = {"isl": policy, "terminals": terminals, "ground": ground, "antennas": antennas}
     source = OfflineSource(constellation, files, link=link)
-    needs_plan = save is not None or against is not None
-    report = build_report(source, rules, start, duration, split_places(stations), needs_plan)
-    for line in report.warnings:
-        print_warning(line)
-    if isinstance(report, LatticeReport):
-        answer = report.answer()
-    else:
-        with working("measuring the mesh"):
-            answer = report.answer(against)
-        if save is not None:
-            report.save(save)
+    places = split_places(stations)
+    answer = offline_topology(source, rules, (start, duration), places, save, against)
     if json:
         print_json(answer)
     else:

@@ -13,7 +13,7 @@ from dataclasses import asdict, dataclass, field, replace
 from functools import cache, partial
 from pathlib import Path
 from statistics import median
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
 
 from meshd.base.intake.places import name_of_place
 from meshd.host.adapters.atomic_file import write_atomically
@@ -28,7 +28,7 @@ from meshd.orbits.contacts.link_policy import routing_of
 from meshd.orbits.contacts.plan_builder import check_plannable
 from meshd.orbits.contacts.plan_diff import diff_plans
 from meshd.orbits.contacts.plan_file import NAME, decode_plan, encode_plan
-from meshd.orbits.contacts.shell_detection import CatalogStructure, FittedShell, structure_of
+from meshd.orbits.contacts.shell_detection import FittedShell, structure_of
 from meshd.orbits.lattice import Lattice
 from meshd.orbits.sky import Sky, format_time, parse_time
 from meshd.orbits.sky.mean import mean_elements
@@ -46,11 +46,6 @@ from meshd.queries.query import RouteQuery
 from meshd.routing.own_rule import check_rule
 from protocols.errors import InputError, MeshError
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant
-
-# The topology metrics are imported lazily, because SciPy would add a quarter to a route's time.
-if TYPE_CHECKING:
-    from meshd.orbits.lattice.metrics import LatticeMetrics
-
 
 LONGER_NS = (HOUR, 6 * HOUR, DAY, 3 * DAY, 7 * DAY)
 """Increasingly long search windows, tried in turn until a store-and-forward path is found."""
@@ -398,159 +393,24 @@ def _arrives(answer: dict[str, Any]) -> bool:
 # --- meshd topology -------------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class TopologyReport:
-    """The data behind `meshd topology`: a constellation, its shells and its contact plan."""
-
-    source: OfflineSource
-    sky: Sky
-    structure: CatalogStructure
-    policy: LinkPolicy
-    plan: ContactPlan
-    seconds: float
-    """Wall-clock time taken to compute the plan and detect the shells, in seconds."""
-    warnings: list[str]
-    refused: list[dict[str, Any]]
-    """Entries of the input files that were rejected, as JSON objects."""
-    packed: bytes
-    """The contact plan in the binary format that `save` writes."""
-
-    def save(self, path: Path) -> None:
-        """Write the contact plan to a file atomically.
-
-        Raises:
-            MeshError: "unwritable-file" if the file cannot be written.
-        """
-        write_atomically(path, self.packed, 0o644)
-
-    def answer(self, against: Path | None) -> dict[str, Any]:
-        """Return the topology metrics in the JSON form of `meshd topology`.
-
-        Args:
-            against: A saved plan or other orbital elements to compare with, or None. If given, the
-                result also counts the contacts that disappeared, appeared or moved.
-        """
-        from meshd.orbits.contacts.topology_metrics import topology_metrics
-
-        plan = self.plan
-        structure = self.structure
-        answer: dict[str, Any] = {
-            "from": format_time(plan.start),
-            "until": format_time(plan.end),
-            "policy": self.policy.name,
-            "satellites": self.sky.n_satellites,
-            "shells": len(structure.shells),
-            "planes": structure.planes,
-            "strays": structure.unassigned,
-            **topology_metrics(plan, self.sky.n_satellites)._asdict(),
-            "plan_bytes": len(self.packed),
-            "seconds": round(self.seconds, 3),
-            "sites_failed": len(plan.sites_failed),
-            "fitted_shells": [asdict(shell) for shell in structure.shells],
-            "warnings": self.warnings,
-            "refused": self.refused,
-        }
-        if against is not None:
-            changes = diff_plans(self._plan_of(against), plan)
-            moved = changes.moved_ns
-            answer["changes"] = {
-                "gone": len(changes.gone),
-                "fresh": len(changes.fresh),
-                "moved": len(moved),
-                "moved_median_s": median(moved) / SECOND if moved else None,
-            }
-        return answer
-
-    def _plan_of(self, path: Path) -> ContactPlan:
-        """Load a saved plan, or predict one from other elements with the same policy and period."""
-        if not path.is_dir():
-            content = Content.of(path)
-            if bytes(content.between(0, len(NAME))) == NAME:
-                return self._saved_plan(bytes(content))
-        span = self.plan.start, self.plan.end
-        loaded = load_sky([str(path)], self.sky.stations, self.policy.rules).during(*span)
-        for line in (*describe_rejections(loaded.refused), *loaded.cautions):
-            print_warning(line)
-        return _build(loaded.sky, self.policy, *span)
-
-    def _saved_plan(self, data: bytes) -> ContactPlan:
-        """Decode a saved plan, falling back to the earlier rules of the sky that made it."""
-        try:
-            return decode_plan(data, self.sky)
-        except InputError as error:
-            for rules in range(self.policy.rules - 1, 0, -1) if error.code == "other-sky" else ():
-                with suppress(InputError):
-                    sky = self.source.load(rules).sky.with_stations(self.sky.stations)
-                    plan = decode_plan(data, sky)
-                    advice = f"--link rules={rules} predicts as it did"
-                    print_warning(f"that plan was predicted by rules {rules}: {advice}")
-                    return plan
-            raise
-
-
-@dataclass(frozen=True, slots=True)
-class LatticeReport:
-    """The data behind `meshd topology` for a lattice, which has no plan to save or compare."""
-
-    lattice: Lattice
-    span: tuple[Instant, Instant]
-    measured: LatticeMetrics
-    seconds: float
-    """Wall-clock time taken to measure the lattice, in seconds."""
-    warnings: list[str]
-
-    def answer(self) -> dict[str, Any]:
-        """Return the keys of `TopologyReport.answer`, and the sizes of the samples in `sampled`."""
-        shells = self.lattice.shells
-        fitted = [FittedShell(s.altitude_km, s.inclination_deg, s.total, s.planes) for s in shells]
-        return {
-            "from": format_time(self.span[0]),
-            "until": format_time(self.span[1]),
-            "policy": self.lattice.policy.name,
-            "satellites": self.lattice.n_satellites,
-            "relays": sum(shell.total for shell in shells if shell.relay),
-            "shells": len(shells),
-            "planes": sum(shell.planes for shell in shells),
-            "strays": 0,
-            **self.measured.metrics._asdict(),
-            "sampled": {"instants": self.measured.instants, "satellites": self.measured.followed},
-            "plan_bytes": 0,
-            "seconds": round(self.seconds, 3),
-            "sites_failed": 0,
-            "fitted_shells": [asdict(shell) for shell in fitted],
-            "warnings": self.warnings,
-            "refused": [],
-        }
-
-
-def _lattice_report(
-    lattice: Lattice, span: tuple[Instant, Instant], warnings: list[str]
-) -> LatticeReport:
-    from meshd.orbits.lattice.metrics import lattice_metrics
-
-    clock = MissionClock()
-    with working("measuring the mesh") as advance:
-        measured = lattice_metrics(lattice, *span, advance)
-    return LatticeReport(lattice, span, measured, (clock.now() - clock.epoch) / SECOND, warnings)
-
-
-def build_report(
+def offline_topology(
     source: OfflineSource,
     rules: dict[str, Any],
-    start: str | None,
-    duration: str,
+    period: tuple[str | None, str],
     places: Sequence[str],
-    needs_plan: bool = False,
-) -> TopologyReport | LatticeReport:
-    """Predict the contact plan of a constellation and detect its shells, for `meshd topology`.
+    out: Path | None = None,
+    against: Path | None = None,
+) -> dict[str, Any]:
+    """Return the JSON result of `meshd topology`: the shells of a constellation and its links.
 
     Args:
         source: The catalog files or the preset to analyse.
         rules: Link rules that override those in `source`. Values of None are ignored.
-        start: The value of `--at`, or None for the epoch of the newest elements.
-        duration: The length of the period, such as "2h".
+        period: The start, or None for the epoch of the newest elements, and a length such as "2h".
         places: Ground stations to add.
-        needs_plan: Whether the plan is to be saved or compared, which rules out a lattice.
+        out: The file in which to save the contact plan.
+        against: A saved plan or other orbital elements. If given, the result also counts the
+            contacts that disappeared, appeared or moved.
 
     Raises:
         InputError: "usage" unless `source` has exactly one of a catalog and a constellation.
@@ -561,32 +421,119 @@ def build_report(
     chosen = with_user_functions(chosen)
     loaded = source.load(chosen.get("rules", SKY_RULES))
     sky = loaded.sky.with_stations((*loaded.sky.stations, *load_stations(places)))
-    begin = _start(sky, start)
+    begin = start_of(sky, period[0])
+    span = begin, begin + links_span(period[1])
     policy = policy_with(sky, chosen)
-    if policy.isl == "lattice":
-        if needs_plan:
-            message = "--save and --against need a contact plan, and a lattice has none: omit them"
-            raise InputError("usage", message)
-        span = begin, begin + links_span(duration)
-        return _lattice_report(_lattice(sky, policy), span, loaded.warnings(begin))
+    loaded = loaded.during(*span)
+    warnings = loaded.warnings(begin)
+    for line in warnings:
+        print_warning(line)
+    measure = _measure_lattice if policy.isl == "lattice" else _measure_plan
+    shells, measured = measure(_Topology(source, sky, policy, span, out, against))
+    return {
+        "from": format_time(begin),
+        "until": format_time(span[1]),
+        "policy": policy.name,
+        "satellites": sky.n_satellites,
+        "shells": len(shells),
+        "planes": sum(shell.planes for shell in shells),
+        "strays": sky.n_satellites - sum(shell.satellites for shell in shells),
+        **measured,
+        "fitted_shells": [asdict(shell) for shell in shells],
+        "warnings": warnings,
+        "refused": [asdict(item) for item in loaded.refused],
+    }
+
+
+class _Topology(NamedTuple):
+    """What `meshd topology` is asked to measure, with the arguments of `offline_topology`."""
+
+    source: OfflineSource
+    sky: Sky
+    policy: LinkPolicy
+    span: tuple[Instant, Instant]
+    out: Path | None
+    against: Path | None
+
+
+def _measure_plan(asked: _Topology) -> tuple[Sequence[FittedShell], dict[str, Any]]:
+    """Predict a contact plan, and return the shells that were detected and the plan's metrics."""
+    from meshd.orbits.contacts.topology_metrics import topology_metrics  # imports SciPy
+
+    _, sky, policy, (begin, end), out, against = asked
     clock = MissionClock()
-    plan = _build(sky, policy, begin, begin + links_span(duration))
-    loaded = loaded.during(begin, plan.end)
+    plan = _build(sky, policy, begin, end)
     structure = structure_of(mean_elements(sky.during(begin, begin + 1).satellites, begin))
-    return TopologyReport(
-        source=source,
-        sky=sky,
-        structure=structure,
-        policy=policy,
-        plan=plan,
-        seconds=(clock.now() - clock.epoch) / SECOND,
-        warnings=loaded.warnings(begin),
-        refused=[asdict(item) for item in loaded.refused],
-        packed=encode_plan(plan),
-    )
+    seconds = round((clock.now() - clock.epoch) / SECOND, 3)
+    packed = encode_plan(plan)
+    with working("measuring the mesh"):
+        measured = topology_metrics(plan, sky.n_satellites)._asdict()
+        measured.update(
+            plan_bytes=len(packed), seconds=seconds, sites_failed=len(plan.sites_failed)
+        )
+        if against is not None:
+            changes = diff_plans(_plan_of(against, asked), plan)
+            measured["changes"] = {
+                "gone": len(changes.gone),
+                "fresh": len(changes.fresh),
+                "moved": len(changes.moved_ns),
+                "moved_median_s": median(changes.moved_ns) / SECOND if changes.moved_ns else None,
+            }
+    if out is not None:
+        write_atomically(out, packed, 0o644)
+    return structure.shells, measured
 
 
-def _start(sky: Sky, text: str | None) -> Instant:
+def _measure_lattice(asked: _Topology) -> tuple[Sequence[FittedShell], dict[str, Any]]:
+    """Return the shells of a lattice, and its metrics with the sizes of their samples."""
+    from meshd.orbits.lattice.metrics import lattice_metrics  # imports SciPy
+
+    if asked.out is not None or asked.against is not None:
+        message = "--out and --against need a contact plan, and a lattice has none: omit them"
+        raise InputError("usage", message)
+    lattice = _lattice(asked.sky, asked.policy)
+    clock = MissionClock()
+    with working("measuring the mesh") as advance:
+        metrics, instants, followed = lattice_metrics(lattice, *asked.span, advance)
+    shells = lattice.shells
+    return [FittedShell(s.altitude_km, s.inclination_deg, s.total, s.planes) for s in shells], {
+        "relays": sum(shell.total for shell in shells if shell.relay),
+        **metrics._asdict(),
+        "sampled": {"instants": instants, "satellites": followed},
+        "plan_bytes": 0,
+        "seconds": round((clock.now() - clock.epoch) / SECOND, 3),
+        "sites_failed": 0,
+    }
+
+
+def _plan_of(path: Path, asked: _Topology) -> ContactPlan:
+    """Load a saved plan, or predict one from other elements with the same policy and period."""
+    if not path.is_dir():
+        content = Content.of(path)
+        if bytes(content.between(0, len(NAME))) == NAME:
+            return _saved_plan(bytes(content), asked)
+    loaded = load_sky([str(path)], asked.sky.stations, asked.policy.rules).during(*asked.span)
+    for line in (*describe_rejections(loaded.refused), *loaded.cautions):
+        print_warning(line)
+    return _build(loaded.sky, asked.policy, *asked.span)
+
+
+def _saved_plan(data: bytes, asked: _Topology) -> ContactPlan:
+    """Decode a saved plan, falling back to the earlier rules of the sky that made it."""
+    try:
+        return decode_plan(data, asked.sky)
+    except InputError as error:
+        for rules in range(asked.policy.rules - 1, 0, -1) if error.code == "other-sky" else ():
+            with suppress(InputError):
+                sky = asked.source.load(rules).sky.with_stations(asked.sky.stations)
+                plan = decode_plan(data, sky)
+                advice = f"--link rules={rules} predicts as it did"
+                print_warning(f"that plan was predicted by rules {rules}: {advice}")
+                return plan
+        raise
+
+
+def start_of(sky: Sky, text: str | None) -> Instant:
     """Parse `--at`, defaulting to the newest elements' epoch rounded down to a minute."""
     now = MissionClock().now()
     if text is not None:

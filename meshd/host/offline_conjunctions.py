@@ -10,14 +10,13 @@ from pathlib import Path
 
 import numpy as np
 
-from meshd.host.adapters.clock import MissionClock
 from meshd.host.adapters.processes import usable_cores
 from meshd.host.adapters.sky_files import load_sky, read_sky_documents
 from meshd.host.adapters.terminal import working
+from meshd.host.offline import start_of
 from meshd.orbits.sky.elements import RejectedEntry
 from meshd.orbits.sky.propagate import Propagator
-from meshd.orbits.sky.sources import LoadedSky
-from meshd.orbits.sky.timescale import DAY, format_time, parse_time
+from meshd.orbits.sky.timescale import DAY, format_time
 from meshd.queries.conjunctions.messages import parse_messages
 from meshd.queries.conjunctions.report import (
     Conjunction,
@@ -34,7 +33,7 @@ from meshd.queries.conjunctions.screening import (
     split_period,
 )
 from protocols.errors import InputError
-from protocols.types import MINUTE, Duration, Instant
+from protocols.types import Duration, Instant
 
 _THREADS_MAX = 4
 """Maximum number of threads of a screening. SGP4 holds the GIL for a third of the time."""
@@ -115,7 +114,7 @@ def screen_files(
         if against:
             load_sky(against)
             loaded = load_sky([*catalog, *against])
-    begin = _start_of(loaded, start)
+    begin = start_of(loaded.sky, start)
     loaded = loaded.during(begin, begin + 1)  # a change of elements would look like a jump
     objects = objects_of(loaded.sky)
     is_primary = [(each.norad_id or each.name) in primaries for each in objects]
@@ -137,16 +136,6 @@ def screen_files(
         refused=loaded.refused,
         warnings=loaded.warnings(begin),
     )
-
-
-def _start_of(loaded: LoadedSky, text: str | None) -> Instant:
-    """Parse `--at`, defaulting to the newest elements' epoch rounded down to a minute."""
-    now = MissionClock().now()
-    if text is not None:
-        return parse_time(text, now)
-    epochs = loaded.sky.satellites.epochs()
-    newest = now if epochs is None else int(epochs.max())
-    return newest - newest % MINUTE
 
 
 def _screen_in_parallel(

@@ -1,4 +1,4 @@
-"""Explains to a user why two sites of a lattice have no link, or no path."""
+"""Explains to a user why two sites of a lattice have no link, or why their link ended."""
 
 from __future__ import annotations
 
@@ -7,11 +7,7 @@ import numpy as np
 from meshd.orbits.contacts.explain import LinkGeometry
 from meshd.orbits.lattice.lattice import Lattice
 from meshd.orbits.lattice.wiring import range_margin_km, range_max_km
-from meshd.orbits.sky.timescale import DAY, format_time
-from protocols.types import MILLISECOND, MINUTE, SECOND, Instant
-
-DARK_SEARCH_NS = DAY
-"""Time for which the next contact of a site without links is looked for."""
+from protocols.types import MILLISECOND, SECOND, Instant
 
 
 def why_not_linked(lattice: Lattice, a: int, b: int, at: Instant) -> str:
@@ -46,27 +42,6 @@ def why_link_ended(lattice: Lattice, a: int, b: int, finish: Instant) -> str:
     if policy.slew_max_deg_s is not None and rate_deg_s > 0.96 * policy.slew_max_deg_s:
         return f"the beam reached its maximum turn rate of {policy.slew_max_deg_s:g} deg/s"
     return "the orbits drifted, and the terminals turned to other peers"
-
-
-def why_no_path(lattice: Lattice, source: int, target: int, at: Instant) -> str:
-    """Return why no path joins two sites at an instant, and when an end next has a link."""
-    unlinked = [site for site in (source, target) if not lattice.peers_of(site, at)]
-    if unlinked:
-        return "; ".join(_why_dark(lattice, site, at) for site in unlinked)
-    ends = f"{lattice.name_of(source)} and {lattice.name_of(target)}"
-    return f"{ends} are in disconnected parts of the constellation at {format_time(at)}"
-
-
-def _why_dark(lattice: Lattice, site: int, at: Instant) -> str:
-    name = lattice.name_of(site)
-    why = f"{name} has no link at {format_time(at)}"
-    if lattice.is_station(site):
-        which = "" if len(lattice.access_shells) == len(lattice.shells) else " of an access shell"
-        why = f"no satellite{which} is above the minimum elevation at {name} at {format_time(at)}"
-    for begin in range(at, at + DARK_SEARCH_NS, 10 * MINUTE):
-        if contacts := lattice.contacts_of(site, begin, begin + 10 * MINUTE):
-            return f"{why}; dark until {format_time(contacts[0].begin)}"
-    return f"{why}, and none is predicted before {format_time(at + DARK_SEARCH_NS)}"
 
 
 def _geometry(lattice: Lattice, pair: tuple[int, int], at: Instant) -> LinkGeometry:
