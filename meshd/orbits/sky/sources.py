@@ -127,32 +127,67 @@ def sky_from_documents(
         InputError: The first file's error, if no file is usable.
     """
     catalogs, segments, refused, warnings = _read_all(documents, rules)
+    found = _Satellites([], segments, refused, warnings)
     if rules == 1:
-        catalog = _merged([catalog for _, catalog in catalogs], refused)
-        satellites = [[FiledSet(e, "", 0)] for e in catalog.elements] if catalog else []
+        found.add_newest_elements(catalogs)
     else:
-        sets = [FiledSet(e, file, line) for file, each in catalogs for line, e in each.sets]
-        satellites, conflicts, shared_numbers = identify(sets)
-        refused = [*(item for item in refused if item.code != "superseded"), *conflicts]
-        warnings += shared_numbers
-        unique = {segment.digest: segment for segment in segments}
-        segments = sorted(unique.values(), key=lambda s: (fold(s.name), s.begin, s.digest))
-    match = match_ephemerides if rules >= 3 else _match_by_name
-    segments, replaced, aliases, merges = match(segments, [own[-1].elements for own in satellites])
-    for index, name in sorted(replaced.items()):
-        if fold(satellites[index][-1].elements.name) == fold(name):  # `merges` counts the others
-            refused += [e.superseded("its ephemeris is used instead") for e in satellites[index]]
-    satellites = [own for index, own in enumerate(satellites) if index not in replaced]
-    tabled = {fold(segment.name): segment.name for segment in segments}
-    chosen = set(select((*(own[-1].elements.name for own in satellites), *tabled.values())))
-    satellites = [own for own in satellites if own[-1].elements.name in chosen]
-    segments = [segment for segment in segments if tabled[fold(segment.name)] in chosen]
-    histories = [tuple(each.elements for each in own) for own in satellites]
+        found.add_element_histories(catalogs)
+    aliases = found.prefer_ephemerides(rules)
+    found.keep(select)
+    histories = [tuple(each.elements for each in own) for own in found.sets]
     sgp4 = Sgp4.of([own[0] for own in histories]) if rules == 1 else Sgp4.of_histories(histories)
-    tables = replace(Tables.of(segments), aliases=aliases) if segments else None
+    tables = replace(Tables.of(found.segments), aliases=aliases) if found.segments else None
     sky = sky_from_parts(sgp4 if histories else None, tables, stations)
-    filed = tuple(each for own in satellites if len(own) > 1 for each in own)
-    return LoadedSky(sky, tuple(refused), (*warnings, *merges), filed)
+    filed = tuple(each for own in found.sets if len(own) > 1 for each in own)
+    return LoadedSky(sky, tuple(found.refused), tuple(found.warnings), filed)
+
+
+@dataclass(slots=True)
+class _Satellites:
+    """The satellites of some files, during the steps of `sky_from_documents`."""
+
+    sets: list[list[FiledSet]]
+    """The element sets of each satellite, with the newest last."""
+    segments: list[Segment]
+    refused: list[RejectedEntry]
+    warnings: list[str]
+
+    def add_newest_elements(self, catalogs: Sequence[tuple[str, Catalog]]) -> None:
+        """Take one element set for each satellite, as version 1 of the rules does."""
+        parts = [catalog for _, catalog in catalogs]
+        if len(parts) > 1:
+            parts = [make_catalog((0, e) for catalog in parts for e in catalog.elements)]
+            self.refused += parts[0].refused
+        self.sets = [[FiledSet(e, "", 0)] for catalog in parts for e in catalog.elements]
+
+    def add_element_histories(self, catalogs: Sequence[tuple[str, Catalog]]) -> None:
+        """Group all element sets by satellite, and order the ephemerides without duplicates."""
+        sets = [FiledSet(e, file, line) for file, each in catalogs for line, e in each.sets]
+        self.sets, conflicts, shared_numbers = identify(sets)
+        self.refused = [*(item for item in self.refused if item.code != "superseded"), *conflicts]
+        self.warnings += shared_numbers
+        unique = {segment.digest: segment for segment in self.segments}
+        self.segments = sorted(unique.values(), key=lambda s: (fold(s.name), s.begin, s.digest))
+
+    def prefer_ephemerides(self, rules: int) -> dict[str, str]:
+        """Drop the elements of each satellite that has an ephemeris, and return its other names."""
+        match = match_ephemerides if rules >= 3 else _match_by_name
+        newest = [own[-1].elements for own in self.sets]
+        self.segments, replaced, aliases, merges = match(self.segments, newest)
+        self.warnings += merges
+        for index, name in sorted(replaced.items()):
+            if fold(newest[index].name) == fold(name):  # `merges` counts the others
+                reason = "its ephemeris is used instead"
+                self.refused += [each.superseded(reason) for each in self.sets[index]]
+        self.sets = [own for index, own in enumerate(self.sets) if index not in replaced]
+        return aliases
+
+    def keep(self, select: Callable[[tuple[str, ...]], Iterable[str]]) -> None:
+        """Keep only the satellites whose names `select` returns."""
+        tabled = {fold(segment.name): segment.name for segment in self.segments}
+        chosen = set(select((*(own[-1].elements.name for own in self.sets), *tabled.values())))
+        self.sets = [own for own in self.sets if own[-1].elements.name in chosen]
+        self.segments = [each for each in self.segments if tabled[fold(each.name)] in chosen]
 
 
 def _match_by_name(segments: Sequence[Segment], elements: Sequence[Elements]) -> Matched:
@@ -214,12 +249,3 @@ def describe_rejections(refused: Sequence[RejectedEntry]) -> list[str]:
     if len(refused) > REFUSED_LISTED:
         lines.append(f"and {len(refused) - REFUSED_LISTED} more; --json has them all")
     return lines
-
-
-def _merged(catalogs: Sequence[Catalog], refused: list[RejectedEntry]) -> Catalog | None:
-    """Merge catalogues under rules version 1, appending superseded sets to `refused`."""
-    if len(catalogs) < 2:
-        return catalogs[0] if catalogs else None
-    whole = make_catalog((0, e) for catalog in catalogs for e in catalog.elements)
-    refused += whole.refused
-    return whole
