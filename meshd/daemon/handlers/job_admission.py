@@ -120,28 +120,40 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
     has_workers = any(beacon.slots and beacon.kinds for beacon in beacons.values())
     if context.node.roll_calls and not (has_workers or spec.placement.nodes):
         return []  # Zone summaries may show capacity beyond the neighbourhood.
-    closed = [
-        context.names.name_of(n)
-        for n, beacon in beacons.items()
-        if beacon.slots and not beacon.kinds
-    ]
-    copies = rule_of(spec.verify).copies
     for kind in dict.fromkeys(spec.work(shard).kind for shard in spec.shards):
-        able = sum(kind in beacon.kinds and beacon.slots > 0 for beacon in beacons.values())
-        if able >= copies:
-            continue
-        hint = "; start one with --allow-command" if kind == "command" else ""
-        if hint and context.sandbox.enforcement.commands == "refused":
-            hint += "; this node takes none, because it cannot enforce --sandbox strict"
-        message = f"{able} of the {len(beacons)} nodes known here run work of kind {kind!r}"
-        if able:
-            hint = f", and verify = {spec.verify!r} asks for {copies}"
-        if closed:
-            hint += f"; {', '.join(closed[:_MISSING_MAX])} would need --accept-jobs yes"
-        elif not any(beacon.slots for beacon in beacons.values()):
-            hint += "; each is drained (meshd undrain ends that), or needs --slots above 0"
-        raise MeshError("no-candidates", message + hint)
+        _check_kind(context, spec, beacons, kind)
     _check_python(context, spec, beacons)
+    return _allowed_nodes(context, spec, beacons)
+
+
+def _check_kind(
+    context: DaemonContext, spec: JobSpec, beacons: dict[NodeId, Beacon], kind: str
+) -> None:
+    """Raise "no-candidates", with advice, if too few nodes run one kind of work."""
+    copies = rule_of(spec.verify).copies
+    able = sum(kind in beacon.kinds and beacon.slots > 0 for beacon in beacons.values())
+    if able >= copies:
+        return
+    message = f"{able} of the {len(beacons)} nodes known here run work of kind {kind!r}"
+    if able:
+        message += f", and verify = {spec.verify!r} asks for {copies}"
+    elif kind == "command":
+        message += "; start one with --allow-command"
+        if context.sandbox.enforcement.commands == "refused":
+            message += "; this node takes none, because it cannot enforce --sandbox strict"
+    if closed := [node for node, beacon in beacons.items() if beacon.slots and not beacon.kinds]:
+        names = ", ".join(map(context.names.name_of, closed[:_MISSING_MAX]))
+        message += f"; {names} would need --accept-jobs yes"
+    elif not any(beacon.slots for beacon in beacons.values()):
+        message += "; each is drained (meshd undrain ends that), or needs --slots above 0"
+    raise MeshError("no-candidates", message)
+
+
+def _allowed_nodes(
+    context: DaemonContext, spec: JobSpec, beacons: dict[NodeId, Beacon]
+) -> list[NodeId]:
+    """Return the working nodes that a job's constraints allow, or raise "no-candidates"."""
+    copies = rule_of(spec.verify).copies
     nodes = list(beacons)
     refused = PlacementConstraints(context.node.router).permanent_reasons(spec, nodes)
     able_nodes = [n for n in nodes if n not in refused and beacons[n].slots and beacons[n].kinds]
