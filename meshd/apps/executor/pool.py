@@ -51,7 +51,10 @@ WAITING_S = 5.0
 """Time after which a worker that waits for a slot is reported, or moved to a free slot."""
 
 UNHEARD_S = 20.0
-"""Time after which a worker that has not started on a node whose load is unknown is moved."""
+"""Time after which a worker that has not started on a node whose load is unknown is moved.
+
+It doubles whenever that happens, because the mesh may merely be slow.
+"""
 
 SCOUT_S = 10.0
 """Time for which a new executor in a lattice looks for far nodes before it is refused."""
@@ -134,6 +137,7 @@ class ExecutorPool:
         self._is_closing = False
         self._changed = trio.Event()
         self._search_at = 0.0
+        self._unheard_s = UNHEARD_S
         self._qualified_at = trio.current_time()
         """The last time at which the executor had a worker, or a node qualified for one."""
         self._warn_at = trio.current_time() + WAITING_S
@@ -350,10 +354,11 @@ class ExecutorPool:
         loads = self._context.node.scheduler.loads
         for worker in () if self._spec.environments else starting:
             holder = self._holder_of(worker)
-            if holder is not None and now > worker.submitted_at + UNHEARD_S:
+            if holder is not None and now > worker.submitted_at + self._unheard_s:
                 beacon, _ = loads.view(self._context.clock.now()).get(holder, (None, 0))
                 if beacon == loads.idle_beacon(holder):
                     self._avoided[holder] = now + NO_NODE_S
+                    self._unheard_s *= 2
                     self.release(worker)
 
     def _look_farther(self) -> None:
