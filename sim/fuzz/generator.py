@@ -74,7 +74,7 @@ def generate_scenario(seed: int) -> GeneratedScenario:
     packets = _packets(rng, mesh)
     letters = _letters(rng, mesh)
     jobs = _all_jobs(seed, rng, mesh, timeline)
-    lasting = LastingFaults(mesh, scope, jobs, faults, has_operators=node.operators > 0)
+    lasting = LastingFaults(mesh, scope, jobs, faults, node)
     lasting.draw(seed)
     timeline += lasting.timeline
     recovery_s = _recovery_s(mesh, timeline, lasting)

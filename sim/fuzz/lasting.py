@@ -36,6 +36,7 @@ from sim.scenario.actions import (
     Submit,
     Wipe,
 )
+from sim.scenario.schema import NodeRules
 
 LASTING_FAULTS = ("permanent loss", "lost disk", "revocation", "late joiner", "drain")
 """The names under which the faults of this module are counted, besides those of the registry."""
@@ -60,7 +61,7 @@ class LastingFaults:
     Args:
         jobs: The jobs that the seed has so far.
         faults: The count of each kind of fault, to which the new faults are added.
-        has_operators: Whether the nodes have certificates that can be revoked.
+        node: The nodes' settings.
     """
 
     def __init__(
@@ -69,13 +70,12 @@ class LastingFaults:
         scope: FaultScope,
         jobs: tuple[Submit, ...],
         faults: Counter[str],
-        *,
-        has_operators: bool,
+        node: NodeRules,
     ) -> None:
         self._mesh = mesh
         self._scope = scope
         self._faults = faults
-        self._has_operators = has_operators
+        self._node = node
         self.jobs = list(jobs)
         self.timeline: list[Action] = []
         self.asleep: tuple[str, ...] = ()
@@ -131,7 +131,7 @@ class LastingFaults:
 
     def _revocation(self, rng: Random) -> None:
         """Revoke a node, usually while a job that it has submitted is running."""
-        for name in self._expendable(rng)[:1] if self._has_operators else ():
+        for name in self._expendable(rng)[:1] if self._node.operators else ():
             at_s = self._time_s(rng)
             if rng.random() < 0.7:
                 self._submit(rng, "doomed", at_s - 3, source=name, estimate_s=20.0)
@@ -306,8 +306,8 @@ class LastingFaults:
 
     def _wiped_sink(self, rng: Random) -> None:
         """Wipe a sink that has the first results of a job, long before the last one exists."""
-        if len(self._scope.names) > BUSY_MEMBERS_MAX:
-            return
+        if len(self._scope.names) > BUSY_MEMBERS_MAX or self._node.craft != "none":
+            return  # A battery does not have the energy for this job within the run.
         end_s = self._scope.finish_s
         shards = 2 * len(self._scope.names)
         job = self._submit(rng, SECOND_WAVE, end_s - 48, shards=shards, estimate_s=44.0)
