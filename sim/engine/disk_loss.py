@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from meshd.scheduler.jobs.replicator import GUARD_ROW
+from meshd.scheduler.jobs.services import SERVICE_ROW
 from meshd.scheduler.jobs.states import JOB_ROW, SHARD_ROW
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import HardState, hard_states
@@ -23,6 +24,8 @@ class DiskLoss:
     """The jobs of which the node lost rows as a coordinator or guardian."""
     stale_jobs: frozenset[JobId]
     """The subset of `jobs` of which the node still has an older state."""
+    stale_services: frozenset[str]
+    """The services that went back to an earlier turn, and therefore run turns again."""
 
     @classmethod
     def from_rows(
@@ -31,7 +34,9 @@ class DiskLoss:
         """Compare the rows of a node's disk before and after a fault."""
         rows = {key: value for key, value in before.items() if after.get(key) != value}
         jobs = jobs_in(rows)
-        return cls(node, rows, jobs, jobs & jobs_in(after))
+        stale = (key for key in rows if key.startswith(SERVICE_ROW) and key in after)
+        services = frozenset(key.removeprefix(SERVICE_ROW) for key in stale)
+        return cls(node, rows, jobs, jobs & jobs_in(after), services)
 
 
 def jobs_in(keys: Iterable[str]) -> frozenset[JobId]:

@@ -74,11 +74,13 @@ class JobAmnesia:
     def __init__(self, reached: Counter[str]) -> None:
         self._reached = reached
         self._restored: set[JobId] = set()
+        self._restored_services: set[str] = set()
         self._without_majority: set[JobId] = set()
         self._losers: dict[JobId, set[NodeId]] = {}
 
     def record(self, loss: DiskLoss) -> None:
         self._restored |= loss.stale_jobs
+        self._restored_services |= loss.stale_services
         for job in sorted(loss.jobs):
             losers = self._losers.setdefault(job, set())
             losers.add(loss.node)
@@ -88,6 +90,7 @@ class JobAmnesia:
 
     def excuses(self, job: JobId) -> bool:
         """Return whether a waiver applies to a job, and count it if so."""
-        return waive(self._reached, Waiver.RESTORED_JOB, job in self._restored) or waive(
+        is_restored = job in self._restored or job.rpartition(".")[0] in self._restored_services
+        return waive(self._reached, Waiver.RESTORED_JOB, is_restored) or waive(
             self._reached, Waiver.LOST_MAJORITY, job in self._without_majority
         )
