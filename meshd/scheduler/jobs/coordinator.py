@@ -130,7 +130,9 @@ class JobCoordinator:
         self.store = JobStore(me)
         self._strict = StrictSubmissions(self.store.running)
         self._leases = Leases(me, router, loads, self.store, replicator, revision)
-        self._sink_failover = SinkFailover(me, router, self.store, self._leases, replicator)
+        self._sink_failover = SinkFailover(
+            me, router, self.store, self._leases, replicator, is_revoked
+        )
         self._constraints = constraints = PlacementConstraints(router)
         transfer_costs = TransferCosts(me, router)
         rule = OwnPlacement(placement, router.directory.name_of) if placement else None
@@ -461,6 +463,7 @@ class JobCoordinator:
             if job.sink_lost_at is not None and job.sink_lost_at <= now:
                 effects += self._sink_failover.propose_new_sink(job, now)
             if job.unplaceable_count and job.place_at is not None and job.place_at <= now:
+                self._sink_failover.check(job, now)
                 for index in job.waiting:  # Nodes that were full may have capacity by now.
                     job.watches[index].readmit(now)
             effects += self._advance(job, now)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from meshd.core import Effect, ReportJob
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.job import ActiveJob
@@ -26,7 +28,9 @@ class SinkFailover:
         store: JobStore,
         leases: Leases,
         replicator: JobReplicator | None,
+        is_revoked: Callable[[NodeId], bool],
     ) -> None:
+        self._is_revoked = is_revoked
         self._me = me
         self._router = router
         self._store = store
@@ -34,8 +38,9 @@ class SinkFailover:
         self._replicator = replicator
 
     def check(self, job: ActiveJob, now: Instant) -> None:
-        """Start the failover timer if the sink is already gone when this node starts to
-        lead a job.
+        """Start or cancel the failover timer without a new verdict on the sink.
+
+        That is needed when this node starts to lead a job, and while no shard can be placed.
         """
         self.on_verdict(job, now, gone=self._is_gone(job.sink, now))
 
@@ -93,14 +98,18 @@ class SinkFailover:
         """Return whether only its silence can show that a sink is lost.
 
         Where gossip has a limited reach, that holds whenever it should have links. Elsewhere it
-        holds for a sink without a site to which no node has a link, as when it is revoked or its
-        neighbour was wiped.
+        holds if a neighbour that should report the sink has forgotten it, as after losing its disk.
         """
-        site = self._router.directory.site(sink)
-        if self._router.gossip_hops is not None:
-            return site is None or bool(self._router.geometry.peers_of(site, now - now % SECOND))
-        peers_of = self._router.peers_of
-        return site is None and not any(sink in peers_of(peer, now) for peer in peers_of(sink, now))
+        router = self._router
+        site = router.directory.site(sink)
+        if router.gossip_hops is not None:
+            return site is None or bool(router.geometry.peers_of(site, now - now % SECOND))
+        is_mutual = [sink in router.peers_of(peer, now) for peer in router.peers_of(sink, now)]
+        if site is None or all(is_mutual):
+            return site is None and not any(is_mutual)
+        # A living sink withdraws a one-sided link at its next contact, so long gaps do not count.
+        route = router.predict(self._me, sink, now)
+        return route is None or route.arrive < now + LOST_NS // 2
 
     def on_results_lost(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Treat a sink that has lost its disk as a new one, so that it gets its results again."""
@@ -132,8 +141,12 @@ class SinkFailover:
         return effects
 
     def _is_gone(self, sink: NodeId, now: Instant) -> bool:
-        """Return whether the sink is both suspected and unreachable; a suspect may be alive."""
-        return (
-            sink in self._router.directory.suspects
-            and self._router.predict(self._me, sink, now) is None
-        )
+        """Return whether the sink is revoked, or is unreachable although no gap explains that.
+
+        Suspicion alone is not enough, since a suspect may be alive.
+        """
+        if self._is_revoked(sink):
+            return True
+        directory = self._router.directory
+        is_missed = sink in directory.suspects or directory.site(sink) is None
+        return is_missed and sink != self._me and self._router.predict(self._me, sink, now) is None
