@@ -221,8 +221,9 @@ class Router(ABC):
         if isinstance(event, PlanLoaded):
             self._loaded_plan = event.plan
             self.plan_ids = (event.plan.sky_digest, event.plan.policy_code)
-        self.plan = self._loaded_plan and self.outages.applied_to(self._loaded_plan)
-        self.directory.geometry = PlanGeometry(self.plan)
+        if self._loaded_plan is not None:
+            self.plan = self.outages.applied_to(self._loaded_plan)
+            self.directory.geometry = PlanGeometry(self.plan)
 
     def _link_changed(self, event: LinkReady | LinkLost, now: Instant) -> list[Effect]:
         """Record that a link of this node came up or went down, and publish any deviation."""
