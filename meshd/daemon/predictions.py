@@ -23,6 +23,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import WINDOW_SMALL_NS, PlanSource
 from meshd.host.adapters.sky_files import check_memory
 from meshd.orbits.contacts import Contact, ContactPlan, build_plan
+from meshd.orbits.contacts.interruptions import Interruption
 from meshd.orbits.lattice import Avoid, Lattice
 from meshd.orbits.lattice.search import NOTHING
 from meshd.orbits.sky.ephemeris_identity import id_in
@@ -401,7 +402,9 @@ class LatticePredictions(Predictions):
 
         A requested site that does not exist is left out, which the page then reports.
         """
-        focus = self._site_named(request.site)
+        focus = None
+        with suppress(NotFound):
+            focus = self._lattice.index_of(request.site) if request.site else None
         build = partial(lattice_frame, self._predictor(), request.frame[0], self._known(), focus)
         return await trio.to_thread.run_sync(build)
 
@@ -416,7 +419,7 @@ class LatticePredictions(Predictions):
         state.links = [link for link in state.links if {link.a, link.b} <= keys]
         placed = ((self._router.directory.site(NodeId(node.id)), node) for node in state.nodes)
         nodes = {site: node for site, node in placed if site is not None}
-        shown = [*self._known(), *self._router.outages.all_interruptions(self._site_named)]
+        shown = [*self._known(), *self._outages()]
         return replace(
             update,
             end_s=update.now_s + LOOKAHEAD_NS / SECOND,
@@ -450,15 +453,11 @@ class LatticePredictions(Predictions):
         return [link for link in links if self._lattice.path_until(link, at, at + 1) > at]
 
     def _predictor(self, failed: Avoid = NOTHING) -> LatticePredictor:
-        """Return a predictor with the planned outages that gossip has brought to this node."""
-        outages = self._router.outages.all_interruptions(self._site_named)
-        return LatticePredictor(self._lattice, outages, failed)
+        return LatticePredictor(self._lattice, self._outages(), failed)
 
-    def _site_named(self, name: str) -> int | None:
-        try:
-            return self._lattice.index_of(name) if name else None
-        except NotFound:
-            return None
+    def _outages(self) -> tuple[Interruption, ...]:
+        """Return the planned outages that gossip has brought to this node."""
+        return self._router.outages.all_interruptions(self._router.geometry.site_of)
 
     def _site_of(self, text: str) -> int:
         """Resolve the name of a site or of a known node to a site number."""

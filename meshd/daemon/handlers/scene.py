@@ -98,21 +98,14 @@ class SceneApi:
         characters of the node's id appended. A living node keeps a name whose other bearers are
         gone.
         """
-        router = self._router
-        plan = self._router.plan
-        keys = {node: member.presence.site for node, member in router.directory.members.items()}
-        placeless = {
-            node: router.directory.name_of(node)
-            for node in keys
-            if router.directory.site(node) is None
-        }
+        directory = self._router.directory
+        keys = {node: member.presence.site for node, member in directory.members.items()}
+        placeless = {node: directory.name_of(node) for node in keys if directory.site(node) is None}
         counts = Counter(placeless.values())
-        living = Counter(
-            name for node, name in placeless.items() if not router.directory.is_gone(node)
-        )
+        living = Counter(name for node, name in placeless.items() if not directory.is_gone(node))
         for node, name in placeless.items():
-            is_shared = (counts if router.directory.is_gone(node) else living)[name] > 1
-            is_taken = is_shared or (plan is not None and plan.site_of(name) is not None)
+            is_shared = (counts if directory.is_gone(node) else living)[name] > 1
+            is_taken = is_shared or self._router.geometry.site_of(name) is not None
             keys[node] = f"{name} {node[-6:]}" if is_taken or not name else name
         return keys
 
