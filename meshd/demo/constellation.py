@@ -10,7 +10,6 @@ from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import msgspec
 import trio
@@ -18,9 +17,9 @@ import trio
 from meshd.daemon.api.schema import DashboardAnswer, DashboardRequest
 from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.planner import plan_source_of
-from meshd.daemon.up import first_error, freeze_garbage
+from meshd.daemon.up import freeze_garbage
 from meshd.demo.digits_job import DigitsJob, load_digits
-from meshd.demo.fleet import DaemonFleet, HeldClock, open_fleet
+from meshd.demo.fleet import DaemonFleet, HeldClock, open_working_fleet
 from meshd.demo.measurements import FleetProbe, JobFacts, LinkFacts, RouteFacts
 from meshd.examples import DIGITS
 from meshd.host.adapters.clock import parse_instant
@@ -28,9 +27,6 @@ from meshd.host.config import Config
 from meshd.host.workers.pool import WorkerPool
 from meshd.host.workers.sandbox.policy import Sandbox
 from meshd.orbits.contacts import ContactPlan
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
 
 CITIES = ("London", "Sydney", "New York", "Tokyo", "Sao Paulo", "Johannesburg")
 """The cities in which the demo's ground stations are located."""
@@ -86,39 +82,18 @@ class Demo:
     It is called after the round trips have been measured, because a browser would disturb them.
     """
 
-    async def run(self, *, task_status: TaskStatus[DemoFacts] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run the demo, and pass its `DemoFacts` to `task_status.started`.
-
-        If `keep` is set, the daemons then keep running until the task is cancelled.
-
-        Raises:
-            MeshError: If a step of the demo fails.
-        """
-        started = trio.current_time()
-        digits = load_digits(DIGITS)
-        config = Config(
-            constellation="iridium",
-            stations=CITIES,
+    def config(self, constellation: str, cities: tuple[str, ...], epoch: str) -> Config:
+        """Return the configuration that all daemons of the demo share."""
+        return Config(
+            constellation=constellation,
+            stations=cities,
             emulate_light=True,
-            epoch=EPOCH,
+            epoch=epoch,
             slots=self.slots,
             allow_command=self.allow_command,
         )
-        shared = self.share(config)
-        async with (
-            trio.open_nursery() as nursery,
-            open_fleet(shared, self.folder, self.keep) as fleet,
-        ):
-            await nursery.start(shared.pool.run)
-            nursery.start_soon(shared.pool.start_all)
-            await start_daemons(fleet, config, self.tell, self.record)
-            facts = await self._show(fleet, digits, started)
-            task_status.started(facts)
-            if self.keep:
-                await trio.sleep_forever()
-            nursery.cancel_scope.cancel()
 
-    async def _show(self, fleet: DaemonFleet, digits: DigitsJob, started: float) -> DemoFacts:
+    async def show(self, fleet: DaemonFleet, digits: DigitsJob, started: float) -> DemoFacts:
         """Run the demo's three steps (links, route and job) on a fleet that has been started."""
         probe = FleetProbe(fleet)
         links = await probe.wait_linked(self.tell)
@@ -152,6 +127,25 @@ class Demo:
             f"{route.excess_ms:+.3f} ms of software on {2 * route.hops} hops); "
             f"the path holds until {route.valid_until}"
         )
+
+
+async def run_demo(demo: Demo, done: Callable[[DemoFacts], None]) -> None:
+    """Run a demo, and call `done` with its measurements.
+
+    If `demo.keep` is set, this then continues until it is cancelled.
+
+    Raises:
+        MeshError: If a step of the demo fails.
+    """
+    started = trio.current_time()
+    digits = load_digits(DIGITS)
+    config = demo.config("iridium", CITIES, EPOCH)
+    async with open_working_fleet(demo.share(config), demo.folder, demo.keep) as fleet:
+        fleet.nursery.start_soon(fleet.shared.pool.start_all)
+        await start_daemons(fleet, config, demo.tell, demo.record)
+        done(await demo.show(fleet, digits, started))
+        if demo.keep:
+            await trio.sleep_forever()
 
 
 async def start_daemons(
@@ -205,30 +199,7 @@ async def running_fleet(
     """
     clock = HeldClock(parse_instant(EPOCH), config.speed)
     pool = WorkerPool(slots, sandbox=Sandbox(config.sandbox))
-    try:
-        async with (
-            trio.open_nursery() as nursery,
-            open_fleet(DaemonEnvironment(clock, pool)) as fleet,
-        ):
-            await nursery.start(pool.run)
-            await start_daemons(fleet, config, tell, choose=choose)
-            await fleet.release(clock)
-            yield fleet
-            nursery.cancel_scope.cancel()
-    except BaseExceptionGroup as group:
-        raise first_error(group) from None
-
-
-async def run_demo(demo: Demo, done: Callable[[DemoFacts], None]) -> None:
-    """Run a demo, and call `done` with its measurements.
-
-    If `demo.keep` is set, this then continues until it is cancelled.
-
-    Raises:
-        MeshError: If a step of the demo fails.
-    """
-    try:
-        async with trio.open_nursery() as nursery:
-            done(await nursery.start(demo.run))
-    except BaseExceptionGroup as group:
-        raise first_error(group) from None
+    async with open_working_fleet(DaemonEnvironment(clock, pool)) as fleet:
+        await start_daemons(fleet, config, tell, choose=choose)
+        await fleet.release(clock)
+        yield fleet

@@ -12,19 +12,16 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import trio
 
 from meshd.core import RecordsLoaded, TimerFired
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.daemon.planner import PlanSource
+from meshd.daemon.up import first_error
 from meshd.host.adapters.clock import MissionClock
 from meshd.host.config import Config
 from protocols.types import SECOND, Instant, NodeId
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
 
 
 @dataclass(slots=True)
@@ -61,7 +58,7 @@ class DaemonFleet:
         daemon = Daemon(self.home(name), config, self.shared, plan_source)
         task = self._tasks[name] = _DaemonTask()
 
-        async def run(*, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        async def run(*, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
             try:
                 with task.scope:
                     await daemon.run(task_status=task_status)
@@ -145,6 +142,24 @@ async def open_fleet(
         if fleet is not None and not keep:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(fleet.remove_homes)
+
+
+@asynccontextmanager
+async def open_working_fleet(
+    shared: DaemonEnvironment, folder: Path | None = None, keep: bool = False
+) -> AsyncIterator[DaemonFleet]:
+    """Open a fleet as `open_fleet` does, and run its worker pool meanwhile.
+
+    Raises:
+        MeshError: The first error of any of its tasks, instead of an exception group.
+    """
+    try:
+        async with trio.open_nursery() as nursery, open_fleet(shared, folder, keep) as fleet:
+            await nursery.start(shared.pool.run)
+            yield fleet
+            nursery.cancel_scope.cancel()
+    except BaseExceptionGroup as group:
+        raise first_error(group) from None
 
 
 class HeldClock(MissionClock):

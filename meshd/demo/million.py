@@ -12,7 +12,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import pairwise, permutations
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import msgspec
 import numpy as np
@@ -26,11 +25,11 @@ from meshd.daemon.handlers.links import LinksApi
 from meshd.daemon.lattice_searches import LatticeSearches
 from meshd.daemon.planner import PlanSource, plan_source_of
 from meshd.daemon.site_lookup import SiteLookup
-from meshd.daemon.up import first_error, freeze_garbage
+from meshd.daemon.up import freeze_garbage
 from meshd.demo.constellation import Demo, Tell
 from meshd.demo.corridor import VICTIM_HOP, corridor, links_of
 from meshd.demo.digits_job import load_digits
-from meshd.demo.fleet import DaemonFleet, HeldClock, open_fleet
+from meshd.demo.fleet import DaemonFleet, HeldClock, open_working_fleet
 from meshd.demo.measurements import ANSWER_S, RETRY_S, STALL_S, FleetProbe, JobFacts
 from meshd.examples import DIGITS
 from meshd.host.adapters.clock import parse_instant
@@ -41,9 +40,6 @@ from meshd.orbits.lattice import Lattice
 from meshd.scheduler.jobs.states import JobView
 from protocols.errors import MeshError
 from protocols.types import MILLISECOND, SECOND, Instant, NodeId
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
 
 CITIES = ("London", "Sydney")
 """The ground stations at the two ends of the path."""
@@ -100,28 +96,8 @@ async def run_million_demo(
     Raises:
         MeshError: If a step of the demo fails.
     """
-    try:
-        async with trio.open_nursery() as nursery:
-            done(await nursery.start(_run, demo, constellation))
-    except BaseExceptionGroup as group:
-        raise first_error(group) from None
-
-
-async def _run(
-    demo: Demo,
-    constellation: str,
-    *,
-    task_status: TaskStatus[MillionFacts] = trio.TASK_STATUS_IGNORED,
-) -> None:
     started = trio.current_time()
-    config = Config(
-        constellation=constellation,
-        stations=CITIES,
-        emulate_light=True,
-        epoch=EPOCH,
-        slots=demo.slots,
-        allow_command=demo.allow_command,
-    )
+    config = demo.config(constellation, CITIES, EPOCH)
     clock = HeldClock(parse_instant(EPOCH), config.speed)
     shared = DaemonEnvironment(clock, WorkerPool(sandbox=Sandbox(config.sandbox)))
     source = plan_source_of(config)
@@ -134,9 +110,8 @@ async def _run(
         f"{lattice.n_satellites:,} satellites at {EPOCH}: found a path of {best.hops} hops "
         f"by looking at {best.settled:,} of them"
     )
-    async with trio.open_nursery() as nursery, open_fleet(shared, demo.folder, demo.keep) as fleet:
-        await nursery.start(shared.pool.run)
-        nursery.start_soon(shared.pool.start_all)
+    async with open_working_fleet(shared, demo.folder, demo.keep) as fleet:
+        fleet.nursery.start_soon(shared.pool.start_all)
         victim = best.sites[VICTIM_HOP]
         follower = PathFollower(fleet, config, source, searches, ends, victim, demo.record)
         await follower.catch_up()
@@ -146,10 +121,9 @@ async def _run(
         async with trio.open_nursery() as following:
             following.start_soon(follower.run)
             probe = PathProbe(fleet, lattice, lattice.name_of(victim))
-            task_status.started(await _show(demo, probe, started))
+            done(await _show(demo, probe, started))
             if not demo.keep:
                 following.cancel_scope.cancel()
-        nursery.cancel_scope.cancel()
 
 
 async def _show(demo: Demo, probe: PathProbe, started: float) -> MillionFacts:

@@ -17,9 +17,8 @@ from meshd.base.watchdog import Watchdog
 from meshd.daemon.api.schema.jobs import ServiceDetail, StartServiceRequest
 from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.handlers.services import ServicesApi
-from meshd.daemon.up import first_error
 from meshd.demo.constellation import EPOCH, Tell, start_daemons
-from meshd.demo.fleet import HeldClock, open_fleet
+from meshd.demo.fleet import HeldClock, open_working_fleet
 from meshd.host.adapters.clock import parse_instant
 from meshd.host.config import Config
 from meshd.host.workers.pool import WorkerPool
@@ -75,7 +74,13 @@ class RegionFacts(msgspec.Struct, frozen=True):
     seconds: float
 
 
-async def _run(place: str, tell: Tell) -> RegionFacts:
+async def region_demo(place: str, tell: Tell) -> RegionFacts:
+    """Run a counting service above the city `place` until it has been handed over several times.
+
+    Raises:
+        NotFound: If the city is unknown.
+        MeshError: "too-few-hand-overs" if the service stalls before `HANDOVERS` handovers.
+    """
     started = trio.current_time()
     found = find_city(place)
     city = found.name
@@ -85,8 +90,7 @@ async def _run(place: str, tell: Tell) -> RegionFacts:
     )
     clock = HeldClock(parse_instant(EPOCH), SPEED)
     shared = DaemonEnvironment(clock, WorkerPool(sandbox=Sandbox("basic")))
-    async with trio.open_nursery() as nursery, open_fleet(shared) as fleet:
-        await nursery.start(shared.pool.run)
+    async with open_working_fleet(shared) as fleet:
         await shared.pool.start_all()
         await start_daemons(fleet, config, tell, choose=partial(_passing, region))
         await fleet.release(clock)
@@ -95,7 +99,6 @@ async def _run(place: str, tell: Tell) -> RegionFacts:
         tell(f"a service counts over {city}, while time runs {SPEED:g} times as fast")
         service = await _wait_for_handovers(services, tell)
         daemons = len(fleet.daemons)
-        nursery.cancel_scope.cancel()
     return RegionFacts(
         place=city,
         daemons=daemons,
@@ -106,19 +109,6 @@ async def _run(place: str, tell: Tell) -> RegionFacts:
         gaps_ms=tuple(tenure.gap_ms for tenure in service.tenures[1:]),
         seconds=round(trio.current_time() - started, 2),
     )
-
-
-async def region_demo(place: str, tell: Tell) -> RegionFacts:
-    """Run a counting service above the city `place` until it has been handed over several times.
-
-    Raises:
-        NotFound: If the city is unknown.
-        MeshError: "too-few-hand-overs" if the service stalls before `HANDOVERS` handovers.
-    """
-    try:
-        return await _run(place, tell)
-    except BaseExceptionGroup as group:
-        raise first_error(group) from None
 
 
 def _passing(region: RegionSpec, plan: ContactPlan) -> set[str]:
