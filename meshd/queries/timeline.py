@@ -277,14 +277,10 @@ def merge_equal_paths(intervals: Iterable[PathInterval]) -> tuple[PathInterval, 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class RttSamples:
-    """Round-trip times (ns) and hop counts at evenly spaced instants of a timeline.
-
-    Where there is no path, the round-trip time is NaN and the hop count is 0.
-    """
+    """Round-trip times (ns) at evenly spaced instants of a timeline, or NaN without a path."""
 
     instants: IntArray
     rtt_ns: FloatArray
-    hops: IntArray
 
     @property
     def least_ms(self) -> float | None:
@@ -312,7 +308,7 @@ def sample_step(timeline: PathHistory) -> Duration:
 
 
 def samples_of(timeline: PathHistory, step: Duration | None = None) -> RttSamples:
-    """Sample a timeline's round-trip time and hop count every `step`, from its start.
+    """Sample a timeline's round-trip time every `step`, from its start.
 
     Raises:
         InputError: "bad-step" if the step is not positive or gives too many samples.
@@ -321,13 +317,11 @@ def samples_of(timeline: PathHistory, step: Duration | None = None) -> RttSample
     check_step(step, timeline.end - timeline.start)
     instants = np.arange(timeline.start, timeline.end, step, dtype=np.int64)
     rtt = np.full(instants.size, math.nan)
-    hops = np.zeros(instants.size, dtype=np.int64)
     for interval in timeline.intervals:
         first, last = np.searchsorted(instants, (interval.begin, interval.finish))
         if interval.path and first < last:
             rtt[first:last] = 2 * timeline.light_ns(interval.path, instants[first:last])
-            hops[first:last] = len(interval.path) - 1
-    return RttSamples(instants, rtt, hops)
+    return RttSamples(instants, rtt)
 
 
 def positions_of(plan: ContactPlan, sites: Iterable[int], at: Instant) -> FloatArray | None:

@@ -1,8 +1,7 @@
 """Priority queues of scheduled calls, ordered by time and then by insertion order.
 
-Simulations use `CalendarQueue`. `HeapQueue` is the simple reference implementation against which it
-is tested; both yield the same order and therefore the same trace. A push or pop on one large heap
-costs about log2(n) cache misses, which makes `HeapQueue` twice as slow with 100,000 nodes.
+Simulations use `CalendarQueue`. A push or pop on one large heap costs about log2(n) cache misses,
+which makes a plain heap twice as slow with 100,000 nodes.
 """
 
 from __future__ import annotations
@@ -46,28 +45,6 @@ class EventQueue(Protocol):
         ...
 
     def __len__(self) -> int: ...
-
-
-class HeapQueue:
-    """An event queue that keeps all entries in one binary heap."""
-
-    __slots__ = ("_heap", "_sequence")
-
-    def __init__(self) -> None:
-        self._heap: list[ScheduledCall] = []
-        self._sequence = 0
-
-    def push(self, at: Instant, action: Callback, arguments: tuple[Any, ...]) -> None:
-        self._sequence = sequence = self._sequence + 1
-        heappush(self._heap, (at, sequence, action, arguments))
-
-    def pop_until(self, until: Instant) -> Iterator[ScheduledCall]:
-        heap = self._heap
-        while heap and heap[0][0] <= until:
-            yield heappop(heap)
-
-    def __len__(self) -> int:
-        return len(self._heap)
 
 
 class CalendarQueue:

@@ -21,9 +21,10 @@ from rich.console import Console
 from rich.table import Table
 
 from protocols.types import SECOND, Duration, Instant
-from sim.engine.event_queue import CalendarQueue, HeapQueue
+from sim.engine.event_queue import CalendarQueue
 from sim.world import World
 from tests.bench.measure import in_a_process, memory_peak_mb
+from tests.sim.heap_queue import HeapQueue
 
 FORMS = {
     "calendar": "World with its calendar queue, traced",

@@ -11,7 +11,8 @@ from sample_worlds import iridium
 from test_world import busy
 
 from protocols.types import SECOND
-from sim.engine.event_queue import BUCKET_BITS, CalendarQueue, EventQueue, HeapQueue
+from sim.engine.event_queue import BUCKET_BITS, CalendarQueue, EventQueue
+from tests.sim.heap_queue import HeapQueue
 
 WIDTH = 1 << BUCKET_BITS
 """The width of a calendar bucket, in nanoseconds."""
