@@ -206,7 +206,7 @@ class _Client:
         self._trajectory = plan.trajectory
         in_view = visible_from_centre(plan.trajectory, region, policy).by_site
         passes = {NodeId(str(site)): spans for site, spans in in_view.items()}
-        self._coverage = PlaceCoverage(dict.fromkeys(passes, 0), passes)
+        self._coverage = PlaceCoverage(passes, dict.fromkeys(passes, 0))
 
     def light_ns(self, sites: IntArray, instants: IntArray) -> FloatArray:
         """Return the one-way light time from the client to each site at the corresponding

@@ -61,6 +61,7 @@ from sim.scenario.actions import (
 from sim.scenario.dishes import dishes_of
 from sim.scenario.driver_support import check_unannounced
 from sim.scenario.errors import ScenarioError
+from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.modes import TRAFFIC, can_fail
 from sim.scenario.node_selection import as_names, select_nodes
 from sim.scenario.schedule import schedule_of
@@ -377,8 +378,8 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
     flying = WorkPolicy(node.slots, craft=spacecraft_named(node.craft))
     known = setting.selectable
     asleep = set(select_nodes(known, node.asleep, "node.asleep")) if node.asleep else set()
-    if setting.lattice is not None and _has_applications(scenario):
-        raise ScenarioError("streams and served models are not simulated in a lattice", "link.isl")
+    if setting.is_lazy and _has_applications(scenario):
+        raise ScenarioError(f"streams and served models need {ALL_WHOLE}", "node.whole")
     if setting.is_lazy:
         span = scenario.start, scenario.end + PLAN_MARGIN_NS
         lazy = LazyWorld(seed, span, options, (flying, WorkPolicy(node.ground_slots)), node.speed)

@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshd.apps.serving.logic.controller import Deployment, ModelController, Outgoing
-from meshd.apps.serving.logic.coverage import CoverageReader, Place
+from meshd.apps.serving.logic.coverage import CoverageReader
 from meshd.apps.serving.logic.failover import ControllerGroup, SavedGroup
 from meshd.apps.serving.logic.tombstones import (
     NAME_CONFLICT,
@@ -29,6 +29,7 @@ from meshd.core import BlobFailed, BlobWanted, Note
 from meshd.daemon.applications.streams import real_now
 from meshd.daemon.context import DaemonContext
 from meshd.host.adapters.atomic_file import write_atomically
+from meshd.scheduler.placement.succession import Place
 from protocols import cid as cids
 from protocols.certificate import decode_certificate
 from protocols.errors import MALFORMED, ProtocolError
@@ -57,6 +58,8 @@ class ControllerGroups:
         self.tombstones = Tombstones()
         self.on_ended: Callable[[Tombstone], None] = lambda tombstone: None
         """Callback for each model of whose end this daemon learns."""
+        policy = context.plan_source.policy if context.plan_source else None
+        self.coverage_reader = CoverageReader(context.me, context.node.router, policy)
         self._context = context
         self._controllers = controllers
         self._path = context.home / TERMS_FILE
@@ -193,7 +196,9 @@ class ControllerGroups:
         """Advance all groups, pin the blobs that they need, and return the messages to send."""
         outgoing: Outgoing = []
         for group in self.by_model.values():
-            view = _MeshView(self._context, group.deployment, self._controllers)
+            view = _MeshView(
+                self._context, self.coverage_reader, group.deployment, self._controllers
+            )
             states = group.advance(view, real_now())
             if group.is_member and self._is_origin_revoked(group):
                 self.stop(group, REVOKED)
@@ -258,22 +263,17 @@ class ControllerGroups:
                 context.driver.post(BlobWanted(cid, source, PATIENCE_NS * context.node.router.pace))
 
 
-def coverage_reader_of(context: DaemonContext) -> CoverageReader:
-    """Return a reader of the nodes that can host replicas, as this daemon's node sees them."""
-    source = context.plan_source
-    return CoverageReader(context.me, context.node.router, source.policy if source else None)
-
-
 @dataclass(frozen=True, slots=True)
 class _MeshView:
     """The `MeshView` of one model's group, read from this daemon's node."""
 
     context: DaemonContext
+    coverage_reader: CoverageReader
     deployment: Deployment
     controllers: Mapping[str, ModelController]
 
     def may_control(self) -> bool:
-        if coverage_reader_of(self.context).is_drained(self.context.me):
+        if self.coverage_reader.is_drained(self.context.me):
             return False
         running = self.controllers.get(self.deployment.spec.name)
         if running is None:
@@ -281,7 +281,7 @@ class _MeshView:
         return running.deployment.spec.id == self.deployment.spec.id
 
     def can_stand_by(self, node: NodeId) -> bool:
-        if not coverage_reader_of(self.context).among([node], ()).delays:
+        if not self.coverage_reader.among([node], ()).delays:
             return False
         return JOBS_3 in self.context.node.router.directory.members[node].presence.features
 
@@ -297,7 +297,7 @@ class _MeshView:
             yield from self.deployment.nodes
         else:
             here = Place(context.me, node=context.me)
-            yield from coverage_reader_of(context).coverage(here, (), context.clock.now()).delays
+            yield from self.coverage_reader.coverage(here, (), context.clock.now()).delays
 
     def round_trip_ns(self, node: NodeId) -> Duration | None:
         context = self.context

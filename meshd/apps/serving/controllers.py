@@ -12,9 +12,9 @@ from typing import Literal
 import msgspec
 import trio
 
-from meshd.apps.serving.controller_groups import ControllerGroups, coverage_reader_of
+from meshd.apps.serving.controller_groups import ControllerGroups
+from meshd.apps.serving.controller_lookups import ControllerLookups
 from meshd.apps.serving.logic.controller import Deployment, ModelController, Outgoing
-from meshd.apps.serving.logic.coverage import Place
 from meshd.apps.serving.logic.failover import ControllerGroup
 from meshd.apps.serving.logic.tombstones import REVOKED, explanation_of, new_model_id
 from meshd.apps.serving.messenger import ModelMessenger
@@ -31,6 +31,7 @@ from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.stations import GroundStation
 from meshd.orbits.sky.timescale import format_time
 from meshd.queries.region import RegionQuery
+from meshd.scheduler.placement.succession import Place
 from protocols import cid as cids
 from protocols.errors import InputError, MeshError, NotFound, ProtocolError
 from protocols.serve import ControlState, Directory, Locate, ModelSpec, ReplicaState
@@ -54,6 +55,7 @@ class ModelControllers:
         """The running controllers, keyed by model name."""
         self.groups = ControllerGroups(context, self.kept)
         self._conflicts = NameConflicts(context, self.groups)
+        self._lookups = ControllerLookups(context)
         self._saved: list[Deployment] = []
         self._save_error = ""
         self._context = context
@@ -69,7 +71,7 @@ class ModelControllers:
             self._path,
             list[Deployment],
             loss="its models are not served",
-            advice="serve them again: meshd serve MODEL",
+            advice="serve them again: meshd model serve MODEL",
         )
         self.groups.restore(self._saved)
         self._report_lost_blobs(self._saved)
@@ -107,6 +109,7 @@ class ModelControllers:
         outgoing, changes = controller.advance(self._context.clock.now())
         group.placement = controller.placement
         self._send(outgoing)
+        self._lookups.send(controller)
         for change in changes:
             fields = {"model": name, "node": change.after, "why": change.why}
             self._context.driver.report(Note("model-moved", {**fields, "stage": change.stage}))
@@ -290,7 +293,7 @@ class ModelControllers:
         context = self._context
         name = group.deployment.spec.name
         self.kept[name] = controller = ModelController(
-            context.me, group.deployment, coverage_reader_of(context), context.node.router.pace
+            context.me, group.deployment, self.groups.coverage_reader, context.node.router.pace
         )
         controller.inherit(group.placement, context.clock.now())
         if group.term.number and group.is_current:
@@ -332,17 +335,14 @@ class ModelControllers:
         return spec
 
     def _places(self, request: ServeRequest) -> tuple[Place, ...]:
-        """Resolve the `--over` arguments of a request into places, or raise `InputError`."""
+        """Resolve the `--region` arguments of a request into places, or raise `InputError`."""
         source = self._context.plan_source
         places = []
         if unused := sorted(request.outlines.keys() - set(request.over)):
             raise InputError("bad-service", f"the outline {unused[0]!r} is not listed in 'over'")
         for text in request.over:
-            if self._context.lattice is not None:
-                message = f"--over {text} needs a contact plan, and a lattice has none; use --on"
-                raise InputError("bad-service", message)
             if source is None:
-                message = f"--over {text} needs a daemon with a constellation; omit --over"
+                message = f"--region {text} needs a daemon with a constellation; omit --region"
                 raise InputError(
                     "bad-service", message + ", or start the daemon with --constellation"
                 )
@@ -359,7 +359,7 @@ class ModelControllers:
 
 
 def _station_at(sky: Sky, text: str) -> GroundStation | None:
-    """Return the station, city or point that `--over` names, or None if it names a larger region.
+    """Return the station, city or point that `--region` names, or None if it names a larger region.
 
     Raises:
         InputError: "bad-service" if it names a satellite.

@@ -10,7 +10,7 @@ from meshd.base.names import did_you_mean
 from meshd.daemon.context import DaemonContext
 from protocols.errors import NotFound
 from protocols.features import MODEL, MODEL_NAME_MAX
-from protocols.types import NodeId
+from protocols.types import Instant, NodeId
 
 MODELS_FILE = "models.json"
 """Name of the file in the daemon's home that lists the models that were served from it."""
@@ -67,7 +67,8 @@ def _advertised(context: DaemonContext) -> list[PublishedModel]:
 def find_model(context: DaemonContext, text: str, *, orphaned: bool = False) -> PublishedModel:
     """Find a served model by name, ignoring case, an "owner/" prefix and an ".onnx" suffix.
 
-    If several controllers serve that name, this node is preferred, then one that is not suspected.
+    If several controllers serve that name, this node is preferred, then one that is not suspected,
+    and then the one with the latest presence, because the death of a far node may go unnoticed.
     With `orphaned`, a model whose controller is dead is found too, since a standby may take over.
 
     Raises:
@@ -80,7 +81,13 @@ def find_model(context: DaemonContext, text: str, *, orphaned: bool = False) -> 
     if not matches:
         names = [each.name for each in published_models(context)]
         hint = did_you_mean(text, names) or f"; served models: {', '.join(names[:10]) or 'none'}"
-        raise NotFound("unknown-model", f"no model {text!r} is served in this mesh{hint}")
-    return min(
-        matches, key=lambda m: (m.controller != context.me, _is_doubtful(context, m.controller))
-    )
+        if context.node.router.gossip_hops is None:
+            raise NotFound("unknown-model", f"no model {text!r} is served in this mesh{hint}")
+        message = f"no node known here serves a model {text!r}{hint}"
+        raise NotFound("unknown-model", f"{message} (meet a far node with: meshd ping NODE)")
+
+    def rank(model: PublishedModel) -> tuple[bool, bool, Instant]:
+        issued_at = context.node.router.directory.members[model.controller].issued_at
+        return model.controller != context.me, _is_doubtful(context, model.controller), -issued_at
+
+    return min(matches, key=rank)

@@ -26,12 +26,10 @@ from meshd.daemon.api.schema.jobs import (
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.job_admission import admit
-from meshd.orbits.contacts import ContactPlan
-from meshd.orbits.contacts.coverage import CoverageTimes, coverage_of
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.services import SERVICES_MAX, Service, Tenure
 from protocols.errors import InputError, MeshError, NotFound
-from protocols.types import MILLISECOND, SECOND, Cid, Instant
+from protocols.types import MILLISECOND, SECOND, Cid
 
 EVERY_MIN_S = 0.1
 """Minimum interval between the turns (periodic runs) of a service."""
@@ -85,20 +83,17 @@ class ServicesApi:
             message = f"the interval between a service's turns must be at least {EVERY_MIN_S:g} s"
             raise InputError("bad-service", message)
         spec = admit(self._context, request.spec)
-        if self._context.lattice is not None and (spec.placement.region or spec.placement.sunlit):
-            message = "a service needs a contact plan to follow a region, and a lattice has none"
-            raise MeshError("no-candidates", f"{message}; name its nodes in placement.nodes")
         if len(spec.shards) != 1 or spec.shards[0].input is not None or spec.stages:
             message = "a service must be one shard with no input or stages: its input is its state"
             raise InputError("bad-service", message)
         if (
             name in services and not services[name].row.stopped
         ) or name in self._controlled_models():
-            message = f"{name} is already running; stop it with: meshd region stop {name}"
+            message = f"{name} is already running; stop it with: meshd service stop {name}"
             raise MeshError("service-exists", message)
         if not self._context.node.services.has_room_for(name):
             message = f"this daemon runs {SERVICES_MAX} services already"
-            raise MeshError("services-full", f"{message}; stop one with: meshd region stop NAME")
+            raise MeshError("services-full", f"{message}; stop one with: meshd service stop NAME")
         every_ns = round(every_s * SECOND)
         await self._driver.submit(ServiceWanted(name, msgspec.msgpack.encode(spec), every_ns))
         return self.get(name)
@@ -111,7 +106,9 @@ class ServicesApi:
                 fail, or "time-out". After a timeout the request may still be processed.
         """
         if service in self._controlled_models():
-            raise MeshError("wrong-kind", f"{service} is a model; ask it: meshd infer {service}")
+            raise MeshError(
+                "wrong-kind", f"{service} is a model; ask it: meshd model infer {service}"
+            )
         known = self._find(service)
         if known.row.stopped:
             raise MeshError("not-running", f"{service} was stopped")
@@ -226,25 +223,15 @@ class ServicesApi:
             return f"its last turn failed ({service.code})"
         if row.job is not None or service.due_at > now:
             return ""
-        region = row.spec.placement.region
-        plan = self._context.node.router.plan
-        if region is None or plan is None or plan.trajectory is None:
+        if service.place is None or not self._context.node.router.geometry.has_orbits:
             return "no node is available to run its next turn"
-        return self._next_pass(plan, coverage_of(plan, region), now)
-
-    def _next_pass(self, plan: ContactPlan, times: CoverageTimes, now: Instant) -> str:
-        """Explain why no node runs a regional service, naming the next node to pass over if any."""
-        router = self._context.node.router
-        flying = [site for site in times.by_site if plan.kinds[site] == "satellite"]
-        nodes = {site: node for site in flying if (node := router.node_at(site))}
-        if any(times.until(site, now) for site in nodes):
+        passes = self._context.node.services.passes(service, now)
+        if passes.stays(now):
             return "no node over its region is available to run its next turn"
-        passes = [(at, site) for site in nodes if (at := times.after(site, now))]
-        if not passes:
-            return f"no node known here is over its region before {format_time(times.end)}"
-        at, site = min(passes)
-        name = self._names.name_of(nodes[site])
-        return f"no node is over its region; {name} comes at {format_time(at)}"
+        if (rise := passes.next_to_rise(now, ())) is None:
+            return "no node known here is over its region, or comes there soon"
+        at, node = rise
+        return f"no node is over its region; {self._names.name_of(node)} comes at {format_time(at)}"
 
 
 def _model_summary(model: ServedModel) -> ServiceSummary:

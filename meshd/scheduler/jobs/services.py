@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field
+from functools import partial
 
 import msgspec
 from msgspec import msgpack
@@ -37,15 +38,21 @@ from meshd.core import (
 )
 from meshd.core.revision import REVISION
 from meshd.core.trust.trust import Trust
-from meshd.orbits.contacts.coverage import coverage_of
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus, job_specs
-from meshd.scheduler.placement.constraints import PlacementConstraints
-from meshd.scheduler.placement.succession import AHEAD_NS, longest_stay, satellite_site
+from meshd.scheduler.placement.broker import NODES_MAX
+from meshd.scheduler.placement.constraints import PlacementConstraints, regions_of
+from meshd.scheduler.placement.succession import (
+    AHEAD_NS,
+    PassFinder,
+    Place,
+    PlacePasses,
+    is_drained,
+    longest_stay,
+)
 from protocols.appended import LastFieldOptional, shortened
-from protocols.features import DRAINED
-from protocols.jobspec import JobSpec, PlacementSpec, RegionSpec
+from protocols.jobspec import JobSpec, PlacementSpec
 from protocols.types import MINUTE, SECOND, Cid, Duration, Instant, JobId, NodeId
 
 SERVICE_ROW = "service/"
@@ -183,6 +190,12 @@ class Service:
         """The downtime of the service at each handover, oldest first."""
         return [tenure.gap_ns for tenure in self.tenures if tenure.why != "begun"]
 
+    @property
+    def place(self) -> Place | None:
+        """The region that the service follows, or else sunlight, or None if it runs anywhere."""
+        regions = regions_of(self.row.spec.placement)
+        return Place("", regions[0], has_radius=True) if regions else None
+
     def take_answered(self) -> list[str]:
         """Dequeue the requests that the completed turn has processed, and return their ids."""
         answered = [self.requests.popleft()[0] for _ in range(self.taken)]
@@ -216,6 +229,7 @@ class Services:
         self._scheduler = scheduler
         self._trust = trust
         self._constraints = PlacementConstraints(router)
+        self._finder = PassFinder(router)
         self._services: dict[str, Service] = {}
         self._jobs: dict[JobId, Service] = {}
         """The service to which each running turn or warm standby job belongs, by job id."""
@@ -223,6 +237,10 @@ class Services:
     def view(self) -> tuple[Service, ...]:
         """Return all services, including stopped ones. The caller must not modify them."""
         return tuple(self._services.values())
+
+    def passes(self, service: Service, now: Instant) -> PlacePasses:
+        """Return the passes of the known satellites over a service's region, if it has one."""
+        return self._finder.passes(service.place, now) if service.place else PlacePasses({})
 
     def has_room_for(self, name: str) -> bool:
         """Return whether a service of this name can start without exceeding `SERVICES_MAX`."""
@@ -348,6 +366,10 @@ class Services:
         if 0 < service.row.turns <= service.row.turn:
             return [*effects, *self._stop(service)]
         service.look_at = now + LOOK_AGAIN_NS
+        wanted = partial(self._wanted_sites, service, now)
+        effects += self._scheduler.coordinator.scout.look_up(
+            wanted, now, (service.name, service.row.node)
+        )
         if service.row.job is not None:
             return [*effects, *self._prepare_standby(service, now)]
         if service.due_at > now:
@@ -358,11 +380,11 @@ class Services:
             return effects
         if node != service.row.node:
             effects += self._drop_standby(service)
-            if service.why == "left" and self._is_drained(service.row.node):
+            if service.why == "left" and is_drained(self._router, service.row.node):
                 service.why = "draining"
             elif service.why == "left" and self._meets_outage(service, service.row.node, now):
                 service.why = "outage"
-            elif service.why == "left" and self._should_still_serve(service, now):
+            elif service.why == "left" and self._leaves_at(service, now) >= _turn_end(service, now):
                 service.why = "silent"
         service.taken = min(len(service.requests), 1 if service.one_by_one else TAKEN_MAX)
         texts = tuple(text for _, text in service.requests)[: service.taken]
@@ -449,10 +471,9 @@ class Services:
     def _prepare_standby(self, service: Service, now: Instant) -> list[Effect]:
         """Start a warm standby on the best successor if the serving satellite leaves soon."""
         serving = service.row.node
-        region = service.row.spec.placement.region
-        if service.standby is not None or serving is None or region is None:
+        if service.standby is not None or serving is None or service.place is None:
             return []
-        leaves_at = self._until(region, serving, now) or now
+        leaves_at = self._leaves_at(service, now)
         if leaves_at - now > AHEAD_NS:
             return []
         node = longest_stay(self._stays(service, now, leaves_at), taken=(serving,))
@@ -461,6 +482,19 @@ class Services:
         copy = self._job_for(service, node)
         service.standby = WarmStandby(copy.job, node)
         return [_persist(service), copy]
+
+    def _wanted_sites(self, service: Service, now: Instant) -> list[int]:
+        """Return the sites to look up: the nodes that the service names, or else successors."""
+        if nodes := service.row.spec.placement.nodes:
+            return [site for site in map(self._router.directory.site, nodes) if site is not None]
+        if (place := service.place) is None:
+            return []
+        at = max(now, self._leaves_at(service, now) - (_turn_end(service, now) - now))
+        stays = self._stays(service, now, at)
+        others = [
+            stays[node] for node in stays if node not in (*service.excluded, service.row.node)
+        ]
+        return self._finder.unknown_successors(place, others, 1, at, now)
 
     def _on_standby_report(
         self, service: Service, standby: WarmStandby, report: ReportJob, now: Instant
@@ -494,10 +528,6 @@ class Services:
                 return node
         return longest_stay(stays)
 
-    def _is_drained(self, node: NodeId | None) -> bool:
-        member = None if node is None else self._router.directory.members.get(node)
-        return member is not None and DRAINED in member.presence.features
-
     def _meets_outage(self, service: Service, node: NodeId | None, at: Instant) -> bool:
         """Return whether a turn that starts at `at` could run into a planned outage of a node."""
         spec = service.row.spec
@@ -508,39 +538,45 @@ class Services:
         turn_ns = max(_turn_end(service, at) - at, expected_ns + TURN_MARGIN_NS)
         return outages.obstacle(node, at, turn_ns) is not None
 
-    def _should_still_serve(self, service: Service, now: Instant) -> bool:
-        """Return whether the plan keeps the last serving node over the region for another turn."""
-        node = service.row.node
-        region = service.row.spec.placement.region
-        leaves_at = None if node is None or region is None else self._until(region, node, now)
-        return leaves_at is not None and leaves_at >= _turn_end(service, now)
-
     def _stays(self, service: Service, now: Instant, at: Instant) -> dict[NodeId, Instant]:
         """Return the eligible nodes that are over the region at time `at`, and when each leaves."""
         spec = service.row.spec
         service.excluded = {node: end for node, end in service.excluded.items() if end > now}
-        candidates = self._scheduler.loads.candidates(spec.kind, self._me, now)
+        count = None if service.place is None else NODES_MAX
+        candidates = self._scheduler.loads.candidates(spec.kind, self._me, now, count)
         nodes = [candidate.node for candidate in candidates]
         ineligible = self._constraints.permanent_reasons(spec, nodes)
         nodes = [node for node in nodes if node not in ineligible]
         nodes = [node for node in nodes if not self._meets_outage(service, node, at)]
-        region = spec.placement.region
-        if region is None:
+        if service.place is None:
             return dict.fromkeys(nodes, now + AHEAD_NS + MINUTE)
-        times = ((node, self._until(region, node, at)) for node in nodes)
-        stays = {node: until for node, until in times if until is not None}
+        stays = self._overhead(service, nodes, now, at)
         good = {node: until for node, until in stays.items() if node not in service.excluded}
         return good or stays  # An excluded node is better than no node at all.
 
-    def _until(self, region: RegionSpec, node: NodeId, at: Instant) -> Instant | None:
-        """Return when a satellite leaves a region, or None if it is not over the region at `at`."""
-        plan = self._router.plan
-        site = satellite_site(self._router, node)
-        if plan is None or site is None:
-            return None
-        until = coverage_of(plan, region).until(site, at)
-        stops_at = self._router.outages.work_ends_at(node, at)
-        return until if until is None or stops_at is None else min(until, max(at, stops_at))
+    def _leaves_at(self, service: Service, now: Instant) -> Instant:
+        """Return when the last serving node leaves the region, or `now` if it is not over it."""
+        nodes = [service.row.node] if service.row.node else []
+        return max(self._overhead(service, nodes, now, now).values(), default=now)
+
+    def _overhead(
+        self, service: Service, nodes: list[NodeId], now: Instant, at: Instant
+    ) -> dict[NodeId, Instant]:
+        """Return those of some nodes that are over the region at `at`, and when each has to stop.
+
+        A node also stops for a planned outage, and for an eclipse if the service needs sunlight.
+        """
+        router = self._router
+        passes = self.passes(service, now)
+        sunlight = regions_of(service.row.spec.placement)[1:]
+        stays = {}
+        for node in nodes:
+            site = router.directory.site(node)
+            until = router.geometry.stays_until(site, sunlight, at, passes.leaves_at(node, at))
+            if until > at:
+                stops_at = router.outages.work_ends_at(node, at)
+                stays[node] = until if stops_at is None else min(until, max(at, stops_at))
+        return stays
 
     # --- jobs and files -------------------------------------------------------------------------
 

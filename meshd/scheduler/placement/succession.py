@@ -1,17 +1,87 @@
-"""Chooses the satellite that serves a place, and its successor: the one that stays longest.
+"""Finds the satellites that pass over a place, and chooses the one that serves it next.
 
-Both region services and served models use these functions.
+Services and served models both follow a place in this way. The satellite that stays longest
+serves, and its successor is prepared `AHEAD_NS` before it leaves. Only the nodes that this node
+knows can be chosen, so `PassFinder` also names the sites that are worth looking up.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TypeAlias
 
+import msgspec
+
+from meshd.orbits.contacts.coverage import Span
+from meshd.orbits.contacts.link_policy import LinkPolicy
+from meshd.orbits.geometry import Geometry
 from meshd.routing.router import Router
-from protocols.types import MINUTE, Instant, NodeId
+from protocols.features import DRAINED
+from protocols.jobspec import RegionSpec
+from protocols.types import MINUTE, SECOND, Instant, NodeId
 
 AHEAD_NS = MINUTE
 """Lead time with which a successor is prepared before the serving satellite leaves the place."""
+
+SEARCH_NS = 20 * SECOND
+"""Real time by which the search for unknown satellites precedes that lead time."""
+
+WINDOW_STEP_NS = 5 * MINUTE
+"""Interval at which the period of the computed passes moves on. It is constant in between."""
+
+WINDOW_NS = 20 * MINUTE
+"""Length of that period, to which the lead time of a search is added."""
+
+RANKED_MAX = 128
+"""Number of surveyed satellites whose whole passes are compared in one search for a successor."""
+
+SitePasses: TypeAlias = Mapping[int, Sequence[Span]]
+"""The time spans (rise, set) during which each site is over a place."""
+
+
+class Place(msgspec.Struct, frozen=True):
+    """A location at which a model should be available: a point on the ground, or a client node."""
+
+    name: str
+    region: RegionSpec | None = None
+    """The point, with its radius and course, or None if the place is not given by coordinates."""
+    has_radius: bool = False
+    """Whether a satellite must be inside the region's radius, not merely visible from its
+    centre.
+    """
+    node: NodeId | None = None
+    """The client node whose location this place follows, or None for a configured place."""
+
+
+@dataclass(frozen=True, slots=True)
+class PlacePasses:
+    """The passes of some nodes over a place."""
+
+    passes: Mapping[NodeId, Sequence[Span]]
+    """The time spans (rise, set) during which each satellite is over the place."""
+
+    def pass_at(self, node: NodeId | None, at: Instant) -> Span | None:
+        """Return the node's pass that includes time `at`, or None if it is not overhead then."""
+        spans = () if node is None else self.passes.get(node, ())
+        return next((span for span in spans if span[0] <= at < span[1]), None)
+
+    def stays(self, at: Instant) -> dict[NodeId, Instant]:
+        """Return the satellites that are over the place at time `at`, each with the time
+        it sets.
+        """
+        return {node: span[1] for node in self.passes if (span := self.pass_at(node, at))}
+
+    def next_to_rise(self, at: Instant, taken: Container[NodeId]) -> tuple[Instant, NodeId] | None:
+        """Return the rise time and id of the first satellite not in `taken` to rise after `at`."""
+        free = ((node, spans) for node, spans in self.passes.items() if node not in taken)
+        rises = ((begin, node) for node, spans in free for begin, _ in spans if begin > at)
+        return min(rises, default=None)
+
+    def leaves_at(self, node: NodeId | None, now: Instant) -> Instant:
+        """Return when a node's current pass ends, or `now` if it is not overhead."""
+        span = self.pass_at(node, now)
+        return now if span is None else span[1]
 
 
 def longest_stay(stays: Mapping[NodeId, Instant], taken: Container[NodeId] = ()) -> NodeId | None:
@@ -25,10 +95,108 @@ def longest_stay(stays: Mapping[NodeId, Instant], taken: Container[NodeId] = ())
     return min(free, key=lambda node: (-stays[node], node), default=None)
 
 
-def satellite_site(router: Router, node: NodeId) -> int | None:
-    """Return a node's site index in the contact plan, or None unless it has a known orbit."""
-    plan = router.plan
-    site = router.directory.site(node)
-    if plan is None or plan.trajectory is None or site is None:
-        return None
-    return site if plan.kinds[site] == "satellite" else None
+def is_drained(router: Router, node: NodeId | None) -> bool:
+    """Return whether a node has announced that it takes no more work."""
+    member = None if node is None else router.directory.members.get(node)
+    return member is not None and DRAINED in member.presence.features
+
+
+class PassFinder:
+    """Computes the passes of satellites over places, from a router's geometry.
+
+    Args:
+        policy: The link policy, which is needed only for a place without a radius.
+    """
+
+    def __init__(self, router: Router, policy: LinkPolicy | None = None) -> None:
+        self._router = router
+        self._policy = policy
+        self._lead_ns = AHEAD_NS + SEARCH_NS * router.pace
+        self._contacts: dict[int, SitePasses] = {}
+        """The contacts of each station that has been asked about."""
+        self._contacts_of: tuple[Geometry, Span] | None = None
+        """The geometry and the period for which those were computed."""
+
+    def passes(self, place: Place, now: Instant) -> PlacePasses:
+        """Return the current and the coming passes of the known satellites over a place."""
+        directory = self._router.directory
+        known = (site for site in map(directory.satellite, directory.members) if site is not None)
+        passes = self._passes(place, self._window(now), known).items()
+        return PlacePasses({n: spans for site, spans in passes if (n := directory.node_at(site))})
+
+    def unknown_successors(
+        self, place: Place, stays: Collection[Instant], count: int, at: Instant, now: Instant
+    ) -> list[int]:
+        """Return the sites to look up, best first, so that a place can change hands at `at`.
+
+        The result is empty while that is far off. Otherwise it has the satellites that would stay
+        at least half as long again as the known ones, followed by those that rise soon after.
+
+        Args:
+            stays: The time at which each known node that could take over leaves the place.
+            count: The number of satellites that are needed.
+        """
+        if at - now > self._lead_ns:
+            return []
+        until = min(sorted(stays)[-count:]) if len(stays) >= count else at
+        passes = self._passes(place, self._window(now), self._suggestions(place, at, now))
+        ranked = sorted(
+            (max(begin, at), -finish, site)
+            for site, spans in passes.items()
+            for begin, finish in spans
+            if 2 * (finish - at) > 3 * (until - at)
+            if begin <= at or (until == at and begin <= at + self._lead_ns)
+        )
+        return [site for _, _, site in ranked]
+
+    def _suggestions(self, place: Place, at: Instant, now: Instant) -> Iterator[int]:
+        """Yield a sample of the satellites that are over a place soon after `at`, and likely ones.
+
+        A site is likely to have a daemon if a packet has crossed it, or one of its peers.
+        """
+        surveyed = list(self._passes(place, (at, at + AHEAD_NS), None))
+        stride = len(surveyed) // RANKED_MAX + 1
+        yield from surveyed[now // SECOND % stride :: stride]  # Each search takes another sample.
+        hinted = sorted(self._router.directory.hinted_sites())
+        near = self._passes(place, (now - WINDOW_STEP_NS, at + AHEAD_NS), hinted)
+        for site in list(near)[:RANKED_MAX]:
+            yield from (site, *self._router.geometry.peers_of(site, now))
+
+    def _window(self, now: Instant) -> Span:
+        start = now - now % WINDOW_STEP_NS
+        return start, start + WINDOW_NS + self._lead_ns
+
+    def _passes(self, place: Place, period: Span, sites: Iterable[int] | None) -> SitePasses:
+        """Return the passes of at least some satellites, or of a survey, in at least a period.
+
+        For a ground station these are its planned contacts, which include only the satellites that
+        its antennas will track. They are complete, so `sites` is then not even read.
+        """
+        geometry = self._router.geometry
+        region = place.region
+        site = (
+            self._router.directory.site(place.node) if place.node else geometry.site_of(place.name)
+        )
+        passes: SitePasses = {}
+        if not geometry.has_orbits:
+            return passes
+        if region is not None and place.has_radius:
+            passes = geometry.passes(region, *period, sites=sites).by_site
+        elif site is not None and not (region and region.speed_km_h):
+            passes = {} if geometry.is_satellite(site) else self._station_passes(site, period)
+        elif region is not None:
+            passes = geometry.passes(region, *period, sites=sites, policy=self._policy).by_site
+        return {site: spans for site, spans in passes.items() if geometry.is_satellite(site)}
+
+    def _station_passes(self, station: int, period: Span) -> SitePasses:
+        """Return the planned contacts of a station as time spans, grouped by peer site."""
+        geometry = self._router.geometry
+        if self._contacts_of != (geometry, period):
+            self._contacts_of = geometry, period
+            self._contacts = {}
+        if station not in self._contacts:
+            passes: dict[int, list[Span]] = {}
+            for contact in geometry.contacts_of(station, *period):
+                passes.setdefault(contact.peer, []).append((contact.begin, contact.finish))
+            self._contacts[station] = passes
+        return self._contacts[station]

@@ -20,7 +20,7 @@ A, B, C, D = map(NodeId, "abcd")
 
 def coverage_with(**passes: tuple[int, int]) -> PlaceCoverage:
     spans = {NodeId(node): [(a * SECOND, b * SECOND)] for node, (a, b) in passes.items()}
-    return PlaceCoverage(dict.fromkeys(spans, 0), spans)
+    return PlaceCoverage(spans, dict.fromkeys(spans, 0))
 
 
 def follow(
@@ -66,13 +66,13 @@ def test_a_holder_stays_over_a_gap_and_while_its_successor_is_not_loaded() -> No
 
 def test_three_nodes_share_three_stages_and_their_standbys() -> None:
     assigner = ReplicaAssigner("", [0, 1, 2], keeps_standbys=True)
-    follow(assigner, PlaceCoverage({A: 0, B: 0, C: 0}, {}), range(3))
+    follow(assigner, PlaceCoverage({}, {A: 0, B: 0, C: 0}), range(3))
     assert [assignment.holder for assignment in assigner.assignments] == [A, B, C]
     assert all(
         assignment.successor not in (None, assignment.holder) for assignment in assigner.assignments
     )
     standby = assigner.assignments[1].successor
-    assert follow(assigner, PlaceCoverage({A: 0, C: 0}, {}), range(3, 5)) == [(3, standby, "lost")]
+    assert follow(assigner, PlaceCoverage({}, {A: 0, C: 0}), range(3, 5)) == [(3, standby, "lost")]
     assert all(
         {assignment.holder, assignment.successor} == {A, C} for assignment in assigner.assignments
     )
@@ -82,9 +82,9 @@ def test_three_nodes_share_three_stages_and_their_standbys() -> None:
 def test_without_a_constellation_a_replica_moves_only_to_a_node_that_is_much_nearer() -> None:
     assigner = ReplicaAssigner("", [0], keeps_standbys=False)
     ms = MILLISECOND
-    follow(assigner, PlaceCoverage({A: 20 * ms, B: 30 * ms}, {}), range(2))
-    assert follow(assigner, PlaceCoverage({B: 15 * ms, A: 20 * ms}, {}), range(2, 5)) == []
-    assert follow(assigner, PlaceCoverage({B: 5 * ms, A: 20 * ms}, {}), range(5, 8)) == [
+    follow(assigner, PlaceCoverage({}, {A: 20 * ms, B: 30 * ms}), range(2))
+    assert follow(assigner, PlaceCoverage({}, {B: 15 * ms, A: 20 * ms}), range(2, 5)) == []
+    assert follow(assigner, PlaceCoverage({}, {B: 5 * ms, A: 20 * ms}), range(5, 8)) == [
         (5, B, "left")
     ]
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Container
 
 from meshd.apps.serving.logic.controller import CLIENTS_MAX, MISSED_MAX, Deployment, ModelController
-from meshd.apps.serving.logic.coverage import Place, PlaceCoverage
+from meshd.apps.serving.logic.coverage import PlaceCoverage
+from meshd.scheduler.placement.succession import Place
 from protocols.serve import Directory, Load, ModelPart, ModelSpec, ReplicaState, Unload, Usage
 from protocols.types import SECOND, Cid, Instant, NodeId
 
@@ -37,7 +38,7 @@ class Hosts:
 
     def coverage(self, place: Place, excluded: Container[NodeId], now: Instant) -> PlaceCoverage:
         nodes = (C, B, A) if place.node == SHIP else (A, B, C)
-        return PlaceCoverage({node: 0 for node in nodes if node not in excluded}, {})
+        return PlaceCoverage({}, {node: 0 for node in nodes if node not in excluded})
 
     def is_drained(self, node: NodeId | None) -> bool:
         return False

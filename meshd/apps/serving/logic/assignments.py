@@ -146,15 +146,14 @@ class ReplicaAssigner:
         """Return the assignment with its planned successor, or else its standby, brought up to
         date.
         """
-        stay = coverage.pass_at(assignment.holder, now)
         if assignment.switch_at is not None and self._is_still_planned(assignment, coverage, now):
             return assignment
         others = [each for each in self.assignments if each is not assignment]
         taken = {each.holder for each in self.assignments if each.holder is not None}
         taken |= {each.successor for each in others if each.successor and each.switch_at}
-        leaves_at = now if stay is None else stay[1]
+        leaves_at = coverage.leaves_at(assignment.holder, now)
         planned = self._next_overhead(coverage, leaves_at, taken, now)
-        if planned is None and stay is None:
+        if planned is None and leaves_at == now:
             planned = _much_nearer(assignment, coverage, taken, now)
         if planned is not None:
             return replace(assignment, successor=planned[1], switch_at=planned[0])

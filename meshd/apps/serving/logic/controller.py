@@ -1,8 +1,8 @@
 """The controller of a served model, which decides on which nodes the model's replicas run.
 
-The controller runs on the node where `meshd serve` was called, or on a standby (see `failover`). It
-tells nodes to load and unload replicas, tells clients where the replicas are, and announces each
-handover in advance. Inference requests go directly from clients to replicas.
+The controller runs on the node where `meshd model serve` was called, or on a standby (see
+`failover`). It tells nodes to load and unload replicas, tells clients where the replicas are, and
+announces each handover in advance. Inference requests go directly from clients to replicas.
 
 All times are mission time. Intervals that wait for software are multiplied by `pace`, the speed of
 the mission clock, so that they stay the same in real time.
@@ -11,16 +11,18 @@ the mission clock, so that they stay the same in real time.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Container
+from collections.abc import Callable, Container, Hashable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeAlias
 
 import msgspec
 from msgspec.structs import replace
 
 from meshd.apps.serving.logic.assignments import Handover, ReplicaAssigner
-from meshd.apps.serving.logic.coverage import CoverageReader, Place, PlaceCoverage
+from meshd.apps.serving.logic.coverage import CoverageReader, PlaceCoverage
 from meshd.network.forwarding.liveness import Liveness
+from meshd.scheduler.placement.succession import Place
 from protocols.bounds import TEXT_MAX
 from protocols.serve import (
     ASSIGNMENTS_MAX,
@@ -83,7 +85,7 @@ class Deployment(msgspec.Struct, frozen=True):
     begun_at: Instant
     """Mission time at which the model was first served."""
     places: tuple[Place, ...] = ()
-    """The places over which replicas are kept (`--over`)."""
+    """The places over which replicas are kept (`--region`)."""
     nodes: tuple[NodeId, ...] = ()
     """The only nodes that may host replicas, in order of preference (`--on`)."""
     replicas: int = 1
@@ -275,6 +277,24 @@ class ModelController:
         self.handovers += changes
         self.handover_count += sum(change.why != "begun" for change in changes)
         return self._renew(now) + self._notify_clients(), changes
+
+    def searches(self, now: Instant) -> Iterator[tuple[Hashable, Callable[[], list[int]]]]:
+        """Yield the purpose of a `Scout` search for each place, with the sites that it wants.
+
+        The purpose changes with the holders, so that each handover starts without a backoff.
+        """
+        for place, assigner in self._assigners.items() if not self.deployment.nodes else ():
+            holders = tuple(each.holder for each in assigner.assignments)
+            yield (self._spec.id, place, holders), partial(self._wanted_sites, place, holders, now)
+
+    def _wanted_sites(
+        self, place: Place, holders: Sequence[NodeId | None], now: Instant
+    ) -> list[int]:
+        """Return the sites to look up for the first of a place's holders that leaves."""
+        coverage = self._coverage(place, now)
+        at = min(coverage.leaves_at(node, now) for node in holders)
+        stays = coverage.stays(at).values()
+        return self._coverage_reader.finder.unknown_successors(place, stays, len(holders), at, now)
 
     def _coverage(self, place: Place, now: Instant) -> PlaceCoverage:
         """Return the nodes that may serve a place.
