@@ -137,6 +137,7 @@ def test_lookups_are_bounded_and_back_off_while_nobody_answers() -> None:
     assert max(np.diff(asked_at)) <= SEARCH_GAP_MAX_NS // SECOND
 
 
+@pytest.mark.extended
 def test_a_live_shard_from_sydney_runs_over_europe_among_the_million() -> None:
     sky = sky_from_preset("spacex-odc", [find_city("Sydney")])
     spec = LatticeSpec.of(sky, policy_with(sky, {}))
