@@ -1,4 +1,4 @@
-"""`Predictions`, the one interface through which a daemon's handlers predict routes and contacts.
+"""`Predictions`, the one interface through which a daemon's handlers predict routes and capacity.
 
 It prepares a `Predictor` from what the node knows, such as its outages and failures, and consults
 it in a thread. `predictions_of` alone chooses between a contact plan and a lattice.
@@ -6,6 +6,7 @@ it in a thread. `predictions_of` alone chooses between a contact plan and a latt
 
 from __future__ import annotations
 
+import dataclasses
 import zlib
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
@@ -18,6 +19,7 @@ import trio
 from msgspec.structs import replace
 
 from meshd.base.intake.places import name_of_place
+from meshd.core import ZonesWanted
 from meshd.daemon.api.schema import JsonObject, PredictedContact, RouteEnds
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import WINDOW_SMALL_NS, PlanSource
@@ -26,6 +28,7 @@ from meshd.orbits.contacts import Contact, ContactPlan, build_plan
 from meshd.orbits.contacts.interruptions import Interruption
 from meshd.orbits.lattice import Avoid, Lattice
 from meshd.orbits.lattice.search import NOTHING
+from meshd.orbits.sky import Sky
 from meshd.orbits.sky.ephemeris_identity import id_in
 from meshd.orbits.sky.places import site_in
 from meshd.orbits.sky.timescale import format_time
@@ -34,6 +37,7 @@ from meshd.queries.lattice_predictor import LOOKAHEAD_NS, LatticePredictor
 from meshd.queries.plan_predictor import PlanPredictor
 from meshd.queries.predictor import Pair, Predictor
 from meshd.queries.query import RouteQuery
+from meshd.queries.region_capacity import Fleet, light_round_trips_ms
 from meshd.queries.scene.known_loads import count_zones, zone_loads
 from meshd.queries.scene.lattice import lattice_frame
 from meshd.queries.scene.prediction import frame_of
@@ -58,6 +62,12 @@ A search can take this long when stale elements scatter a constellation, which c
 nearly equal delay.
 """
 
+ZONE_PATIENCE_S = 3.0
+"""Time without a new district's summary after which regions are counted without the rest."""
+
+ZONE_POLL_S = 0.25
+"""Interval at which the arrival of zone summaries is checked."""
+
 T = TypeVar("T")
 
 Work: TypeAlias = Callable[[Predictor, Pair], T]
@@ -73,6 +83,9 @@ def predictions_of(context: DaemonContext) -> Predictions:
 
 class Predictions(ABC):
     """Predicts routes and contacts for the handlers of one daemon."""
+
+    region_remarks: tuple[str, ...] = ()
+    """What the plan of a job that asks for a region or for sunlight cannot tell."""
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
@@ -116,6 +129,28 @@ class Predictions(ABC):
     @abstractmethod
     def _valid_until(self, route: Prediction) -> Instant | None:
         """Return when the first planned link of a route ends, or None if none is known to."""
+
+    async def fleet(self, sky: Sky) -> Fleet:
+        """Return the fleet as load beacons describe it, without the nodes that are suspected."""
+        context = self._context
+        now = context.clock.now()
+        router = context.node.router
+        fleet = Fleet.idle(sky, 0, "gossip")
+        delays = router.peek_delays_from(context.me, now)
+        for node, (beacon, issued_at) in context.node.scheduler.loads.view(now).items():
+            site = router.directory.site(node)
+            if site is None or site >= sky.n_satellites or node in router.directory.suspects:
+                continue
+            if blocked := router.outages.blocked_starts(node, 0):
+                fleet.outages[site] = blocked
+            if beacon.kinds or node == context.me:
+                fleet.slots[site] = beacon.slots
+                fleet.free[site] = max(0, beacon.slots - beacon.running)
+                fleet.wait_s[site] = max(0, issued_at + beacon.wait_ns - now) / SECOND
+            fleet.age_s[site] = max(0, now - issued_at) / SECOND
+            if node in delays:
+                fleet.round_trip_ms[site] = 2 * delays[node] / MILLISECOND
+        return fleet
 
     def _route_of_nodes(self, source: NodeId, target: NodeId, at: Instant) -> JsonObject:
         router = self._router
@@ -173,8 +208,7 @@ class PlanPredictions(Predictions):
             if self._context.plan_source is None:
                 raise
         else:
-            plan = self._router.plan
-            if plan is None or plan.start <= at < plan.end:
+            if not self._router.geometry.names or self._own_plan((at, at + 1)):
                 return self._route_of_nodes(source, target, at)
             names = self._names.site_of(source), self._names.site_of(target)
             if not all(names):
@@ -195,8 +229,7 @@ class PlanPredictions(Predictions):
         plan = await self._plan(window)
         sites = self._site_at(plan, ends[0]), self._site_at(plan, ends[1])
         digest = source.sky.digest if source else plan.sky_digest
-        is_current = router.plan is not None and digest == router.plan.sky_digest
-        members = is_current and None not in map(router.directory.node_at, sites)
+        members = digest == router.plan_ids[0] and None not in map(router.directory.node_at, sites)
         overlay = router.overlay if members else EMPTY
         now = self._context.clock.now()
 
@@ -257,10 +290,11 @@ class PlanPredictions(Predictions):
             return await trio.to_thread.run_sync(frame_of, plan, sky, begin)
 
     def complete(self, update: SceneUpdate) -> SceneUpdate:
-        plan = self._router.plan
-        if plan is None:
+        if self._router.plan is None:
             return update
-        return replace(update, end_s=plan.end / SECOND, sky=f"{plan.sky_digest} {plan.policy_code}")
+        return replace(
+            update, end_s=self._router.plan.end / SECOND, sky=" ".join(self._router.plan_ids)
+        )
 
     def table_request(self) -> TableRequest:
         return self._router.table_request()
@@ -273,20 +307,21 @@ class PlanPredictions(Predictions):
         source = self._context.plan_source
         return None if source is None else await trio.to_thread.run_sync(source.at, at)
 
+    def _own_plan(self, span: Span) -> ContactPlan | None:
+        """Return the node's current contact plan, or None unless it covers a span."""
+        own = self._router.plan
+        return own if own and own.start <= span[0] and span[1] <= own.end else None
+
     async def _plan(self, span: Span) -> ContactPlan:
         """Return the node's current contact plan if it covers a span, or else build one that does.
 
         The plan uses the element updates that are in effect at the start of the span.
         """
-        plan = self._router.plan
+        plan = self._own_plan(span)
         loaded = self._context.plan_source
         source = await self._source_at(span[0])
-        same_sky = plan is not None and (
-            source is None or (plan.sky_digest, plan.policy_code) == source.ids
-        )
-        if loaded is not None and loaded.has_later_sets(*span):
-            same_sky = False
-        if plan is not None and same_sky and plan.start <= span[0] and span[1] <= plan.end:
+        is_same_sky = source is None or (plan and (plan.sky_digest, plan.policy_code)) == source.ids
+        if plan and is_same_sky and not (loaded and loaded.has_later_sets(*span)):
             return plan
         if loaded is None:
             message = "this daemon has no sky to predict from; start it with --constellation"
@@ -314,14 +349,14 @@ class PlanPredictions(Predictions):
         raise InputError("no-site", message)
 
     def _valid_until(self, route: Prediction) -> Instant | None:
-        router = self._router
-        ends = []
-        for node, leg in zip(route.path, route.hops, strict=False):
-            a = router.directory.site(node)
-            b = router.directory.site(leg.node)
-            if router.plan is not None and a is not None and b is not None:
-                contact = router.plan.open_contact(a, b, leg.depart)
-                ends += [contact.finish] if contact else []
+        site = self._router.directory.site
+        ends = (
+            contact.finish
+            for node, leg in zip(route.path, route.hops, strict=False)
+            if (start := site(node)) is not None
+            for contact in self._router.geometry.contacts_of(start, leg.depart, leg.depart + 1)
+            if contact.peer == site(leg.node) and contact.begin <= leg.depart < contact.finish
+        )
         return min(ends, default=None)
 
     def _why_no_route(self, source: NodeId, target: NodeId, at: Instant) -> str:
@@ -329,13 +364,14 @@ class PlanPredictions(Predictions):
         name = self._names.name_of
         a = router.directory.site(source)
         b = router.directory.site(target)
-        if router.plan is None or a is None or b is None:
+        plan = self._own_plan((at, at + 1))
+        if plan is None or a is None or b is None:
             return super()._why_no_route(source, target, at)
-        if (rule := rule_of(router.plan)) is not None:
+        if (rule := rule_of(plan)) is not None:
             there = rule.follow((a, b), at, router.overlay)
             return there.why or f"{rule.function} finds no return route"
-        if route_answer(router.plan, a, b, at, horizon=1) is None:
-            return PlanPredictor(router.plan).why_no_route((a, b), at)
+        if route_answer(plan, a, b, at, horizon=1) is None:
+            return PlanPredictor(plan).why_no_route((a, b), at)
         return f"every route from {name(source)} to {name(target)} crosses a node that is down"
 
 
@@ -344,6 +380,11 @@ class LatticePredictions(Predictions):
 
     Each query has its own memory for searching, so that the node's packets never wait for it.
     """
+
+    region_remarks = (
+        "in a lattice, only the known nodes are considered here and no start is predicted; "
+        "`meshd region show` has the capacity of the whole region",
+    )
 
     def __init__(self, context: DaemonContext, lattice: Lattice) -> None:
         super().__init__(context)
@@ -469,6 +510,47 @@ class LatticePredictions(Predictions):
             message = f"{text} has no orbit and no city: only its current route is known"
             raise InputError("no-site", f"{message}; omit the other options")
         return site
+
+    async def fleet(self, sky: Sky) -> Fleet:
+        """Return the fleet, with each zone's slots spread over its satellites.
+
+        Gossip, which covers only the neighbourhood, fills in where no summary has arrived.
+        """
+        context = self._context
+        fleet = dataclasses.replace(await super().fleet(sky), basis="zones")
+        for zone in await self._fetch_summaries():
+            sites = slice(zone.sites.start, zone.sites.stop)
+            fleet.slots[sites] = zone.slots / len(zone.sites)
+            fleet.free[sites] = zone.free / len(zone.sites)
+            fleet.age_s[sites] = max(0, context.clock.now() - zone.as_of) / SECOND
+        if context.site:
+            now = context.clock.now()
+
+            def round_trips() -> None:
+                origin = sky.states(now)[0][sky.index_of(context.site)]
+                fleet.round_trip_ms[:] = light_round_trips_ms(sky, origin, now)
+
+            await trio.to_thread.run_sync(round_trips)
+        return fleet
+
+    async def _fetch_summaries(self) -> list[ZoneSummary]:
+        """Ask the aggregators of all districts for their zones, until no more of them answer."""
+        context = self._context
+        assert context.node.roll_calls is not None
+        directory = context.node.roll_calls.directory
+        pending = set(directory.layout.working_districts)
+        zones: list[ZoneSummary] = []
+        with trio.move_on_after(ZONE_PATIENCE_S) as scope:
+            while pending:
+                await context.driver.submit(ZonesWanted(tuple(sorted(pending))))
+                await trio.sleep(ZONE_POLL_S)
+                for district in sorted(pending):
+                    if (found := directory.summaries(district, context.clock.now())) is not None:
+                        zones += found
+                        pending.remove(district)
+                        scope.deadline = trio.current_time() + ZONE_PATIENCE_S
+                        await trio.lowlevel.checkpoint()
+        return zones
 
     def _summaries(self) -> Iterator[ZoneSummary]:
         """Yield the zone summaries that the node has fetched to place jobs. This fetches none."""

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from typing import Literal, TypeVar
 
 import msgspec
 import trio
 
-from meshd.core import ZonesWanted
 from meshd.daemon.api.schema.base import Request
 from meshd.daemon.api.schema.jobs import JobPlan, SubmitJobRequest
 from meshd.daemon.context import DaemonContext
@@ -19,7 +17,7 @@ from meshd.daemon.handlers.job_admission import read_spec
 from meshd.daemon.handlers.job_lookup import find_job
 from meshd.daemon.handlers.job_placement import PlacementApi
 from meshd.daemon.handlers.job_start import forecast_start, longest_shard, next_shard
-from meshd.orbits.sky.sky import Sky
+from meshd.daemon.predictions import predictions_of
 from meshd.orbits.sky.timescale import format_time, parse_time
 from meshd.queries.region import RegionQuery
 from meshd.queries.region_capacity import (
@@ -27,22 +25,14 @@ from meshd.queries.region_capacity import (
     RegionCatalog,
     RegionForecast,
     catalog_regions,
-    light_round_trips_ms,
     region_catalog,
     region_forecast,
 )
 from meshd.scheduler.jobs.states import JobStatus
-from meshd.scheduler.zones.directory import ZoneSummary
 from protocols.errors import MeshError, NotFound
-from protocols.types import MILLISECOND, SECOND, Instant
+from protocols.types import MILLISECOND, Instant
 
 T = TypeVar("T")
-
-ZONE_PATIENCE_S = 3.0
-"""Time without a new district's summary after which regions are counted without the rest."""
-
-ZONE_POLL_S = 0.25
-"""Interval at which the arrival of zone summaries is checked."""
 
 
 class CatalogRequest(Request, frozen=True):
@@ -68,8 +58,7 @@ class RegionsApi:
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
-        self._counting = trio.Lock()
-        """A lock that allows one count at a time, as each needs a core."""
+        self._predictions = predictions_of(context)
 
     async def catalog(self, request: CatalogRequest) -> RegionCatalog:
         """Count the satellites and slots that are in each built-in region now.
@@ -96,73 +85,10 @@ class RegionsApi:
         context = self._context
         if context.plan_source is None:
             raise NotFound("no-sky", "this daemon knows no orbits: start it with --constellation")
-        async with self._counting:
+        async with self._predictions.lock:
             source = await trio.to_thread.run_sync(context.plan_source.at, context.clock.now())
-            fleet = await (self._by_zones if context.lattice else self._by_gossip)(source.sky)
+            fleet = await self._predictions.fleet(source.sky)
             return await trio.to_thread.run_sync(partial(work, fleet, context.clock.now()))
-
-    async def _by_gossip(self, sky: Sky) -> Fleet:
-        """Return the fleet as load beacons describe it, without the nodes that are suspected."""
-        context = self._context
-        now = context.clock.now()
-        router = context.node.router
-        fleet = Fleet.idle(sky, 0, "gossip")
-        delays = router.peek_delays_from(context.me, now)
-        for node, (beacon, issued_at) in context.node.scheduler.loads.view(now).items():
-            site = router.directory.site(node)
-            if site is None or site >= sky.n_satellites or node in router.directory.suspects:
-                continue
-            if blocked := router.outages.blocked_starts(node, 0):
-                fleet.outages[site] = blocked
-            if beacon.kinds or node == context.me:
-                fleet.slots[site] = beacon.slots
-                fleet.free[site] = max(0, beacon.slots - beacon.running)
-                fleet.wait_s[site] = max(0, issued_at + beacon.wait_ns - now) / SECOND
-            fleet.age_s[site] = max(0, now - issued_at) / SECOND
-            if node in delays:
-                fleet.round_trip_ms[site] = 2 * delays[node] / MILLISECOND
-        return fleet
-
-    async def _by_zones(self, sky: Sky) -> Fleet:
-        """Return the fleet of a lattice, with each zone's slots spread over its satellites.
-
-        Gossip, which covers only the neighbourhood, fills in where no summary has arrived.
-        """
-        context = self._context
-        fleet = replace(await self._by_gossip(sky), basis="zones")
-        for zone in await self._zone_summaries():
-            sites = slice(zone.sites.start, zone.sites.stop)
-            fleet.slots[sites] = zone.slots / len(zone.sites)
-            fleet.free[sites] = zone.free / len(zone.sites)
-            fleet.age_s[sites] = max(0, context.clock.now() - zone.as_of) / SECOND
-        if context.site:
-            now = context.clock.now()
-
-            def round_trips() -> None:
-                origin = sky.states(now)[0][sky.index_of(context.site)]
-                fleet.round_trip_ms[:] = light_round_trips_ms(sky, origin, now)
-
-            await trio.to_thread.run_sync(round_trips)
-        return fleet
-
-    async def _zone_summaries(self) -> list[ZoneSummary]:
-        """Ask the aggregators of all districts for their zones, until no more of them answer."""
-        context = self._context
-        assert context.node.roll_calls is not None
-        directory = context.node.roll_calls.directory
-        pending = set(directory.layout.working_districts)
-        zones: list[ZoneSummary] = []
-        with trio.move_on_after(ZONE_PATIENCE_S) as scope:
-            while pending:
-                await context.driver.submit(ZonesWanted(tuple(sorted(pending))))
-                await trio.sleep(ZONE_POLL_S)
-                for district in sorted(pending):
-                    if (found := directory.summaries(district, context.clock.now())) is not None:
-                        zones += found
-                        pending.remove(district)
-                        scope.deadline = trio.current_time() + ZONE_PATIENCE_S
-                        await trio.lowlevel.checkpoint()
-        return zones
 
     async def plan(self, request: SubmitJobRequest) -> JobPlan:
         """Predict the start of a job, and the node, timing and energy of each of its runs.
@@ -187,11 +113,8 @@ class RegionsApi:
             if longest := await forecast_start(context, spec, longest_shard(spec)):
                 refusal = longest.refusal(spec.deadline_s)
                 plan.remarks.append(refusal.message if refusal else longest.describe())
-        if context.lattice is not None and (spec.placement.region or spec.placement.sunlit):
-            plan.remarks.append(
-                "in a lattice, only the known nodes are considered here and no start is predicted; "
-                "`meshd region show` has the capacity of the whole region"
-            )
+        if spec.placement.region or spec.placement.sunlit:
+            plan.remarks += self._predictions.region_remarks
         return plan
 
     async def start(self, job: str) -> ExpectedStart:

@@ -49,22 +49,22 @@ class ZonesApi:
             InputError: "usage" if the named site is a ground station.
         """
         context = self._context
-        if context.lattice is None or context.node.roll_calls is None:
+        if context.node.roll_calls is None:
             message = "only a lattice has zones: start this daemon with --constellation spacex-odc"
             raise NotFound("no-sky", f"{message}, or list its nodes with `meshd nodes`")
-        lattice = context.lattice.spec.lattice
+        geometry = context.node.router.geometry
         layout = context.node.roll_calls.directory.layout
         districts: Sequence[int] = range(layout.n_districts)
         if request.satellite:
-            site = lattice.index_of(request.satellite)
-            if lattice.is_station(site):
+            site = geometry.index_of(request.satellite)
+            if geometry.is_ground(site):
                 raise InputError("usage", f"{request.satellite} is in no zone; name a satellite")
             districts = [layout.district_of(site)]
         found = await read_zones(context, districts)
         now = context.clock.now()
         zones = [
             ZoneLoad(
-                first=lattice.name_of(each.sites.start),
+                first=geometry.names[each.sites.start],
                 satellites=len(each.sites),
                 alive=each.alive,
                 slots=each.slots,
