@@ -18,6 +18,7 @@ OLD_COMMANDS = {
     "meshd region run": "meshd service run",
     "meshd region ls": "meshd service ls",
     "meshd region status": "meshd service show",
+    "meshd service status": "meshd service show",  # What a user of `region status` tries first.
     "meshd region ask": "meshd service ask",
     "meshd region stop": "meshd service stop",
     "meshd send": "meshd letter send",

@@ -288,8 +288,9 @@ def _print_path(answer: dict[str, Any]) -> None:
     if not answer["path"]:
         print_status(answer["why"])
         return
-    is_lattice = answer.get("basis") == "lattice"
-    beyond = "more than an hour later" if is_lattice else "beyond the end of the plan"
+    beyond = "beyond the end of the plan"
+    if answer.get("basis") == "lattice":
+        beyond = "more than an hour later"
     rows: list[tuple[str, object]] = [
         ("path", " > ".join(answer["path"])),
         ("hops", answer["hops"]),
