@@ -38,6 +38,9 @@ SURVEYS_MAX = 8
 LOOKUPS_MAX = 8
 """Maximum number of sites that one search looks up."""
 
+CRAWLED_MAX = 24
+"""Maximum number of known satellites whose peers one search considers. Each takes 0.3 ms."""
+
 SEARCH_GAP_NS = SECOND
 """Shortest interval between two searches for the same purpose."""
 
@@ -74,6 +77,8 @@ class Scout:
         self._rng = rng
         self._searches: dict[Hashable, _Search] = {}
         self._asked_at: dict[int, Instant] = {}
+        self._likely: tuple[Instant, list[int]] = (0, [])
+        """The latest result of `_likely_sites` and its time, because one search needs it twice."""
 
     # --- lookups ----------------------------------------------------------------------------------
 
@@ -150,11 +155,15 @@ class Scout:
         return not (is_dead or is_asked or self._router.directory.node_at(site))
 
     def _likely_sites(self, now: Instant) -> list[int]:
-        """Return the sites to which the known satellites have links."""
-        directory = self._router.directory
-        sites = (directory.satellite(node) for node in directory.members)
-        peers_of = self._router.geometry.peers_of
-        return [peer for site in sites if site is not None for peer in peers_of(site, now)]
+        """Return the sites to which a sample of the known satellites have links."""
+        if self._likely[0] != now:
+            directory = self._router.directory
+            satellites = map(directory.satellite, directory.members)
+            known = sorted(site for site in satellites if site is not None)
+            sites = self._rng.sample(known, min(CRAWLED_MAX, len(known)))
+            peers_of = self._router.geometry.peers_of
+            self._likely = now, [peer for site in sites for peer in peers_of(site, now)]
+        return self._likely[1]
 
     # --- suggestions ------------------------------------------------------------------------------
 
