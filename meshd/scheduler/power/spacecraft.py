@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from typing import Literal
 
-from meshd.orbits.sunlight import Shadow
 from protocols.errors import InputError
 from protocols.types import SECOND, Duration
 
@@ -54,7 +54,7 @@ class Spacecraft:
     """The temperature limit. Work that would heat the spacecraft beyond it is not started."""
     speed_min: float = 0.4
     """Fraction of full speed to which work is throttled at `hot_k`."""
-    shadow: Shadow = "cylinder"
+    shadow: Literal["cylinder", "cone"] = "cylinder"
     lamp_period_ns: Duration = 0
     """Period of a lamp that replaces the Sun for a node without an orbit. 0 means always lit."""
     lamp_night_ns: Duration = 0
