@@ -19,7 +19,6 @@ from meshd.orbits.contacts.coverage import (
     coverage_along,
     region_centre,
     region_radius_km,
-    visible_from_centre,
 )
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.orbits.contacts.trajectory import Trajectory, make_trajectory
@@ -153,7 +152,7 @@ def _passes_along_trajectory(
     stays = passes(coverage_along(trajectory, region))
     if region.area:
         return stays, []
-    in_sight = passes(visible_from_centre(trajectory, region, policy))
+    in_sight = passes(coverage_along(trajectory, region, policy))
     return stays, nearest_sites(trajectory, region, (stays, in_sight), span)
 
 

@@ -11,7 +11,7 @@ The other machines of a node do not know which of them they have.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import ClassVar, NamedTuple, TypeAlias
 
@@ -35,7 +35,7 @@ from meshd.core import (
     TrustRevoked,
     VerdictChanged,
 )
-from meshd.core.roster import Member, Roster
+from meshd.core.roster import Member
 from meshd.orbits.contacts.plan import Contact, ContactPlan
 from meshd.orbits.geometry import Geometry, PlanGeometry
 from meshd.routing.directory import Directory
@@ -336,39 +336,6 @@ class Router(ABC):
     def geometry(self) -> Geometry:
         """The places of the constellation's sites. It is replaced whenever `plan` is."""
         return self.directory.geometry
-
-    @property
-    def members(self) -> Mapping[NodeId, Member]:
-        return self.directory.members
-
-    @property
-    def suspects(self) -> Set[NodeId]:
-        return self.directory.suspects
-
-    @property
-    def roster(self) -> Roster:
-        return self.directory.roster
-
-    def site(self, node: NodeId) -> int | None:
-        return self.directory.site(node)
-
-    def node_at(self, site: int) -> NodeId | None:
-        return self.directory.node_at(site)
-
-    def node_named(self, site: str) -> NodeId | None:
-        return self.directory.node_named(site)
-
-    def name_of(self, node: NodeId) -> str:
-        return self.directory.name_of(node)
-
-    def tagged(self, tags: Iterable[int]) -> list[NodeId]:
-        return self.directory.tagged(tags)
-
-    def unknown_among(self, nodes: frozenset[NodeId]) -> frozenset[NodeId]:
-        return self.directory.unknown_among(nodes)
-
-    def is_gone(self, node: NodeId) -> bool:
-        return self.directory.is_gone(node)
 
     def is_mine(self, destination: NodeId) -> bool:
         """Return whether packets with this destination are delivered at this node."""

@@ -27,7 +27,7 @@ from meshd.apps.serving.logic.assignments import ReplicaAssigner
 from meshd.apps.serving.logic.choice import serving_nodes
 from meshd.apps.serving.logic.coverage import PlaceCoverage
 from meshd.apps.serving.logic.frame_session import FrameSession
-from meshd.orbits.contacts.coverage import region_centre, region_radius_km, visible_from_centre
+from meshd.orbits.contacts.coverage import coverage_along, region_centre, region_radius_km
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray
@@ -204,7 +204,7 @@ class _Client:
         self.region = region
         self._plan = plan
         self._trajectory = plan.trajectory
-        in_view = visible_from_centre(plan.trajectory, region, policy).by_site
+        in_view = coverage_along(plan.trajectory, region, policy).by_site
         passes = {NodeId(str(site)): spans for site, spans in in_view.items()}
         self._coverage = PlaceCoverage(passes, dict.fromkeys(passes, 0))
 

@@ -171,7 +171,7 @@ def _check_python(context: DaemonContext, spec: JobSpec, beacons: dict[NodeId, B
     """Raise "no-candidates", with the versions on offer, if no node has a job's Python."""
     if not spec.python:
         return
-    members = context.node.router.members
+    members = context.node.router.directory.members
     able = (node for node, beacon in beacons.items() if "command" in beacon.kinds and beacon.slots)
     offered = pythons_in(
         name for node in able if node in members for name in members[node].presence.features
@@ -216,7 +216,7 @@ def common_accelerator(context: DaemonContext, spec: JobSpec, nodes: list[NodeId
 
     The fallback is the CPU.
     """
-    members = context.node.router.members
+    members = context.node.router.directory.members
     copies = rule_of(spec.verify).copies
     counts = Counter(
         name for node in nodes for name in accelerators_in(members[node].presence.features)
@@ -233,13 +233,14 @@ def release_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
     features = features_of(spec)
     if not features:
         return []
-    able = sum(not missing_features(router, node, features) for node in router.members)
-    wanted = min(spec.guardians or 3, len(router.members))
+    able = sum(not missing_features(router, node, features) for node in router.directory.members)
+    wanted = min(spec.guardians or 3, len(router.directory.members))
     if able >= wanted:
         return []
     keys = ", ".join(repr(name.removeprefix("job.")) for name in sorted(features))
+    known = len(router.directory.members)
     return [
-        f"only {able} of the {len(router.members)} nodes run a release that supports {keys}: the "
+        f"only {able} of the {known} nodes run a release that supports {keys}: the "
         f"job has fewer than {wanted} guardians and may be lost if one fails; upgrade the others"
     ]
 

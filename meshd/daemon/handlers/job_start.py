@@ -12,10 +12,11 @@ import trio
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import check_candidates, read_spec
-from meshd.orbits.sky.regions import SUNLIT, find_region
+from meshd.orbits.sky.regions import SUNLIT
 from meshd.orbits.sky.timescale import format_time
 from meshd.queries.region_windows import Need, Window, first_window
 from meshd.scheduler.jobs.states import JobView, Phase
+from meshd.scheduler.placement.constraints import regions_of
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import HOUR, SECOND, Instant
@@ -87,8 +88,7 @@ async def forecast_start(
         MeshError: "no-candidates" if no node may run the job at all.
     """
     placement = spec.placement
-    regions = [placement.region] if placement.region else []
-    regions += [find_region(SUNLIT)] if placement.sunlit else []
+    regions = regions_of(placement)
     if not regions or context.plan_source is None or context.node.router.plan is None:
         return None
     now = context.clock.now()

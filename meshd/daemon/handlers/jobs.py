@@ -118,7 +118,7 @@ class JobsApi:
         view = self._find(job)
         rows = (view.rows[shard] for shard in view.result_shards)
         is_unsigned = any(row.phase is Phase.DELIVERED and row.receipt is None for row in rows)
-        if self._context.lattice is not None and is_unsigned and not view.row.copies:
+        if self._context.node.roll_calls and is_unsigned and not view.row.copies:
             message = (
                 f"{given_id(view)} ran in child jobs, whose hosts check receipts but keep none"
             )

@@ -141,9 +141,6 @@ def coverage_along(
     return CoverageTimes(int(knots[0]), int(knots[-1]), by_site)
 
 
-visible_from_centre = coverage_along
-
-
 def _view_margin(
     region: RegionSpec, policy: LinkPolicy, positions: FloatArray, instants: IntArray
 ) -> FloatArray:
