@@ -48,7 +48,7 @@ SEARCH_GAP_MAX_NS = 32 * SECOND
 """Interval up to which searches back off while nobody answers, as in a mesh of a few daemons."""
 
 SEARCH_MEMORY_NS = MINUTE
-"""Time for which a search is remembered, and a site that has not answered is left alone."""
+"""Time for which a search is remembered, and a site that has not answered is asked last."""
 
 
 class _Search(NamedTuple):
@@ -113,7 +113,8 @@ class Scout:
         """Ping the first few of some sites whose nodes are unknown, if a search is due.
 
         Half of the pings go to sites that are likely to have a daemon, so that a search also crawls
-        along a mesh in which most sites are vacant.
+        along a mesh in which most sites are vacant. Pings that are left over retry the sites that
+        have not answered, because a lookup may have been lost.
 
         Args:
             wanted: Returns the sites, best first. It is called only if a search is due.
@@ -125,13 +126,19 @@ class Scout:
         oldest = now - SEARCH_MEMORY_NS * pace
         self._searches = {key: each for key, each in self._searches.items() if each.at > oldest}
         self._asked_at = {site: at for site, at in self._asked_at.items() if at > oldest}
-        unknown = [site for site in wanted() if self._is_worth_asking(site, now)]
+        sites = list(wanted())
+        unknown = [site for site in sites if self._is_worth_asking(site, now)]
+        silent = [s for s in sites if s in self._asked_at and not self._router.directory.node_at(s)]
         likely = set(self._likely_sites(now) if unknown else ())
         first = [site for site in unknown if site in likely][: LOOKUPS_MAX // 2]
-        sites = list(dict.fromkeys([*first, *unknown]))[:LOOKUPS_MAX]
+        sites = list(dict.fromkeys([*first, *unknown, *silent]))[:LOOKUPS_MAX]
         self._searches[purpose] = _Search(now, gap_ns, sites)
         self._asked_at |= dict.fromkeys(sites, now)
-        lifetime_ns = LOOKUP_LIFETIME_NS * pace
+        return self.ping(sites, now)
+
+    def ping(self, sites: Iterable[int], now: Instant) -> list[PayloadOffered]:
+        """Return a lookup for each of some sites, which also brings them this node's presence."""
+        lifetime_ns = LOOKUP_LIFETIME_NS * self._router.pace
         return [
             PayloadOffered(self._ids.next(now), site_address(site), LOOKUP_PORT, b"", lifetime_ns)
             for site in sites
