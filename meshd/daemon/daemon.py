@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from meshd.apps.executor.piped_shards import PipedShards
 from meshd.base.distribution import installed_version
 from meshd.base.intake.functions import UserFunction
 from meshd.base.python_version import python_platform
@@ -415,13 +414,12 @@ class Daemon:
             await self._start_links(nursery)
             self.api = api = DaemonApi(self.context, self.links, self.invitations, self.restarter)
             self.driver.on_notification = api.events.on_notification
-            executor = PipedShards(self.context, self.executor, api.applications)
             ports = NodePorts(
                 clock=self.shared.node_clock(self),
                 links=self.links,
                 store=self.store,
                 blobs=self.blobs,
-                executor=executor,
+                executor=api.applications.wrap_workers(self.executor),
                 on_elements=api.elements.on_published,
                 on_work=api.scene.work.on_step,
                 find_path=None if self.lattice is None else self.lattice.find_path,
@@ -433,17 +431,14 @@ class Daemon:
             nursery.start_soon(follow_sky_rules, self.context)
             if self.lattice is None:
                 await nursery.start(self._load_plans)
-            await nursery.start(api.dashboard.run)
             await nursery.start(api.applications.run)
-            nursery.start_soon(executor.serve)
-            await api.endpoint.restore()
             app = control_app(OPERATIONS, api.bind)
             if self.config.metrics:
                 metrics = metrics_app(api.metrics.text)
                 await nursery.start(serve_tcp, metrics, self.config.metrics, "--metrics")
             if self.config.api:
                 check = partial(check_api_access, self.context)
-                guarded = CapabilityGuard(api.shared_app(), check, api.paths)
+                guarded = CapabilityGuard(api.applications.shared_app(), check, api.paths)
                 await nursery.start(serve_tcp, guarded, self.config.api, "--api")
             # Start this last: clients take an answering control socket to mean "ready".
             await nursery.start(serve_control_socket, app, self.home, self.shared.pool.is_job)

@@ -4,24 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from importlib import import_module
 from typing import Any
 
-from starlette.applications import Starlette
-
-from meshd.apps.executor.routes import ExecutorsApi
-from meshd.apps.serving.endpoint import EndpointApi
-from meshd.apps.serving.routes import ModelsApi
-from meshd.apps.tunnels.routes import TunnelsApi
-from meshd.client.connection import Client
 from meshd.daemon.api.openapi import document
 from meshd.daemon.api.routes import Operation, control_app
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.api.waiting import FOLLOWERS_MAX, Waits
-from meshd.daemon.applications.loader import Applications
+from meshd.daemon.applications.loader import INSTALLED, Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.element_updates import ElementUpdater
 from meshd.daemon.handlers.blobs import BlobsApi
-from meshd.daemon.handlers.dashboard import DashboardApi
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.invitations import INVITATIONS_MAX, InvitationsApi
 from meshd.daemon.handlers.job_placement import PlacementApi
@@ -41,11 +34,10 @@ from meshd.daemon.handlers.zones import ZonesApi
 from meshd.daemon.restart import Restarter
 from meshd.daemon.shutdown import Shutdown
 from meshd.daemon.site_lookup import SiteLookup
-from meshd.dashboard.job_files import job_operations
 from meshd.host.adapters.libp2p.links import Libp2pLinks
 
-_FOR_THE_OWNER = ("/v1/dashboard", "/v1/endpoint", "/v1/tunnels")
-"""Path prefixes that only the control socket serves, since they open ports as the daemon's user."""
+_INSTALLED = tuple(map(import_module, INSTALLED))
+"""The module of each application, with its `OPERATIONS` and `APPLICATIONS`."""
 
 
 class DaemonApi:
@@ -62,7 +54,11 @@ class DaemonApi:
         self.lookup = SiteLookup(context)
         self.events = EventLog(context)
         self.nodes = NodesApi(context, links, self.events, lambda: self.shutdown.is_stopping)
-        self.applications = Applications(context)
+        kinds = {name: kind for each in _INSTALLED for name, kind in each.APPLICATIONS.items()}
+        self.applications = Applications(context, kinds)
+        self.applications.operations = OPERATIONS
+        self.applications.http_app = partial(control_app, bind=self.bind)
+        vars(self).update(self.applications.by_name)
         self.metrics = MetricsCollector(context, links, self.events, self.applications)
         self.links = LinksApi(context)
         self.records = RecordsApi(context)
@@ -76,33 +72,12 @@ class DaemonApi:
         self.usage = UsageApi(context)
         self.placement = PlacementApi(context)
         self.regions = RegionsApi(context)
-        self.models = ModelsApi(context, self.applications)
         self.paths = [(each.method, each.path) for each in OPERATIONS]
         """The method and path template of every route."""
-        self.endpoint = EndpointApi(context, self.applications, self._inference_app, self.paths)
-        self.tunnels = TunnelsApi(context, self.applications)
-        self.services = ServicesApi(context, self.models)
-        self.executors = ExecutorsApi(context, self.applications)
+        self.services = ServicesApi(context, self.applications)
         self.blobs = BlobsApi(context)
         self.shutdown = Shutdown(context, self.applications, restarter)
         self.scene = SceneApi(context, self.routes, self.events)
-        self.dashboard = DashboardApi(lambda: self._page_app(Client(context.home)))
-
-    def shared_app(self) -> Starlette:
-        """Build the API for clients other than the daemon's owner, without the owner-only
-        routes.
-        """
-        shared = (each for each in OPERATIONS if not each.path.startswith(_FOR_THE_OWNER))
-        return control_app(shared, self.bind)
-
-    def _inference_app(self) -> Starlette:
-        return control_app(_INFERENCE, self.bind)
-
-    def _page_app(self, client: Client) -> Starlette:
-        """Build the API behind the dashboard: the shared routes, plus the ones for job files."""
-        app = self.shared_app()
-        app.routes.extend(control_app(job_operations(client)).routes)
-        return app
 
     def bind(self, handler: Callable[..., Any]) -> Callable[..., Any]:
         """Bind a handler method from `OPERATIONS` to this daemon's instance of its class.
@@ -121,36 +96,7 @@ def describe() -> JsonObject:
     return document(OPERATIONS)
 
 
-_INFERENCE = (
-    Operation(
-        "GET",
-        "/v1/models",
-        "List the chat and embedding models (OpenAI-compatible)",
-        ModelsApi.chat_models,
-    ),
-    Operation("POST", "/v1/embeddings", "Embed texts (OpenAI-compatible)", ModelsApi.embed),
-    Operation(
-        "GET",
-        "/v1/models/{model:path}",
-        "Get one served model (OpenAI-compatible)",
-        ModelsApi.chat_model,
-    ),
-    Operation(
-        "POST",
-        "/v1/chat/completions",
-        "Create a chat completion (OpenAI-compatible)",
-        ModelsApi.complete,
-    ),
-    Operation(
-        "POST",
-        "/v1/completions",
-        "Continue a plain text (OpenAI-compatible)",
-        ModelsApi.complete_text,
-    ),
-)
-"""The OpenAI-compatible operations, which the inference endpoint also serves on their own."""
-
-OPERATIONS = (
+OPERATIONS: tuple[Operation, ...] = (
     Operation("GET", "/v1/status", "Get the daemon's health and load", NodesApi.status),
     Operation("GET", "/v1/id", "Get the daemon's id, name and addresses", NodesApi.identity),
     Operation(
@@ -164,15 +110,6 @@ OPERATIONS = (
         "GET", "/metrics", "Get metrics in the Prometheus text format", MetricsCollector.text
     ),
     Operation("GET", "/v1/openapi.json", "Get the OpenAPI document of this API", describe),
-    Operation(
-        "POST", "/v1/dashboard", "Start the web dashboard (control socket only)", DashboardApi.open
-    ),
-    Operation(
-        "POST",
-        "/v1/dashboard/close",
-        "Stop the web dashboard and revoke its tokens (control socket only)",
-        DashboardApi.close,
-    ),
     Operation(
         "GET",
         "/v1/scene",
@@ -413,114 +350,6 @@ OPERATIONS = (
         "Stop a service, keeping its last state",
         ServicesApi.stop,
     ),
-    Operation(
-        "POST",
-        "/v1/executors",
-        "Keep an executor's workers running, and report on them until this request ends",
-        ExecutorsApi.open_executor,
-    ),
-    Operation(
-        "POST",
-        "/v1/executors/{executor}/workers/{worker:int}",
-        "Stream calls to a worker and its answers back (full duplex)",
-        ExecutorsApi.worker_pipe,
-    ),
-    Operation(
-        "PUT",
-        "/v1/executors/{executor}/values",
-        "Store the request body as a blob that is pinned while the executor is open",
-        ExecutorsApi.put_value,
-        status=201,
-    ),
-    Operation(
-        "POST",
-        "/v1/executors/{executor}/values/{cid}/drop",
-        "Unpin a blob that an executor has stored",
-        ExecutorsApi.drop_value,
-    ),
-    Operation(
-        "POST",
-        "/v1/executors/{executor}/close",
-        "Release an executor's workers",
-        ExecutorsApi.close_executor,
-    ),
-    Operation("GET", "/v1/served", "List the models that are served in the mesh", ModelsApi.served),
-    Operation(
-        "POST",
-        "/v1/served",
-        "Start serving a model whose blobs are uploaded",
-        ModelsApi.serve,
-        status=202,
-    ),
-    Operation(
-        "POST",
-        "/v1/served/check",
-        "Check a model's name and placement, before uploading its blobs",
-        ModelsApi.check_serving,
-    ),
-    Operation(
-        "GET",
-        "/v1/served/{model}",
-        "Get a served model's replicas, clients and handovers",
-        ModelsApi.served_model,
-    ),
-    Operation(
-        "POST",
-        "/v1/served/{model}/frames",
-        "Stream input frames to a model and its answers back (full duplex)",
-        ModelsApi.frames,
-    ),
-    Operation(
-        "POST",
-        "/v1/served/{model}/stop",
-        "Stop serving a model and unload all its replicas",
-        ModelsApi.stop_serving,
-    ),
-    *_INFERENCE,
-    Operation(
-        "POST",
-        "/v1/endpoint",
-        "Open the OpenAI-compatible endpoint on a loopback port (control socket only)",
-        EndpointApi.open_endpoint,
-    ),
-    Operation(
-        "GET",
-        "/v1/tunnels/exposed",
-        "List the targets that other nodes may reach through this one (control socket only)",
-        TunnelsApi.exposed,
-    ),
-    Operation(
-        "POST",
-        "/v1/tunnels/exposed",
-        "Add or remove exposed targets (control socket only)",
-        TunnelsApi.expose,
-    ),
-    Operation(
-        "GET",
-        "/v1/tunnels/saved",
-        "List the port forwards that survive a restart (control socket only)",
-        TunnelsApi.saved,
-    ),
-    Operation(
-        "POST",
-        "/v1/tunnels/saved",
-        "Add or remove port forwards that survive a restart (control socket only)",
-        TunnelsApi.save,
-    ),
-    Operation(
-        "POST",
-        "/v1/tunnels/forward",
-        "Forward local ports to other nodes until this request ends (control socket only)",
-        TunnelsApi.forward,
-        waits=Waits(),
-    ),
-    Operation(
-        "POST",
-        "/v1/tunnels/proxy",
-        "Run a SOCKS5 proxy until this request ends (control socket only)",
-        TunnelsApi.proxy,
-        waits=Waits(),
-    ),
     Operation("GET", "/v1/blobs", "List the blobs in this daemon's store", BlobsApi.all),
     Operation("PUT", "/v1/blobs", "Store the request body as a blob", BlobsApi.put, status=201),
     Operation(
@@ -561,5 +390,6 @@ OPERATIONS = (
         then=Shutdown.begin,
     ),
     Operation("POST", "/v1/stop", "Shut down the daemon", Shutdown.stop, then=Shutdown.begin),
+    *(operation for each in _INSTALLED for operation in each.OPERATIONS),
 )
 """All operations of the control API, in the order in which the reference page lists them."""

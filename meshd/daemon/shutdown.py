@@ -139,8 +139,7 @@ class Shutdown:
 
     def _replica_controllers(self) -> list[NodeId]:
         """Return the controller of each model replica that is loaded on this node."""
-        applications = self._applications
-        return applications.serving.host.controllers() if applications.is_serving else []
+        return [node for each in self._applications.all for node in each.replica_controllers()]
 
     def _can_move_replicas(self) -> bool:
         """Return whether a replica here has a live controller, and another node offers slots."""

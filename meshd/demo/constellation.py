@@ -18,6 +18,7 @@ from meshd.daemon.api.schema import DashboardAnswer, DashboardRequest
 from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.planner import plan_source_of
 from meshd.daemon.up import freeze_garbage
+from meshd.dashboard.routes import DashboardApi
 from meshd.demo.digits_job import DigitsJob, load_digits
 from meshd.demo.fleet import DaemonFleet, HeldClock, open_working_fleet
 from meshd.demo.measurements import FleetProbe, JobFacts, LinkFacts, RouteFacts
@@ -101,7 +102,11 @@ class Demo:
         route = await probe.measure("London", "Sydney", PINGS, self.tell)
         self._tell_route(route)
         if self.on_page is not None:
-            self.on_page(await fleet.daemons["London"].api.dashboard.open(DashboardRequest()))
+            self.on_page(
+                await fleet.daemons["London"]
+                .api.applications.get(DashboardApi)
+                .open(DashboardRequest())
+            )
         job = await probe.run_job(digits, ("London", "Sydney"), self.tell)
         self.tell(
             f"job done in {job.seconds:.1f} s: {job.completed} of {job.shards} shards, "

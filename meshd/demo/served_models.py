@@ -18,6 +18,7 @@ import numpy as np
 import trio
 
 from meshd.apps.serving.models.package import ModelPackage, package_onnx
+from meshd.apps.serving.routes import ModelsApi
 from meshd.apps.serving.schema import ServeRequest
 from meshd.client import AsyncMesh
 from meshd.client.connection import Client
@@ -105,11 +106,13 @@ async def _serve(daemon: Daemon, package: ModelPackage, name: str, **where: Any)
         MeshError: "time-out" if the replicas are not ready within `LOADING_S`.
     """
     await trio.to_thread.run_sync(upload, Client(daemon.home), package.blobs)
-    model = await daemon.api.models.serve(ServeRequest(name, **package.fields, **where))
+    model = await daemon.api.applications.get(ModelsApi).serve(
+        ServeRequest(name, **package.fields, **where)
+    )
     with trio.move_on_after(LOADING_S):
         while not model.replicas or any(row.state != "ready" for row in model.replicas):
             await trio.sleep(0.1)
-            model = daemon.api.models.served_model(name)
+            model = daemon.api.applications.get(ModelsApi).served_model(name)
         return
     raise MeshError("time-out", f"{name} was not loaded in {LOADING_S:g} s: {model.message}")
 

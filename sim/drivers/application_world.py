@@ -18,6 +18,8 @@ from typing import cast
 
 import trio
 
+from meshd.apps.serving.routes import ModelsApi
+from meshd.apps.serving.serving import Serving
 from meshd.core import (
     BlobFailed,
     BlobStored,
@@ -193,7 +195,15 @@ class HostApplications(Applications):
         self.life = trio.CancelScope()
         self.driver = _HeapDriver(world, host)
         self._on_tunnel = partial(world.on_tunnel, host)
-        super().__init__(_context_of(world, host, self.driver))
+        super().__init__(_context_of(world, host, self.driver), {"models": ModelsApi})
+
+    @property
+    def serving(self) -> Serving:
+        return self.get(ModelsApi).serving
+
+    @property
+    def is_serving(self) -> bool:
+        return self.get(ModelsApi).is_serving
 
     async def run_until_crash(self) -> None:
         with self.life:

@@ -10,7 +10,8 @@ import httpx
 import msgspec
 import trio
 
-from meshd.apps.serving.schema import ExposeRequest, SaveForwardsRequest, ServeRequest
+from meshd.apps.serving.schema import ServeRequest
+from meshd.apps.tunnels.schema import ExposeRequest, SaveForwardsRequest
 from meshd.core import StandingLinkRequested
 from meshd.daemon.api.routes import Operation, control_app
 from meshd.daemon.api.schema import BootstrapRequest, SendLetterRequest

@@ -88,7 +88,7 @@ async def test_a_served_model_moves_off_a_drained_node_without_losing_a_frame(
     async def drain_a() -> None:
         await until(lambda: bool(served_by), 60)
         await a.api.shutdown.drain()
-        await until(lambda: not a.api.applications.serving.host.controllers(), 60)
+        await until(lambda: not a.api.models.serving.host.controllers(), 60)
 
     def frames() -> Iterator[np.ndarray]:
         while "b" not in served_by:

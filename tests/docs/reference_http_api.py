@@ -9,6 +9,7 @@ from msgspec.inspect import type_info
 
 from meshd.apps.executor import schema as executor_schema
 from meshd.apps.serving import schema as serving_schema
+from meshd.apps.tunnels import schema as tunnel_schema
 from meshd.daemon.api import schema
 from meshd.daemon.api.openapi import document
 from meshd.daemon.api.routes import Operation
@@ -29,6 +30,7 @@ RECORDS = (
     | vars(jobs)
     | vars(outages)
     | vars(serving_schema)
+    | vars(tunnel_schema)
     | vars(usage)
     | vars(zones)
     | vars(schema)

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from tests.docs.markdown_tables import code, page, table
 
-SOURCE = Path("meshd/daemon/handlers/metrics.py")
-"""The module that defines the daemon's metrics, relative to the repository root."""
+SOURCES = ("meshd/daemon/handlers/metrics.py", "meshd/apps/serving/metrics.py")
+"""The modules that define the daemon's metrics, relative to the repository root."""
 
 INTRODUCTION = """\
 `meshd up --metrics 127.0.0.1:9469` serves Prometheus metrics at `/metrics` on that port, without
@@ -26,10 +26,12 @@ Besides the metrics below, the daemon exports the Prometheus client's standard `
 
 def render() -> str:
     """Return the metrics page as Markdown."""
-    tree = ast.parse((Path(__file__).parents[2] / SOURCE).read_text(encoding="utf-8"))
-    rows = sorted(_metrics(tree))
+    texts = ((Path(__file__).parents[2] / name).read_text(encoding="utf-8") for name in SOURCES)
+    rows = sorted(row for text in texts for row in _metrics(ast.parse(text)))
     head = ("metric", "type", "labels", "meaning")
-    return page("Metrics", f"`{SOURCE}`", INTRODUCTION, table(head, rows))
+    return page(
+        "Metrics", " and ".join(f"`{name}`" for name in SOURCES), INTRODUCTION, table(head, rows)
+    )
 
 
 def _metrics(tree: ast.AST) -> Iterator[tuple[str, str, str, str]]:

@@ -12,6 +12,7 @@ import dataclasses
 import itertools
 import math
 import socket
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -47,8 +48,13 @@ class PipedShards:
     """An `ExecutorPort` that gives each piped shard a socket, and passes all shards on."""
 
     def __init__(
-        self, context: DaemonContext, executor: ExecutorPort, applications: Applications
+        self,
+        context: DaemonContext,
+        executor: ExecutorPort,
+        applications: Applications,
+        on_local_pipe: Callable[[WorkerPipe, str], None],
     ) -> None:
+        self._on_local_pipe = on_local_pipe
         self._context = context
         self._executor = executor
         self._applications = applications
@@ -114,7 +120,7 @@ class PipedShards:
     async def _join(self, run: str, pipe: WorkerPipe) -> None:
         """Offer a worker's pipe to its caller's daemon, and return when that has released it."""
         if pipe.node == self._context.me:  # A loopback stream would double the cost of a call.
-            self._applications.on_worker_stream(pipe, run)
+            self._on_local_pipe(pipe, run)
             await pipe.is_reset.wait()
         else:
             await _relay(pipe, self._applications.streams.open(pipe.node, Target("worker", run)))

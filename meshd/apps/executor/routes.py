@@ -11,17 +11,21 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from meshd.apps.executor.piped_shards import PipedShards
 from meshd.apps.executor.pool import ExecutorPool, PlacedWorker
 from meshd.apps.executor.schema import ExecutorReport, OpenExecutorRequest
+from meshd.core.ports import ExecutorPort
 from meshd.daemon.api.http import Duplex
+from meshd.daemon.api.routes import Operation
 from meshd.daemon.api.schema import JsonObject, StoredBlob
-from meshd.daemon.applications.loader import Applications
+from meshd.daemon.applications.loader import Application, Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.daemon.handlers.job_admission import admit, check_candidates
 from meshd.daemon.tasks import task_group
 from protocols import cid as cids
 from protocols.errors import InputError, MeshError, NotFound
+from protocols.stream import Target
 
 if TYPE_CHECKING:
     from meshd.apps.executor.worker_pipe import WorkerPipe
@@ -31,14 +35,24 @@ EXECUTORS_MAX = 64
 """Maximum number of executors that are open on one daemon."""
 
 
-class ExecutorsApi:
+class ExecutorsApi(Application):
     """The handlers for `/v1/executors`. An executor lasts as long as the request that opened it."""
 
+    targets = ("worker",)
+
     def __init__(self, context: DaemonContext, applications: Applications) -> None:
-        self._context = context
-        self._applications = applications
+        super().__init__(context, applications)
         self._pools: dict[str, ExecutorPool] = {}
-        applications.on_worker_stream = self._on_stream
+
+    def wrap_workers(self, workers: ExecutorPort) -> ExecutorPort:
+        self._piped = PipedShards(self._context, workers, self._applications, self._on_stream)
+        return self._piped
+
+    async def start(self) -> None:
+        self._applications.nursery.start_soon(self._piped.serve)
+
+    async def accept(self, stream: MeshStream, target: Target) -> None:
+        self._on_stream(stream, target.host)
 
     async def open_executor(self, request: OpenExecutorRequest) -> AsyncIterator[ExecutorReport]:
         """Keep workers placed and stream reports, until the executor is closed or the client left.
@@ -156,3 +170,42 @@ async def _relay(
                     worker.has_spoken = True
                     await write(data)
                 worker.has_exited = True
+
+
+APPLICATIONS = {"executors": ExecutorsApi}
+"""The handlers that the daemon creates, by the name under which its API object has them."""
+
+OPERATIONS = (
+    Operation(
+        "POST",
+        "/v1/executors",
+        "Keep an executor's workers running, and report on them until this request ends",
+        ExecutorsApi.open_executor,
+    ),
+    Operation(
+        "POST",
+        "/v1/executors/{executor}/workers/{worker:int}",
+        "Stream calls to a worker and its answers back (full duplex)",
+        ExecutorsApi.worker_pipe,
+    ),
+    Operation(
+        "PUT",
+        "/v1/executors/{executor}/values",
+        "Store the request body as a blob that is pinned while the executor is open",
+        ExecutorsApi.put_value,
+        status=201,
+    ),
+    Operation(
+        "POST",
+        "/v1/executors/{executor}/values/{cid}/drop",
+        "Unpin a blob that an executor has stored",
+        ExecutorsApi.drop_value,
+    ),
+    Operation(
+        "POST",
+        "/v1/executors/{executor}/close",
+        "Release an executor's workers",
+        ExecutorsApi.close_executor,
+    ),
+)
+"""The HTTP operations of this application."""

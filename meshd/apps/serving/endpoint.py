@@ -5,7 +5,6 @@ inference.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -15,13 +14,12 @@ import trio
 from meshd.apps.serving.schema import EndpointAnswer, EndpointRequest
 from meshd.daemon.api.auth import Permission
 from meshd.daemon.api.server import CapabilityGuard, serve_tcp
-from meshd.daemon.applications.loader import Applications
+from meshd.daemon.applications.loader import Application, Applications
 from meshd.daemon.context import DaemonContext
 from meshd.host.adapters.atomic_file import write_atomically
 from protocols.errors import MALFORMED, MeshError
 
 if TYPE_CHECKING:
-    from starlette.types import ASGIApp
     from trio_typing import TaskStatus
 
 FILE = "endpoint.json"
@@ -32,35 +30,31 @@ endpoint.
 PORT = 7328
 """Default port of the OpenAI-compatible endpoint; a free port is used if it is taken."""
 
+_INFERENCE_PATHS = ("/v1/models", "/v1/embeddings", "/v1/chat/completions", "/v1/completions")
+"""Prefixes of the OpenAI-compatible paths, which are all that the endpoint serves."""
+
 
 class _Saved(msgspec.Struct):
     port: int
     key: str
 
 
-class EndpointApi:
+class EndpointApi(Application):
     """The handler that opens a daemon's OpenAI-compatible endpoint.
 
     The endpoint is off until the daemon's owner opens it. After that, its port and API key persist
     across restarts.
     """
 
-    def __init__(
-        self,
-        context: DaemonContext,
-        applications: Applications,
-        make_api: Callable[[], ASGIApp],
-        routes: list[tuple[str, str]],
-    ) -> None:
-        self._routes = routes
-        self._context = context
-        self._applications = applications
-        self._make_api = make_api
+    owner_paths = ("/v1/endpoint",)
+
+    def __init__(self, context: DaemonContext, applications: Applications) -> None:
+        super().__init__(context, applications)
         self._saved: _Saved | None = None
         self._listening: trio.CancelScope | None = None
         self._changing = trio.Lock()
 
-    async def restore(self) -> None:
+    async def start(self) -> None:
         """Reopen the endpoint at startup if it was open before, and record a failure to do so."""
         path = self._context.home / FILE
         try:
@@ -101,7 +95,10 @@ class EndpointApi:
     async def _listen(self, port: int) -> int:
         """Serve the endpoint on `port`, close the previous listener, and return the bound port."""
         life = trio.CancelScope()
-        app = CapabilityGuard(self._make_api(), self._check, self._routes)
+        operations = self._applications.operations
+        inference = (each for each in operations if each.path.startswith(_INFERENCE_PATHS))
+        routes = [(each.method, each.path) for each in operations]
+        app = CapabilityGuard(self._applications.http_app(inference), self._check, routes)
 
         async def serve(*, task_status: TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
             with life:

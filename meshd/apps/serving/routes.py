@@ -2,36 +2,85 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from functools import partial
+from collections.abc import AsyncIterator, Iterable
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 from starlette.responses import Response
 
-from meshd.apps.serving.model_names import PublishedModel, find_model, published_models
+from meshd.apps.serving.endpoint import EndpointApi
+from meshd.apps.serving.metrics import chat_metrics
+from meshd.apps.serving.model_names import (
+    MODELS_FILE,
+    TERMS_FILE,
+    TOMBSTONES_FILE,
+    PublishedModel,
+    find_model,
+    published_models,
+)
 from meshd.apps.serving.schema import FramesRequest, ServedModel, ServeRequest
 from meshd.daemon.api.http import Duplex
+from meshd.daemon.api.routes import Operation
 from meshd.daemon.api.schema import JsonObject
-from meshd.daemon.applications.loader import Applications
-from meshd.daemon.context import DaemonContext
+from meshd.daemon.api.schema.jobs import ServiceDetail
+from meshd.daemon.applications.loader import Application
 from protocols.errors import MeshError, NotFound
-from protocols.types import SECOND
+from protocols.types import SECOND, NodeId
 
 if TYPE_CHECKING:
+    from prometheus_client.core import Metric
+
     from meshd.apps.serving.controller_groups import ControllerGroups
+    from meshd.apps.serving.serving import Serving
+    from meshd.daemon.applications.streams import MeshStream
+    from protocols.stream import Target
 
 
-class ModelsApi:
+class ModelsApi(Application):
     """The handlers for served models.
 
     Any daemon in the mesh accepts inference requests for a model. Only its controller, and the
     daemon at which it was served, can stop it.
     """
 
-    def __init__(self, context: DaemonContext, applications: Applications) -> None:
-        self._context = context
-        self._applications = applications
+    targets = ("serve",)
+
+    @cached_property
+    def serving(self) -> Serving:
+        """The controllers, replicas and gateway of this daemon, which start at first use."""
+        from meshd.apps.serving.serving import Serving
+
+        serving = Serving(self._context, self._applications.streams, self._applications.nursery)
+        serving.start()
+        return serving
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether `serving` has been started. Reading this property does not start it."""
+        return "serving" in vars(self)
+
+    async def start(self) -> None:
+        files = MODELS_FILE, TERMS_FILE, TOMBSTONES_FILE
+        if any((self._context.home / name).exists() for name in files):
+            _ = self.serving  # Restart the controllers of the saved models.
+
+    async def accept(self, stream: MeshStream, target: Target) -> None:
+        await self.serving.messenger.accept(stream)
+
+    def metrics(self) -> Iterable[Metric]:
+        return chat_metrics(self.serving.chats) if self.is_serving else ()
+
+    def replica_controllers(self) -> list[NodeId]:
+        return self.serving.host.controllers() if self.is_serving else []
+
+    def services(self) -> list[ServiceDetail]:
+        """Return the models whose controller is this daemon."""
+        return [_as_service(model) for model in self.served() if model.status != "elsewhere"]
+
+    async def stop_service(self, name: str) -> ServiceDetail | None:
+        is_here = any(each.service == name for each in self.services())
+        return _as_service(await self.stop_serving(name)) if is_here else None
 
     def served(self) -> list[ServedModel]:
         """List all models served in the mesh, sorted by name."""
@@ -55,7 +104,7 @@ class ModelsApi:
         Raises:
             MeshError: As `serve` does, for every check that does not need the model's blobs.
         """
-        self._applications.serving.controllers.check(request)
+        self.serving.controllers.check(request)
         return {}
 
     async def serve(self, request: ServeRequest) -> ServedModel:
@@ -68,7 +117,7 @@ class ModelsApi:
                 already controls the maximum number of models.
         """
         self._context.check_store()
-        self._applications.serving.controllers.start(request)
+        self.serving.controllers.start(request)
         await self._context.driver.wait_until(lambda: self._is_published(request.name))
         return self.served_model(request.name)
 
@@ -80,8 +129,7 @@ class ModelsApi:
             MeshError: "not-keeper" if this daemon neither controls the model nor has served it.
         """
         last = self.served_model(model)
-        applications = self._applications
-        if not (applications.is_serving and applications.serving.controllers.stop(last.name)):
+        if not (self.is_serving and self.serving.controllers.stop(last.name)):
             message = f"{last.name} is controlled by {last.keeper}: stop it there"
             raise MeshError("not-keeper", message)
         await self._context.driver.wait_until(lambda: not self._is_published(last.name), 1.0)
@@ -96,7 +144,7 @@ class ModelsApi:
         """
         from meshd.apps.serving.frames import stream_frames
 
-        gateway = self._applications.serving.gateway
+        gateway = self.serving.gateway
         gateway.find(model, "onnx")
         return Duplex(partial(stream_frames, gateway, model, request, body))
 
@@ -106,8 +154,7 @@ class ModelsApi:
 
     def _groups(self) -> ControllerGroups | None:
         """Return the controller groups, unless this daemon has neither a group nor a tombstone."""
-        applications = self._applications
-        return applications.serving.controllers.groups if applications.is_serving else None
+        return self.serving.controllers.groups if self.is_serving else None
 
     def _describe(self, model: PublishedModel) -> ServedModel:
         """Describe a model, and say so if it has replaced one that was served from this daemon."""
@@ -119,10 +166,10 @@ class ModelsApi:
         return replace(status, code="name-conflict", message=status.message or message)
 
     def _status(self, model: PublishedModel) -> ServedModel:
-        if model.controller == self._context.me and self._applications.is_serving:
+        if model.controller == self._context.me and self.is_serving:
             from meshd.apps.serving.controllers import describe_controller
 
-            controller = self._applications.serving.controllers.kept.get(model.name)
+            controller = self.serving.controllers.kept.get(model.name)
             if controller is not None:
                 return describe_controller(self._context, controller)
         controller_name = self._context.names.name_of(model.controller)
@@ -155,18 +202,113 @@ class ModelsApi:
         from meshd.apps.serving.openai_protocol import CompletionResponse
 
         created_s = self._context.clock.real() // SECOND
-        return CompletionResponse(
-            self._applications.serving.chats, body, created_s, is_chat=is_chat
-        )
+        return CompletionResponse(self.serving.chats, body, created_s, is_chat=is_chat)
 
     def embed(self, body: bytes) -> Response:
         """Answer a request in the format of OpenAI's `POST /v1/embeddings`."""
         from meshd.apps.serving.embeddings import EmbeddingsResponse
 
-        serving = self._applications.serving
+        serving = self.serving
         return EmbeddingsResponse(serving.gateway, serving.chats, body)
 
     def _model_object(self, model: PublishedModel) -> JsonObject:
         controller = self._context.node.router.directory.members[model.controller]
         since = {"created": controller.issued_at // SECOND, "owned_by": controller.presence.name}
         return {"id": model.name, "object": "model", **since}
+
+
+def _as_service(model: ServedModel) -> ServiceDetail:
+    """Describe a served model as a service, counting responses to its current clients as turns."""
+    serving = next((row for row in model.replicas if row.role == "serving"), None)
+    following = next((row for row in model.replicas if row.role in ("successor", "spare")), None)
+    return ServiceDetail(
+        service=model.name,
+        status="stopped" if model.status == "stopped" else "running",
+        kind=f"model:{model.kind}",
+        region=None,
+        every_s=0.0,
+        begun_at=model.begun_at or "",
+        turns=sum(client.answers for client in model.clients),
+        state=None,
+        text=None,
+        node=serving.node if serving else None,
+        node_name=serving.node_name if serving else None,
+        next=following.node if following else None,
+        next_name=following.node_name if following else None,
+        hand_overs=model.hand_over_count,
+        gap_ms_max=max((client.gap_ms_max for client in model.clients), default=0.0),
+        code=model.code,
+        message=model.message,
+        tenures=[],
+    )
+
+
+APPLICATIONS = {"models": ModelsApi, "endpoint": EndpointApi}
+"""The handlers that the daemon creates, by the name under which its API object has them."""
+
+OPERATIONS = (
+    Operation("GET", "/v1/served", "List the models that are served in the mesh", ModelsApi.served),
+    Operation(
+        "POST",
+        "/v1/served",
+        "Start serving a model whose blobs are uploaded",
+        ModelsApi.serve,
+        status=202,
+    ),
+    Operation(
+        "POST",
+        "/v1/served/check",
+        "Check a model's name and placement, before uploading its blobs",
+        ModelsApi.check_serving,
+    ),
+    Operation(
+        "GET",
+        "/v1/served/{model}",
+        "Get a served model's replicas, clients and handovers",
+        ModelsApi.served_model,
+    ),
+    Operation(
+        "POST",
+        "/v1/served/{model}/frames",
+        "Stream input frames to a model and its answers back (full duplex)",
+        ModelsApi.frames,
+    ),
+    Operation(
+        "POST",
+        "/v1/served/{model}/stop",
+        "Stop serving a model and unload all its replicas",
+        ModelsApi.stop_serving,
+    ),
+    Operation(
+        "GET",
+        "/v1/models",
+        "List the chat and embedding models (OpenAI-compatible)",
+        ModelsApi.chat_models,
+    ),
+    Operation("POST", "/v1/embeddings", "Embed texts (OpenAI-compatible)", ModelsApi.embed),
+    Operation(
+        "GET",
+        "/v1/models/{model:path}",
+        "Get one served model (OpenAI-compatible)",
+        ModelsApi.chat_model,
+    ),
+    Operation(
+        "POST",
+        "/v1/chat/completions",
+        "Create a chat completion (OpenAI-compatible)",
+        ModelsApi.complete,
+    ),
+    Operation(
+        "POST",
+        "/v1/completions",
+        "Continue a plain text (OpenAI-compatible)",
+        ModelsApi.complete_text,
+    ),
+    Operation(
+        "POST",
+        "/v1/endpoint",
+        "Open the OpenAI-compatible endpoint on a loopback port (control socket only)",
+        EndpointApi.open_endpoint,
+    ),
+)
+"""The HTTP operations of this application."""

@@ -6,12 +6,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 import trio
 from msgspec.structs import replace
 
-from meshd.apps.serving.schema import (
+from meshd.apps.tunnels.schema import (
     ExposedTarget,
     ExposeRequest,
     ForwardRequest,
@@ -20,12 +21,23 @@ from meshd.apps.serving.schema import (
     SaveForwardsRequest,
     TunnelReport,
 )
-from meshd.daemon.applications.loader import Applications
-from meshd.daemon.context import DaemonContext
+from meshd.daemon.api.routes import Operation
+from meshd.daemon.api.waiting import Waits
+from meshd.daemon.applications.loader import Application
 from protocols.errors import MeshError
 
 if TYPE_CHECKING:
+    from meshd.apps.tunnels.saved_forwards import SavedForwards
     from meshd.apps.tunnels.tunnel_entry import TunnelEntry
+    from meshd.apps.tunnels.tunnel_exit import TunnelExit
+    from meshd.daemon.applications.streams import MeshStream
+    from protocols.stream import Target
+
+EXPOSURES_FILE = "exposed.json"
+"""Name of the file in the daemon's home that stores the targets of `meshd tunnel expose`."""
+
+FORWARDS_FILE = "forwards.json"
+"""Name of the file in the daemon's home that stores the detached port forwards."""
 
 REPORTS_MAX = 1_024
 """Maximum number of tunnel reports queued for a slow client.
@@ -34,23 +46,49 @@ Further reports are dropped, and the tunnels keep working.
 """
 
 
-class TunnelsApi:
+class TunnelsApi(Application):
     """The handlers for `/v1/tunnels`.
 
     They are available only on the control socket, because they open sockets with the rights of the
     daemon's user.
     """
 
-    def __init__(self, context: DaemonContext, applications: Applications) -> None:
-        self._context = context
-        self._applications = applications
+    targets = ("tcp", "udp")
+    owner_paths = ("/v1/tunnels",)
+
+    async def start(self) -> None:
+        if (self._context.home / FORWARDS_FILE).exists():
+            _ = self._saved_forwards  # Listen on their ports again.
+        if (self._context.home / EXPOSURES_FILE).exists():
+            _ = self._exit  # Report a damaged file now, not at the first connection.
+
+    async def accept(self, stream: MeshStream, target: Target) -> None:
+        await self._exit.accept(stream, target)
+
+    @cached_property
+    def _saved_forwards(self) -> SavedForwards:
+        from meshd.apps.tunnels.saved_forwards import SavedForwards
+
+        path = self._context.home / FORWARDS_FILE
+        shared = self._applications
+        saved_forwards = SavedForwards(self._context, path, shared.streams, shared.nursery)
+        saved_forwards.restore()
+        return saved_forwards
+
+    @cached_property
+    def _exit(self) -> TunnelExit:
+        from meshd.apps.tunnels.tunnel_exit import TunnelExit
+
+        tunnel_exit = TunnelExit(self._context, self._context.home / EXPOSURES_FILE)
+        tunnel_exit.restore()
+        return tunnel_exit
 
     def exposed(self) -> list[ExposedTarget]:
         """List the targets that other nodes may reach through this daemon, with the
         allowed nodes.
         """
         name_of = self._context.names.name_of
-        exposures = self._applications.tunnel_exit.exposures
+        exposures = self._exit.exposures
         return [ExposedTarget(str(each), list(map(name_of, each.nodes))) for each in exposures]
 
     def expose(self, request: ExposeRequest) -> list[ExposedTarget]:
@@ -68,7 +106,7 @@ class TunnelsApi:
             without_rules,
         )
 
-        tunnel_exit = self._applications.tunnel_exit
+        tunnel_exit = self._exit
         listed = {node for rule in tunnel_exit.exposures for node in rule.nodes}
         names = self._context.names
         find = names.find_listed if request.remove else names.find
@@ -84,7 +122,7 @@ class TunnelsApi:
 
     def saved(self) -> list[SavedForward]:
         """List the port forwards that the daemon reopens at every start."""
-        return self._applications.saved_forwards.view()
+        return self._saved_forwards.view()
 
     async def save(self, request: SaveForwardsRequest) -> list[SavedForward]:
         """Add or remove saved port forwards, and return the new list.
@@ -94,9 +132,9 @@ class TunnelsApi:
                 "unknown-node". Nothing has changed then.
         """
         if request.remove:
-            await self._applications.saved_forwards.remove(request.forwards)
+            await self._saved_forwards.remove(request.forwards)
         else:
-            self._applications.saved_forwards.add(request.forwards)
+            self._saved_forwards.add(request.forwards)
         return self.saved()
 
     def forward(self, request: ForwardRequest) -> AsyncIterator[TunnelReport]:
@@ -151,3 +189,49 @@ class TunnelsApi:
                 yield row
         finally:
             life.cancel()
+
+
+APPLICATIONS = {"tunnels": TunnelsApi}
+"""The handlers that the daemon creates, by the name under which its API object has them."""
+
+OPERATIONS = (
+    Operation(
+        "GET",
+        "/v1/tunnels/exposed",
+        "List the targets that other nodes may reach through this one (control socket only)",
+        TunnelsApi.exposed,
+    ),
+    Operation(
+        "POST",
+        "/v1/tunnels/exposed",
+        "Add or remove exposed targets (control socket only)",
+        TunnelsApi.expose,
+    ),
+    Operation(
+        "GET",
+        "/v1/tunnels/saved",
+        "List the port forwards that survive a restart (control socket only)",
+        TunnelsApi.saved,
+    ),
+    Operation(
+        "POST",
+        "/v1/tunnels/saved",
+        "Add or remove port forwards that survive a restart (control socket only)",
+        TunnelsApi.save,
+    ),
+    Operation(
+        "POST",
+        "/v1/tunnels/forward",
+        "Forward local ports to other nodes until this request ends (control socket only)",
+        TunnelsApi.forward,
+        waits=Waits(),
+    ),
+    Operation(
+        "POST",
+        "/v1/tunnels/proxy",
+        "Run a SOCKS5 proxy until this request ends (control socket only)",
+        TunnelsApi.proxy,
+        waits=Waits(),
+    ),
+)
+"""The HTTP operations of this application."""

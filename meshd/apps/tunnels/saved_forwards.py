@@ -12,8 +12,8 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from meshd.apps.serving.schema import SavedForward, TunnelReport
 from meshd.apps.tunnels.exposure import Forward, parse_forward, parse_listener
+from meshd.apps.tunnels.schema import SavedForward, TunnelReport
 from meshd.apps.tunnels.tunnel_entry import TunnelEntry
 from meshd.core import Note
 from meshd.daemon.applications.streams import MeshStreams

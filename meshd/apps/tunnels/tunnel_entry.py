@@ -11,8 +11,8 @@ from typing import Any
 
 import trio
 
-from meshd.apps.serving.schema import TunnelReport
 from meshd.apps.tunnels.exposure import LOCALHOST, Forward
+from meshd.apps.tunnels.schema import TunnelReport
 from meshd.apps.tunnels.splice import reset_on_close, splice
 from meshd.daemon.applications.streams import MeshStream, MeshStreams
 from meshd.daemon.context import DaemonContext

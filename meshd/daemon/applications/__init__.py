@@ -1,5 +1,4 @@
-"""Applications that run in the daemon on top of the node's packets: tunnels and model serving.
+"""What the daemon offers to the applications in `meshd/apps`: registration and reliable streams.
 
-The node is unaware of these applications, and relays forward their packets like any others. The
-daemon imports each module only when it is first needed (see `loader`).
+The node is unaware of applications, and relays forward their packets like any others.
 """

@@ -1,71 +1,125 @@
-"""Create the daemon's applications lazily, when an API request or a packet first needs them."""
+"""The applications that a daemon hosts, and the hooks through which it calls them.
+
+The daemon knows an application only by its line in `INSTALLED`. That module lists the
+application's HTTP `OPERATIONS`, and has the classes of their handlers in `APPLICATIONS`.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar, TypeVar
 
 import trio
 
-from meshd.apps.serving.model_names import MODELS_FILE, TERMS_FILE, TOMBSTONES_FILE
+from meshd.core.ports import ExecutorPort
+from meshd.daemon.api.schema.jobs import ServiceDetail
 from meshd.daemon.context import DaemonContext
+from protocols.errors import MeshError
+from protocols.types import NodeId
 
 if TYPE_CHECKING:
+    from prometheus_client.core import Metric
+    from starlette.applications import Starlette
     from trio_typing import TaskStatus
 
-    from meshd.apps.executor.worker_pipe import WorkerPipe
-    from meshd.apps.serving.serving import Serving
-    from meshd.apps.tunnels.saved_forwards import SavedForwards
-    from meshd.apps.tunnels.tunnel_exit import TunnelExit
+    from meshd.daemon.api.routes import Operation
     from meshd.daemon.applications.streams import MeshStream, MeshStreams
     from protocols.stream import Target
 
-EXPOSURES_FILE = "exposed.json"
-"""Name of the file in the daemon's home that stores the exposed ports."""
+INSTALLED = (
+    "meshd.apps.executor.routes",
+    "meshd.apps.serving.routes",
+    "meshd.apps.tunnels.routes",
+    "meshd.dashboard.routes",
+)
+"""The module through which each application registers itself."""
 
-FORWARDS_FILE = "forwards.json"
-"""Name of the file in the daemon's home that stores the saved forwards."""
+_A = TypeVar("_A", bound="Application")
+
+
+class Application:
+    """The handlers of an application in one daemon. Each hook does nothing unless overridden.
+
+    An application imports and starts its larger parts at first use, so that a daemon which does not
+    use it pays little import time and runs no tasks for it.
+    """
+
+    targets: ClassVar[tuple[str, ...]] = ()
+    """The values of `Target.service` with which streams for this application are opened."""
+    owner_paths: ClassVar[tuple[str, ...]] = ()
+    """Prefixes of the paths that only the control socket serves, since they open local ports."""
+
+    def __init__(self, context: DaemonContext, applications: Applications) -> None:
+        self._context = context
+        self._applications = applications
+
+    def wrap_workers(self, workers: ExecutorPort) -> ExecutorPort:
+        """Return the port to which the node hands its shards, given the one behind it."""
+        return workers
+
+    async def start(self) -> None:
+        """Restore what the application has saved, before the daemon answers requests."""
+
+    async def accept(self, stream: MeshStream, target: Target) -> None:
+        """Take a stream that another node has opened to one of `targets`."""
+
+    def metrics(self) -> Iterable[Metric]:
+        return ()
+
+    def replica_controllers(self) -> list[NodeId]:
+        """Return the controller of each replica on this node, which a drain waits to move."""
+        return []
+
+    def services(self) -> list[ServiceDetail]:
+        """Return what `/v1/services` lists for this application."""
+        return []
+
+    async def stop_service(self, name: str) -> ServiceDetail | None:
+        """Stop one of `services` and describe it, or return None if none has this name."""
+        return None
 
 
 class Applications:
-    """Lazy access to the daemon's streams, tunnel exit and model serving.
-
-    Each application is imported and started on first use, so a daemon that uses none of them pays
-    no import time and runs no tasks for them.
-    """
+    """The applications of one daemon, with the streams and the nursery that they share."""
 
     nursery: trio.Nursery
-    on_worker_stream: Callable[[MeshStream | WorkerPipe, str], None]
-    """The callback that takes the stream of an executor's worker, given the id of its run."""
+    operations: tuple[Operation, ...] = ()
+    """All HTTP operations of the daemon."""
+    http_app: Callable[[Iterable[Operation]], Starlette]
+    """The function that builds an HTTP application from some of `operations`."""
 
-    def __init__(self, context: DaemonContext) -> None:
+    def __init__(self, context: DaemonContext, kinds: Mapping[str, type[Application]]) -> None:
         self._context = context
+        self.by_name = {name: kind(context, self) for name, kind in kinds.items()}
+        self.all = tuple(self.by_name.values())
+
+    def get(self, kind: type[_A]) -> _A:
+        """Return this daemon's instance of an application."""
+        return next(each for each in self.all if isinstance(each, kind))
+
+    def shared_app(self) -> Starlette:
+        """Build the API for clients other than the daemon's owner."""
+        private = tuple(path for each in self.all for path in each.owner_paths)
+        return self.http_app(each for each in self.operations if not each.path.startswith(private))
+
+    def wrap_workers(self, workers: ExecutorPort) -> ExecutorPort:
+        for application in self.all:
+            workers = application.wrap_workers(workers)
+        return workers
 
     async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Pass incoming stream packets to the applications, and host their tasks until
-        cancelled.
-        """
+        """Start the applications, pass them their streams, and host their tasks until cancelled."""
         self._started_s = trio.current_time()
         async with trio.open_nursery() as self.nursery:
             self._context.driver.on_stream = lambda payload: self.streams.on_payload(payload)
-            model_files = MODELS_FILE, TERMS_FILE, TOMBSTONES_FILE
-            if any((self._context.home / name).exists() for name in model_files):
-                _ = self.serving  # Restart the controllers of the saved models.
-            if (self._context.home / FORWARDS_FILE).exists():
-                _ = self.saved_forwards  # Listen on their ports again.
-            if (self._context.home / EXPOSURES_FILE).exists():
-                _ = self.tunnel_exit  # Report a damaged file now, not at the first connection.
-            task_status.started()
             try:
+                for application in self.all:
+                    await application.start()
+                task_status.started()
                 await trio.sleep_forever()
             finally:
                 self._context.driver.on_stream = lambda payload: None
-
-    @property
-    def is_serving(self) -> bool:
-        """Whether model serving has been started. Reading this property does not start it."""
-        return "serving" in vars(self)
 
     @cached_property
     def streams(self) -> MeshStreams:
@@ -80,36 +134,9 @@ class Applications:
         if "streams" in vars(self):
             self.streams.close_tunnels()
 
-    @cached_property
-    def saved_forwards(self) -> SavedForwards:
-        from meshd.apps.tunnels.saved_forwards import SavedForwards
-
-        path = self._context.home / FORWARDS_FILE
-        saved_forwards = SavedForwards(self._context, path, self.streams, self.nursery)
-        saved_forwards.restore()
-        return saved_forwards
-
-    @cached_property
-    def tunnel_exit(self) -> TunnelExit:
-        from meshd.apps.tunnels.tunnel_exit import TunnelExit
-
-        tunnel_exit = TunnelExit(self._context, self._context.home / EXPOSURES_FILE)
-        tunnel_exit.restore()
-        return tunnel_exit
-
-    @cached_property
-    def serving(self) -> Serving:
-        from meshd.apps.serving.serving import Serving
-
-        serving = Serving(self._context, self.streams, self.nursery)
-        serving.start()
-        return serving
-
     async def _accept(self, stream: MeshStream, target: Target) -> None:
-        """Hand a stream that another node has opened to model serving or to the tunnel exit."""
-        if target.service == "serve":
-            await self.serving.messenger.accept(stream)
-        elif target.service == "worker":
-            self.on_worker_stream(stream, target.host)
-        else:
-            await self.tunnel_exit.accept(stream, target)
+        """Hand a stream that another node has opened to the application for its service."""
+        for application in self.all:
+            if target.service in application.targets:
+                return await application.accept(stream, target)
+        raise MeshError("not-exposed", f"this node has no application for {target.service!r}")

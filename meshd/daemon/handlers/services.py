@@ -12,8 +12,6 @@ import msgspec
 import trio
 from msgspec.structs import asdict
 
-from meshd.apps.serving.routes import ModelsApi
-from meshd.apps.serving.schema import ServedModel
 from meshd.core import Note, ServiceEnded, ServiceRequested, ServiceWanted
 from meshd.daemon.api.schema.jobs import (
     AskServiceRequest,
@@ -23,6 +21,7 @@ from meshd.daemon.api.schema.jobs import (
     ServiceTenure,
     StartServiceRequest,
 )
+from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.job_admission import admit
@@ -44,8 +43,8 @@ _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,23}", re.ASCII)
 class ServicesApi:
     """The handlers for `/v1/services`, which also show this daemon's served models as services."""
 
-    def __init__(self, context: DaemonContext, models: ModelsApi) -> None:
-        self._models = models
+    def __init__(self, context: DaemonContext, applications: Applications) -> None:
+        self._applications = applications
         self._context = context
         self._driver = context.driver
         self._names = context.names
@@ -53,13 +52,13 @@ class ServicesApi:
     def all(self) -> list[ServiceSummary]:
         """List the services and served models that were started on this daemon, sorted by name."""
         rows = [self._summary(service) for service in self._services().values()]
-        rows += map(_model_summary, self._controlled_models().values())
+        rows += map(_summary_of, self._controlled_models().values())
         return sorted(rows, key=lambda row: row.service)
 
     def get(self, service: str) -> ServiceDetail:
         """Return a service's summary and the history of the nodes that have run it."""
         if (model := self._controlled_models().get(service)) is not None:
-            return _model_detail(model)
+            return model
         known = self._find(service)
         tenures = [self._tenure(tenure) for tenure in known.tenures]
         return ServiceDetail(**asdict(self._summary(known)), tenures=tenures)
@@ -136,8 +135,9 @@ class ServicesApi:
 
     async def stop(self, service: str) -> ServiceDetail:
         """Stop a service so that it runs no more turns. Its last state is kept."""
-        if service in self._controlled_models():
-            return _model_detail(await self._models.stop_serving(service))
+        for application in self._applications.all:
+            if (stopped := await application.stop_service(service)) is not None:
+                return stopped
         await self._driver.submit(ServiceEnded(self._find(service).name))
         return self.get(service)
 
@@ -152,9 +152,9 @@ class ServicesApi:
     def _services(self) -> dict[str, Service]:
         return {service.name: service for service in self._context.node.services.view()}
 
-    def _controlled_models(self) -> dict[str, ServedModel]:
+    def _controlled_models(self) -> dict[str, ServiceDetail]:
         """Return the served models whose controller is this daemon, by name."""
-        return {model.name: model for model in self._models.served() if model.status != "elsewhere"}
+        return {row.service: row for each in self._applications.all for row in each.services()}
 
     def _find(self, name: str) -> Service:
         services = self._services()
@@ -234,31 +234,5 @@ class ServicesApi:
         return f"no node is over its region; {self._names.name_of(node)} comes at {format_time(at)}"
 
 
-def _model_summary(model: ServedModel) -> ServiceSummary:
-    """Summarise a served model as a service, counting responses to its current clients as turns."""
-    serving = next((row for row in model.replicas if row.role == "serving"), None)
-    following = next((row for row in model.replicas if row.role in ("successor", "spare")), None)
-    return ServiceSummary(
-        service=model.name,
-        status="stopped" if model.status == "stopped" else "running",
-        kind=f"model:{model.kind}",
-        region=None,
-        every_s=0.0,
-        begun_at=model.begun_at or "",
-        turns=sum(client.answers for client in model.clients),
-        state=None,
-        text=None,
-        node=serving.node if serving else None,
-        node_name=serving.node_name if serving else None,
-        next=following.node if following else None,
-        next_name=following.node_name if following else None,
-        hand_overs=model.hand_over_count,
-        gap_ms_max=max((client.gap_ms_max for client in model.clients), default=0.0),
-        code=model.code,
-        message=model.message,
-    )
-
-
-def _model_detail(model: ServedModel) -> ServiceDetail:
-    """Describe a served model as a service, with no tenures; `ServedModel.hand_overs` has those."""
-    return ServiceDetail(**asdict(_model_summary(model)), tenures=[])
+def _summary_of(detail: ServiceDetail) -> ServiceSummary:
+    return msgspec.convert(detail, ServiceSummary, from_attributes=True)

@@ -39,7 +39,7 @@ def keepers(daemon: Daemon) -> list[str]:
 
 
 def replicas(daemon: Daemon) -> int:
-    return len(daemon.api.applications.serving.host.controllers())
+    return len(daemon.api.models.serving.host.controllers())
 
 
 async def test_a_name_means_the_later_model_after_a_partition(tmp_path: Path) -> None:
@@ -86,8 +86,8 @@ async def test_the_model_of_a_revoked_node_is_cancelled_everywhere(tmp_path: Pat
         with patience.fail_after(90):
             package = package_onnx(DIGITS / "digits.onnx")
             await serve(origin, package, "digits", on=["host"])
-            await until(lambda: bool(keepers(user) and host.api.applications.is_serving))
-            await until(lambda: bool(host.api.applications.serving.controllers.groups.by_model))
+            await until(lambda: bool(keepers(user) and host.api.models.is_serving))
+            await until(lambda: bool(host.api.models.serving.controllers.groups.by_model))
             assert await answering_node(user) == "host"
 
             record, _ = acme.revoke(origin.context.me, group.shared.clock.now())

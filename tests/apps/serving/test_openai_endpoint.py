@@ -134,7 +134,7 @@ async def test_openais_package_uses_the_whole_protocol(
         assert values["meshd_model_queue_seconds_count", "tiny"] == 16
         assert values["meshd_model_requests_waiting", "tiny"] == 0
 
-        serving = station.api.applications.serving
+        serving = station.api.models.serving
         await serve(station, package_decoder(folder, tmp_path, stages=2, bits=32), "twin")
         gateway = serving.gateway
         async with gateway.using("twin", "chat", 60) as twin:

@@ -152,7 +152,7 @@ async def test_limits_refuse_and_odd_messages_end_no_daemon(
     package = package_onnx(DIGITS / "digits.onnx")
     async with star(tmp_path, "a") as (group, station):
         await serve(station, package, "one")
-        kept = station.api.applications.serving
+        kept = station.api.models.serving
         a = group.fleet.daemons["a"].context.me
         spec = kept.controllers.kept["one"].deployment.spec
         nobody = NodeId("nobody")

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshd.apps.serving.schema import ExposeRequest, ForwardRequest, SaveForwardsRequest
 from meshd.apps.tunnels import saved_forwards
+from meshd.apps.tunnels.schema import ExposeRequest, ForwardRequest, SaveForwardsRequest
 from meshd.apps.tunnels.splice import reset_on_close
 from meshd.daemon.applications import streams
 from meshd.daemon.daemon import Daemon

@@ -11,7 +11,7 @@ from random import Random
 import pytest
 import trio
 
-from meshd.apps.serving.schema import ExposeRequest, ForwardRequest, ProxyRequest, TunnelReport
+from meshd.apps.tunnels.schema import ExposeRequest, ForwardRequest, ProxyRequest, TunnelReport
 from meshd.apps.tunnels.tunnel_exit import EXPOSURES_MAX
 from meshd.core import PayloadOffered
 from meshd.daemon.applications import streams

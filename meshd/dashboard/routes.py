@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import trio
 
+from meshd.client.connection import Client
+from meshd.daemon.api.routes import Operation, control_app
 from meshd.daemon.api.schema import DashboardAnswer, DashboardRequest, StopAnswer
+from meshd.daemon.applications.loader import Application, Applications
+from meshd.daemon.context import DaemonContext
+from meshd.dashboard.job_files import job_operations
 from meshd.dashboard.server import PageServer
 
 if TYPE_CHECKING:
@@ -15,19 +19,30 @@ if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
 
-class DashboardApi:
+class DashboardApi(Application):
     """The handlers that open and close the dashboard's HTTP server.
 
     They are available only on the control socket, because the dashboard submits job files with the
     rights of the daemon's user.
     """
 
-    def __init__(self, make_api: Callable[[], ASGIApp]) -> None:
-        self._make_api = make_api
+    owner_paths = ("/v1/dashboard",)
+
+    def __init__(self, context: DaemonContext, applications: Applications) -> None:
+        super().__init__(context, applications)
         self._server: PageServer | None = None
         self._changing = trio.Lock()
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def start(self) -> None:
+        await self._applications.nursery.start(self._run)
+
+    def _make_api(self) -> ASGIApp:
+        """Build the API behind the dashboard: the shared routes, plus the ones for job files."""
+        app = self._applications.shared_app()
+        app.routes.extend(control_app(job_operations(Client(self._context.home))).routes)
+        return app
+
+    async def _run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Provide the nursery in which the dashboard's server runs, renewing it after
         each `close`.
         """
@@ -52,3 +67,20 @@ class DashboardApi:
             self._nursery.cancel_scope.cancel()
             await self._closed.wait()
         return StopAnswer(stopping=True)
+
+
+APPLICATIONS = {"dashboard": DashboardApi}
+"""The handlers that the daemon creates, by the name under which its API object has them."""
+
+OPERATIONS = (
+    Operation(
+        "POST", "/v1/dashboard", "Start the web dashboard (control socket only)", DashboardApi.open
+    ),
+    Operation(
+        "POST",
+        "/v1/dashboard/close",
+        "Stop the web dashboard and revoke its tokens (control socket only)",
+        DashboardApi.close,
+    ),
+)
+"""The HTTP operations of this application."""
