@@ -6,11 +6,18 @@ module does not import joblib, which is optional and slow to load: it installs a
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 from typing import Any
+
+FIRST_VERSION = (1, 5)
+"""The oldest version of joblib that has the interface for backends which ours implements."""
+
+NEXT_MAJOR = (2, 0)
+"""The first version of joblib whose private parts, which the backend uses, may be different."""
 
 
 def offer_to_joblib() -> None:
@@ -23,12 +30,20 @@ def offer_to_joblib() -> None:
 
 def _register(joblib: Any) -> None:
     def load() -> None:
+        _check_version(joblib.__version__)
         from meshd.client.joblib_backend import MeshBackend
 
         joblib.register_parallel_backend("meshd", MeshBackend)
 
     # joblib calls the functions in this table on first use, as it does for Dask's backend.
     getattr(getattr(joblib, "parallel", None), "EXTERNAL_BACKENDS", {})["meshd"] = load
+
+
+def _check_version(version: str) -> None:
+    """Raise `RuntimeError` if the backend does not support this version of joblib."""
+    if not FIRST_VERSION <= tuple(map(int, re.findall(r"\d+", version)[:2])) < NEXT_MAJOR:
+        message = f'the backend "meshd" does not work with joblib {version}'
+        raise RuntimeError(f'{message}; install another: pip install "joblib>=1.5,<2"')
 
 
 class _JoblibFinder:

@@ -1,0 +1,17 @@
+"""The joblib backend uses private parts of joblib, so it refuses versions that it does not know."""
+
+from __future__ import annotations
+
+import joblib
+import pytest
+
+from meshd.client.joblib_hook import offer_to_joblib
+
+
+@pytest.mark.parametrize("version", ["1.4.2", "2.0.dev0"])
+def test_an_unsupported_version_is_named(version: str, monkeypatch):
+    offer_to_joblib()
+    monkeypatch.setattr(joblib, "__version__", version)
+    monkeypatch.delitem(joblib.parallel.BACKENDS, "meshd", raising=False)
+    with pytest.raises(RuntimeError, match=f"does not work with joblib {version}"):
+        joblib.parallel_config(backend="meshd")
