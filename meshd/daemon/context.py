@@ -18,7 +18,7 @@ from meshd.daemon.lattice_searches import LatticeSearches
 from meshd.daemon.listeners import Listeners
 from meshd.daemon.node_names import NodeNames
 from meshd.daemon.planner import PlanSource
-from meshd.daemon.restore_failures import RestoreFailures
+from meshd.daemon.saved_files import RestoreFailures
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.clock import MissionClock
 from meshd.host.adapters.disk_space import check_space

@@ -42,8 +42,8 @@ from meshd.daemon.node_names import NodeNames
 from meshd.daemon.operations import OPERATIONS, DaemonApi
 from meshd.daemon.planner import ContactPlanner, PendingUpdates, PlanSource, plan_source_of
 from meshd.daemon.restart import Restarter
-from meshd.daemon.restore_failures import RestoreFailures
 from meshd.daemon.sandbox import hidden_from_jobs, runnable_kinds
+from meshd.daemon.saved_files import RestoreFailures
 from meshd.daemon.security import (
     bootstrap_of,
     check_api_access,

@@ -26,7 +26,7 @@ from meshd.daemon.api.schema import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import PlanSource
-from meshd.host.adapters.atomic_file import write_atomically
+from meshd.daemon.saved_files import SavedFile
 from meshd.orbits.sky.element_schedule import (
     ORBIT_TTL_NS,
     ElementSchedule,
@@ -246,12 +246,10 @@ def read_updates(home: Path) -> tuple[ElementUpdate, ...]:
     """
     path = home / UPDATES
     try:
-        updates = msgspec.json.decode(path.read_bytes(), type=tuple[ElementUpdate, ...])
+        updates = SavedFile(path, tuple[ElementUpdate, ...]).read() or ()
         for update in updates:
             for elements in update.elements:
                 check_elements(elements)
-    except FileNotFoundError:
-        return ()
     except (OSError, msgspec.DecodeError, MeshError) as error:
         message = f"cannot read {path}: {error}; remove it and load the elements again"
         raise MeshError("bad-updates", message) from None
@@ -264,4 +262,4 @@ def write_updates(home: Path, updates: tuple[ElementUpdate, ...]) -> None:
     Raises:
         MeshError: "unwritable-file" if the file cannot be written.
     """
-    write_atomically(home / UPDATES, msgspec.json.encode(updates))
+    SavedFile(home / UPDATES, tuple[ElementUpdate, ...]).write(updates)

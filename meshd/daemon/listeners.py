@@ -9,8 +9,8 @@ import msgspec
 import trio
 
 from meshd.daemon.api.schema import Problem
+from meshd.daemon.saved_files import SavedFile
 from meshd.host.adapters.address import host_and_port, multiaddr_of, split_address
-from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.adapters.interfaces import dialable, own_ip, read_interfaces, stand_in
 from meshd.host.adapters.libp2p.links import Libp2pLinks
 from meshd.host.config import Config
@@ -108,10 +108,10 @@ class Listeners:
         A lost address is replaced by the new address of the same interface, or by loopback. The
         interfaces are saved in the home, so this also works after a restart on another network.
         """
-        path = self._home / INTERFACE_FILE
+        saved = SavedFile(self._home / INTERFACE_FILE, dict[str, str])
         known = dict[str, str]()
         with suppress(OSError, msgspec.DecodeError):
-            known = msgspec.json.decode(path.read_bytes(), type=dict[str, str])
+            known = saved.read() or {}
         hosts = []
         problems = []
         seen = dict(known)
@@ -127,5 +127,5 @@ class Listeners:
             hosts.append(host)
         if seen != known:
             with suppress(MeshError):  # if the disk is full, the fallback will be loopback
-                write_atomically(path, msgspec.json.encode(seen))
+                saved.write(seen)
         return hosts, problems

@@ -1,19 +1,65 @@
-"""The record of what a daemon could not restore from its home when it started."""
+"""The small JSON files in a daemon's home, and the record of those that it could not restore."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
+from typing import Generic, TypeVar
 
 import msgspec
 
 from meshd.core import Note
 from meshd.daemon.api.schema import Problem
 from meshd.daemon.driver import Driver
+from meshd.host.adapters.atomic_file import write_atomically
 from protocols.errors import MALFORMED
 
 Saved = TypeVar("Saved")
+
+
+@dataclass(frozen=True)
+class SavedFile(Generic[Saved]):
+    """A value of one type that a daemon keeps across restarts, as JSON in a file of its own."""
+
+    path: Path
+    kind: type[Saved]
+    failures: RestoreFailures | None = None
+    """Where a failure to restore the value is shown, until the file is written again."""
+
+    def read(self) -> Saved | None:
+        """Return the saved value, or None if there is no file.
+
+        Raises:
+            OSError: If the file cannot be read. One of `MALFORMED` is raised if it is invalid.
+        """
+        try:
+            return msgspec.json.decode(self.path.read_bytes(), type=self.kind)
+        except FileNotFoundError:
+            return None
+
+    def restore(self, loss: str, advice: str) -> Saved | None:
+        """Read the value, and report an unreadable file. `loss` says what follows from that."""
+        try:
+            return self.read()
+        except (OSError, *MALFORMED) as error:
+            self.report(f"{self.path} cannot be read, so {loss}: {error}", advice)
+            return None
+
+    def report(self, message: str, advice: str, code: str = "unreadable-file") -> None:
+        """Record that what is saved here has not come back."""
+        assert self.failures is not None
+        self.failures.add(self.path, code, message, advice)
+
+    def write(self, value: Saved) -> None:
+        """Replace the value atomically and durably.
+
+        Raises:
+            MeshError: "unwritable-file" if the file cannot be written.
+        """
+        write_atomically(self.path, msgspec.json.encode(value))
+        if self.failures is not None:
+            self.failures.clear(self.path)
 
 
 class RestoreFailures:
@@ -34,19 +80,6 @@ class RestoreFailures:
         """Record that what is saved in `path` could not be restored, and log it as an event."""
         self._problems[path] = Problem(code, message, advice)
         self._driver.report(Note(code, {"message": f"{message}; {advice}"}))
-
-    def read_list(self, path: Path, kind: type[list[Saved]], loss: str, advice: str) -> list[Saved]:
-        """Return the list that is saved as JSON in `path`, or an empty list if there is none.
-
-        An unreadable file is recorded as a failure, and `loss` says what follows from it.
-        """
-        try:
-            return msgspec.json.decode(path.read_bytes(), type=kind)
-        except FileNotFoundError:
-            return []
-        except (OSError, *MALFORMED) as error:
-            self.add(path, "unreadable-file", f"{path} cannot be read, so {loss}: {error}", advice)
-            return []
 
     def clear(self, path: Path) -> None:
         """Forget the failure of a file that has been written again."""

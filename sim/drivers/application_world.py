@@ -38,7 +38,7 @@ from meshd.daemon.driver import Driver
 from meshd.daemon.laboratory import Laboratory
 from meshd.daemon.node_names import NodeNames
 from meshd.daemon.planner import PlanSource
-from meshd.daemon.restore_failures import RestoreFailures
+from meshd.daemon.saved_files import RestoreFailures
 from meshd.host.adapters.clock import MissionClock
 from meshd.host.config import Config
 from protocols.features import NODE_FEATURES, STREAM_PORT, STREAMS

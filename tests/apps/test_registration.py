@@ -20,10 +20,12 @@ loader.INSTALLED = tuple(name for name in loader.INSTALLED if not name.startswit
 sys.modules[removed] = None  # Any import from its folder fails.
 
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
+from meshd.host.adapters.clock import MissionClock
 from meshd.host.config import Config
+from meshd.host.workers.pool import WorkerPool
 
 async def main():
-    shared = DaemonEnvironment()
+    shared = DaemonEnvironment(MissionClock(), WorkerPool(1))
     daemon = Daemon(Path(home), Config(name="a", listen=("/ip4/127.0.0.1/tcp/0",)), shared)
     async with trio.open_nursery() as nursery:
         await nursery.start(daemon.run)

@@ -28,7 +28,7 @@ from meshd.apps.serving.schema import PLACES_MAX, REPLICAS_MAX
 from meshd.core import BlobFailed, BlobWanted, Note
 from meshd.daemon.applications.streams import real_now
 from meshd.daemon.context import DaemonContext
-from meshd.host.adapters.atomic_file import write_atomically
+from meshd.daemon.saved_files import SavedFile
 from meshd.scheduler.placement.succession import Place
 from protocols import cid as cids
 from protocols.certificate import decode_certificate
@@ -62,9 +62,10 @@ class ControllerGroups:
         self.coverage_reader = CoverageReader(context.me, context.node.router, policy)
         self._context = context
         self._controllers = controllers
-        self._path = context.home / TERMS_FILE
+        failures = context.restore_failures
+        self._file = SavedFile(context.home / TERMS_FILE, list[SavedGroup], failures)
         self._saved: list[SavedGroup] = []
-        self._tombstones_path = context.home / TOMBSTONES_FILE
+        self._tombstones_file = SavedFile(context.home / TOMBSTONES_FILE, list[Tombstone], failures)
         self._pinned: dict[int, list[Cid]] = {}
         self._retry_at: dict[Cid, Instant] = {}
         self._failures = 0
@@ -86,11 +87,10 @@ class ControllerGroups:
     def restore(self, own: list[Deployment]) -> None:
         """Rejoin the saved groups, given the saved deployments that were served from here."""
         me = self._context.me
-        read_list = self._context.restore_failures.read_list
         loss = "stopped models may return"
         advice = "delete the file, and check which models are served: meshd model ls"
-        self._saved = read_list(self._path, list[SavedGroup], loss, advice)
-        self.tombstones.restore(read_list(self._tombstones_path, list[Tombstone], loss, advice))
+        self._saved = self._file.restore(loss, advice) or []
+        self.tombstones.restore(self._tombstones_file.restore(loss, advice) or [])
         own_ids = {deployment.spec.id for deployment in own}
         for saved in self._saved:
             if saved.term.is_stopped or saved.term.origin != me or saved.term.model in own_ids:
@@ -218,18 +218,16 @@ class ControllerGroups:
             MeshError: "unwritable-file" if they cannot be written.
         """
         if not self.tombstones.is_saved:
-            write_atomically(self._tombstones_path, msgspec.json.encode(self.tombstones.all))
-            self._context.restore_failures.clear(self._tombstones_path)
+            self._tombstones_file.write(self.tombstones.all)
             self.tombstones.is_saved = True
         for finished in [each.term for each in self.by_model.values() if each.is_finished]:
             del self.by_model[finished.model]
         groups = (group.saved for group in self.by_model.values())
         saved = [each for each in groups if each.peers]
         if saved != self._saved:
-            write_atomically(self._path, msgspec.json.encode(saved))
-            self._context.restore_failures.clear(self._path)
+            self._file.write(saved)
             if not saved:  # Without the file, the next start does not import the serving code.
-                self._path.unlink()
+                self._file.path.unlink()
             self._saved = saved
 
     async def watch_fetches(self) -> None:

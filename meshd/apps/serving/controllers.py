@@ -24,7 +24,7 @@ from meshd.apps.serving.schema import ClientRow, HandOverRow, ReplicaRow, Served
 from meshd.core import ModelsChanged, Note
 from meshd.core.refusals import refusal
 from meshd.daemon.context import DaemonContext
-from meshd.host.adapters.atomic_file import write_atomically
+from meshd.daemon.saved_files import SavedFile
 from meshd.orbits.sky.places import place_in
 from meshd.orbits.sky.regions import RADIUS_KM, find_region
 from meshd.orbits.sky.sky import Sky
@@ -60,19 +60,17 @@ class ModelControllers:
         self._save_error = ""
         self._context = context
         self._messenger = messenger
-        self._path = context.home / MODELS_FILE
+        self._file = SavedFile(
+            context.home / MODELS_FILE, list[Deployment], context.restore_failures
+        )
         self._wakeup = trio.Event()
 
     def restore(self) -> None:
         """Restart the controllers of the deployments saved on disk. An unreadable file is
         reported.
         """
-        self._saved = self._context.restore_failures.read_list(
-            self._path,
-            list[Deployment],
-            loss="its models are not served",
-            advice="serve them again: meshd model serve MODEL",
-        )
+        advice = "serve them again: meshd model serve MODEL"
+        self._saved = self._file.restore("its models are not served", advice) or []
         self.groups.restore(self._saved)
         self._report_lost_blobs(self._saved)
         self._advance_groups([])
@@ -85,7 +83,7 @@ class ModelControllers:
         if lost:
             message = f"the files of these served models are gone: {', '.join(lost)}"
             advice = f"stop each, and serve it again: meshd model stop {lost[0]}"
-            context.restore_failures.add(self._path, "blob-missing", message, advice)
+            self._file.report(message, advice, "blob-missing")
 
     async def run(self) -> None:
         """Advance all controllers and send their messages, every `TICK_S` and after each change."""
@@ -309,12 +307,11 @@ class ModelControllers:
         """Store the deployments that were served from this daemon, if they have changed."""
         if deployments == self._saved:
             return
-        write_atomically(self._path, msgspec.json.encode(deployments))
+        self._file.write(deployments)
         self._saved = deployments
-        self._context.restore_failures.clear(self._path)
         self._report_lost_blobs(deployments)
         if not deployments:  # Without the file, the next start does not import the serving code.
-            self._path.unlink()
+            self._file.path.unlink()
 
     def _spec(self, request: ServeRequest) -> ModelSpec:
         kind = "chat" if request.kind == "chat" else "onnx"

@@ -16,7 +16,7 @@ from meshd.daemon.api.auth import Permission
 from meshd.daemon.api.server import CapabilityGuard, serve_tcp
 from meshd.daemon.applications.loader import Application, Applications
 from meshd.daemon.context import DaemonContext
-from meshd.host.adapters.atomic_file import write_atomically
+from meshd.daemon.saved_files import SavedFile
 from protocols.errors import MALFORMED, MeshError
 
 if TYPE_CHECKING:
@@ -50,24 +50,23 @@ class EndpointApi(Application):
 
     def __init__(self, context: DaemonContext, applications: Applications) -> None:
         super().__init__(context, applications)
+        self._file = SavedFile(context.home / FILE, _Saved, context.restore_failures)
         self._saved: _Saved | None = None
         self._listening: trio.CancelScope | None = None
         self._changing = trio.Lock()
 
     async def start(self) -> None:
         """Reopen the endpoint at startup if it was open before, and record a failure to do so."""
-        path = self._context.home / FILE
         try:
-            self._saved = msgspec.json.decode(path.read_bytes(), type=_Saved)
-            await self._listen(self._saved.port)
-        except FileNotFoundError:
-            pass
+            self._saved = self._file.read()
+            if self._saved is not None:
+                await self._listen(self._saved.port)
         except (OSError, MeshError, *MALFORMED) as error:
             code = "unreadable-file" if self._saved is None else "cannot-listen"
             reason = error.message if isinstance(error, MeshError) else error
-            message = f"the endpoint for models in {path} was not reopened ({reason})"
+            message = f"the endpoint for models in {self._file.path} was not reopened ({reason})"
             advice = "open it again: meshd model endpoint"
-            self._context.restore_failures.add(path, code, message, advice)
+            self._file.report(message, advice, code)
 
     async def open_endpoint(self, request: EndpointRequest) -> EndpointAnswer:
         """Open the endpoint, or change its port or key, and return its base URL and API key.
@@ -88,8 +87,7 @@ class EndpointApi(Application):
             is_new = saved is None or request.new_key
             key = saved.key if saved and not is_new else f"meshd-{secrets.token_urlsafe(24)}"
             self._saved = _Saved(port, key)
-            write_atomically(self._context.home / FILE, msgspec.json.encode(self._saved))
-            self._context.restore_failures.clear(self._context.home / FILE)
+            self._file.write(self._saved)
         return EndpointAnswer(f"http://127.0.0.1:{port}/v1", key)
 
     async def _listen(self, port: int) -> int:

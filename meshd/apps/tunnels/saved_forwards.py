@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-import msgspec
 import trio
 from msgspec.structs import replace
 
@@ -18,7 +17,7 @@ from meshd.apps.tunnels.tunnel_entry import TunnelEntry
 from meshd.core import Note
 from meshd.daemon.applications.streams import MeshStreams
 from meshd.daemon.context import DaemonContext
-from meshd.host.adapters.atomic_file import write_atomically
+from meshd.daemon.saved_files import SavedFile
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
 from protocols.types import NodeId
 
@@ -56,20 +55,18 @@ class SavedForwards:
         self._context = context
         self._nursery = nursery
         self._new_entry = partial(TunnelEntry, context, streams)
-        self._path = path
+        self._file = SavedFile(path, list[str], context.restore_failures)
         self._running: dict[Forward, _Running] = {}
 
     def restore(self) -> None:
         """Reopen the saved forwards. If their file is unreadable, report that and open none."""
         try:
-            forwards = msgspec.json.decode(self._path.read_bytes(), type=list[str])
+            forwards = self._file.read() or []
             self._running = {parse_forward(each): _Running() for each in forwards}
-        except FileNotFoundError:
-            pass
         except (OSError, InputError, *MALFORMED) as error:
-            message = f"{self._path} cannot be read, so no port is forwarded: {error}"
+            message = f"{self._file.path} cannot be read, so no port is forwarded: {error}"
             advice = "add the forwards again: meshd tunnel forward --detach"
-            self._context.restore_failures.add(self._path, "unreadable-file", message, advice)
+            self._file.report(message, advice)
         for forward, running in self._running.items():
             self._nursery.start_soon(self._run, forward, running, self._reopen(forward, running))
 
@@ -159,8 +156,7 @@ class SavedForwards:
         raise NotFound("unknown-forward", message)
 
     def _save(self, forwards: list[Forward]) -> None:
-        write_atomically(self._path, msgspec.json.encode(list(map(str, forwards))))
-        self._context.restore_failures.clear(self._path)
+        self._file.write(list(map(str, forwards)))
 
     def _open(self, forward: Forward, running: _Running) -> tuple[TunnelEntry, int]:
         """Bind a forward's port, and return its entry with the port's number."""

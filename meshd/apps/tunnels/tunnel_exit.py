@@ -7,7 +7,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import trio
 
 from meshd.apps.tunnels.exposure import LOCALHOST, Exposure, exposures_for
@@ -15,8 +14,8 @@ from meshd.apps.tunnels.splice import CONNECTED, splice
 from meshd.core import Note
 from meshd.daemon.applications.streams import MeshStream
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.saved_files import SavedFile
 from meshd.daemon.tasks import task_group
-from meshd.host.adapters.atomic_file import write_atomically
 from protocols.errors import MeshError
 from protocols.stream import DATAGRAM_BYTES_MAX, Target
 
@@ -36,17 +35,13 @@ class TunnelExit:
 
     def __init__(self, context: DaemonContext, path: Path) -> None:
         self._context = context
-        self._path = path
+        self._file = SavedFile(path, list[Exposure], context.restore_failures)
         self.exposures: list[Exposure] = []
 
     def restore(self) -> None:
         """Load the saved allowlist. If the file is unreadable, report that and expose nothing."""
-        self.exposures = self._context.restore_failures.read_list(
-            self._path,
-            list[Exposure],
-            loss="nothing is exposed",
-            advice="expose the ports again: meshd tunnel expose PORT",
-        )
+        advice = "expose the ports again: meshd tunnel expose PORT"
+        self.exposures = self._file.restore("nothing is exposed", advice) or []
 
     def save(self, after: list[Exposure]) -> None:
         """Replace the allowlist and save it. Open tunnels are not affected.
@@ -57,8 +52,7 @@ class TunnelExit:
         if len(after) > EXPOSURES_MAX:
             message = f"a daemon exposes at most {EXPOSURES_MAX} targets; use ranges of ports"
             raise MeshError("exposures-full", message)
-        write_atomically(self._path, msgspec.json.encode(after))
-        self._context.restore_failures.clear(self._path)
+        self._file.write(after)
         self.exposures = after
 
     async def accept(self, stream: MeshStream, target: Target) -> None:
