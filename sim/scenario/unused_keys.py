@@ -23,7 +23,7 @@ from sim.scenario.topology import sky_and_policy
 
 
 @dataclass(frozen=True, slots=True)
-class Usage:
+class KeyUse:
     """The circumstances in which a key is used."""
 
     scenario: Scenario
@@ -55,7 +55,7 @@ class Rule(NamedTuple):
 
     keys: str
     """The keys, separated by spaces. The key of an action follows the action's name and a dot."""
-    applies: Callable[[Usage], object]
+    applies: Callable[[KeyUse], object]
     reason: str
 
 
@@ -149,7 +149,7 @@ def unused_key_warnings(scenario: Scenario, folder: Path, driver: str) -> Iterat
     except ScenarioError:  # The run reports it, with its line.
         return
     for where, key, table in _given_keys(scenario, "", ""):
-        use = Usage(scenario, driver, mode, loaded.sky if loaded else None, policy, table)
+        use = KeyUse(scenario, driver, mode, loaded.sky if loaded else None, policy, table)
         reasons = (rule.reason for rule in RULES if key in rule.keys.split() and rule.applies(use))
         if reason := next(reasons, ""):
             yield f"{where} has no effect: {reason}"
