@@ -9,11 +9,8 @@ from __future__ import annotations
 from random import Random
 
 from meshd.apps.serving.logic.controller import ModelController
-from meshd.core import PayloadOffered
 from meshd.daemon.context import DaemonContext
-from meshd.routing.peer_lookups import LOOKUP_LIFETIME_NS, LOOKUP_PORT
 from meshd.scheduler.zones.scout import Scout
-from protocols.forward import PacketIds, site_address
 from protocols.types import SECOND, Instant
 
 ANNOUNCE_NS = 20 * SECOND
@@ -27,7 +24,6 @@ class ControllerLookups:
         node = context.node
         zones = node.roll_calls.directory if node.roll_calls else None
         self._context = context
-        self._ids = PacketIds(context.me, "n")
         self._scout = Scout(context.me, "m", node.router, zones, Random(0))
         self._announce_at: dict[int, Instant] = {}
         """The time at which each model, by its id, is next announced."""
@@ -35,11 +31,7 @@ class ControllerLookups:
     def send(self, controller: ModelController) -> None:
         """Send the lookups that are due for one model."""
         now = self._context.clock.now()
-        lifetime_ns = LOOKUP_LIFETIME_NS * self._context.node.router.pace
-        lookups = [
-            PayloadOffered(self._ids.next(now), site_address(site), LOOKUP_PORT, b"", lifetime_ns)
-            for site in self._stations_due(controller, now)
-        ]
+        lookups = self._scout.ping(self._stations_due(controller, now), now)
         for purpose, wanted in controller.searches(now):
             lookups += self._scout.look_up(wanted, now, purpose)
         for lookup in lookups:
