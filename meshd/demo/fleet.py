@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -22,6 +23,9 @@ from meshd.daemon.up import first_error
 from meshd.host.adapters.clock import MissionClock
 from meshd.host.config import Config
 from protocols.types import SECOND, Instant, NodeId
+
+if TYPE_CHECKING:
+    from trio_typing import TaskStatus
 
 
 @dataclass(slots=True)
@@ -58,7 +62,7 @@ class DaemonFleet:
         daemon = Daemon(self.home(name), config, self.shared, plan_source)
         task = self._tasks[name] = _DaemonTask()
 
-        async def run(*, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        async def run(*, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
             try:
                 with task.scope:
                     await daemon.run(task_status=task_status)
