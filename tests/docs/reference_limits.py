@@ -380,13 +380,13 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         ),
         Limit(
             "searches for one timeline on a lattice, one for each second or step",
-            "meshd.routing:TIMELINE_SEARCHES_MAX",
+            "meshd.queries:TIMELINE_SEARCHES_MAX",
             "",
             "bad-step",
         ),
         Limit(
             "contacts of a station that `meshd links` lists on a lattice, by an estimate",
-            "meshd.routing:LATTICE_CONTACTS_MAX",
+            "meshd.queries:LATTICE_CONTACTS_MAX",
             "",
             "bad-duration",
         ),
@@ -470,7 +470,7 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit(
             "whole nodes at once in a simulated lattice", "sim:WHOLE_NODES_MAX", "", "bad-scenario"
         ),
-        Limit("alternative routes (`--paths`)", "meshd.routing:ALTERNATIVES_MAX", "", "bad-count"),
+        Limit("alternative routes (`--paths`)", "meshd.queries:ALTERNATIVES_MAX", "", "bad-count"),
         Limit(
             "how far in the future new orbital elements may take effect",
             "meshd.orbits.sky:AHEAD_MAX_NS",
