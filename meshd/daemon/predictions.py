@@ -85,7 +85,7 @@ class Predictions(ABC):
     """Predicts routes and contacts for the handlers of one daemon."""
 
     region_remarks: tuple[str, ...] = ()
-    """What the plan of a job that asks for a region or for sunlight cannot tell."""
+    """Remarks for the plan of a job that asks for a region or for sunlight."""
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context

@@ -446,7 +446,7 @@ def offline_topology(
 
 
 class _Topology(NamedTuple):
-    """What `meshd topology` is asked to measure, with the arguments of `offline_topology`."""
+    """The constellation and period to measure, with the other arguments of `offline_topology`."""
 
     source: OfflineSource
     sky: Sky

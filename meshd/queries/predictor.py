@@ -34,7 +34,7 @@ The interpolation error stays within 0.02 ms.
 """
 
 Basis: TypeAlias = Literal["plan", "members", "lattice"]
-"""What answers are computed from: a whole contact plan, its live part, or a lattice."""
+"""The source of an answer: a whole contact plan, its live part, or a lattice."""
 
 Pair: TypeAlias = tuple[int, int]
 """Two sites: the ends of a link, or the source and the target of a path."""
