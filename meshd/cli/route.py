@@ -181,9 +181,8 @@ def route(
 ) -> None:
     """Find the best path between two nodes or places.
 
-    With --constellation, --catalog or --plan, the path is computed offline. Otherwise the daemon
-    computes it from its contact plan, avoiding links and nodes that it knows to be down.
-    --isl only works offline.
+    With --constellation, --catalog or --plan, the path is computed offline, as --isl requires.
+    Otherwise the daemon computes it, avoiding links and nodes that it knows to be down.
 
     With --by energy, each hop costs 1 + (range / 2,000 km)^2. With --by stable, a path is kept
     while all its links are up and it is at most --stay percent longer than the best path.

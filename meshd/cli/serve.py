@@ -152,6 +152,15 @@ def _places_with_outlines(places: list[str], radius_km: float | None) -> dict[st
     return {"over": [name for name, _ in read], **({"outlines": outlines} if outlines else {})}
 
 
+def _memory_limit(text: str | None) -> dict[str, int]:
+    """Return the key of a request that `--memory` sets, if the option was given."""
+    if text is None:
+        return {}
+    if (mebibytes := parse_mebibytes(text)) == 0:
+        raise InputError("usage", "--memory must be at least 1M")
+    return {"memory_mb": mebibytes}
+
+
 def serve(
     model: Model,
     over: Over = None,
@@ -181,9 +190,7 @@ def serve(
     """
     client = Client(home)
     source = Path(model).expanduser()
-    memory_mb = None if memory is None else parse_mebibytes(memory)
-    if memory_mb == 0:
-        raise InputError("usage", "--memory must be at least 1M")
+    limit = _memory_limit(memory)
     places = [place for place in over or () if place.lower() != EVERYWHERE]
     if places and len(places) < len(over or ()):
         raise InputError("usage", "--region everywhere cannot be combined with other places")
@@ -201,7 +208,7 @@ def serve(
             raise InputError("usage", "--replicas must be 1 for a language model")
         with TransferProgress() as progress:
             upload(client, package.blobs, progress.advance)
-    request |= package.fields | ({"memory_mb": memory_mb} if memory_mb else {})
+    request |= package.fields | limit
     answer = client.post("/v1/served", **request)
     _report(client, _wait_or_stop(client, answer) if wait else answer, json)
 

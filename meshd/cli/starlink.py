@@ -45,6 +45,12 @@ class TerminalRow(NamedTuple):
     active: bool
 
 
+Out = Annotated[
+    Path | None,
+    typer.Option("--out", "-o", help="Stations file to write. Default: standard output."),
+]
+
+
 def terminals(
     client_id: Annotated[
         str,
@@ -54,10 +60,7 @@ def terminals(
         Path | None,
         typer.Option(help=f"File that holds the account's secret. Default: ${SECRET_VARIABLE}."),
     ] = None,
-    out: Annotated[
-        Path | None,
-        typer.Option("--out", "-o", help="Stations file to write. Default: standard output."),
-    ] = None,
+    out: Out = None,
     url: Annotated[
         str, typer.Option(envvar="STARLINK_API_URL", help="Address of the API.")
     ] = API_URL,
