@@ -61,7 +61,7 @@ def test_two_nodes_with_one_roster_share_its_index() -> None:
         router.handle(RosterLoaded(shared), 5)
     assert routers[0].node_index.vertex is routers[1].node_index.vertex
     assert [router.directory.node_at(3) for router in routers] == ["D", "D"]
-    assert routers[0].members[NodeId("F")].presence.site == "n5"
+    assert routers[0].directory.members[NodeId("F")].presence.site == "n5"
 
 
 def test_a_newer_statement_moves_a_node_of_the_roster() -> None:

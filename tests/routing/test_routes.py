@@ -51,10 +51,10 @@ def test_the_newest_claim_to_a_site_holds_whatever_was_queried_before() -> None:
     rival = NodeId("D")
     for router in (queried, untouched):
         router.handle(StatementAccepted(rival, Presence(rival, "n2", ()), T0 + 1), T0 + 1)
-    assert queried.node_at(2) == rival
+    assert queried.directory.node_at(2) == rival
     repeated = StatementAccepted(C, Presence(C, "n2", ()), T0 + 2)
     assert queried.handle(repeated, T0 + 2) == untouched.handle(repeated, T0 + 2) != []
-    assert queried.node_at(2) == untouched.node_at(2) == C
+    assert queried.directory.node_at(2) == untouched.directory.node_at(2) == C
     assert queried.handle(repeated, T0 + 3) == untouched.handle(repeated, T0 + 3) == []
 
 
