@@ -45,7 +45,7 @@ def test_files_with_any_name_and_size_come_back(home: Path, tmp_path: Path) -> N
         "head -c 20000000 /dev/zero > out/large"
     )
     Mesh(home).run(Job(command=["sh", "-c", script], shards=2), "odd")
-    assert "--outputs DIR" in meshd("job", "result", "odd", home=home).err
+    assert "--out-files DIR" in meshd("job", "result", "odd", home=home).err
     assert "'out/far' is not returned" in meshd("job", "logs", "odd", home=home).out
     for _again in range(2):
         run = meshd("job", "result", "odd", "--outputs", str(tmp_path / "got"), home=home)
