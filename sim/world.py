@@ -86,7 +86,7 @@ from sim.engine.identity import (
 )
 from sim.engine.links import LinkLayer
 from sim.engine.medium import Medium
-from sim.engine.modelled_shards import HostExecutor
+from sim.engine.modelled_shards import HostWorkers
 from sim.engine.random_streams import random_bits, random_stream
 from sim.engine.simulator import Simulator
 from sim.faults.injector import FaultInjector
@@ -207,7 +207,7 @@ class World(Simulator):
         self.injector = FaultInjector(
             self, self.medium, self.links, self.recorder, self.authorities
         )
-        self._executors: list[HostExecutor] = []
+        self._executors: list[HostWorkers] = []
         lattice = options.lattice.lattice if options.lattice else None
         self.geometry: Geometry = LatticeGeometry(lattice) if lattice else PlanGeometry(plan)
         self._finder = PathFinder(lattice) if lattice else None
@@ -265,7 +265,7 @@ class World(Simulator):
         host.cipher = cipher_of(scheme, self.seed, name, me)
         host.blobs.keeps_released = self.options.keeps_released_blobs
         self.add_host(host)
-        self._executors.append(HostExecutor(self, host, self.geometry, self.options.upsets_per_h))
+        self._executors.append(HostWorkers(self, host, self.geometry, self.options.upsets_per_h))
         self._packet_ids[name] = PacketIds(me, APPLICATION_IDS)
         if site and self.plan is not None:
             self.medium.set_site(index, self.plan.index_of(site))

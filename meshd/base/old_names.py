@@ -83,6 +83,6 @@ def _new_module(old: str) -> str | None:
 
 @cache
 def _table() -> dict[str, str]:
-    lines = files(__package__).joinpath("old_names.txt").read_bytes().decode().splitlines()
+    lines = files(__package__).joinpath("old_names.txt").read_text("utf-8").splitlines()
     rows = (line.split() for line in lines if line and not line.startswith("#"))
     return {old: new for old, new in rows}

@@ -109,7 +109,7 @@ class BlobPort(Protocol):
         ...
 
 
-class ExecutorPort(Protocol):
+class WorkerPort(Protocol):
     """The pool of workers that runs shards. Each run posts one `ShardFinished` to the driver."""
 
     def run(self, shard: RunShard) -> None: ...

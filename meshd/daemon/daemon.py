@@ -25,7 +25,7 @@ from meshd.base.distribution import installed_version
 from meshd.base.intake.functions import UserFunction
 from meshd.base.python_version import python_platform
 from meshd.core import Event, PlanLoaded
-from meshd.core.ports import ClockPort, ExecutorPort
+from meshd.core.ports import ClockPort, WorkerPort
 from meshd.core.revision import REVISION
 from meshd.daemon.api.routes import control_app
 from meshd.daemon.api.server import CapabilityGuard, metrics_app, serve_control_socket, serve_tcp
@@ -73,7 +73,7 @@ from meshd.host.config import Config
 from meshd.host.workers.accelerators import detect_accelerators
 from meshd.host.workers.environments import ENVIRONMENTS_FOLDER, EnvironmentCache
 from meshd.host.workers.interpreters import find_interpreters
-from meshd.host.workers.pool import ShardExecutor, WorkerPool
+from meshd.host.workers.pool import ShardWorkers, WorkerPool
 from meshd.host.workers.pythons import NodePythons
 from meshd.host.workers.sandbox.policy import Sandbox
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
@@ -105,7 +105,7 @@ MEGABYTE = 1 << 20
 class DaemonEnvironment:
     """The clock, worker pool, contact plans and signature cache shared within a process.
 
-    The methods are hooks that supply each daemon with its key, clock, transport and executor.
+    The methods are hooks that supply each daemon with its key, clock, transport and workers.
     `sim/drivers/environment.py` overrides them to run real daemons in a simulation.
     """
 
@@ -159,14 +159,14 @@ class DaemonEnvironment:
             light_ns += daemon.access.state_at(self.clock.now()).stream_delay_ns(light_ns, 1)
         return light_ns / SECOND / self.clock.speed
 
-    def executor(self, daemon: Daemon, post: Callable[[Event], None]) -> ExecutorPort:
-        """Create the executor that runs the daemon's shards in worker processes.
+    def workers(self, daemon: Daemon, post: Callable[[Event], None]) -> WorkerPort:
+        """Create the port that runs the daemon's shards in worker processes.
 
-        If the daemon is configured with `--upsets`, the executor flips a bit in some outputs.
+        If the daemon is configured with `--upsets`, it flips a bit in some outputs.
 
         Args:
             daemon: The daemon whose shards are run.
-            post: Delivers the executor's events, such as `ShardFinished`, to the node.
+            post: Delivers the workers' events, such as `ShardFinished`, to the node.
         """
         config = daemon.config
         injector = None
@@ -178,7 +178,7 @@ class DaemonEnvironment:
             daemon.home / ENVIRONMENTS_FOLDER, config.environments_max_mb << 20
         )
         pythons = NodePythons(daemon.interpreters, cache)
-        return ShardExecutor(
+        return ShardWorkers(
             self.pool,
             daemon.blobs,
             post,
@@ -276,7 +276,7 @@ class Daemon:
             try:
                 await self._live(task_status)
             finally:
-                self.executor.close()
+                self.workers.close()
                 self.store.close()
                 self.blobs.close_database()
                 if self.recorder is not None:
@@ -301,7 +301,7 @@ class Daemon:
         journal = self.recorder.journal if self.recorder is not None else None
         self.node = self._new_node(node_config, Random(seed), journal)
         self.driver = Driver(self.node, journal)
-        self.executor = shared.executor(self, self.driver.post)
+        self.workers = shared.workers(self, self.driver.post)
         self.context = DaemonContext(
             home=self.home,
             config=config,
@@ -419,7 +419,7 @@ class Daemon:
                 links=self.links,
                 store=self.store,
                 blobs=self.blobs,
-                executor=api.applications.wrap_workers(self.executor),
+                workers=api.applications.wrap_workers(self.workers),
                 on_elements=api.elements.on_published,
                 on_work=api.scene.work.on_step,
                 find_path=None if self.lattice is None else self.lattice.find_path,

@@ -50,7 +50,7 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.core.commits import Row, split_commit
-from meshd.core.ports import BlobPort, ClockPort, ExecutorPort, LinkPort, StoreBlocked, StorePort
+from meshd.core.ports import BlobPort, ClockPort, LinkPort, StoreBlocked, StorePort, WorkerPort
 from meshd.daemon.accounting import Accounting
 from meshd.network.blobs.disk_effects import DISK_EFFECTS, DiskEffect, perform_disk_effects
 from meshd.node.node import Node
@@ -129,7 +129,7 @@ class NodePorts:
     links: LinkPort
     store: StorePort
     blobs: BlobPort
-    executor: ExecutorPort
+    workers: WorkerPort
     on_elements: Callable[[ElementsReceived], None] = lambda received: None
     """A callback that receives orbital elements that have arrived by gossip."""
     on_work: Callable[[WorkStep], None] = lambda step: None
@@ -473,10 +473,10 @@ class Driver:
             case CloseLink(link=link, code=code):
                 ports.links.close(link, code)
             case RunShard():
-                ports.executor.run(effect)
+                ports.workers.run(effect)
                 ports.on_work(effect)
             case StopShard(run=run):
-                ports.executor.stop(run)
+                ports.workers.stop(run)
                 ports.on_work(effect)
             case ReportJob():
                 ports.on_work(effect)

@@ -31,7 +31,7 @@ def upset_strength(router: Router, site: str, clock: ClockPort) -> float:
 
 
 class UpsetInjector:
-    """A hook that `ShardExecutor` calls on each shard output, and that sometimes flips a
+    """A hook that `ShardWorkers` calls on each shard output, and that sometimes flips a
     bit in it.
     """
 

@@ -1,4 +1,4 @@
-"""The environments that supply an experiment's daemons with clocks, keys, links and executors.
+"""The environments that supply an experiment's daemons with clocks, keys, links and workers.
 
 The `full` driver uses `SimulatedEnvironment`, and each process of the `real` driver uses a
 `RealEnvironment`. Their base class, `ExperimentEnvironment`, derives keys and random seeds from the
@@ -18,7 +18,7 @@ import trio
 import trio.lowlevel
 
 from meshd.core import Event
-from meshd.core.ports import ClockPort, ExecutorPort
+from meshd.core.ports import ClockPort, WorkerPort
 from meshd.daemon.context import LightDelay
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.daemon.planner import ContactPlanner, PlanSource
@@ -33,13 +33,13 @@ from protocols.cipher import Cipher
 from protocols.types import SECOND, Duration, Instant, LinkId, NodeId
 from sim.drivers.clocks import SimClock, SimMissionClock
 from sim.drivers.commands import SetClockSkew, SetImpairment, SetPartitions
-from sim.drivers.shard_executors import TimedExecutor
+from sim.drivers.shard_workers import TimedWorkers
 from sim.drivers.simulated_transport import SimulatedNetwork, SimulatedTransport
 from sim.engine.host import SkewedClock
 from sim.engine.identity import key_seed, node_id
 from sim.engine.links import SILENCE_NS
 from sim.engine.medium import Impairment, Medium
-from sim.engine.modelled_shards import ModelledExecutor
+from sim.engine.modelled_shards import ModelledWorkers
 from sim.engine.random_streams import random_bits, random_stream
 from sim.scenario.topology import Topology
 
@@ -212,12 +212,12 @@ class SimulatedEnvironment(ExperimentEnvironment):
     def light_delay_mode(self, daemon: Daemon) -> LightDelay:
         return "carried"
 
-    def executor(self, daemon: Daemon, post: Callable[[Event], None]) -> ExecutorPort:
+    def workers(self, daemon: Daemon, post: Callable[[Event], None]) -> WorkerPort:
         if not self.options.real_workers:
-            return ModelledExecutor(self.call_after, daemon.blobs, post, speed=self.options.speed)
+            return ModelledWorkers(self.call_after, daemon.blobs, post, speed=self.options.speed)
 
-        make = partial(super().executor, daemon)
-        return TimedExecutor(make, self.call_after, post, self.options.speed)
+        make = partial(super().workers, daemon)
+        return TimedWorkers(make, self.call_after, post, self.options.speed)
 
 
 class RealEnvironment(ExperimentEnvironment):
@@ -294,8 +294,8 @@ class RealEnvironment(ExperimentEnvironment):
         access_ns = sum(state.stream_delay_ns(light_ns, 0.5) for state in states)
         return (light_ns + access_ns) / SECOND / self.clock.speed
 
-    def executor(self, daemon: Daemon, post: Callable[[Event], None]) -> ExecutorPort:
-        return ModelledExecutor(self.call_after, daemon.blobs, post, speed=self.options.speed)
+    def workers(self, daemon: Daemon, post: Callable[[Event], None]) -> WorkerPort:
+        return ModelledWorkers(self.call_after, daemon.blobs, post, speed=self.options.speed)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
 """A model of shard execution: run time, output and checkpoints, without running any program.
 
-`ModelledExecutor` follows the same rules under every driver. A shard runs for its estimated time
-divided by the machine's speed, and outputs a hash of its inputs. `HostExecutor` adds the effects of
+`ModelledWorkers` follows the same rules under every driver. A shard runs for its estimated time
+divided by the machine's speed, and outputs a hash of its inputs. `HostWorkers` adds the effects of
 injected faults and of radiation on a simulated host.
 """
 
@@ -51,8 +51,8 @@ class ShardBlobs(Protocol):
     def put(self, data: bytes) -> Cid: ...
 
 
-class ModelledExecutor:
-    """An implementation of `ports.ExecutorPort` that models shards instead of running them.
+class ModelledWorkers:
+    """An implementation of `ports.WorkerPort` that models shards instead of running them.
 
     Args:
         call_after: Schedules a callback in mission time.
@@ -170,8 +170,8 @@ class ModelledExecutor:
         return ShardFinished(shard.run, "ok", "", cid, len(output), took_ns, data=output)
 
 
-class HostExecutor(ModelledExecutor):
-    """The shard executor of a simulated host, which is subject to faults.
+class HostWorkers(ModelledWorkers):
+    """The workers of a simulated host, which are subject to faults.
 
     The host may be slowed down, have a full disk, falsify its results or suffer radiation upsets.
     """

@@ -2,7 +2,7 @@
 
 `Simulator` runs scheduled calls from its queue in time order. When a call delivers an event to a
 node, the effects that the node returns are executed in order, as meshd/daemon/driver.py does on
-trio, and may schedule further calls. The link layer, shard executors and fault injector all operate
+trio, and may schedule further calls. The link layer, workers and fault injector all operate
 on a `Simulator`, and `sim.world.World` assembles them.
 """
 

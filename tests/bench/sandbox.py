@@ -22,7 +22,7 @@ from meshd.host.config import SandboxLevel
 from meshd.host.workers.pool import WorkerPool
 from meshd.host.workers.sandbox.policy import Sandbox
 from tests.bench.small_jobs import ECHO
-from tests.host.workers.executor_harness import ExecutorHarness
+from tests.host.workers.worker_harness import WorkerHarness
 
 ROUNDS = 300
 """Number of shards of each kind at each level. The levels take turns, so they share any noise."""
@@ -57,7 +57,7 @@ async def _measure(folder: Path) -> dict[str, dict[str, list[float]]]:
                 homes.enter_context(pool.sandbox.hiding_home(folder / level))
                 await nursery.start(pool.run)
                 blobs = folder / level / "blobs"
-                harnesses[level] = ExecutorHarness(pool, blobs, allow_commands=True)
+                harnesses[level] = WorkerHarness(pool, blobs, allow_commands=True)
             shards = {level: _shards(harness) for level, harness in harnesses.items()}
             for name in shards["off"]:
                 for level, harness in list(harnesses.items()) * ROUNDS:
@@ -70,7 +70,7 @@ async def _measure(folder: Path) -> dict[str, dict[str, list[float]]]:
     return times
 
 
-def _shards(harness: ExecutorHarness) -> dict[str, dict[str, Any]]:
+def _shards(harness: WorkerHarness) -> dict[str, dict[str, Any]]:
     """Store the blobs of the tiny shards, and return the fields of each shard by its name."""
     put = harness.blobs.put
     image = io.BytesIO()

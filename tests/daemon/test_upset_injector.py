@@ -16,7 +16,7 @@ from meshd.demo.digits_job import labels_of, load_digits
 from meshd.host.config import Config
 from meshd.host.workers.child import arrays
 from meshd.host.workers.child.sketch import sketch_of
-from meshd.host.workers.pool import ShardExecutor
+from meshd.host.workers.pool import ShardWorkers
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import HOUR, JobId
 from tests.daemon.conftest import DaemonGroup, until
@@ -90,7 +90,7 @@ async def test_a_vote_is_right_despite_an_upset_and_different_rounding(
     others = [await group.up(name, Config(name=name)) for name in "cd"]
     for daemon in (struck, *others):
         group.join(daemon, a)
-    executors = [d.executor for d in (struck, *others) if isinstance(d.executor, ShardExecutor)]
+    executors = [d.workers for d in (struck, *others) if isinstance(d.workers, ShardWorkers)]
     upsets = executors[0].inject_upset
     hit = Event()
     assert isinstance(upsets, UpsetInjector)

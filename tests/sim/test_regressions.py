@@ -13,7 +13,7 @@ from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
-from sim.engine.modelled_shards import HostExecutor
+from sim.engine.modelled_shards import HostWorkers
 from sim.scenario.actions import ClearDisk, FillDisk, Serve, Swallow
 from sim.scenario.workload import modelled_service_turn
 from sim.world import World, WorldOptions
@@ -265,7 +265,7 @@ def test_a_shard_that_is_released_before_it_begins_never_does():
 
 def test_a_node_whose_workers_crash_at_once_fails_no_job(monkeypatch: pytest.MonkeyPatch):
     """Guard against a crashing node, idle again after 2 ms, getting the same shard three times."""
-    run = HostExecutor.run
+    run = HostWorkers.run
 
     def crash(self, shard):
         if self.host.name != "b":
@@ -273,7 +273,7 @@ def test_a_node_whose_workers_crash_at_once_fails_no_job(monkeypatch: pytest.Mon
         crashed = ShardFinished(shard.run, "crashed", "no file descriptor is left")
         return world.post(self.host, crashed, world.now + 2 * MILLISECOND)
 
-    monkeypatch.setattr(HostExecutor, "run", crash)
+    monkeypatch.setattr(HostWorkers, "run", crash)
     world = cabled("ab", "bc")
     world.run_for(12 * SECOND)
     job = submit(world, "a", "a", 20, 1.0)

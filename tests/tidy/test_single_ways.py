@@ -10,6 +10,7 @@ from source_files import SOURCES, name_of, text_of
 TEXTS = {name_of(path): text_of(path) for path in SOURCES}
 
 OWN_TEXTS = (
+    "meshd/base/old_names.py",
     "meshd/daemon/api/socket_path.py",
     "meshd/daemon/listeners.py",
     "meshd/daemon/sky_rules.py",

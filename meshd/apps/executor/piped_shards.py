@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from meshd.apps.executor.worker_pipe import WorkerPipe
 from meshd.core import RunShard, ShardFinished
-from meshd.core.ports import ExecutorPort
+from meshd.core.ports import WorkerPort
 from meshd.daemon.api.socket_path import fits_a_socket
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
@@ -45,18 +45,18 @@ _POLL_S = 1.0
 
 
 class PipedShards:
-    """An `ExecutorPort` that gives each piped shard a socket, and passes all shards on."""
+    """A `WorkerPort` that gives each piped shard a socket, and passes all shards on."""
 
     def __init__(
         self,
         context: DaemonContext,
-        executor: ExecutorPort,
+        workers: WorkerPort,
         applications: Applications,
         on_local_pipe: Callable[[WorkerPipe, str], None],
     ) -> None:
         self._on_local_pipe = on_local_pipe
         self._context = context
-        self._executor = executor
+        self._workers = workers
         self._applications = applications
         self._cleanup = ExitStack()
         self._folder: Path | None = None
@@ -76,13 +76,13 @@ class PipedShards:
             env = shard.options.env | {PIPE_VARIABLE: listener.getsockname()}
             shard = dataclasses.replace(shard, given_options=replace(shard.options, env=env))
             self._starting.send_nowait((shard.run, listener))
-        self._executor.run(shard)
+        self._workers.run(shard)
 
     def stop(self, run: str) -> None:
-        self._executor.stop(run)
+        self._workers.stop(run)
 
     def close(self) -> None:
-        self._executor.close()
+        self._workers.close()
 
     async def serve(self) -> None:
         """Relay the pipes of all piped shards until cancelled."""
@@ -115,7 +115,7 @@ class PipedShards:
                 if (coordinator := self._coordinator_of(run)) is not None:
                     await self._join(run, WorkerPipe(self._context, pipe, coordinator))
         await trio.sleep(EXIT_S)
-        self._executor.stop(run)
+        self._workers.stop(run)
 
     async def _join(self, run: str, pipe: WorkerPipe) -> None:
         """Offer a worker's pipe to its caller's daemon, and return when that has released it."""

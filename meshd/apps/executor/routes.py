@@ -14,7 +14,7 @@ import trio
 from meshd.apps.executor.piped_shards import PipedShards
 from meshd.apps.executor.pool import ExecutorPool, PlacedWorker
 from meshd.apps.executor.schema import ExecutorReport, OpenExecutorRequest
-from meshd.core.ports import ExecutorPort
+from meshd.core.ports import WorkerPort
 from meshd.daemon.api.http import Duplex
 from meshd.daemon.api.routes import Operation
 from meshd.daemon.api.schema import JsonObject, StoredBlob
@@ -44,7 +44,7 @@ class ExecutorsApi(Application):
         super().__init__(context, applications)
         self._pools: dict[str, ExecutorPool] = {}
 
-    def wrap_workers(self, workers: ExecutorPort) -> ExecutorPort:
+    def wrap_workers(self, workers: WorkerPort) -> WorkerPort:
         self._piped = PipedShards(self._context, workers, self._applications, self._on_stream)
         return self._piped
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, ClassVar, TypeVar
 
 import trio
 
-from meshd.core.ports import ExecutorPort
+from meshd.core.ports import WorkerPort
 from meshd.daemon.api.schema.jobs import ServiceDetail
 from meshd.daemon.context import DaemonContext
 from protocols.errors import MeshError
@@ -54,7 +54,7 @@ class Application:
         self._context = context
         self._applications = applications
 
-    def wrap_workers(self, workers: ExecutorPort) -> ExecutorPort:
+    def wrap_workers(self, workers: WorkerPort) -> WorkerPort:
         """Return the port to which the node hands its shards, given the one behind it."""
         return workers
 
@@ -103,7 +103,7 @@ class Applications:
         private = tuple(path for each in self.all for path in each.owner_paths)
         return self.http_app(each for each in self.operations if not each.path.startswith(private))
 
-    def wrap_workers(self, workers: ExecutorPort) -> ExecutorPort:
+    def wrap_workers(self, workers: WorkerPort) -> WorkerPort:
         for application in self.all:
             workers = application.wrap_workers(workers)
         return workers

@@ -1,6 +1,6 @@
 """Runs shards in a pool of worker processes and enforces their resource limits.
 
-A process has one `WorkerPool`, which the `ShardExecutor` of each daemon in that process shares. The
+A process has one `WorkerPool`, which the `ShardWorkers` of each daemon in that process shares. The
 pool starts its workers on demand (or in `start_all`) and reuses them. It kills and replaces a
 worker whose shard exceeds a limit. Each run ends in exactly one `ShardFinished`, with one of these
 codes:
@@ -90,8 +90,8 @@ _STOPPED = ("stopped", "it was stopped on request")
 """The code and message of a run that was stopped on request."""
 
 
-class ShardExecutor:
-    """One daemon's `ExecutorPort`, which runs its shards on a shared `WorkerPool`.
+class ShardWorkers:
+    """One daemon's `WorkerPort`, which runs its shards on a shared `WorkerPool`.
 
     Results, logs and checkpoints are reported as events through `post`.
     """

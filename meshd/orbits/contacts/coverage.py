@@ -99,7 +99,7 @@ class CoverageTimes:
         )
 
 
-class Motion(Protocol):
+class Movement(Protocol):
     """The positions of some sites over a period, as a `Trajectory` gives them."""
 
     @property
@@ -124,7 +124,7 @@ def coverage_of(
 
 
 def coverage_along(
-    motion: Motion, region: RegionSpec, policy: LinkPolicy | None = None
+    motion: Movement, region: RegionSpec, policy: LinkPolicy | None = None
 ) -> CoverageTimes:
     """Return when each site is over a region.
 
@@ -258,7 +258,7 @@ def _planes(plan: ContactPlan) -> list[int]:
 # --- Intervals in which a margin is non-negative ---
 
 
-def intervals_above_zero(trajectory: Motion, margin: Margin) -> Intervals:
+def intervals_above_zero(trajectory: Movement, margin: Margin) -> Intervals:
     """Return the intervals of a trajectory in which each site's margin is non-negative.
 
     The `pair` column of the result holds the site index. Interval boundaries are whole milliseconds
@@ -304,7 +304,7 @@ def _peaks(values: FloatArray) -> tuple[IntArray, IntArray]:
 class _EdgeSearch:
     """A search for the instants at which a margin crosses zero, vectorised over many sites."""
 
-    def __init__(self, trajectory: Motion, margin: Margin) -> None:
+    def __init__(self, trajectory: Movement, margin: Margin) -> None:
         self._trajectory = trajectory
         self._margin = margin
         self._edges: list[tuple[IntArray, IntArray, IntArray]] = []

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 import trio
-from executor_harness import ExecutorHarness
+from worker_harness import WorkerHarness
 
 from meshd.host.workers.pool import WorkerPool
 
@@ -20,8 +20,8 @@ async def pool(tmp_path: Path, nursery: trio.Nursery) -> WorkerPool:
 
 
 @pytest.fixture
-async def harness(tmp_path: Path, pool: WorkerPool) -> AsyncIterator[ExecutorHarness]:
-    harness = ExecutorHarness(pool, tmp_path / "blobs", allow_commands=True)
+async def harness(tmp_path: Path, pool: WorkerPool) -> AsyncIterator[WorkerHarness]:
+    harness = WorkerHarness(pool, tmp_path / "blobs", allow_commands=True)
     yield harness
     runs = [event.run for event in harness.posted]
     assert len(runs) == len(set(runs))

@@ -7,8 +7,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from executor_harness import ExecutorHarness
 from test_wasm import output_of
+from worker_harness import WorkerHarness
 
 from meshd.host.workers.child import capture
 
@@ -19,7 +19,7 @@ HIDDEN = "name=/dev/stdout; "
 
 
 @pytest.mark.long
-async def test_output_by_name_is_whole_or_fails_the_shard(harness: ExecutorHarness) -> None:
+async def test_output_by_name_is_whole_or_fails_the_shard(harness: WorkerHarness) -> None:
     for script in (
         "echo a; echo b > /dev/stdout",
         "echo a >> /dev/stdout; echo b",

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 import trio
-from executor_harness import ExecutorHarness
 from test_wasm import CAT, output_of, run
+from worker_harness import WorkerHarness
 
 from meshd.host.workers import compiled_modules
 from meshd.host.workers.compiled_modules import SMALL_MODULE_BYTES, CompiledModules
@@ -43,7 +43,7 @@ async def test_a_slow_compilation_happens_once_and_outside_the_time_limit(
     pool = WorkerPool(2, scratch=tmp_path)
     await nursery.start(pool.run)
     for _restart in range(2):
-        harness = ExecutorHarness(pool, tmp_path / "blobs")
+        harness = WorkerHarness(pool, tmp_path / "blobs")
         work = {"model": harness.blobs.put(padded(CAT)), "inputs": (harness.blobs.put(b"hi"),)}
         runs = [harness.order(kind="wasm", wall_ns=SECOND, **work) for _ in range(3)]
         assert [output_of(harness, await harness.answer(name)) for name in runs] == [b"hi"] * 3
@@ -51,7 +51,7 @@ async def test_a_slow_compilation_happens_once_and_outside_the_time_limit(
 
 
 async def test_damaged_and_foreign_code_is_compiled_again(
-    harness: ExecutorHarness, tmp_path: Path
+    harness: WorkerHarness, tmp_path: Path
 ) -> None:
     assert output_of(harness, await run(harness, padded(CAT), b"hi")) == b"hi"
     (path,) = (tmp_path / "compiled").iterdir()
@@ -60,7 +60,7 @@ async def test_damaged_and_foreign_code_is_compiled_again(
         await harness.pool._workers[0].kill()
         path.unlink()
         name.write_bytes(b"foreign")
-        harness.executor.modules = CompiledModules(path.parent)
+        harness.workers.modules = CompiledModules(path.parent)
         assert output_of(harness, await run(harness, padded(CAT), b"hi")) == b"hi"
         assert [file.read_bytes() for file in path.parent.iterdir()] == [code]
 
@@ -80,7 +80,7 @@ async def test_the_least_recently_used_code_is_evicted(tmp_path: Path) -> None:
 
 
 async def test_a_compilation_that_fails_or_is_stopped_leaves_nothing(
-    harness: ExecutorHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    harness: WorkerHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     invalid = await run(harness, padded(CAT)[:-1])
     assert invalid.code == "bad-module" and "wasmtime cannot load it" in invalid.message
@@ -89,7 +89,7 @@ async def test_a_compilation_that_fails_or_is_stopped_leaves_nothing(
     with patience.fail_after(20):
         while not log.read_text():  # noqa: ASYNC110 - a file has no event to wait for
             await trio.sleep(0.02)
-    harness.executor.stop(name)
+    harness.workers.stop(name)
     assert (await harness.answer(name)).code == "stopped"
     monkeypatch.setattr(compiled_modules, "COMPILE_S_MAX", 0.1)
     assert "longer than the limit" in (await run(harness, padded(CAT))).message
@@ -97,7 +97,7 @@ async def test_a_compilation_that_fails_or_is_stopped_leaves_nothing(
 
 
 async def test_a_module_runs_even_if_the_cache_cannot_be_written(
-    harness: ExecutorHarness, tmp_path: Path
+    harness: WorkerHarness, tmp_path: Path
 ) -> None:
     (tmp_path / "compiled").touch()
     assert output_of(harness, await run(harness, padded(CAT), b"hi")) == b"hi"

@@ -10,8 +10,8 @@ from types import SimpleNamespace
 from typing import cast
 
 import pytest
-from executor_harness import ExecutorHarness
 from test_wasm import OPEN, READ, WRITE, open_call, output_of, program, run
+from worker_harness import WorkerHarness
 
 from meshd.core import RunShard
 from meshd.host.workers.child import process_tree, watch
@@ -36,7 +36,7 @@ print(sum(os.wait()[1] == 0 for _ in range(5)))
 """A Python program that fills 100 MB and then forks five children, which share those pages."""
 
 
-async def test_programs_within_their_limits_give_whole_answers(harness: ExecutorHarness) -> None:
+async def test_programs_within_their_limits_give_whole_answers(harness: WorkerHarness) -> None:
     threads = (
         "import mmap, threading, time; reserved = mmap.mmap(-1, 1 << 30, mmap.MAP_PRIVATE)\n"
         "for _ in range(100): threading.Thread(target=time.sleep, args=(0.3,)).start()\n"
@@ -53,7 +53,7 @@ async def test_programs_within_their_limits_give_whole_answers(harness: Executor
 
 
 @pytest.mark.linux("the proportional set size")
-async def test_forked_processes_count_shared_pages_once(harness: ExecutorHarness) -> None:
+async def test_forked_processes_count_shared_pages_once(harness: WorkerHarness) -> None:
     sharing = FORKS.format(child="pass", seconds=0.5)
     assert output_of(harness, await harness.command(sys.executable, "-c", sharing)) == b"5\n"
     copying = FORKS.format(child="own = data.upper()", seconds=60)
@@ -62,7 +62,7 @@ async def test_forked_processes_count_shared_pages_once(harness: ExecutorHarness
 
 @pytest.mark.linux("/proc, and adopting processes that leave their group")
 async def test_a_limit_reached_inside_a_successful_script_fails_it(
-    harness: ExecutorHarness,
+    harness: WorkerHarness,
 ) -> None:
     hog = 'import time; data = b"x" * (300 << 20)'
     unnamed = "exec 3> gone; rm gone; head -c 9000000 /dev/zero >&3; sleep 60"
@@ -81,7 +81,7 @@ async def test_a_limit_reached_inside_a_successful_script_fails_it(
     assert harness.pool._command_workers[0].starts == 1
 
 
-async def test_a_program_may_report_errors_that_no_limit_caused(harness: ExecutorHarness) -> None:
+async def test_a_program_may_report_errors_that_no_limit_caused(harness: WorkerHarness) -> None:
     handling = "import os\ntry: [os.dup(0) for _ in range(99)]\nexcept OSError as e: exit(str(e))"
     for script in (
         "echo 'accept: Too many open files' >&2",
@@ -121,7 +121,7 @@ def test_a_reported_error_counts_once_a_measurement_supports_it(
     [("memory allocation of 9 bytes failed", "memory-limit"), ("", "wasm-failed")],
 )
 async def test_a_module_that_is_refused_memory_fails_with_the_limits_name(
-    harness: ExecutorHarness, report: str, code: str
+    harness: WorkerHarness, report: str, code: str
 ) -> None:
     start = f"""
       (i32.store (i32.const 0) (i32.const 512)) (i32.store (i32.const 4) (i32.const {len(report)}))
@@ -135,7 +135,7 @@ async def test_a_module_that_is_refused_memory_fails_with_the_limits_name(
 
 
 async def test_a_single_input_is_a_file_that_takes_no_scratch_space(
-    harness: ExecutorHarness,
+    harness: WorkerHarness,
 ) -> None:
     inputs = (harness.blobs.put(b"x" * 3_000_000),)
     script = "cat in/* | wc -c"
@@ -143,7 +143,7 @@ async def test_a_single_input_is_a_file_that_takes_no_scratch_space(
     assert int(output_of(harness, finished)) == 3_000_000
 
 
-async def test_a_module_has_scratch_space_beyond_its_output_limit(harness: ExecutorHarness) -> None:
+async def test_a_module_has_scratch_space_beyond_its_output_limit(harness: WorkerHarness) -> None:
     call, name = open_call(5, "state", write=True)
     copy = f"(drop {call}) (call $copy (i32.const 0) (i32.load (i32.const 12)))"
     writer = program(copy, name, READ + WRITE + OPEN)

@@ -14,8 +14,8 @@ import numpy as np
 import psutil
 import pytest
 import trio
-from executor_harness import MB, ExecutorHarness
 from onnx import TensorProto, helper
+from worker_harness import MB, WorkerHarness
 
 from meshd.examples import DIGITS
 from meshd.host.workers.pool import WorkerPool
@@ -82,7 +82,7 @@ def worker_processes() -> list[psutil.Process]:
 
 
 @pytest.mark.long
-async def test_digits_give_the_same_blob_in_every_worker(harness: ExecutorHarness) -> None:
+async def test_digits_give_the_same_blob_in_every_worker(harness: WorkerHarness) -> None:
     model = harness.blobs.put((DIGITS / "digits.onnx").read_bytes())
     images = np.load(DIGITS / "images.npy")
     source = harness.blobs.put(npy(images))
@@ -108,7 +108,7 @@ async def test_digits_give_the_same_blob_in_every_worker(harness: ExecutorHarnes
         np.testing.assert_array_equal(joined, whole[name])
 
 
-async def test_arrays_by_name_and_the_only_input(harness: ExecutorHarness) -> None:
+async def test_arrays_by_name_and_the_only_input(harness: WorkerHarness) -> None:
     model = harness.blobs.put(NEGATE)
     floats = np.array([1, -2], dtype=np.float32)
     file = io.BytesIO()
@@ -135,7 +135,7 @@ async def test_arrays_by_name_and_the_only_input(harness: ExecutorHarness) -> No
     ],
 )
 async def test_a_model_that_cannot_run_gives_its_code(
-    harness: ExecutorHarness, model: bytes, data: bytes, code: str
+    harness: WorkerHarness, model: bytes, data: bytes, code: str
 ) -> None:
     cids = harness.blobs.put(model), harness.blobs.put(data)
     finished = await harness.outcome(model=cids[0], inputs=(cids[1],))
@@ -146,7 +146,7 @@ async def test_a_model_that_cannot_run_gives_its_code(
     assert next_run.code == "ok", next_run
 
 
-async def test_a_model_reaches_no_file(harness: ExecutorHarness, tmp_path: Path) -> None:
+async def test_a_model_reaches_no_file(harness: WorkerHarness, tmp_path: Path) -> None:
     (tmp_path / "secret").write_bytes(bytes(4))
     for location in (str(tmp_path / "secret"), "../../secret", "../secret"):
         tensor = TensorProto(name="w", data_type=TensorProto.FLOAT, dims=[1])
@@ -158,7 +158,7 @@ async def test_a_model_reaches_no_file(harness: ExecutorHarness, tmp_path: Path)
         assert (await harness.outcome(model=model, inputs=(data,))).code == "bad-model"
 
 
-async def test_a_missing_blob_fails_the_run(harness: ExecutorHarness) -> None:
+async def test_a_missing_blob_fails_the_run(harness: WorkerHarness) -> None:
     model = harness.blobs.put(NEGATE)
     finished = await harness.outcome(model=model, inputs=(cid_of(b"elsewhere"),))
     assert finished.code == "blob-missing"
@@ -166,7 +166,7 @@ async def test_a_missing_blob_fails_the_run(harness: ExecutorHarness) -> None:
 
 
 @pytest.mark.long
-async def test_an_endless_model_is_killed_at_its_wall_limit(harness: ExecutorHarness) -> None:
+async def test_an_endless_model_is_killed_at_its_wall_limit(harness: WorkerHarness) -> None:
     model = harness.blobs.put(loop_model())
     data = harness.blobs.put(npy(np.int64(2**50)))
     await harness.pool.start_all()
@@ -179,7 +179,7 @@ async def test_an_endless_model_is_killed_at_its_wall_limit(harness: ExecutorHar
 
 
 async def test_a_shard_of_a_hot_node_is_paused_between_periods_of_work(
-    harness: ExecutorHarness,
+    harness: WorkerHarness,
 ) -> None:
     model = harness.blobs.put(loop_model())
     data = harness.blobs.put(npy(np.int64(2**50)))
@@ -192,12 +192,12 @@ async def test_a_shard_of_a_hot_node_is_paused_between_periods_of_work(
         for status in (psutil.STATUS_STOPPED, psutil.STATUS_RUNNING, psutil.STATUS_STOPPED):
             while process.status() != status:  # noqa: ASYNC110 - a process sets no event
                 await trio.sleep(0.005)
-    harness.executor.stop(run)
+    harness.workers.stop(run)
     assert (await harness.answer(run)).code == "stopped"
 
 
 async def test_a_running_shard_is_stopped_and_a_waiting_one_removed(
-    harness: ExecutorHarness,
+    harness: WorkerHarness,
 ) -> None:
     model = harness.blobs.put(loop_model())
     data = harness.blobs.put(npy(np.int64(2**50)))
@@ -205,18 +205,18 @@ async def test_a_running_shard_is_stopped_and_a_waiting_one_removed(
     await harness.pool.start_all()
     await trio.sleep(0.2)
     assert harness.pool.waiting == 1
-    harness.executor.stop(waiting)
+    harness.workers.stop(waiting)
     assert [event.run for event in harness.posted] == [waiting]
-    harness.executor.stop(running)
-    harness.executor.stop(running)
+    harness.workers.stop(running)
+    harness.workers.stop(running)
     assert (await harness.answer(running)).code == "stopped"
-    harness.executor.stop(running)
-    harness.executor.stop("never heard of")
+    harness.workers.stop(running)
+    harness.workers.stop("never heard of")
     assert len(harness.posted) == 2
 
 
 @pytest.mark.long
-async def test_a_crash_is_reported_and_the_worker_replaced(harness: ExecutorHarness) -> None:
+async def test_a_crash_is_reported_and_the_worker_replaced(harness: WorkerHarness) -> None:
     model = harness.blobs.put(loop_model())
     data = harness.blobs.put(npy(np.int64(2**50)))
     await harness.pool.start_all()
@@ -231,7 +231,7 @@ async def test_a_crash_is_reported_and_the_worker_replaced(harness: ExecutorHarn
     assert (await harness.outcome(model=model, inputs=(short_input,))).code == "ok"
 
 
-async def test_the_queue_is_bounded(harness: ExecutorHarness) -> None:
+async def test_the_queue_is_bounded(harness: WorkerHarness) -> None:
     runs = [harness.order(kind="command", command=("true",)) for _ in range(10)]
     refused = [event.run for event in harness.posted]
     assert refused == runs[8:]  # no worker has started one yet
@@ -239,7 +239,7 @@ async def test_the_queue_is_bounded(harness: ExecutorHarness) -> None:
     assert [(await harness.answer(run)).code for run in runs[:8]] == ["ok"] * 8
 
 
-async def test_a_command_filters_its_input(harness: ExecutorHarness) -> None:
+async def test_a_command_filters_its_input(harness: WorkerHarness) -> None:
     source = harness.blobs.put(b"b\na\n")
     finished = await harness.command("sort", inputs=(source,))
     assert finished.output == cid_of(b"a\nb\n")
@@ -248,13 +248,13 @@ async def test_a_command_filters_its_input(harness: ExecutorHarness) -> None:
 
 
 async def test_commands_are_refused_unless_allowed(pool: WorkerPool, tmp_path: Path) -> None:
-    strict = ExecutorHarness(pool, tmp_path / "careful")
+    strict = WorkerHarness(pool, tmp_path / "careful")
     assert (await strict.command("true")).code == "command-not-allowed"
 
 
 @pytest.mark.linux("/proc, and adopting processes that leave their group")
 async def test_a_command_sees_no_secrets_and_leaves_nothing(
-    harness: ExecutorHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    harness: WorkerHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("MESHD_SECRET", "hunter2")
     script = "env; pwd; ls -l /proc/self/fd; touch left-behind; (setsid sleep 60 &) ; echo done"
@@ -293,7 +293,7 @@ async def test_a_command_sees_no_secrets_and_leaves_nothing(
     ],
 )
 async def test_how_commands_end(
-    harness: ExecutorHarness, script: str, code: str, message: str
+    harness: WorkerHarness, script: str, code: str, message: str
 ) -> None:
     await harness.pool.start_all()
     finished = await harness.command("sh", "-c", script, wall_ns=SECOND // 2)
@@ -303,18 +303,18 @@ async def test_how_commands_end(
     assert [process for process in children if process.name() in ("sleep", "sh")] == []
 
 
-async def test_large_input_files_may_stay_or_be_moved(harness: ExecutorHarness) -> None:
+async def test_large_input_files_may_stay_or_be_moved(harness: WorkerHarness) -> None:
     files = tuple((str(size), harness.blobs.put(bytes(size))) for size in (4 * MB + 1, 5 * MB))
     assert (await harness.command("mv", f"files/{5 * MB}", "mine", files=files)).code == "ok"
 
 
-async def test_a_missing_command_fails(harness: ExecutorHarness) -> None:
+async def test_a_missing_command_fails(harness: WorkerHarness) -> None:
     assert (await harness.command("/no/such/command")).code == "command-failed"
     assert (await harness.command("nul\0byte")).code == "command-failed"
     assert (await harness.command()).code == "bad-input"
 
 
-async def test_a_command_takes_no_more_memory_than_allowed(harness: ExecutorHarness) -> None:
+async def test_a_command_takes_no_more_memory_than_allowed(harness: WorkerHarness) -> None:
     allocating = "import sys; x = b'x' * (600 << 20); print(len(x))"
     finished = await harness.command("/usr/bin/env", "python3", "-c", allocating)
     assert finished.code == "memory-limit"
@@ -329,7 +329,7 @@ async def test_a_command_takes_no_more_memory_than_allowed(harness: ExecutorHarn
 
 
 @pytest.mark.long
-async def test_blobs_stay_while_they_are_used(harness: ExecutorHarness) -> None:
+async def test_blobs_stay_while_they_are_used(harness: WorkerHarness) -> None:
     source = harness.blobs.put(b"x" * 100)
     run = harness.order(
         kind="command", command=("sh", "-c", "sleep 0.5; cat; echo"), inputs=(source,)
@@ -343,9 +343,9 @@ async def test_blobs_stay_while_they_are_used(harness: ExecutorHarness) -> None:
 
 
 async def test_daemons_share_a_pool(pool: WorkerPool, tmp_path: Path) -> None:
-    harnesses = [ExecutorHarness(pool, tmp_path / str(n), allow_commands=True) for n in range(6)]
+    harnesses = [WorkerHarness(pool, tmp_path / str(n), allow_commands=True) for n in range(6)]
     names = [harness.order(kind="command", command=("echo", "x")) for harness in harnesses]
-    harnesses[0].executor.close()
+    harnesses[0].workers.close()
     for harness, run in list(zip(harnesses, names, strict=True))[1:]:
         assert (await harness.answer(run)).code == "ok"
         assert len(harness.posted) == 1
@@ -358,7 +358,7 @@ async def test_a_cancelled_pool_leaves_no_process(tmp_path: Path) -> None:
         pool = WorkerPool(2, scratch=tmp_path / "scratch")
         (tmp_path / "scratch").mkdir()
         await nursery.start(pool.run)
-        harness = ExecutorHarness(pool, tmp_path / "blobs", allow_commands=True)
+        harness = WorkerHarness(pool, tmp_path / "blobs", allow_commands=True)
         await pool.start_all()
         assert pool.ready == 2
         harness.order(kind="command", command=("sleep", "60"))
@@ -375,7 +375,7 @@ async def test_a_cancelled_pool_leaves_no_process(tmp_path: Path) -> None:
 
 
 async def test_a_worker_that_cannot_start_is_reported(
-    harness: ExecutorHarness, monkeypatch: pytest.MonkeyPatch
+    harness: WorkerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     command: Callable[..., Any] = ("/bin/sh", "-c", "echo no library >&2; exit 7")  # type: ignore[assignment]
     monkeypatch.setattr("meshd.host.workers.process.worker_command", lambda *_: command)
@@ -388,7 +388,7 @@ async def test_a_worker_that_cannot_start_is_reported(
 
 @pytest.mark.long
 async def test_a_machine_out_of_files_fails_a_shard_and_not_the_daemon(
-    harness: ExecutorHarness,
+    harness: WorkerHarness,
 ) -> None:
     """If psutil cannot open the file with a worker's memory use, the other workers continue."""
     work = {

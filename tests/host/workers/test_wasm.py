@@ -5,8 +5,8 @@ from __future__ import annotations
 import psutil
 import pytest
 import trio
-from executor_harness import ExecutorHarness
 from wasmtime import wat2wasm
+from worker_harness import WorkerHarness
 
 from meshd.core import ShardFinished
 from meshd.host.workers.pool import STDERR_BYTES_MAX
@@ -85,27 +85,27 @@ def open_call(folder: int, path: str, *, write: bool) -> tuple[str, str]:
 
 
 async def run(
-    harness: ExecutorHarness, module: bytes, data: bytes = b"", **fields: object
+    harness: WorkerHarness, module: bytes, data: bytes = b"", **fields: object
 ) -> ShardFinished:
     inputs = (harness.blobs.put(data),)
     shard = {"kind": "wasm", "inputs": inputs, "model": harness.blobs.put(module), **fields}
     return await harness.outcome(**shard)
 
 
-def output_of(harness: ExecutorHarness, finished: ShardFinished) -> bytes:
+def output_of(harness: WorkerHarness, finished: ShardFinished) -> bytes:
     assert finished.code == "ok", finished
     assert finished.output is not None
     return bytes(harness.blobs.get(finished.output) or b"")
 
 
 async def test_standard_input_goes_in_and_standard_output_comes_out(
-    harness: ExecutorHarness,
+    harness: WorkerHarness,
 ) -> None:
     data = bytes(range(256)) * 1_000
     assert output_of(harness, await run(harness, CAT, data)) == data
 
 
-async def test_inputs_are_concatenated_and_each_is_a_file_too(harness: ExecutorHarness) -> None:
+async def test_inputs_are_concatenated_and_each_is_a_file_too(harness: WorkerHarness) -> None:
     cids = tuple(harness.blobs.put(data) for data in (b"one ", b"two ", b"three"))
     assert output_of(harness, await run(harness, CAT, inputs=cids)) == b"one two three"
     call, name = open_call(3, "1", write=False)
@@ -114,7 +114,7 @@ async def test_inputs_are_concatenated_and_each_is_a_file_too(harness: ExecutorH
     assert output_of(harness, await run(harness, second, inputs=cids)) == b"two "
 
 
-async def test_files_are_read_and_a_result_is_written_as_a_file(harness: ExecutorHarness) -> None:
+async def test_files_are_read_and_a_result_is_written_as_a_file(harness: WorkerHarness) -> None:
     call, name = open_call(4, "words/en", write=False)
     copy = f"(drop {call}) (call $copy (i32.load (i32.const 12)) (i32.const 1))"
     reader = program(copy, name, READ + WRITE + OPEN)
@@ -126,7 +126,7 @@ async def test_files_are_read_and_a_result_is_written_as_a_file(harness: Executo
     assert output_of(harness, await run(harness, writer, b"left")) == b"left"
 
 
-async def test_input_files_are_read_only_and_others_out_of_reach(harness: ExecutorHarness) -> None:
+async def test_input_files_are_read_only_and_others_out_of_reach(harness: WorkerHarness) -> None:
     for path, write in (("words", True), ("../stdin", False), ("/etc/passwd", False)):
         call, name = open_call(4, path, write=write)
         module = program(f"(if (i32.eqz {call}) (then unreachable))", name, READ + WRITE + OPEN)
@@ -134,7 +134,7 @@ async def test_input_files_are_read_only_and_others_out_of_reach(harness: Execut
         assert output_of(harness, await run(harness, module, files=files)) == b""
 
 
-async def test_arguments_follow_the_name(harness: ExecutorHarness) -> None:
+async def test_arguments_follow_the_name(harness: WorkerHarness) -> None:
     start = """(drop (call $args (i32.const 64) (i32.const 1024)))
       (i32.store (i32.const 0) (i32.const 1024)) (i32.store (i32.const 4) (i32.const 19))
       (drop (call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 8)))"""
@@ -179,7 +179,7 @@ async def test_arguments_follow_the_name(harness: ExecutorHarness) -> None:
     ],
 )
 async def test_a_module_that_breaks_a_limit_ends_with_a_code(
-    harness: ExecutorHarness, module: bytes, fields: dict[str, int], code: str
+    harness: WorkerHarness, module: bytes, fields: dict[str, int], code: str
 ) -> None:
     finished = await run(harness, module, **fields)
     assert (finished.code, finished.output) == (code, None), finished
@@ -191,35 +191,35 @@ async def test_a_module_that_breaks_a_limit_ends_with_a_code(
         assert pid == psutil.Process(worker._process.pid)  # the worker and its cache survived
 
 
-async def test_fuel_is_counted_the_same_in_every_run(harness: ExecutorHarness) -> None:
+async def test_fuel_is_counted_the_same_in_every_run(harness: WorkerHarness) -> None:
     more = "(local.tee $n (i32.add (local.get $n) (i32.const 1)))"
     loop = bare(f"(local $n i32) (loop $on (br_if $on (i32.lt_u {more} (i32.const 10000))))")
     codes = [(await run(harness, loop, fuel=fuel)).code for fuel in (40_000, 100_000, 40_000)]
     assert codes == ["fuel-limit", "ok", "fuel-limit"]
 
 
-async def test_a_module_is_stopped_while_it_runs(harness: ExecutorHarness) -> None:
+async def test_a_module_is_stopped_while_it_runs(harness: WorkerHarness) -> None:
     spin = harness.blobs.put(SPIN)
     running = harness.order(kind="wasm", model=spin)
     waiting = harness.order(kind="wasm", model=spin)
-    harness.executor.stop(waiting)
-    harness.executor.stop(running)
+    harness.workers.stop(waiting)
+    harness.workers.stop(running)
     assert {(await harness.answer(name)).code for name in (running, waiting)} == {"stopped"}
 
 
-async def test_a_symlink_as_result_is_ignored(harness: ExecutorHarness) -> None:
+async def test_a_symlink_as_result_is_ignored(harness: WorkerHarness) -> None:
     script = "ln -s /etc/hostname out/result; printf said"
     finished = await harness.command("sh", "-c", script)
     assert output_of(harness, finished) == b"said"
 
 
-async def test_a_program_that_creates_too_many_files_is_ended(harness: ExecutorHarness) -> None:
+async def test_a_program_that_creates_too_many_files_is_ended(harness: WorkerHarness) -> None:
     script = "i=0; while :; do i=$((i+1)); : > f$i; done"
     finished = await harness.command("sh", "-c", script, scratch_bytes_max=1 << 20)
     assert finished.code == "scratch-limit" and "1000 files" in finished.message
 
 
-async def test_commands_get_files_and_several_inputs(harness: ExecutorHarness) -> None:
+async def test_commands_get_files_and_several_inputs(harness: WorkerHarness) -> None:
     cids = tuple(harness.blobs.put(data) for data in (b"b", b"a"))
     files = (("lib/x", harness.blobs.put(b"!")),)
     finished = await harness.command(
@@ -229,7 +229,7 @@ async def test_commands_get_files_and_several_inputs(harness: ExecutorHarness) -
 
 
 async def test_standard_error_is_passed_on_at_once_and_up_to_a_limit(
-    harness: ExecutorHarness,
+    harness: WorkerHarness,
 ) -> None:
     script = "echo begun >&2; until [ -e go ]; do sleep 0.05; done; rm go; echo over >&2"
     run_ = harness.order(kind="command", command=("sh", "-c", script))

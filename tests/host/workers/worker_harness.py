@@ -12,7 +12,7 @@ import trio
 
 from meshd.core import Event, RunShard, ShardFinished, ShardLogged
 from meshd.host.adapters.blob_store import BlobStore
-from meshd.host.workers.pool import ShardExecutor, WorkerPool
+from meshd.host.workers.pool import ShardWorkers, WorkerPool
 from protocols.types import SECOND
 from tests import patience
 
@@ -20,15 +20,15 @@ MB = 1_000_000
 """The number of bytes in a decimal megabyte."""
 
 
-class ExecutorHarness:
-    """A `ShardExecutor` with its blob store, which records the events that it posts."""
+class WorkerHarness:
+    """A `ShardWorkers` with its blob store, which records the events that it posts."""
 
     def __init__(self, pool: WorkerPool, folder: Path, **options: Any) -> None:
         self.pool = pool
         self.blobs = BlobStore(folder, 200 * MB)
         self.posted: list[ShardFinished] = []
         self.logged: list[ShardLogged] = []
-        self.executor = ShardExecutor(pool, self.blobs, self._post, **options)
+        self.workers = ShardWorkers(pool, self.blobs, self._post, **options)
         self._arrived = trio.lowlevel.ParkingLot()
         self._runs = 0
 
@@ -53,7 +53,7 @@ class ExecutorHarness:
             output_bytes_max=4 * MB,
             estimate_ns=0,
         )
-        self.executor.run(replace(shard, **fields))
+        self.workers.run(replace(shard, **fields))
         return shard.run
 
     async def answer(self, run: str) -> ShardFinished:

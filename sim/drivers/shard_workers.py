@@ -6,13 +6,13 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished, ShardLogged
-from meshd.core.ports import ExecutorPort
+from meshd.core.ports import WorkerPort
 from protocols.types import Duration
 from sim.engine.modelled_shards import CallAfter, PostEvent
 
 
-class TimedExecutor:
-    """An `ExecutorPort` that runs shards on real workers but gives them their estimated run time.
+class TimedWorkers:
+    """A `WorkerPort` that runs shards on real workers but gives them their estimated run time.
 
     Simulated time is frozen while a worker runs, so a result is ready at the instant at which its
     shard started. It is reported once the estimated time has passed, and the estimate replaces the
@@ -22,7 +22,7 @@ class TimedExecutor:
 
     def __init__(
         self,
-        make: Callable[[PostEvent], ExecutorPort],
+        make: Callable[[PostEvent], WorkerPort],
         call_after: CallAfter,
         post: PostEvent,
         speed: float,
