@@ -25,7 +25,7 @@ class SavedFile(Generic[Saved]):
     path: Path
     kind: type[Saved]
     failures: RestoreFailures | None = None
-    """Where a failure to restore the value is shown, until the file is written again."""
+    """The record that shows a failure to restore the value, until the file is written again."""
 
     def read(self) -> Saved | None:
         """Return the saved value, or None if there is no file.

@@ -1,4 +1,4 @@
-"""Where satellites are, and which of them can link.
+"""The positions of satellites, and the links that they can have.
 
 `sky` propagates orbits, and `contacts` turns them into a contact plan. `lattice` computes the links
 of a constellation that is too large for a plan. `kernels` holds the compiled inner loops.

@@ -1,4 +1,4 @@
-"""Where the sites of a constellation are, whether they come from a contact plan or from a lattice.
+"""The geometry of a constellation, whether it comes from a contact plan or from a lattice.
 
 `Geometry` gives the kind and the orbital plane of a site, its position, its sunlight and its passes
 over a place. `PlanGeometry` reads them from a plan's trajectory, and `LatticeGeometry` computes

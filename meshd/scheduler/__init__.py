@@ -1,4 +1,4 @@
-"""Where work runs, and what survives a failure.
+"""The scheduler decides where work runs, and keeps jobs alive through failures.
 
 `placement` picks the node that finishes a shard first, and `power` models batteries and heat.
 `jobs` leases shards and collects results, and `replication` keeps each job's state in a Raft group.

@@ -50,7 +50,11 @@ DEADLINE_S = 3_600.0
 """Deadline of every generated job, which no run reaches."""
 
 LATE_BACKLOG = "late backlog"
+"""Name of the job that a drained node must help with once all faults have ended."""
+
 SECOND_WAVE = "second wave"
+"""Name of the job whose sink is wiped between its first results and its last."""
+
 LATE_JOBS = (LATE_BACKLOG, SECOND_WAVE)
 """Names of the jobs that have shards queued when the faults end, and so need more time."""
 

@@ -205,8 +205,8 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         ),
     ),
     "Executors": (
-        Limit("executors on one daemon", "meshd.daemon:EXECUTORS_MAX", "", "executors-full"),
-        Limit("workers of one executor", "meshd.daemon.api:WORKERS_MAX"),
+        Limit("executors on one daemon", "meshd.apps.executor:EXECUTORS_MAX", "", "executors-full"),
+        Limit("workers of one executor", "meshd.apps.executor:WORKERS_MAX"),
         Limit(
             "workers that one call may kill", "meshd.apps.executor:KILLS_MAX", "", "worker-killed"
         ),
@@ -479,13 +479,17 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         ),
     ),
     "Served models": (
-        Limit("models that one daemon controls", "meshd.daemon:MODELS_MAX", "", "services-full"),
+        Limit(
+            "models that one daemon controls", "meshd.apps.serving:MODELS_MAX", "", "services-full"
+        ),
         Limit("standby controllers of one model", "protocols:STANDBYS_MAX"),
-        Limit("models for which one daemon is a standby controller", "meshd.daemon:GROUPS_MAX"),
+        Limit(
+            "models for which one daemon is a standby controller", "meshd.apps.serving:GROUPS_MAX"
+        ),
         Limit("ended models that one daemon remembers", "meshd.apps.serving.logic:TOMBSTONES_MAX"),
         Limit(
             "places over which one model is served",
-            "meshd.daemon.api:PLACES_MAX",
+            "meshd.apps.serving:PLACES_MAX",
             "",
             "bad-request",
         ),
@@ -505,32 +509,42 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "bytes",
             "bad-input",
         ),
-        Limit("texts in one request for embeddings", "meshd.daemon:TEXTS_MAX", "", "bad-request"),
         Limit(
-            "length of a text to embed", "meshd.daemon:TEXT_CHARS_MAX", "characters", "bad-request"
+            "texts in one request for embeddings", "meshd.apps.serving:TEXTS_MAX", "", "bad-request"
+        ),
+        Limit(
+            "length of a text to embed",
+            "meshd.apps.serving:TEXT_CHARS_MAX",
+            "characters",
+            "bad-request",
         ),
         Limit(
             "tokens in one request for embeddings",
-            "meshd.daemon:REQUEST_TOKENS_MAX",
+            "meshd.apps.serving:REQUEST_TOKENS_MAX",
             "",
             "bad-request",
         ),
         Limit(
-            "frames that one client has in flight", "meshd.daemon.api:WINDOW_MAX", "", "bad-request"
+            "frames that one client has in flight",
+            "meshd.apps.serving:WINDOW_MAX",
+            "",
+            "bad-request",
         ),
         Limit(
             "frame streams and chat responses in progress at one daemon",
-            "meshd.daemon:SESSIONS_MAX",
+            "meshd.apps.serving:SESSIONS_MAX",
             "",
             "watchers-full",
         ),
         Limit(
             "replicas for each slot of a node",
-            "meshd.daemon:REPLICAS_A_SLOT_MAX",
+            "meshd.apps.serving:REPLICAS_A_SLOT_MAX",
             "",
             "replicas-full",
         ),
-        Limit("requests queued at one replica", "meshd.daemon:QUEUED_MAX", "", "replica-busy"),
+        Limit(
+            "requests queued at one replica", "meshd.apps.serving:QUEUED_MAX", "", "replica-busy"
+        ),
         Limit(
             "chat responses that one stage generates concurrently",
             "meshd.apps.serving.logic:ANSWERS_MAX",
@@ -546,7 +560,7 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         ),
         Limit(
             "choices in one request to a language model",
-            "meshd.daemon:CHOICES_MAX",
+            "meshd.apps.serving:CHOICES_MAX",
             "",
             "bad-request",
         ),
@@ -561,7 +575,7 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit(
             "UDP senders to one node before an old one is evicted", "meshd.daemon:UDP_SENDERS_MAX"
         ),
-        Limit("saved forwards", "meshd.daemon:FORWARDS_MAX", "", "forwards-full"),
+        Limit("saved forwards", "meshd.apps.tunnels:FORWARDS_MAX", "", "forwards-full"),
         Limit("unread data in one stream (the receive window)", "protocols:WINDOW_BYTES", "bytes"),
         Limit(
             "time without a response before a stream fails",
@@ -569,7 +583,7 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "ns",
             "time-out",
         ),
-        Limit("exposed targets", "meshd.daemon:EXPOSURES_MAX", "", "exposures-full"),
+        Limit("exposed targets", "meshd.apps.tunnels:EXPOSURES_MAX", "", "exposures-full"),
     ),
     "Studies": (
         Limit("cities", "sim.research:CITIES_MAX", "", "bad-count"),

@@ -1,4 +1,4 @@
-"""What the daemon offers to the applications in `meshd/apps`: registration and reliable streams.
+"""The registration and the reliable streams that the daemon offers to `meshd/apps`.
 
 The node is unaware of applications, and relays forward their packets like any others.
 """

@@ -162,9 +162,7 @@ class Scheduler:
             router.local_health,
             revision,
             lambda node: revision >= 2 and accepts_batches(router, node),
-            lambda: platform_in(
-                own.presence.features if (own := router.directory.members.get(me)) else ()
-            ),
+            self._own_platform,
             router.outages,
         )
         self.sink = Sink(me, receipts.take_byte_hops, router.pace, revision, self._has_ended)
@@ -174,6 +172,11 @@ class Scheduler:
         )
         """The part that hosts child jobs, or None outside a lattice."""
         self._handlers = self._message_handlers()
+
+    def _own_platform(self) -> str:
+        """Return the platform that this node has announced."""
+        own = self._router.directory.members.get(self._me)
+        return platform_in(own.presence.features if own else ())
 
     def _message_handlers(self) -> dict[type, Callable[[NodeId, Any, Instant], list[Effect]]]:
         """Return the handlers by message type. Any other type is a report on a shard."""
