@@ -345,6 +345,7 @@ class StageInputs(Invariant):
         for job in jobs.values():
             if job.staged and job.split is None:
                 self._offered(host, job)
+                self._excuse_overtaken(host, job, effects)
         for lease, holding in host.node.scheduler.runner.held.items():
             self._runs[host.id, lease] = holding.run
             due = self._due.get((holding.scheduler, lease))
@@ -373,6 +374,22 @@ class StageInputs(Invariant):
             due += [] if job.watches[index].awaiting_input else [self._begins(job, index)]
             again = bool(job.consumers[job.shard_of(index)]) and row.replaced > 0
             self.reached["what other shards take was made again"] += again
+
+    def _excuse_overtaken(self, host: Host, job: ActiveJob, effects: Sequence[Effect]) -> None:
+        """Accept the inputs of an offer whose producer lost its lease later in the same event.
+
+        The state after the event does not show which inputs were valid when the offer was made.
+        """
+        offered: list[int] = []
+        for report in effects:
+            if not isinstance(report, ReportJob) or report.job != job.name or report.shard is None:
+                continue
+            if report.what == "offered":
+                offered.append(report.shard)
+            elif report.what == "replaced":
+                for index in offered:
+                    if job.shard_of(report.shard) in job.spec_of(index).takes:
+                        self._due[host.id, (job.name, index, job.shards[index].epoch)] = [()]
 
     def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
         self._forgotten.update(key for key in self._due if key[0] == host.id)
