@@ -80,6 +80,10 @@ class DialRoles:
         self._taken[node] = None
         return True
 
+    def drop_ended_waits(self, now: Instant) -> None:
+        """Discard the waits that ended while this node was dialling for another reason."""
+        self._waits = {node: until for node, until in self._waits.items() if until > now}
+
     def retain(self, nodes: Container[NodeId]) -> None:
         """Discard the dialling state of every peer that is not in `nodes`."""
         for node in [node for node in (*self._waits, *self._taken) if node not in nodes]:

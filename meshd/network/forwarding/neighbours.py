@@ -597,6 +597,7 @@ class Neighbours:
                 self._opening[node] = now + dial_timeout_ns(self._router.pace) + light_ns
                 self._note_purpose(node, now)
                 effects.append(OpenLink(node, addresses))
+        self._roles.drop_ended_waits(now)
         out = {node for node in self._callers if self._router.outages.forbids_link(node, now)}
         return effects + self._callers.dial(linked | required.keys() | out, now)
 
