@@ -18,13 +18,14 @@ from meshd.orbits.sky.sun import sun_direction
 from meshd.orbits.sky.timescale import DAY, FloatArray
 from meshd.orbits.sunlight import (
     AHEAD_NS,
+    Shadow,
     SimulatedSun,
     SunlightProfile,
     SunlightProfiles,
     shadow_margins,
     sunlight,
 )
-from meshd.scheduler.power.spacecraft import Shadow, spacecraft_named
+from meshd.scheduler.power.spacecraft import spacecraft_named
 from protocols.types import MINUTE, SECOND
 
 NOON = parse_time("2026-03-20T12:00:00Z")
