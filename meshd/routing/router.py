@@ -319,6 +319,10 @@ class Router(ABC):
             )
         return self._overlay
 
+    def is_reported_down(self, node: NodeId) -> bool:
+        """Return whether another node reports that its planned link to `node` has failed."""
+        return any(peer == node for _, peer in self._down_links())
+
     def _down_links(self) -> list[tuple[NodeId, NodeId]]:
         """Return the planned links that are reported down, each as (reporting node, its peer)."""
         states = {**self._link_states, self._me: self._link_state()}

@@ -105,8 +105,10 @@ class SinkFailover:
         if router.gossip_hops is not None:
             return site is None or bool(router.geometry.peers_of(site, now - now % SECOND))
         is_mutual = [sink in router.peers_of(peer, now) for peer in router.peers_of(sink, now)]
-        if site is None or all(is_mutual):
-            return site is None and not any(is_mutual)
+        if site is None:
+            return not any(is_mutual)
+        if all(is_mutual):  # A peer that never had the planned link suspects nobody.
+            return router.is_reported_down(sink) and router.predict(self._me, sink, now) is None
         # A living sink withdraws a one-sided link at its next contact, so long gaps do not count.
         route = router.predict(self._me, sink, now)
         return route is None or route.arrive < now + LOST_NS // 2
