@@ -609,6 +609,8 @@ class Leases:
             job.put(number, job.shards[number].to(Phase.DELIVERED))
         # The sink keeps the first result that it receives, which may be from an earlier epoch.
         own = job.shards[shard]
+        if own.receipt is None and not job.row.copies:  # The lease may end before the commit does.
+            own = replace(own, receipt=result.receipt)
         job.put(shard, replace(own, output=result.output, byte_hops=result.byte_hops))
         persisted = [self._store.keep_shard(job, number) for number in rows]
         return [*persisted, ReportJob(job.name, "delivered", shard, maker.holder), *effects]

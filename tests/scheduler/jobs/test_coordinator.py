@@ -442,3 +442,15 @@ def test_old_beacons_and_other_kinds_of_work_are_no_candidates() -> None:
     assert harness.loads.candidates("command", A, T0 + 26 * SECOND) == []
     assert harness.loads.candidates("onnx", A, T0) == []
     assert harness.loads.candidates("command", NodeId("Z"), T0) == []
+
+
+def test_a_result_keeps_its_receipt_if_the_lease_ends_while_it_is_committed() -> None:
+    harness = CoordinatorHarness()
+    harness.submit()
+    signed = msgspec.structs.replace(finished(), receipt=b"signed by B")
+    harness.coordinator.on_message(B, signed, T0)
+    proposed = harness.row().delivered(ResultStored(J, 0, 1, OUT, 0))
+    harness.expire_lease(0)
+    assert harness.row().receipt is None
+    harness.coordinator._leases.deliver(harness.coordinator.store.jobs[J], 0, proposed, T0)
+    assert (harness.row().phase, harness.row().receipt) == (Phase.DELIVERED, b"signed by B")
