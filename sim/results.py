@@ -302,3 +302,7 @@ def _label(key: str, value: object) -> str:
         return Path(str(value)).name
     text = "as written" if value != value else f"{value:g}" if isinstance(value, float) else value
     return str(value) if isinstance(value, str) else f"{key} = {text}"
+
+
+__path__: list[str] = []
+"""In release 0.1.0 this was a package, and Python imports its old modules only from a package."""
