@@ -58,7 +58,9 @@ class RouterStub:
         self._run = run
         self._home = home
         self._names = names
-        self.plan = run.sky
+        self.geometry = run.geometry
+        self.directory = self
+        """The stub also answers the two questions that placement asks of the directory."""
         self.link_load = link_load
         vertex = {name: place for place, name in enumerate(names)}
         self._binding = NodeIndex(vertex, dict(enumerate(names)), frozenset())

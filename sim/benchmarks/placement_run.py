@@ -138,7 +138,7 @@ class PlacementRun:
             SlotSchedule(host.slots, host.speed) for host in self.hosts
         ]
         lights = lights_of(world, self.mesh)
-        self.sky = SunlightPlan(lights)
+        self.geometry = GeometryStub(lights)
         self.supplies = supplies_of(world, self.hosts, lights)
         self.power_states: list[tuple[float, Power | None]] = [(1.0, None)] * len(self.hosts)
         """Each satellite's current speed factor and the power state that its beacons report."""
@@ -443,13 +443,14 @@ def _run_name(key: ShardAttempt) -> str:
 # --- power --------------------------------------------------------------------------------------
 
 
-class SunlightPlan:
-    """A stand-in for a contact plan, with only what `meshd.scheduler.placement.sunlight` reads."""
-
-    trajectory = True
+class GeometryStub:
+    """A stand-in for a `Geometry`, with only the sunlight that the load table reads."""
 
     def __init__(self, lights: list[SunlightProfile]) -> None:
-        self.cache = {"sunlight by cylinder": dict(enumerate(lights))}
+        self._lights = lights
+
+    def sunlight(self, site: int) -> SunlightProfile:
+        return self._lights[site]
 
 
 def lights_of(world: PlacementWorkload, mesh: ConstellationSnapshot) -> list[SunlightProfile]:
