@@ -58,6 +58,7 @@ class RouterStub:
         self._run = run
         self._home = home
         self._names = names
+        self.plan = None
         self.geometry = run.geometry
         self.directory = self
         """The stub also answers the two questions that placement asks of the directory."""
