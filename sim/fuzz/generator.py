@@ -25,7 +25,7 @@ from sim.faults.registry import (
     format_seconds,
 )
 from sim.fuzz.applications import application_actions
-from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LATE_JOBS, LastingFaults
+from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
 from sim.fuzz.topologies import (
     RandomTopology,
     generate_lattice_topology,
@@ -140,8 +140,7 @@ def _recovery_s(mesh: RandomTopology, timeline: list[Action], lasting: LastingFa
     longest_ns = max((each.turns * parse_duration(each.every) for each in services), default=0)
     is_long = longest_ns > RECOVERY_S * SECOND // 3 and mesh.fields.get("contacts")
     loses_sink = any(job.sink in lasting.gone for job in lasting.jobs)
-    has_backlog = any(job.name in LATE_JOBS for job in lasting.jobs)
-    return 2 * RECOVERY_S if is_long or loses_sink or has_backlog else RECOVERY_S
+    return 2 * RECOVERY_S if is_long or loses_sink or lasting.has_backlog else RECOVERY_S
 
 
 def _mesh(seed: int, rng: Random, lasts_s: int) -> RandomTopology:

@@ -87,6 +87,12 @@ class LastingFaults:
         self.gone: set[str] = set()
         """The nodes that are destroyed or revoked. The others stay connected without them."""
 
+    @property
+    def has_backlog(self) -> bool:
+        """Whether much work is left when the faults end. Batteries slow an early backlog down."""
+        slow = LATE_JOBS if self._node.craft == "none" else (*LATE_JOBS, "backlog")
+        return any(job.name in slow for job in self.jobs)
+
     def draw(self, seed: int) -> None:
         """Decide for each dimension whether the seed has it, and generate those that it has."""
         dimensions: dict[str, tuple[float, Callable[[Random], None]]] = {
