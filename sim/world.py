@@ -550,7 +550,12 @@ class World(Simulator):
             log = recorder.jobs.get(recorder.job_key(effect.job, origin), log)
         if log is not None and effect.what == "accepted":
             durability = scheduler.durability(effect.job)
-            log.durable_among = durability.wanted if durability and durability.is_safe else 0
+            # A job that asks for five guardians is durable with three, and then survives one loss.
+            log.durable_among = (
+                min(durability.wanted, max(durability.disks, 3))
+                if durability and durability.is_safe
+                else 0
+            )
         recorder.record_report(log, effect, self.now)
 
     def serve(self, name: str, service: str, turn: JobSpec, program: bytes, *rhythm: int) -> None:
