@@ -115,6 +115,10 @@ class JobDurability(Invariant):
     def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
         """Forget the offers of the jobs that a node has lost entirely, whose ids are free again."""
         self._restored.update((host.index, job) for job in loss.stale_jobs)
+        turns = (
+            key for key in self._offered_at if key[1].rpartition(".")[0] in loss.stale_services
+        )
+        self._restored.update(key[:2] for key in turns if key[0] == host.index)
         forgotten = loss.jobs - loss.stale_jobs
         for key in [k for k in self._offered_at if k[0] == host.index and k[1] in forgotten]:
             del self._offered_at[key]
