@@ -325,7 +325,8 @@ class World(Simulator):
             yield RosterLoaded(self.roster)
         if self.options.roster == "neighbours" and host.config.site:
             for other in self._planned_neighbours(host, self.plan):
-                if host.node is not None and not host.node.trust.is_revoked(other.id):
+                is_revoked = host.node is not None and host.node.trust.is_revoked(other.id)
+                if not is_revoked and other.name not in self.destroyed:
                     yield StatementAccepted(other.id, other.presence, self.now)
         if self.options.lattice is None:
             yield PlanLoaded(self.plan)
