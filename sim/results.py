@@ -305,4 +305,4 @@ def _label(key: str, value: object) -> str:
 
 
 __path__: list[str] = []
-"""In release 0.1.0 this was a package, and Python imports its old modules only from a package."""
+"""An empty search path, so that the modules which release 0.1.0 had below this name import."""
