@@ -120,10 +120,12 @@ async def _until(done: Callable[[], bool]) -> None:
 
 async def offer(home: Path, address: str, to: str, count: int = PACKETS) -> None:
     """Run a daemon that sends packets as fast as they are accepted; print count, time, CPU."""
+    # These are the paths of release 0.3.0, whose daemon runs this function too.
+    from meshd.api.schema import ConnectRequest
+    from meshd.config import load_config
+
     from meshd.core import PayloadOffered
-    from meshd.daemon.api.schema import ConnectRequest
     from meshd.daemon.daemon import Daemon, DaemonEnvironment
-    from meshd.host.config import load_config
     from protocols.types import SECOND, NodeId, PacketId
 
     config = load_config(home, {"name": "sender"}, {})
