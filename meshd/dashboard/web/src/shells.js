@@ -1,5 +1,5 @@
 // The satellites of a lattice, which are never listed: their names and positions follow from the
-// formulas of their shells (`SceneShell` in meshd/scene/schema.py).
+// formulas of their shells (`SceneShell` in meshd/queries/scene/schema.py).
 import { TAU } from "./maths.js";
 
 export const satellitesIn = (shells) =>

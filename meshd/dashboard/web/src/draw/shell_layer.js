@@ -4,7 +4,7 @@
 import { TAU } from "../maths.js";
 import { ringAxes, satellitesIn } from "../shells.js";
 
-// Shells from this inclination on are polar, as in meshd/lattice/wiring.py, and get the second colour.
+// Shells from this inclination on are polar, as in meshd/orbits/lattice/wiring.py, and get the second colour.
 const POLAR = TAU / 6;
 // The share of its light that a satellite keeps in eclipse, and behind the plane of the Earth's rim.
 const ECLIPSED = 0.4;
