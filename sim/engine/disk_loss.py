@@ -38,6 +38,10 @@ class DiskLoss:
         services = frozenset(key.removeprefix(SERVICE_ROW) for key in stale)
         return cls(node, rows, jobs, jobs & jobs_in(after), services)
 
+    def repeats_turn(self, job: JobId) -> bool:
+        """Return whether a job is a turn of a service that went back to an earlier turn."""
+        return job.rpartition(".")[0] in self.stale_services
+
 
 def jobs_in(keys: Iterable[str]) -> frozenset[JobId]:
     """Return the jobs whose coordinator or guardian stores rows with these keys."""

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
-from meshd.core import Effect, Event, PayloadLost
+from meshd.core import PayloadLost
 from meshd.network.blobs.disk_effects import BLOB_PORT
-from protocols import LinkMessage
 from protocols.types import SECOND, Instant
 from sim.engine.host import Host
-from sim.invariants.invariant import Invariant, require
+from sim.invariants.invariant import Invariant, Step, require
 
 SOON_NS = 30 * SECOND
 """Maximum time between the reported loss of a request for a piece of a blob and its retry."""
@@ -24,17 +21,10 @@ class FetchRetries(Invariant):
 
     sees_heartbeats = False
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
-        for effect in effects:
+    def after_event(self, host: Host, step: Step) -> None:
+        for effect in step.effects:
             if isinstance(effect, PayloadLost) and effect.port == BLOB_PORT:
-                self._lost(host, effect, local_time)
+                self._lost(host, effect, step.local_time)
 
     def _lost(self, host: Host, lost: PayloadLost, local_time: Instant) -> None:
         assert host.node is not None

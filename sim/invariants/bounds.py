@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import TypeAlias
 
-from meshd.core import Effect, Event, FrameReceived
+from meshd.core import FrameReceived
 from meshd.network.blobs import server
 from meshd.network.blobs.blobs import FETCHES_MAX
 from meshd.network.blobs.fetch import BlobFetch
@@ -32,12 +32,11 @@ from meshd.network.letters import mailbox, quotas
 from meshd.node.node import Node
 from meshd.scheduler.jobs import coordinator, replicator, services, shard_runner, sink, store
 from meshd.scheduler.placement import auction, broker, slots
-from protocols import LinkMessage
 from protocols.bounds import CHUNK_BYTES_MAX, PAYLOAD_BYTES_MAX, SUSPICIONS_MAX
 from protocols.priority import Priority
-from protocols.types import MINUTE, Instant
+from protocols.types import MINUTE
 from sim.engine.host import Host
-from sim.invariants.invariant import Invariant, require
+from sim.invariants.invariant import Invariant, Step, require
 
 Usage: TypeAlias = tuple[str, int, int]
 """The use of one bounded resource: its label, its current amount and its limit."""
@@ -54,17 +53,10 @@ class ResourceBounds(Invariant):
 
     sees_heartbeats = False
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
+    def after_event(self, host: Host, step: Step) -> None:
         node = host.node
         assert node is not None
-        if not isinstance(event, FrameReceived) and len(effects) == 0:
+        if not isinstance(step.event, FrameReceived) and len(step.effects) == 0:
             return
         # Inspecting hundreds of fetches after each of their events would take quadratic time.
         is_fetches_turn = host.handled % (1 + len(node.blobs.fetches()) // FETCHES_PER_EVENT) == 0

@@ -39,7 +39,7 @@ from sim.engine.host import Host
 from sim.engine.medium import Link, LinkChannel, Transmission
 from sim.engine.simulator import Simulator
 from sim.invariants import INVARIANTS
-from sim.invariants.invariant import Invariant
+from sim.invariants.invariant import Invariant, Step
 from sim.invariants.invariant import Violation as Violation
 from sim.invariants.invariant import require as require
 from sim.invariants.liveness import check_liveness
@@ -146,8 +146,9 @@ class InvariantChecker:
         """
         local_time = self._now if host.clock is None else host.clock.last_reading
         hooks = self._after_heartbeat if _is_heartbeat(event, effects) else self._after_event
+        step = Step(event, self._message, effects, local_time)
         for check in hooks:
-            check(host, event, self._message, effects, local_time)
+            check(host, step)
         self.checks += len(hooks) + 1
         for effect in effects:
             if type(effect) is ReportJob and host.node is not None:

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
-
-from meshd.core import Effect, Event, ReportJob, RunShard, ShardFinished
+from meshd.core import ReportJob, RunShard, ShardFinished
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.states import Phase
-from protocols import LinkMessage
 from protocols.children import CHILD_MARK
-from protocols.record import Verifier
-from protocols.types import Cid, Instant, JobId, NodeId
+from protocols.types import Cid, JobId, NodeId
 from sim.engine.host import Host
-from sim.invariants.invariant import Invariant, require
+from sim.invariants.invariant import Invariant, Step, require
 
 
 class ChildResults(Invariant):
@@ -25,30 +20,22 @@ class ChildResults(Invariant):
 
     sees_heartbeats = False
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._running: dict[tuple[NodeId, str], RunShard] = {}
         self._inputs: dict[Cid, set[Cid]] = {}
         """The blobs that were read by the runs of child jobs that gave each output."""
         self._stored: dict[tuple[NodeId, JobId, int], Cid | None] = {}
         """The result that each sink has stored, by (sink, job, shard)."""
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
+    def after_event(self, host: Host, step: Step) -> None:
         assert host.node is not None
         if host.node.scheduler.host is None:
             return
-        if isinstance(event, ShardFinished):
-            run = self._running.pop((host.id, event.run), None)
-            if run is not None and event.output is not None:
-                self._inputs.setdefault(event.output, set()).update(run.cids)
-        for effect in effects:
+        if isinstance(step.event, ShardFinished):
+            run = self._running.pop((host.id, step.event.run), None)
+            if run is not None and step.event.output is not None:
+                self._inputs.setdefault(step.event.output, set()).update(run.cids)
+        for effect in step.effects:
             if isinstance(effect, RunShard):
                 self._running[host.id, effect.run] = effect
             elif isinstance(effect, ReportJob) and CHILD_MARK not in effect.job:

@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
 from contextlib import suppress
 
 import msgspec
 
 import protocols
-from meshd.core import Effect, Event, SendFrame
+from meshd.core import SendFrame
 from meshd.core.roster import decode_entry
-from protocols import LinkMessage
 from protocols.cipher import decrypt_packet, is_encrypted
 from protocols.errors import ProtocolError
 from protocols.features import V4, can_decrypt
 from protocols.forward import Packet
 from protocols.gossip import Records
-from protocols.record import Presence, Record, Verifier
-from protocols.types import Instant, NodeId
+from protocols.record import Presence, Record
+from protocols.types import NodeId
 from sim.engine.host import Host
-from sim.invariants.invariant import Invariant, require
+from sim.invariants.invariant import Invariant, Step, require
 
 PUBLIC_PORTS = ("report", "lattice.zone")
 """The ports whose payloads the manual allows in plain text: loss reports and zones' loads."""
@@ -41,26 +38,18 @@ class PayloadSecrecy(Invariant):
     The only exception is a destination that has at some time signed a presence without encryption.
     """
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._unencrypted: set[NodeId] = set()
         """The nodes that have not always advertised encryption."""
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
+    def after_event(self, host: Host, step: Step) -> None:
         if host.cipher is None or not can_decrypt(host.config.features):
             self._unencrypted.add(host.id)
             return
-        if isinstance(message, Records):
-            for record in message.records:
+        if isinstance(step.message, Records):
+            for record in step.message.records:
                 self._note_presence(record)
-        for effect in effects:
+        for effect in step.effects:
             if isinstance(effect, SendFrame) and _is_packet(effect.frame):
                 packet = protocols.LINK.decode(effect.frame)
                 if isinstance(packet, Packet) and len(packet.hops) == 1:

@@ -4,18 +4,14 @@ floor nor overheats a node.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from meshd.core import Effect, Event, ReplicaLoadChanged, RunShard, ShardFinished, StopShard
+from meshd.core import ReplicaLoadChanged, RunShard, ShardFinished, StopShard
 from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import Spacecraft
-from protocols import LinkMessage
-from protocols.record import Verifier
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.engine.host import Host
-from sim.invariants.invariant import Invariant, require
+from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.waivers import Waiver, waive
 
 LATE_NS = 10 * MILLISECOND
@@ -49,32 +45,28 @@ class BatteryModel:
 class EnergyConservation(Invariant):
     """Checks each node's energy accounting against an independent model of its battery."""
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._batteries: dict[int, BatteryModel] = {}
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
+    def after_event(self, host: Host, step: Step) -> None:
         craft = host.config.work.craft
         if craft is None:
             return
         assert host.node is not None
         supply = host.node.scheduler.runner.supply
         assert isinstance(supply, SolarSupply)
-        battery = self._batteries.setdefault(host.index, BatteryModel(local_time, craft.battery_j))
-        _drain(battery, craft, supply, local_time)
+        battery = self._batteries.setdefault(
+            host.index, BatteryModel(step.local_time, craft.battery_j)
+        )
+        _drain(battery, craft, supply, step.local_time)
         if battery.charge_j >= craft.battery_j:
             battery.excused = False
             battery.overdue_j = 0.0
-        if host.deadline is not None and local_time > host.deadline + LATE_NS:
+        if host.deadline is not None and step.local_time > host.deadline + LATE_NS:
             load_w = craft.bus_w + sum(battery.runs.values()) + battery.replica_w
-            battery.overdue_j += load_w / craft.efficiency * (local_time - host.deadline) / SECOND
+            battery.overdue_j += (
+                load_w / craft.efficiency * (step.local_time - host.deadline) / SECOND
+            )
         battery.excused |= "custody" in host.waived  # the database was rolled back
         battery.excused |= host.clock is not None  # a clock step is time that never elapsed
         slack = 1e-6 * craft.battery_j
@@ -83,15 +75,15 @@ class EnergyConservation(Invariant):
         above = above or waive(self.reached, Waiver.UNKNOWN_CHARGE, battery.excused)
         require(above, "no work takes a battery below its floor", host.name, battery)
         self._compare(host, supply, battery, slack)
-        if isinstance(event, ShardFinished):
-            battery.runs.pop(event.run, None)
-        elif isinstance(event, ReplicaLoadChanged):
-            battery.replica_w = craft.work_w * min(1.0, event.slots / host.config.work.slots)
-        for effect in effects:
+        if isinstance(step.event, ShardFinished):
+            battery.runs.pop(step.event.run, None)
+        elif isinstance(step.event, ReplicaLoadChanged):
+            battery.replica_w = craft.work_w * min(1.0, step.event.slots / host.config.work.slots)
+        for effect in step.effects:
             if isinstance(effect, RunShard):
                 battery.runs[effect.run] = craft.work_w / host.config.work.slots * effect.speed
                 self.reached["a hot node was throttled"] += effect.speed < 1
-                self.reached["a shard ran in the dark"] += not supply.light().share(local_time)
+                self.reached["a shard ran in the dark"] += not supply.light().share(step.local_time)
             elif isinstance(effect, StopShard):
                 battery.runs.pop(effect.run, None)
         self.reached["a shard waited for the sun"] += supply.waits

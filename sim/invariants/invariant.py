@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import ClassVar
 
 from meshd.core import Effect, Event
@@ -31,6 +32,19 @@ def require(holds: bool, invariant: str, *about: object) -> None:
         raise Violation(f"{invariant}: {', '.join(map(str, about))}" if about else invariant)
 
 
+@dataclass(slots=True)
+class Step:
+    """An event that a node has handled, and the effects that it returned."""
+
+    event: Event
+    message: LinkMessage | None
+    """The decoded message if the event is a received packet, batch of gossip records or hello."""
+    effects: Sequence[Effect]
+    local_time: Instant
+    """The time on the node's own clock, which may be skewed."""
+
+
+@dataclass(eq=False)
 class Invariant:
     """Base class of a safety property that is checked on a node's events, effects and state.
 
@@ -43,26 +57,15 @@ class Invariant:
     Those are most events of an idle mesh, and they concern only the links between neighbours.
     """
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        self.reached = reached
-        """Shared coverage counters of the labelled states of interest that the run has reached."""
-        self.verifier = verifier
+    reached: Counter[str]
+    """Shared coverage counters of the labelled states of interest that the run has reached."""
+    verifier: Verifier
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
-        """Check a node after it has handled an event and returned `effects`.
+    def __post_init__(self) -> None:
+        """Create the records that the invariant keeps."""
 
-        Args:
-            message: The decoded message if the event is a received packet, batch of gossip records
-                or hello; otherwise None.
-            local_time: The time on the node's own clock, which may be skewed.
-        """
+    def after_event(self, host: Host, step: Step) -> None:
+        """Check a node after it has handled an event."""
 
     def on_effect(self, host: Host, effect: Effect) -> None:
         """Check an effect as it is executed, when all rows written before it are on disk."""

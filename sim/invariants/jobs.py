@@ -4,10 +4,9 @@ checkpoints.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
 
-from meshd.core import Effect, Event, Note, ReportJob, RunShard, ShardCheckpointed, ShardFinished
+from meshd.core import Effect, Note, ReportJob, RunShard, ShardCheckpointed, ShardFinished
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.shard_runner import Lease
 from meshd.scheduler.jobs.states import (
@@ -21,13 +20,11 @@ from meshd.scheduler.jobs.states import (
     shard_rows,
 )
 from meshd.scheduler.jobs.store import shard_key
-from protocols import LinkMessage
 from protocols.job import Input
-from protocols.record import Verifier
-from protocols.types import Cid, Instant, JobId, NodeId
+from protocols.types import Cid, JobId, NodeId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
-from sim.invariants.invariant import Invariant, require
+from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.waivers import Waiver, waive
 
 ORDER = (Phase.WAITING, Phase.OFFERED, Phase.HELD, Phase.FINISHED, Phase.DELIVERED)
@@ -55,8 +52,7 @@ REPORTED_STATES = {
 class JobDurability(Invariant):
     """Checks that everything a node reports about a job is already on that node's disk."""
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._offered_at: dict[tuple[int, JobId, int], tuple[int, int]] = {}
         """The epoch on disk at the last offer and the number of offers, per (host, job, shard)."""
         self._restored: set[tuple[int, JobId]] = set()
@@ -115,9 +111,7 @@ class JobDurability(Invariant):
     def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
         """Forget the offers of the jobs that a node has lost entirely, whose ids are free again."""
         self._restored.update((host.index, job) for job in loss.stale_jobs)
-        turns = (
-            key for key in self._offered_at if key[1].rpartition(".")[0] in loss.stale_services
-        )
+        turns = (key for key in self._offered_at if loss.repeats_turn(key[1]))
         self._restored.update(key[:2] for key in turns if key[0] == host.index)
         forgotten = loss.jobs - loss.stale_jobs
         for key in [k for k in self._offered_at if k[0] == host.index and k[1] in forgotten]:
@@ -134,8 +128,7 @@ class LeaseSafety(Invariant):
 
     sees_heartbeats = False
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._shards: dict[tuple[int, JobId], list[ShardRow]] = {}
         self._status: dict[tuple[int, JobId], JobStatus] = {}
         self._sinks: dict[tuple[int, JobId], int] = {}
@@ -143,14 +136,7 @@ class LeaseSafety(Invariant):
         self._taken: set[tuple[NodeId, Lease]] = set()
         """Every lease that any node has ever accepted, as (holder, lease)."""
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
+    def after_event(self, host: Host, step: Step) -> None:
         assert host.node is not None
         coordinator = host.node.scheduler.coordinator
         self.reached["nodes were asked when they could start"] += coordinator.broker.auctions
@@ -252,14 +238,7 @@ class FailureIsolation(Invariant):
             is_settled = index in lost or view.rows[index].phase is Phase.DELIVERED
             require(is_settled, "a failed shard does not stop the others", effect.job, index)
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
+    def after_event(self, host: Host, step: Step) -> None:
         assert host.node is not None
         for job in host.node.scheduler.coordinator.store.running.values():
             for shard in job.failed:
@@ -272,8 +251,7 @@ class CheckpointOwnership(Invariant):
 
     sees_heartbeats = False
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._saved: dict[Cid, set[str]] = {}
         """The shards (job id and shard number) that saved each checkpoint, keyed by its CID."""
         self._inputs: dict[tuple[NodeId, str], tuple[Cid, ...]] = {}
@@ -281,17 +259,10 @@ class CheckpointOwnership(Invariant):
         self._made_from: dict[Cid, tuple[Cid, ...]] = {}
         """The inputs from which each checkpoint was made, keyed by its CID."""
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
-        if isinstance(event, ShardCheckpointed):
-            self._saved.setdefault(event.state, set()).add(event.run.rpartition("/")[0])
-            self._made_from.setdefault(event.state, self._inputs[host.id, event.run])
+    def after_event(self, host: Host, step: Step) -> None:
+        if isinstance(step.event, ShardCheckpointed):
+            self._saved.setdefault(step.event.state, set()).add(step.event.run.rpartition("/")[0])
+            self._made_from.setdefault(step.event.state, self._inputs[host.id, step.event.run])
 
     def on_effect(self, host: Host, effect: Effect) -> None:
         if isinstance(effect, RunShard) and effect.checkpoint_ns:
@@ -309,8 +280,7 @@ class StageInputs(Invariant):
 
     sees_heartbeats = False
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._made: dict[tuple[NodeId, str], Cid] = {}
         """The CID of the output of each finished run, keyed by (node, run id)."""
         self._runs: dict[tuple[NodeId, Lease], str] = {}
@@ -328,20 +298,13 @@ class StageInputs(Invariant):
         The lease holder may have received either version.
         """
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
+    def after_event(self, host: Host, step: Step) -> None:
         assert host.node is not None
-        if isinstance(event, ShardFinished) and event.output is not None:
-            self._made[host.id, event.run] = event.output
+        if isinstance(step.event, ShardFinished) and step.event.output is not None:
+            self._made[host.id, step.event.run] = step.event.output
         # Adopted shards are already running, so their inputs need not exist any more.
         jobs = host.node.scheduler.coordinator.store.jobs
-        adopted = [e for e in effects if isinstance(e, ReportJob) and e.what == "adopted"]
+        adopted = [e for e in step.effects if isinstance(e, ReportJob) and e.what == "adopted"]
         for report in adopted:
             job = jobs[report.job]
             assert report.shard is not None
@@ -349,7 +312,7 @@ class StageInputs(Invariant):
         for job in jobs.values():
             if job.staged and job.split is None:
                 self._offered(host, job)
-                self._excuse_overtaken(host, job, effects)
+                self._excuse_overtaken(host, job, step.effects)
         for lease, holding in host.node.scheduler.runner.held.items():
             self._runs[host.id, lease] = holding.run
             due = self._due.get((holding.scheduler, lease))

@@ -2,21 +2,16 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
-
-from meshd.core import BootstrapAddressChanged, Effect, Event, OpenLink, Started
+from meshd.core import BootstrapAddressChanged, OpenLink, Started
 from meshd.network.forwarding import bootstrap
 from meshd.network.forwarding.standing_links import ADDRESSES_MAX
 from meshd.node.node import Node
 from meshd.scheduler.jobs.shard_runner import HeldShard, RunState, expected_run_ns
 from meshd.scheduler.jobs.states import Phase
-from protocols import LinkMessage
 from protocols.jobspec import PlacementSpec
-from protocols.record import Verifier
 from protocols.types import MILLISECOND, SECOND, Instant, NodeId
 from sim.engine.host import Host
-from sim.invariants.invariant import Invariant, require
+from sim.invariants.invariant import Invariant, Step, require
 
 IDLE_MAX_NS = 22 * SECOND
 """Longest time for which a node may idle beside a long queue. It exceeds the longest backoff."""
@@ -45,32 +40,28 @@ class IdleSlots(Invariant):
     is near.
     """
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._hosts: dict[NodeId, Host] = {}
         self._since: dict[tuple[NodeId, NodeId], Instant] = {}
         """Time since which each (idle node, busy node) pair has been in that state."""
         self._check_at: Instant = 0
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
-        if type(event) is Started:
+    def after_event(self, host: Host, step: Step) -> None:
+        if type(step.event) is Started:
             self._hosts[host.id] = host
-        if local_time < self._check_at or host.clock is not None or len(self._hosts) > HOSTS_MAX:
+        if (
+            step.local_time < self._check_at
+            or host.clock is not None
+            or len(self._hosts) > HOSTS_MAX
+        ):
             return
-        self._check_at = local_time + SECOND
-        pairs = self._idle_pairs(local_time)
-        self._since = {pair: self._since.get(pair, local_time) for pair in pairs}
+        self._check_at = step.local_time + SECOND
+        pairs = self._idle_pairs(step.local_time)
+        self._since = {pair: self._since.get(pair, step.local_time) for pair in pairs}
         self.reached["a node was idle beside a long queue"] += bool(pairs)
         for pair, since in self._since.items():
             names = (self._hosts[node].name for node in pair)
-            require(local_time - since < IDLE_MAX_NS, "a free slot takes queued work", *names)
+            require(step.local_time - since < IDLE_MAX_NS, "a free slot takes queued work", *names)
 
     def _idle_pairs(self, now: Instant) -> list[tuple[NodeId, NodeId]]:
         if not all(map(_is_healthy, self._hosts.values())):
@@ -165,8 +156,7 @@ def _may_move(
 class BootstrapDials(Invariant):
     """Checks that a node dials every address of a seed, and dials no seed during a planned gap."""
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._addresses: dict[NodeId, dict[NodeId, set[str]]] = {}
         """The addresses of each seed that each running node has been given since it started."""
         self._joined: dict[NodeId, Instant] = {}
@@ -175,27 +165,20 @@ class BootstrapDials(Invariant):
         Each has the last time at which it had a link, since it joins anew after a day without one.
         """
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
-        if type(event) is BootstrapAddressChanged:
-            self._on_address(host, event)
+    def after_event(self, host: Host, step: Step) -> None:
+        if type(step.event) is BootstrapAddressChanged:
+            self._on_address(host, step.event)
         if host.id not in self._addresses:
             return
         node = host.node
         assert node is not None
-        if local_time - self._joined.get(host.id, local_time) >= bootstrap.GAP_MAX_NS:
+        if step.local_time - self._joined.get(host.id, step.local_time) >= bootstrap.GAP_MAX_NS:
             del self._joined[host.id]
-        for effect in effects:
+        for effect in step.effects:
             if type(effect) is OpenLink and effect.node in self._addresses[host.id]:
-                self._check_dial(host, effect, local_time)
+                self._check_dial(host, effect, step.local_time)
         if host.config.site and _uses_planned_link(node):
-            self._joined[host.id] = local_time
+            self._joined[host.id] = step.local_time
 
     def _on_address(self, host: Host, event: BootstrapAddressChanged) -> None:
         seeds = self._addresses.setdefault(host.id, {})

@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
 from typing import TypeAlias
 
-from meshd.core import Effect, Event, LetterArrived, LetterKept
+from meshd.core import Effect, LetterArrived, LetterKept
 from meshd.network.letters.mailbox import MAIL_ROW
 from meshd.network.letters.outbox import LETTER_ROW
-from protocols import LinkMessage
-from protocols.record import Verifier
-from protocols.types import Instant, NodeId, PacketId
+from protocols.types import NodeId, PacketId
 from sim.engine.host import Host
-from sim.invariants.invariant import Invariant, require
+from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.waivers import Waiver, waive
 
 LetterStream: TypeAlias = tuple[int, NodeId, str]
@@ -26,19 +22,11 @@ class LetterDelivery(Invariant):
 
     sees_heartbeats = False
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._read: set[tuple[int, NodeId, PacketId]] = set()
         self._last: dict[LetterStream, int] = {}
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
+    def after_event(self, host: Host, step: Step) -> None:
         assert host.node is not None
         early = bool(host.node.letters.mailbox.out_of_order())
         self.reached["a letter waited for those before it in its stream"] += early

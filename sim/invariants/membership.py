@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Container, Sequence
+from collections.abc import Container
 
 from meshd.core import (
     CloseLink,
-    Effect,
-    Event,
     LinkDown,
     LinkFailed,
     LinkUp,
@@ -16,11 +13,9 @@ from meshd.core import (
     PlanLoaded,
     Started,
 )
-from protocols import LinkMessage
-from protocols.record import Verifier
 from protocols.types import SECOND, Instant, LinkId, NodeId
 from sim.engine.host import Host
-from sim.invariants.invariant import Invariant, require
+from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.waivers import Waiver, waive
 
 LATELY_NS = 60 * SECOND
@@ -39,8 +34,7 @@ class DetectorAccuracy(Invariant):
     The invariant keeps its own record of each node's latest failure, and of which links are up.
     """
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._down: set[NodeId] = set()
         self._trouble: dict[NodeId, Instant] = {}
         self._ends: dict[NodeId, dict[LinkId, tuple[NodeId, Instant]]] = {}
@@ -50,21 +44,14 @@ class DetectorAccuracy(Invariant):
         self._liars: set[NodeId] = set()
         """The Byzantine nodes that have advertised links which they never had."""
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
+    def after_event(self, host: Host, step: Step) -> None:
         links = self._ends.setdefault(host.id, {})
         if "links" in host.waived:
             self._liars.add(host.id)
-        match event:
+        match step.event:
             case Started():
                 self._down.discard(host.id)
-                self._trouble[host.id] = local_time
+                self._trouble[host.id] = step.local_time
                 is_transit = host.node is None or host.node.router.is_transit
                 self._stations.update(() if is_transit else (host.id,))
             case PlanLoaded(plan=plan):
@@ -72,18 +59,18 @@ class DetectorAccuracy(Invariant):
                 if site is not None and plan.kinds[site] == "ground":
                     self._stations.add(host.id)
             case LinkUp(link=link, node=node):
-                links[link] = (node, local_time)
+                links[link] = (node, step.local_time)
             case LinkDown(link=link, code=code):
-                self._ended(host, link, code, local_time)
+                self._ended(host, link, code, step.local_time)
             case LinkFailed(node=node):
-                self.on_link_failed(host.id, node, local_time)
+                self.on_link_failed(host.id, node, step.local_time)
         if host.backlog is not None or host.clock is not None:
-            self._trouble[host.id] = local_time
-        for effect in effects:
+            self._trouble[host.id] = step.local_time
+        for effect in step.effects:
             if isinstance(effect, CloseLink):
-                self._ended(host, effect.link, effect.code, local_time)
+                self._ended(host, effect.link, effect.code, step.local_time)
             elif isinstance(effect, Note):
-                self._check_verdict(host, effect, local_time)
+                self._check_verdict(host, effect, step.local_time)
 
     def _ended(self, host: Host, link: LinkId, code: str, local_time: Instant) -> None:
         ended = self._ends[host.id].pop(link, None)

@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
-
-from meshd.core import Effect, Event, Note, RunShard
-from protocols import LinkMessage
+from meshd.core import Note, RunShard
 from protocols.outage import OutageSchedule
-from protocols.record import Verifier
 from protocols.tag import tag_of
 from protocols.types import Instant, NodeId
 from sim.engine.host import Host
-from sim.invariants.invariant import Invariant, require
+from sim.invariants.invariant import Invariant, Step, require
 
 
 class OutagePlanning(Invariant):
@@ -23,25 +18,17 @@ class OutagePlanning(Invariant):
 
     sees_heartbeats = False
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._suspected: dict[NodeId, set[str]] = {}
         """The nodes on which each node has a verdict, which an outage does not lift."""
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
-        for effect in effects:
+    def after_event(self, host: Host, step: Step) -> None:
+        for effect in step.effects:
             if type(effect) is RunShard:
-                is_clear = not _meets_outage(host, host.id, local_time)
+                is_clear = not _meets_outage(host, host.id, step.local_time)
                 require(is_clear, "no shard starts during an announced outage", host.name)
             elif type(effect) is Note and effect.code.startswith("node-"):
-                self._check_verdict(host, effect, local_time)
+                self._check_verdict(host, effect, step.local_time)
 
     def _check_verdict(self, host: Host, note: Note, local_time: Instant) -> None:
         node = NodeId(str(note.fields.get("node")))

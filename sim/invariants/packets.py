@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence, Set
+from collections.abc import Iterable, Set
 
 import protocols
-from meshd.core import Effect, Event, Note, PayloadArrived, PayloadLost, SendFrame, Started
+from meshd.core import Effect, Note, PayloadArrived, PayloadLost, SendFrame, Started
 from meshd.network.forwarding.batching import PARCEL_PORT
 from meshd.network.forwarding.custody import Key, custody_row, restore_packets
 from protocols import LinkMessage
 from protocols.forward import Accepted, Packet, Refused, covered, hop_limit_max
 from protocols.gossip import Listing
 from protocols.priority import Priority
-from protocols.record import Verifier
 from protocols.types import Instant, LinkId, NodeId, PacketId
 from sim.engine.host import Host
 from sim.invariants.encryption import plain_text_of
-from sim.invariants.invariant import Invariant, require
+from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.waivers import Waiver, waive
 from sim.outcomes.recorder import OutcomeRecorder, packets_held_at
 
@@ -40,8 +39,7 @@ class ForwardingRules(Invariant):
 
     sees_heartbeats = False
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._came: dict[tuple[int, PacketId], set[int]] = {}
         self._accepted: set[tuple[int, int, PacketId, int]] = set()
         self._sent: set[tuple[int, NodeId, PacketId, int]] = set()
@@ -50,21 +48,14 @@ class ForwardingRules(Invariant):
         self._forged: set[object] = set()
         """Packets found forged in the current event, which the node acknowledges but forgets."""
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
-        if isinstance(message, Packet):
-            self._came.setdefault((host.index, message.id), set()).add(len(message.hops))
-        notes = [effect for effect in effects if isinstance(effect, Note)]
+    def after_event(self, host: Host, step: Step) -> None:
+        if isinstance(step.message, Packet):
+            self._came.setdefault((host.index, step.message.id), set()).add(len(step.message.hops))
+        notes = [effect for effect in step.effects if isinstance(effect, Note)]
         self._forged = {note.fields["packet"] for note in notes if note.code == "forged-source"}
-        for effect in effects:
+        for effect in step.effects:
             if isinstance(effect, SendFrame) and message_tag(effect.frame) in DECODED_SENT_TAGS:
-                self._check_sent(host, effect, protocols.LINK.decode(effect.frame), local_time)
+                self._check_sent(host, effect, protocols.LINK.decode(effect.frame), step.local_time)
             elif isinstance(effect, PayloadArrived):
                 key = (host.index, host.incarnation, effect.packet)
                 require(key not in self._delivered, "a packet is delivered once", effect.packet)
@@ -152,8 +143,7 @@ class CustodyConservation(Invariant):
 
     sees_heartbeats = False
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._held: dict[int, dict[Key, Instant]] = {}
         self._custodians: Counter[PacketId] = Counter()
         self._settled: set[PacketId] = set()
@@ -164,32 +154,25 @@ class CustodyConservation(Invariant):
         The source reports the outcome of each payload, and not the outcome of the batch.
         """
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
+    def after_event(self, host: Host, step: Step) -> None:
         assert host.node is not None
-        if isinstance(message, Packet):
-            self._received(host, message)
-        for effect in effects:
+        if isinstance(step.message, Packet):
+            self._received(host, step.message)
+        for effect in step.effects:
             self._given_up(effect)
         held = host.node.forwarder.tables().custody.packets
         before = self._held.setdefault(host.index, {})
         if held.keys() == before.keys():
             return
         for key in [key for key in held if key not in before]:
-            before[key] = local_time
+            before[key] = step.local_time
             self._custodians[key[0]] += 1
             self._taken(host, held[key].packet)
         gone = [key for key in before if key not in held]
-        has_lost_disk = isinstance(event, Started) and "custody" in host.waived
+        has_lost_disk = isinstance(step.event, Started) and "custody" in host.waived
         for key in gone:
             self.reached["a packet was held for more than 5 s"] += (
-                local_time - before[key] > LONG_NS
+                step.local_time - before[key] > LONG_NS
             )
             del before[key]
             self._custodians[key[0]] -= 1
@@ -198,7 +181,11 @@ class CustodyConservation(Invariant):
             if has_lost_disk:  # Any other copy may be dropped on an acknowledgement from here.
                 self._settled.add(key[0])
             require(
-                safe, "a packet stays in custody until delivered or dropped", host.name, key, event
+                safe,
+                "a packet stays in custody until delivered or dropped",
+                host.name,
+                key,
+                step.event,
             )
 
     def _taken(self, host: Host, packet: Packet) -> None:
@@ -275,26 +262,18 @@ class SourceAuthenticity(Invariant):
 
     sees_heartbeats = False
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._sent: set[int] = set()
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
-        for effect in effects:
+    def after_event(self, host: Host, step: Step) -> None:
+        for effect in step.effects:
             if isinstance(effect, SendFrame) and message_tag(effect.frame) in PACKET_TAGS:
                 sent = protocols.LINK.decode(effect.frame)
                 if isinstance(sent, Packet) and sent.source == host.id and len(sent.hops) == 1:
                     self._sent.add(hash(covered(sent)))
         assert host.node is not None
-        if isinstance(message, Packet) and host.node.router.is_mine(message.destination):
-            self._received(host, message)
+        if isinstance(step.message, Packet) and host.node.router.is_mine(step.message.destination):
+            self._received(host, step.message)
 
     def _received(self, host: Host, packet: Packet) -> None:
         assert host.node is not None

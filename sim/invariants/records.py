@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 import math
-from collections import Counter
-from collections.abc import Sequence
 
 import msgspec
 
 import protocols
-from meshd.core import Effect, ElementsReceived, Event, Note, SendFrame
+from meshd.core import Effect, ElementsReceived, Note, SendFrame
 from meshd.core.roster import decode_entry
 from meshd.network.gossip.gossip import SEQUENCE_ROW
-from protocols import LinkMessage
 from protocols import gossip as wire
 from protocols.certificate import DOMAIN, ELEMENTS, Certificate, Revocations, SignedCertificate
 from protocols.link import Hello
 from protocols.record import DOMAIN as RECORD_DOMAIN
-from protocols.record import Orbit, Presence, Statement, Verifier
+from protocols.record import Orbit, Presence, Statement
 from protocols.types import Instant, NodeId
 from sim.engine.host import Host
-from sim.invariants.invariant import Invariant, require
+from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.packets import message_tag
 from sim.invariants.waivers import Waiver, waive
 
@@ -30,28 +27,20 @@ class RecordMonotonicity(Invariant):
 
     sees_heartbeats = False
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._seen: dict[tuple[int, int, int], int] = {}
         self._forgiven: set[NodeId] = set()
         """Authors whose disk was rolled back, and which may therefore reuse sequence numbers."""
         self._statements: dict[tuple[NodeId, int], bytes] = {}
         """The encoded statement that was sent under each (author, sequence number)."""
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
+    def after_event(self, host: Host, step: Step) -> None:
         if "sequence" in host.waived:
             self._forgiven.add(host.id)
-        if any(isinstance(effect, Note) and "serial" in effect.fields for effect in effects):
+        if any(isinstance(effect, Note) and "serial" in effect.fields for effect in step.effects):
             self._excluded(host)
-        if isinstance(message, wire.Records):
-            self._received(host, message, local_time)
+        if isinstance(step.message, wire.Records):
+            self._received(host, step.message, step.local_time)
 
     def on_effect(self, host: Host, effect: Effect) -> None:
         if not isinstance(effect, SendFrame) or message_tag(effect.frame) != b"\xa7records":
@@ -129,26 +118,19 @@ class RecordAuthorization(Invariant):
 
     sees_heartbeats = False
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
+    def after_event(self, host: Host, step: Step) -> None:
         if not host.config.trust.operators or host.node is None:
             return
-        match message:
+        match step.message:
             case wire.Records(records=records):
                 for said in map(decode_entry, records):
-                    self._check_statement(host, said.tag, said.statement, local_time)
+                    self._check_statement(host, said.tag, said.statement, step.local_time)
             case Hello(node=node, certificate=sealed):
                 if host.node.neighbours.ready_link(node) is not None:
                     certificate = self._certificate(host, node, sealed)
-                    holds = certificate is not None and _holds(certificate, local_time)
+                    holds = certificate is not None and _holds(certificate, step.local_time)
                     require(holds, "a neighbour's certificate is valid", host.name, node)
-        for effect in effects:
+        for effect in step.effects:
             if isinstance(effect, ElementsReceived):
                 orbit = effect.orbit
                 require(_possible(orbit), "impossible orbital elements are rejected", orbit.name)

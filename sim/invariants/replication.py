@@ -2,21 +2,16 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
 from typing import TypeAlias
 
-from meshd.core import Effect, Event
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY
 from meshd.scheduler.jobs.replicator import GUARD_ROW
 from meshd.scheduler.replication.raft import RaftNode
 from meshd.scheduler.replication.state import StateVersion
-from protocols import LinkMessage
-from protocols.record import Verifier
-from protocols.types import Instant, JobId, NodeId
+from protocols.types import JobId, NodeId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
-from sim.invariants.invariant import Invariant, require
+from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.waivers import JobAmnesia
 
 Group: TypeAlias = tuple[JobId, bytes | None]
@@ -31,21 +26,13 @@ class ReplicationSafety(Invariant):
 
     sees_heartbeats = False
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._seen: dict[tuple[int, JobId], tuple[StateVersion, int]] = {}
         self._leaders: dict[tuple[Group, int], NodeId] = {}
         self._settled: dict[Group, dict[str, tuple[StateVersion, bytes]]] = {}
-        self._amnesia = JobAmnesia(reached)
+        self._amnesia = JobAmnesia(self.reached)
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
+    def after_event(self, host: Host, step: Step) -> None:
         assert host.node is not None
         for name, replica in host.node.scheduler.view().replicas.items():
             head = replica.raft.hard_state

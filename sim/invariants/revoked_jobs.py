@@ -2,27 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
-from meshd.core import Effect, Event, TimerFired
-from protocols import LinkMessage
-from protocols.types import Instant
+from meshd.core import TimerFired
 from sim.engine.host import Host
-from sim.invariants.invariant import Invariant, require
+from sim.invariants.invariant import Invariant, Step, require
 
 
 class RevokedJobs(Invariant):
     """Checks that a coordinator goes on with no job whose origin it knows to be revoked."""
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
-        if host.node is None or not isinstance(event, TimerFired):
+    def after_event(self, host: Host, step: Step) -> None:
+        if host.node is None or not isinstance(step.event, TimerFired):
             return
         for job in host.node.scheduler.coordinator.store.running.values():
             reason = host.node.trust.distrust_reason(job.row.home or host.id)

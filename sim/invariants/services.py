@@ -4,16 +4,11 @@ undone.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
-
-from meshd.core import Effect, Event, Note
+from meshd.core import Effect, Note
 from meshd.scheduler.jobs.services import SERVICE_ROW, Service, ServiceRow, service_rows
-from protocols import LinkMessage
-from protocols.record import Verifier
 from protocols.types import Instant
 from sim.engine.host import Host
-from sim.invariants.invariant import Invariant, require
+from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.waivers import Waiver, waive
 
 
@@ -22,20 +17,12 @@ class ServiceContinuity(Invariant):
 
     sees_heartbeats = False
 
-    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
-        super().__init__(reached, verifier)
+    def __post_init__(self) -> None:
         self._rows: dict[tuple[int, str], ServiceRow] = {}
         self._answered: dict[tuple[int, str, Instant], int] = {}
         """The latest turn whose answer was reported, per (host, service name, start time)."""
 
-    def after_event(
-        self,
-        host: Host,
-        event: Event,
-        message: LinkMessage | None,
-        effects: Sequence[Effect],
-        local_time: Instant,
-    ) -> None:
+    def after_event(self, host: Host, step: Step) -> None:
         assert host.node is not None
         for service in host.node.services.view():
             key = (host.index, service.name)

@@ -73,14 +73,12 @@ class JobAmnesia:
 
     def __init__(self, reached: Counter[str]) -> None:
         self._reached = reached
-        self._restored: set[JobId] = set()
-        self._restored_services: set[str] = set()
+        self._losses: list[DiskLoss] = []
         self._without_majority: set[JobId] = set()
         self._losers: dict[JobId, set[NodeId]] = {}
 
     def record(self, loss: DiskLoss) -> None:
-        self._restored |= loss.stale_jobs
-        self._restored_services |= loss.stale_services
+        self._losses.append(loss)
         for job in sorted(loss.jobs):
             losers = self._losers.setdefault(job, set())
             losers.add(loss.node)
@@ -90,7 +88,7 @@ class JobAmnesia:
 
     def excuses(self, job: JobId) -> bool:
         """Return whether a waiver applies to a job, and count it if so."""
-        is_restored = job in self._restored or job.rpartition(".")[0] in self._restored_services
+        is_restored = any(job in loss.stale_jobs or loss.repeats_turn(job) for loss in self._losses)
         return waive(self._reached, Waiver.RESTORED_JOB, is_restored) or waive(
             self._reached, Waiver.LOST_MAJORITY, job in self._without_majority
         )
