@@ -85,13 +85,22 @@ def _one(rng: Random, scope: FaultScope) -> tuple[str, ...]:
     return (rng.choice(scope.names),)
 
 
+def _temporary(
+    action: Callable[..., Action],
+    select: Callable[[Random, FaultScope], tuple[str, ...]],
+    least_s: float = 1.0,
+    **fields: Any,
+) -> FaultGenerator:
+    """Return a generator of one `action` on the selected nodes, which lasts at least `least_s`."""
+    return lambda rng, scope: [
+        action(nodes=select(rng, scope), at=_at(rng, scope), lasting=_for(rng, least_s), **fields)
+    ]
+
+
 def _disturb(**rates: Callable[[Random], Any]) -> FaultGenerator:
     def draw(rng: Random, scope: FaultScope) -> list[Action]:
         given = {field: rate(rng) for field, rate in rates.items()}
-        where = _some(rng, scope)
-        at = _at(rng, scope)
-        lasting = _for(rng)
-        return [Disturb(nodes=where, at=at, lasting=lasting, **given)]
+        return _temporary(Disturb, _some, **given)(rng, scope)
 
     return draw
 
@@ -104,13 +113,10 @@ def _delay(rng: Random) -> str:
     return f"{rng.randint(20, 900)}ms"
 
 
-def _pointing(rng: Random, scope: FaultScope) -> list[Action]:
-    return [Cut(between=rng.choice(scope.edges), at=_at(rng, scope), lasting=_for(rng))]
-
-
-def _one_way(rng: Random, scope: FaultScope) -> list[Action]:
-    ends = rng.choice(scope.edges)
-    return [Cut(between=ends, one_way=True, at=_at(rng, scope), lasting=_for(rng))]
+def _cut(*, one_way: bool) -> FaultGenerator:
+    return lambda rng, scope: [
+        Cut(between=rng.choice(scope.edges), one_way=one_way, at=_at(rng, scope), lasting=_for(rng))
+    ]
 
 
 def _flap(rng: Random, scope: FaultScope) -> list[Action]:
@@ -126,34 +132,12 @@ def _flap(rng: Random, scope: FaultScope) -> list[Action]:
     ]
 
 
-def _partition(rng: Random, scope: FaultScope) -> list[Action]:
-    return [Partition(nodes=_some(rng, scope), at=_at(rng, scope), lasting=_for(rng))]
-
-
-def _asymmetric(rng: Random, scope: FaultScope) -> list[Action]:
-    nodes = _some(rng, scope)
-    return [Partition(nodes=nodes, one_way=True, at=_at(rng, scope), lasting=_for(rng))]
-
-
-def _isolate(rng: Random, scope: FaultScope) -> list[Action]:
-    return [Outage(nodes=_one(rng, scope), at=_at(rng, scope), lasting=_for(rng))]
-
-
-def _brief_outage(rng: Random, scope: FaultScope) -> list[Action]:
-    nodes = (rng.choice(scope.names),)
-    return [Outage(nodes=nodes, at=_at(rng, scope), lasting=_for(rng, 5.0))]
-
-
 def _announced_outage(rng: Random, scope: FaultScope) -> list[Action]:
     """Generate an outage whose warning may be too short for the mesh to prepare fully."""
     at_s = rng.uniform(scope.begin_s, scope.finish_s)
     warning = format_seconds(rng.uniform(0.5, at_s - 1))
     at = format_seconds(at_s)
     return [Outage(nodes=_one(rng, scope), at=at, lasting=_for(rng, 5.0), warning=warning)]
-
-
-def _several_die(rng: Random, scope: FaultScope) -> list[Action]:
-    return [Kill(nodes=_some(rng, scope), at=_at(rng, scope), lasting=_for(rng))]
 
 
 def _crash(rng: Random, scope: FaultScope) -> list[Action]:
@@ -175,10 +159,6 @@ def _crash_during_recovery(rng: Random, scope: FaultScope) -> list[Action]:
         Kill(nodes=node, torn=True, at=format_seconds(begin), lasting=format_seconds(back)),
         Kill(nodes=node, torn=True, at=format_seconds(soon), lasting=_for(rng)),
     ]
-
-
-def _pause(rng: Random, scope: FaultScope) -> list[Action]:
-    return [Pause(nodes=_one(rng, scope), at=_at(rng, scope), lasting=_for(rng))]
 
 
 def _slow(rng: Random, scope: FaultScope) -> list[Action]:
@@ -210,10 +190,6 @@ def _eio(rng: Random, scope: FaultScope) -> list[Action]:
     return [FailCommit(nodes=_one(rng, scope), at=_at(rng, scope))]
 
 
-def _enospc(rng: Random, scope: FaultScope) -> list[Action]:
-    return [FillDisk(nodes=_one(rng, scope), at=_at(rng, scope), lasting=_for(rng))]
-
-
 def _rollback(rng: Random, scope: FaultScope) -> list[Action]:
     node = _one(rng, scope)
     copied, restored = sorted(rng.uniform(scope.begin_s, scope.finish_s) for _ in range(2))
@@ -222,14 +198,6 @@ def _rollback(rng: Random, scope: FaultScope) -> list[Action]:
         Backup(nodes=node, at=format_seconds(copied)),
         Rollback(nodes=node, at=format_seconds(restored), lasting=_for(rng, 0.5, 5.0)),
     ]
-
-
-def _black_hole(rng: Random, scope: FaultScope) -> list[Action]:
-    return [Swallow(nodes=_one(rng, scope), at=_at(rng, scope), lasting=_for(rng))]
-
-
-def _wrong(rng: Random, scope: FaultScope) -> list[Action]:
-    return [Falsify(nodes=_one(rng, scope), at=_at(rng, scope), lasting=_for(rng))]
 
 
 def _lie(lie: RecordLie | CredentialLie | IdentityLie) -> FaultGenerator:
@@ -252,26 +220,26 @@ FAULTS: dict[str, Fault] = {
             _disturb(outbox_bytes=lambda rng: rng.randint(20_000, 200_000), rate=lambda rng: 1e-4),
         ),
         Fault("flap", _flap),
-        Fault("pointing loss", _pointing),
-        Fault("one-way link", _one_way),
-        Fault("partition", _partition),
-        Fault("asymmetric partition", _asymmetric),
-        Fault("isolate one", _isolate),
-        Fault("brief outage", _brief_outage),
-        Fault("several die", _several_die),
+        Fault("pointing loss", _cut(one_way=False)),
+        Fault("one-way link", _cut(one_way=True)),
+        Fault("partition", _temporary(Partition, _some)),
+        Fault("asymmetric partition", _temporary(Partition, _some, one_way=True)),
+        Fault("isolate one", _temporary(Outage, _one)),
+        Fault("brief outage", _temporary(Outage, _one, least_s=5.0)),
+        Fault("several die", _temporary(Kill, _some)),
         Fault("crash", _crash),
         Fault("crash of a holder", _holder),
         Fault("crash during recovery", _crash_during_recovery),
-        Fault("pause", _pause),
+        Fault("pause", _temporary(Pause, _one)),
         Fault("slow node", _slow),
         Fault("skew of 5 s", _skew),
         Fault("drift", _drift),
         Fault("step", _step),
         Fault("EIO", _eio),
-        Fault("ENOSPC", _enospc),
+        Fault("ENOSPC", _temporary(FillDisk, _one)),
         Fault("rollback", _rollback),
-        Fault("black hole", _black_hole),
-        Fault("wrong results", _wrong),
+        Fault("black hole", _temporary(Swallow, _one)),
+        Fault("wrong results", _temporary(Falsify, _one)),
         *(Fault(f"{lie} record", _lie(lie)) for lie in get_args(RecordLie)),
     )
 }
