@@ -250,7 +250,7 @@ class LazyWorld(World):
 
     def _catch_up_on_links(self, host: Host, node: Node) -> list[Effect]:
         """Introduce a new node's peers, and make its links to the live ones ready at once."""
-        local_time = self._local_time(host)
+        local_time = host.local_time(self.now)
         planned = self._planned_hosts(host)
         before = self._linked_hosts(host)
         for other in planned:
@@ -291,7 +291,7 @@ class LazyWorld(World):
         assert host.node is not None
         if self.checker:
             self.checker.before_event(host, event, self.now)
-        effects = host.node.handle(event, self._local_time(host))
+        effects = host.node.handle(event, host.local_time(self.now))
         if self.checker:
             self.checker.after_event(host, event, effects)
         return effects
@@ -307,13 +307,10 @@ class LazyWorld(World):
                 "in a second, or name fewer nodes in the timeline"
             )
 
-    def _local_time(self, host: Host) -> Instant:
-        return self.now if host.clock is None else host.clock.read(self.now)
-
     def _clocks_agree(self, host: Host, other: Host) -> bool:
         """Return whether the contact of two hosts is open by each of their clocks."""
         ends = self._sites[host.index], self._sites[other.index]
-        times = (self._local_time(each) for each in (host, other) if each.clock is not None)
+        times = (each.local_time(self.now) for each in (host, other) if each.clock is not None)
         return all(self.lattice.path_until(ends, at, at + SECOND) > at for at in times)
 
     # --- what gossip would have told a node -----------------------------------------------------
@@ -324,7 +321,7 @@ class LazyWorld(World):
     def _planned_hosts(self, host: Host) -> list[Host]:
         """Return the hosts to which a whole node expects links now, by its own clock."""
         assert host.node is not None
-        sites = host.node.router.planned_peers(self._local_time(host)).sites
+        sites = host.node.router.planned_peers(host.local_time(self.now)).sites
         return [self._host_at(site) for site in sites]
 
     def _introduce_neighbourhood(self, host: Host) -> None:
@@ -350,11 +347,11 @@ class LazyWorld(World):
     def _hint_liveness(self, host: Host) -> None:
         """Pass the bitmap to a node directly, because the trace would hash it for every node."""
         if host.node is not None and self._liveness is not None:
-            host.node.router.handle(self._liveness, self._local_time(host))
+            host.node.router.handle(self._liveness, host.local_time(self.now))
 
     def _await_contacts(self, host: Host) -> None:
         assert host.node is not None
-        until = host.node.router.planned_peers(self._local_time(host)).until
+        until = host.node.router.planned_peers(host.local_time(self.now)).until
         if until is not None:
             at = until if host.clock is None else host.clock.true_time_of(until)
             self.schedule(max(at, self.now + 1), self._meet_peers, (host, host.incarnation))
@@ -393,7 +390,7 @@ class LazyWorld(World):
             return
         hosts = {each: self._by_site.get(each) for each in self._layout.district(district)}
         loads = {
-            each: other.node.scheduler.runner.current_load(self._local_time(other))
+            each: other.node.scheduler.runner.current_load(other.local_time(self.now))
             for each, other in hosts.items()
             if other is not None and other.node is not None
         }
@@ -499,7 +496,7 @@ class LazyWorld(World):
         numbers = np.asarray(sites, np.int64)
         self.fleet.clock_offset_ns[numbers] = offset_ns
         for host in filter(None, map(self._by_site.get, numbers.tolist())):
-            shown = self._local_time(host) if host.node else 0  # a running clock never goes back
+            shown = host.local_time(self.now) if host.node else 0  # a running clock never goes back
             is_wrong = offset_ns or shown > self.now
             host.clock = SkewedClock(self.now, offset_ns, 0, shown) if is_wrong else None
             if host.node is not None:

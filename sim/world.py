@@ -532,7 +532,7 @@ class World(Simulator):
 
     def _identity(self, name: str, job: JobId) -> JobId:
         host = self.host(name)
-        now = self.now if host.clock is None else host.clock.read(self.now)
+        now = host.local_time(self.now)
         if host.node is None:
             return identity_of(job, host.id, now)
         return host.node.scheduler.identity_for(job, now)

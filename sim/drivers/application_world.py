@@ -246,7 +246,7 @@ def _context_of(world: ApplicationWorld, host: Host, driver: Driver) -> DaemonCo
     """Return the parts of a daemon's context that streams and model serving use."""
 
     def local_time() -> Instant:
-        return world.now if host.clock is None else host.clock.read(world.now)
+        return host.local_time(world.now)
 
     @contextmanager
     def using(*cids: Cid) -> Iterator[list[Path]]:

@@ -80,6 +80,8 @@ class LocalDaemonGroup:
         self._environment = environment
         self.fleet = fleet
         self._on_notification = on_notification
+        self.on_started: Callable[[Daemon], None] = lambda daemon: None
+        """An observer of each daemon that the group starts."""
         self._ids = {name: environment.node_id_of(name) for name in setting.names}
         self._watching = ExitStack()
         self._handled = 0
@@ -142,6 +144,7 @@ class LocalDaemonGroup:
         await self.fleet.wait_ended(name)
         daemon = await self.fleet.start(name, config, source)
         self._subscribe(daemon)
+        self.on_started(daemon)
         return daemon.addresses[0]
 
     def _subscribe(self, daemon: Daemon) -> None:

@@ -37,8 +37,6 @@ from sim.drivers.process_channel import (
     ProcessSetup,
     ToProcess,
 )
-from sim.scenario.dishes import dishes_of
-from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology, build_topology
 
 UNSENT_MESSAGES_MAX = 65_536
@@ -72,9 +70,8 @@ class DaemonProcess:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._send_all)
             clock = HeldClock(scenario.start, setup.speed)
-            environment = RealEnvironment(
-                setup.seed, clock, nursery, setting, _options_of(scenario, setting)
-            )
+            options = EnvironmentOptions.from_scenario(scenario, setting)
+            environment = RealEnvironment(setup.seed, clock, nursery, setting, options)
             async with open_fleet(environment, Path(setup.homes_folder)) as fleet:
                 group = LocalDaemonGroup(
                     scenario, setting, environment, fleet, self._on_notification
@@ -118,11 +115,6 @@ class DaemonProcess:
     async def _send_all(self) -> None:
         async for message in self._unsent:
             await self._channel.send(message)
-
-
-def _options_of(scenario: Scenario, setting: Topology) -> EnvironmentOptions:
-    dishes = dishes_of(scenario, setting)
-    return EnvironmentOptions(scenario.link.loss, scenario.node.speed, dishes=dishes)
 
 
 async def _main(inbound: int, outbound: int) -> None:

@@ -41,6 +41,8 @@ from sim.engine.links import SILENCE_NS
 from sim.engine.medium import Impairment, Medium
 from sim.engine.modelled_shards import ModelledWorkers
 from sim.engine.random_streams import random_bits, random_stream
+from sim.scenario.dishes import dishes_of
+from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
 
 
@@ -312,6 +314,10 @@ class EnvironmentOptions:
     """Whether shards run in real worker processes, with time frozen, instead of being modelled."""
     dishes: Mapping[str, AccessProfile] = field(default_factory=dict)
     """The access profile of each daemon that is a user terminal, by name."""
+
+    @classmethod
+    def from_scenario(cls, scenario: Scenario, setting: Topology) -> EnvironmentOptions:
+        return cls(scenario.link.loss, scenario.node.speed, dishes=dishes_of(scenario, setting))
 
 
 class DaemonClock:

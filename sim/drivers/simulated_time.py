@@ -19,13 +19,12 @@ from meshd.daemon.up import first_error
 from meshd.demo.fleet import DaemonFleet, open_fleet
 from protocols.types import Instant
 from sim.drivers.clocks import SimClock
-from sim.drivers.daemon_group import LocalDaemonGroup, NotificationCallback
+from sim.drivers.daemon_group import LocalDaemonGroup
 from sim.drivers.daemon_mesh import DaemonMesh
-from sim.drivers.environment import EnvironmentOptions, ExperimentEnvironment, SimulatedEnvironment
+from sim.drivers.environment import EnvironmentOptions, SimulatedEnvironment
 from sim.drivers.mesh import Mesh
 from sim.engine.trace import Trace, TraceSink
 from sim.outcomes.outcome import Outcome
-from sim.scenario.dishes import dishes_of
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
 
@@ -48,9 +47,13 @@ class SimulatedMesh(DaemonMesh):
         self.environment = environment
         self.fleet = fleet
         environment.add_hosts(setting.names, setting.cables)
-        group = _TracedDaemonGroup(scenario, setting, environment, fleet, self.recorder.record)
-        self.trace = group.trace
+        self.trace = Trace()
+        group = LocalDaemonGroup(scenario, setting, environment, fleet, self.recorder.record)
+        group.on_started = self._trace_events
         self.groups = (group,)
+
+    def _trace_events(self, daemon: Daemon) -> None:
+        daemon.driver.journal = _TraceJournal(self.trace, self.names.index(daemon.name))
 
     async def launch(self) -> None:
         await super().launch()
@@ -77,26 +80,6 @@ class SimulatedMesh(DaemonMesh):
         dial early.
         """
         return self.environment.address_of(name)
-
-
-class _TracedDaemonGroup(LocalDaemonGroup):
-    """A daemon group that records all events and effects of its nodes in one trace."""
-
-    def __init__(
-        self,
-        scenario: Scenario,
-        setting: Topology,
-        environment: ExperimentEnvironment,
-        fleet: DaemonFleet,
-        on_notification: NotificationCallback,
-    ) -> None:
-        super().__init__(scenario, setting, environment, fleet, on_notification)
-        self.trace = Trace()
-        self._names = setting.names
-
-    def _subscribe(self, daemon: Daemon) -> None:
-        super()._subscribe(daemon)
-        daemon.driver.journal = _TraceJournal(self.trace, self._names.index(daemon.name))
 
 
 class _TraceJournal:
@@ -129,8 +112,7 @@ def run_mesh(
     clock = SimClock(seed)
 
     async def main() -> T:
-        dishes = dishes_of(scenario, setting)
-        options = EnvironmentOptions(scenario.link.loss, scenario.node.speed, dishes=dishes)
+        options = EnvironmentOptions.from_scenario(scenario, setting)
         environment = SimulatedEnvironment(seed, clock, scenario.start, setting.plan, options)
         async with open_fleet(environment) as fleet:
             mesh = SimulatedMesh(scenario, setting, environment, fleet)

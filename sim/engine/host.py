@@ -320,6 +320,10 @@ class Host:
     def id(self) -> NodeId:
         return self.config.node
 
+    def local_time(self, now: Instant) -> Instant:
+        """Return the time that the host's clock shows at the true time `now`."""
+        return now if self.clock is None else self.clock.read(now)
+
     @property
     def rows(self) -> dict[str, bytes]:
         """The durable rows of the host's database."""

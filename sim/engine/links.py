@@ -326,10 +326,8 @@ class LinkLayer:
     def _on_pause_noticed(
         self, host: Host, incarnation: int, link: Link, backlog: EventBacklog | None
     ) -> None:
-        paused = self._host_at(link, 1 - link.side(host.index)).backlog is backlog
-        if paused and host.incarnation == incarnation and link.id in host.links:
-            self._close_other_end(host, link)
-            self._on_link_down(host, incarnation, link, "silent")
+        if self._host_at(link, 1 - link.side(host.index)).backlog is backlog:
+            self._close_as_silent(host, incarnation, link)
 
     def _schedule_false_silence(self, host: Host, link: Link) -> None:
         """Schedule the time at which a healthy but lossy link is wrongly declared silent,
@@ -339,10 +337,10 @@ class LinkLayer:
         after = false_silence_after(self._simulator.seed, link, loss)
         if after is not None:
             self._simulator.schedule(
-                self._simulator.now + after, self._on_false_silence, (host, host.incarnation, link)
+                self._simulator.now + after, self._close_as_silent, (host, host.incarnation, link)
             )
 
-    def _on_false_silence(self, host: Host, incarnation: int, link: Link) -> None:
+    def _close_as_silent(self, host: Host, incarnation: int, link: Link) -> None:
         if host.incarnation == incarnation and link.id in host.links:
             self._close_other_end(host, link)
             self._on_link_down(host, incarnation, link, "silent")

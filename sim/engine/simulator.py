@@ -296,7 +296,7 @@ class Simulator(ABC):
         if host.incarnation != incarnation or host.wake_at != at or host.node is None:
             return
         host.wake_at = None
-        shown = at if host.clock is None else host.clock.read(at)
+        shown = host.local_time(at)
         if host.deadline is None or host.deadline > shown:
             self.schedule_wake(host, host.deadline)  # the deadline was postponed or cancelled
             return

@@ -14,9 +14,9 @@ There are no false deaths.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 from protocols.types import MILLISECOND, SECOND, NodeId
+from sim.scenario.topology import torus_cables
 from sim.world import World
 
 COLUMNS = 40
@@ -35,21 +35,9 @@ NEIGHBOURS = ("n11-20", "n13-20", "n12-19", "n12-21")
 """The four neighbours of the node that is cut off."""
 
 
-def _torus() -> list[dict[str, Any]]:
-    """Return the cables of the torus, which link each node to the next in its row and column."""
-    cables = []
-    for row in range(ROWS):
-        for column in range(COLUMNS):
-            right = f"n{row}-{(column + 1) % COLUMNS}"
-            below = f"n{(row + 1) % ROWS}-{column}"
-            here = f"n{row}-{column}"
-            cables += [{"between": [here, other], "light": "1ms"} for other in (right, below)]
-    return cables
-
-
 SCENARIO = {
     "members": NAMES,
-    "cables": _torus(),
+    "cables": torus_cables(ROWS, COLUMNS, "1ms"),
     "duration": "60s",
     "sample_every": "10s",
     "expect": {"noticed_s_max": 2.5, "told_s_max": 3.2, "false_deaths": 0},

@@ -17,9 +17,8 @@ B/s per node over the same window.
 
 from __future__ import annotations
 
-from typing import Any
-
 from protocols.types import MILLISECOND, SECOND, NodeId
+from sim.scenario.topology import torus_cables
 from sim.world import World
 
 THEIRS_NS = 3_617 * MILLISECOND
@@ -35,21 +34,9 @@ NAMES = [f"n{row}-{column}" for row in range(ROWS) for column in range(COLUMNS)]
 """The names of all nodes, each made of its row and column."""
 
 
-def _neighbours() -> list[dict[str, Any]]:
-    """Return the cables of the torus, which link each node to the next in its row and column."""
-    cables = []
-    for row in range(ROWS):
-        for column in range(COLUMNS):
-            right = f"n{row}-{(column + 1) % COLUMNS}"
-            below = f"n{(row + 1) % ROWS}-{column}"
-            here = f"n{row}-{column}"
-            cables += [{"between": [here, other], "light": "2ms"} for other in (right, below)]
-    return cables
-
-
 SCENARIO = {
     "members": NAMES,
-    "cables": _neighbours(),
+    "cables": torus_cables(ROWS, COLUMNS, "2ms"),
     "link": {"loss": 0.01, "lost_frames": "dropped"},
     "duration": "45s",
     "sample_every": "5s",

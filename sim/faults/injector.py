@@ -125,7 +125,7 @@ class FaultInjector:
 
     def _skew(self, host: Host, action: Skew) -> None:
         simulator = self._simulator
-        shown = host.clock.read(simulator.now) if host.clock else simulator.now
+        shown = host.local_time(simulator.now)
         by = parse_duration(action.by.removeprefix("-"))
         offset = -by if action.by.startswith("-") else by
         host.clock = SkewedClock(simulator.now, offset, round(action.drift_ppm), shown)

@@ -119,9 +119,8 @@ def _shards(job: JobOutcome, outcome: Outcome, clock: TimeAxis) -> Plot:
         if len(shown) > NAMED_MAX:
             axes.set_yticks([])
         axes.set_ylim(len(shown) - 0.4, -0.6)
-        axes.set_ylabel("shard")
         axes.grid(visible=False, axis="y")
-        draw_timeline(axes, clock, outcome)
+        draw_timeline(axes, clock, outcome, "shard")
         legend(axes, 4)
 
     code = f", {job.code}" if job.code else ""

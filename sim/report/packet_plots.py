@@ -59,8 +59,7 @@ def _latency(outcome: Outcome, clock: TimeAxis) -> Plot | None:
             cross = {"marker": "x", "markersize": 5, "color": RED}
             where = axes.get_xaxis_transform()
             axes.plot(_sent(lost, clock), floor, transform=where, label="lost", **cross, **style)
-        axes.set_ylabel("latency, ms")
-        draw_timeline(axes, clock, outcome)
+        draw_timeline(axes, clock, outcome, "latency, ms")
         legend(axes)
 
     caption = (
@@ -85,8 +84,7 @@ def _excess(outcome: Outcome, clock: TimeAxis) -> Plot | None:
         axes.plot(_sent(rows, clock), excess_us, linestyle="none", rasterized=raster, **dot)
         if _wide([abs(value) for value in excess_us]):
             use_log_scale(axes, "symlog", linthresh=1)
-        axes.set_ylabel("measured − predicted, µs")
-        draw_timeline(axes, clock, outcome)
+        draw_timeline(axes, clock, outcome, "measured − predicted, µs")
 
     caption = (
         "Latency that the prediction does not include: transmission time, queueing, handshakes "

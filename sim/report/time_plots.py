@@ -66,8 +66,10 @@ def series_of(samples: Iterable[Sample]) -> SampleSeries:
     return series
 
 
-def draw_timeline(axes: Axes, clock: TimeAxis, outcome: Outcome) -> None:
-    """Label the time axis, and mark the scenario's timeline actions with dashed lines."""
+def draw_timeline(axes: Axes, clock: TimeAxis, outcome: Outcome, y_label: str = "") -> None:
+    """Label the axes, and mark the scenario's timeline actions with dashed lines."""
+    if y_label:
+        axes.set_ylabel(y_label)
     axes.set_xlim(0, clock.after(outcome.finish))
     axes.set_xlabel(f"{clock.unit} after {format_time(clock.start)[:19].replace('T', ' ')} UTC")
     events = outcome.happened[:EVENTS_MAX]
@@ -118,8 +120,7 @@ def _gossip(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | N
         if alive:
             _steps(axes, clock, alive, GREY, "alive", 100 / (len(outcome.nodes) + outcome.dormant))
         axes.set_ylim(-3, 104)
-        axes.set_ylabel("%")
-        draw_timeline(axes, clock, outcome)
+        draw_timeline(axes, clock, outcome, "%")
         legend(axes)
 
     caption = (
@@ -144,8 +145,7 @@ def _utilisation(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plo
             y = [max(100 * sample.value, 1e-7) for sample in samples]  # 0 has no logarithm
             axes.plot(x, y, color=colour, drawstyle="steps-pre", label=label)
         use_log_scale(axes)
-        axes.set_ylabel("% of capacity")
-        draw_timeline(axes, clock, outcome)
+        draw_timeline(axes, clock, outcome, "% of capacity")
         legend(axes)
 
     caption = (
@@ -182,8 +182,7 @@ def _queue(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | No
         _steps(axes, clock, held, BLUE, "all nodes")
         _steps(axes, clock, fullest, ORANGE, "the fullest node")
         axes.set_ylim(bottom=0)
-        axes.set_ylabel("packets in custody")
-        draw_timeline(axes, clock, outcome)
+        draw_timeline(axes, clock, outcome, "packets in custody")
         legend(axes)
 
     caption = "Packets that nodes hold until the next hop accepts them, or a contact begins."
@@ -198,8 +197,7 @@ def _links(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | No
     def paint(axes: Axes) -> None:
         _steps(axes, clock, planned, GREY, "planned between running nodes")
         _steps(axes, clock, up, PURPLE, "planned and up at both ends")
-        axes.set_ylabel("links")
-        draw_timeline(axes, clock, outcome)
+        draw_timeline(axes, clock, outcome, "links")
         legend(axes, 2)
 
     return Plot("links", "Links, planned and up", "Number of links at each sample.", paint)
@@ -236,8 +234,7 @@ def _axis_label(metric: str) -> str:
 def _mesh_metric(outcome: Outcome, metric: str, samples: Sequence[Sample], clock: TimeAxis) -> Plot:
     def paint(axes: Axes) -> None:
         _steps(axes, clock, samples, BLUE)
-        axes.set_ylabel(_axis_label(metric))
-        draw_timeline(axes, clock, outcome)
+        draw_timeline(axes, clock, outcome, _axis_label(metric))
 
     return Plot(metric, metric_title(metric), "Sampled value for the whole mesh.", paint)
 
@@ -249,8 +246,7 @@ def _lines(
         for subject, samples in named.items():
             x = [clock.after(sample.at) for sample in samples]
             axes.plot(x, [sample.value for sample in samples], label=subject)
-        axes.set_ylabel(_axis_label(metric))
-        draw_timeline(axes, clock, outcome)
+        draw_timeline(axes, clock, outcome, _axis_label(metric))
         legend(axes)
 
     caption = "Sampled values, with one line per subject (such as a node)."
@@ -275,8 +271,7 @@ def _spread(
         axes.fill_between(x, low, high, color=BLUE, alpha=0.15, linewidth=0, label="range")
         axes.fill_between(x, lower, upper, color=BLUE, alpha=0.3, linewidth=0, label="middle 50 %")
         axes.plot(x, median, color=BLUE, label="median")
-        axes.set_ylabel(_axis_label(metric))
-        draw_timeline(axes, clock, outcome)
+        draw_timeline(axes, clock, outcome, _axis_label(metric))
         legend(axes)
 
     caption = f"Median, interquartile range and full range of {len(named)} sampled series."

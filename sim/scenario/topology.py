@@ -269,3 +269,13 @@ def _checked_policy(link: LinkRules, sky: Sky, folder: Path) -> LinkPolicy:
         raise
     except MeshError as error:
         raise ScenarioError(error.message, "link") from None
+
+
+def torus_cables(rows: int, columns: int, light: str) -> list[dict[str, object]]:
+    """Return the cables that link each node `nROW-COLUMN` to the next in its row and column."""
+    return [
+        {"between": [f"n{row}-{column}", other], "light": light}
+        for row in range(rows)
+        for column in range(columns)
+        for other in (f"n{row}-{(column + 1) % columns}", f"n{(row + 1) % rows}-{column}")
+    ]
