@@ -288,10 +288,9 @@ class LazyWorld(World):
 
     def _catch_up(self, host: Host, event: Event) -> list[Effect]:
         """Let a node handle an event from before it was whole, and return its effects unsent."""
-        assert host.node is not None
         if self.checker:
             self.checker.before_event(host, event, self.now)
-        effects = host.node.handle(event, host.local_time(self.now))
+        effects = host.running.handle(event, host.local_time(self.now))
         if self.checker:
             self.checker.after_event(host, event, effects)
         return effects
@@ -320,8 +319,7 @@ class LazyWorld(World):
 
     def _planned_hosts(self, host: Host) -> list[Host]:
         """Return the hosts to which a whole node expects links now, by its own clock."""
-        assert host.node is not None
-        sites = host.node.router.planned_peers(host.local_time(self.now)).sites
+        sites = host.running.router.planned_peers(host.local_time(self.now)).sites
         return [self._host_at(site) for site in sites]
 
     def _introduce_neighbourhood(self, host: Host) -> None:
@@ -350,8 +348,7 @@ class LazyWorld(World):
             host.node.router.handle(self._liveness, host.local_time(self.now))
 
     def _await_contacts(self, host: Host) -> None:
-        assert host.node is not None
-        until = host.node.router.planned_peers(host.local_time(self.now)).until
+        until = host.running.router.planned_peers(host.local_time(self.now)).until
         if until is not None:
             at = until if host.clock is None else host.clock.true_time_of(until)
             self.schedule(max(at, self.now + 1), self._meet_peers, (host, host.incarnation))

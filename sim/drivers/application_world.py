@@ -220,8 +220,7 @@ class _HeapDriver(Driver):
     """A daemon's `Driver` that leaves the running of its node to the simulator."""
 
     def __init__(self, world: World, host: Host) -> None:
-        assert host.node is not None
-        super().__init__(host.node)
+        super().__init__(host.running)
         self._world = world
         self._host = host
 

@@ -320,6 +320,12 @@ class Host:
     def id(self) -> NodeId:
         return self.config.node
 
+    @property
+    def running(self) -> Node:
+        """The node of a host that is known to be up."""
+        assert self.node is not None
+        return self.node
+
     def local_time(self, now: Instant) -> Instant:
         """Return the time that the host's clock shows at the true time `now`."""
         return now if self.clock is None else self.clock.read(now)

@@ -229,6 +229,5 @@ class Liar:
 
 
 def _last_sequence(host: Host) -> int:
-    assert host.node is not None
-    own = (s.sequence for s in host.node.gossip.view() if s.author == host.id)
+    own = (s.sequence for s in host.running.gossip.view() if s.author == host.id)
     return max(own, default=0)

@@ -19,16 +19,13 @@ class FetchRetries(Invariant):
     be answered, so the fetch must not wait out that timeout.
     """
 
-    sees_heartbeats = False
-
     def after_event(self, host: Host, step: Step) -> None:
         for effect in step.effects:
             if isinstance(effect, PayloadLost) and effect.port == BLOB_PORT:
                 self._lost(host, effect, step.local_time)
 
     def _lost(self, host: Host, lost: PayloadLost, local_time: Instant) -> None:
-        assert host.node is not None
-        for fetch in host.node.blobs.fetches():
+        for fetch in host.running.blobs.fetches():
             again = [
                 piece.again_at for piece in fetch.asked.values() if piece.packet == lost.packet
             ]

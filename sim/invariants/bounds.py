@@ -51,11 +51,8 @@ FETCHES_PER_EVENT = 16
 class ResourceBounds(Invariant):
     """Checks the resource limits of the node that handled an event, and periodically its totals."""
 
-    sees_heartbeats = False
-
     def after_event(self, host: Host, step: Step) -> None:
-        node = host.node
-        assert node is not None
+        node = host.running
         if not isinstance(step.event, FrameReceived) and len(step.effects) == 0:
             return
         # Inspecting hundreds of fetches after each of their events would take quadratic time.
@@ -73,8 +70,7 @@ class ResourceBounds(Invariant):
 
 def check_running_sums(host: Host) -> None:
     """Check a node's running totals of held and in-flight bytes against its actual packets."""
-    assert host.node is not None
-    store = host.node.forwarder.tables().custody
+    store = host.running.forwarder.tables().custody
     size = sum(len(custody.packet.payload) for custody in store.packets.values())
     require(size == store.bytes, "the count of held bytes matches the packets", host.name)
     flight: Counter[tuple[str, int]] = Counter()

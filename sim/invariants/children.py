@@ -18,8 +18,6 @@ class ChildResults(Invariant):
     that of `LeaseSafety`, which leaves split jobs to this invariant.
     """
 
-    sees_heartbeats = False
-
     def __post_init__(self) -> None:
         self._running: dict[tuple[NodeId, str], RunShard] = {}
         self._inputs: dict[Cid, set[Cid]] = {}
@@ -28,8 +26,7 @@ class ChildResults(Invariant):
         """The result that each sink has stored, by (sink, job, shard)."""
 
     def after_event(self, host: Host, step: Step) -> None:
-        assert host.node is not None
-        if host.node.scheduler.host is None:
+        if host.running.scheduler.host is None:
             return
         if isinstance(step.event, ShardFinished):
             run = self._running.pop((host.id, step.event.run), None)
@@ -42,8 +39,7 @@ class ChildResults(Invariant):
                 self._on_report(host, effect)
 
     def _on_report(self, host: Host, report: ReportJob) -> None:
-        assert host.node is not None
-        scheduler = host.node.scheduler
+        scheduler = host.running.scheduler
         if report.what == "stored" and report.shard is not None:
             output = scheduler.sink.result(report.job, report.shard)
             self._stored[host.id, report.job, report.shard] = output

@@ -38,6 +38,8 @@ class PayloadSecrecy(Invariant):
     The only exception is a destination that has at some time signed a presence without encryption.
     """
 
+    sees_heartbeats = True
+
     def __post_init__(self) -> None:
         self._unencrypted: set[NodeId] = set()
         """The nodes that have not always advertised encryption."""

@@ -45,6 +45,8 @@ class BatteryModel:
 class EnergyConservation(Invariant):
     """Checks each node's energy accounting against an independent model of its battery."""
 
+    sees_heartbeats = True
+
     def __post_init__(self) -> None:
         self._batteries: dict[int, BatteryModel] = {}
 
@@ -52,8 +54,7 @@ class EnergyConservation(Invariant):
         craft = host.config.work.craft
         if craft is None:
             return
-        assert host.node is not None
-        supply = host.node.scheduler.runner.supply
+        supply = host.running.scheduler.runner.supply
         assert isinstance(supply, SolarSupply)
         battery = self._batteries.setdefault(
             host.index, BatteryModel(step.local_time, craft.battery_j)

@@ -51,7 +51,7 @@ class Invariant:
     A check inspects only the node that handles the event. Subclasses override the hooks they need.
     """
 
-    sees_heartbeats: ClassVar[bool] = True
+    sees_heartbeats: ClassVar[bool] = False
     """Whether `after_event` is also called when a node has only received or sent heartbeats.
 
     Those are most events of an idle mesh, and they concern only the links between neighbours.

@@ -126,8 +126,6 @@ class JobDurability(Invariant):
 class LeaseSafety(Invariant):
     """Checks that jobs and shards make only legal transitions, with one holder per lease epoch."""
 
-    sees_heartbeats = False
-
     def __post_init__(self) -> None:
         self._shards: dict[tuple[int, JobId], list[ShardRow]] = {}
         self._status: dict[tuple[int, JobId], JobStatus] = {}
@@ -137,10 +135,9 @@ class LeaseSafety(Invariant):
         """Every lease that any node has ever accepted, as (holder, lease)."""
 
     def after_event(self, host: Host, step: Step) -> None:
-        assert host.node is not None
-        coordinator = host.node.scheduler.coordinator
+        coordinator = host.running.scheduler.coordinator
         self.reached["nodes were asked when they could start"] += coordinator.broker.auctions
-        for lease in host.node.scheduler.runner.held:
+        for lease in host.running.scheduler.runner.held:
             self._taken.add((host.id, lease))
         jobs = coordinator.store.jobs
         for key in [key for key in self._shards if key[0] == host.index and key[1] not in jobs]:
@@ -219,8 +216,6 @@ def _check_move(host: Host, name: JobId, was: ShardRow, row: ShardRow) -> None:
 class FailureIsolation(Invariant):
     """Checks that in a job with `keep_going`, a failed shard costs only what depends on it."""
 
-    sees_heartbeats = False
-
     def on_effect(self, host: Host, effect: Effect) -> None:
         if not isinstance(effect, ReportJob) or effect.what != "failed" or host.node is None:
             return
@@ -239,8 +234,7 @@ class FailureIsolation(Invariant):
             require(is_settled, "a failed shard does not stop the others", effect.job, index)
 
     def after_event(self, host: Host, step: Step) -> None:
-        assert host.node is not None
-        for job in host.node.scheduler.coordinator.store.running.values():
+        for job in host.running.scheduler.coordinator.store.running.values():
             for shard in job.failed:
                 is_idle = job.shards[shard].phase in (Phase.WAITING, Phase.DELIVERED)
                 require(is_idle, "a shard that was given up does not run again", job.name, shard)
@@ -248,8 +242,6 @@ class FailureIsolation(Invariant):
 
 class CheckpointOwnership(Invariant):
     """Checks that a shard resumes only from a checkpoint that it has saved with the same inputs."""
-
-    sees_heartbeats = False
 
     def __post_init__(self) -> None:
         self._saved: dict[Cid, set[str]] = {}
@@ -278,8 +270,6 @@ class CheckpointOwnership(Invariant):
 class StageInputs(Invariant):
     """Checks that a shard starts only when its inputs exist, and come from the valid lease."""
 
-    sees_heartbeats = False
-
     def __post_init__(self) -> None:
         self._made: dict[tuple[NodeId, str], Cid] = {}
         """The CID of the output of each finished run, keyed by (node, run id)."""
@@ -299,11 +289,10 @@ class StageInputs(Invariant):
         """
 
     def after_event(self, host: Host, step: Step) -> None:
-        assert host.node is not None
         if isinstance(step.event, ShardFinished) and step.event.output is not None:
             self._made[host.id, step.event.run] = step.event.output
         # Adopted shards are already running, so their inputs need not exist any more.
-        jobs = host.node.scheduler.coordinator.store.jobs
+        jobs = host.running.scheduler.coordinator.store.jobs
         adopted = [e for e in step.effects if isinstance(e, ReportJob) and e.what == "adopted"]
         for report in adopted:
             job = jobs[report.job]
@@ -313,7 +302,7 @@ class StageInputs(Invariant):
             if job.staged and job.split is None:
                 self._offered(host, job)
                 self._excuse_overtaken(host, job, step.effects)
-        for lease, holding in host.node.scheduler.runner.held.items():
+        for lease, holding in host.running.scheduler.runner.held.items():
             self._runs[host.id, lease] = holding.run
             due = self._due.get((holding.scheduler, lease))
             waits = holding.offer.waits_ns is not None

@@ -40,6 +40,8 @@ class IdleSlots(Invariant):
     is near.
     """
 
+    sees_heartbeats = True
+
     def __post_init__(self) -> None:
         self._hosts: dict[NodeId, Host] = {}
         self._since: dict[tuple[NodeId, NodeId], Instant] = {}
@@ -156,6 +158,8 @@ def _may_move(
 class BootstrapDials(Invariant):
     """Checks that a node dials every address of a seed, and dials no seed during a planned gap."""
 
+    sees_heartbeats = True
+
     def __post_init__(self) -> None:
         self._addresses: dict[NodeId, dict[NodeId, set[str]]] = {}
         """The addresses of each seed that each running node has been given since it started."""
@@ -170,8 +174,7 @@ class BootstrapDials(Invariant):
             self._on_address(host, step.event)
         if host.id not in self._addresses:
             return
-        node = host.node
-        assert node is not None
+        node = host.running
         if step.local_time - self._joined.get(host.id, step.local_time) >= bootstrap.GAP_MAX_NS:
             del self._joined[host.id]
         for effect in step.effects:
@@ -190,8 +193,7 @@ class BootstrapDials(Invariant):
 
     def _check_dial(self, host: Host, dial: OpenLink, now: Instant) -> None:
         """Check a dial of a seed, unless a user, a caller or the plan has asked for it."""
-        node = host.node
-        assert node is not None
+        node = host.running
         neighbours = node.neighbours
         if not neighbours.wants_standing_link(dial.node) or neighbours.keeps_standing_link(
             dial.node

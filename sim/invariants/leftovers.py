@@ -44,8 +44,7 @@ class Leftovers:
         self._gone = {simulator.hosts[name].id for name in simulator.destroyed | simulator.revoked}
 
     def check(self, host: Host) -> None:
-        node = host.node
-        assert node is not None
+        node = host.running
         packets = (custody.packet for custody in node.forwarder.view())
         held = [packet for packet in packets if not self._is_routine(host, packet)]
         self._require_none(

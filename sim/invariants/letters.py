@@ -20,15 +20,12 @@ class LetterDelivery(Invariant):
     stream order.
     """
 
-    sees_heartbeats = False
-
     def __post_init__(self) -> None:
         self._read: set[tuple[int, NodeId, PacketId]] = set()
         self._last: dict[LetterStream, int] = {}
 
     def after_event(self, host: Host, step: Step) -> None:
-        assert host.node is not None
-        early = bool(host.node.letters.mailbox.out_of_order())
+        early = bool(host.running.letters.mailbox.out_of_order())
         self.reached["a letter waited for those before it in its stream"] += early
 
     def on_effect(self, host: Host, effect: Effect) -> None:
@@ -40,10 +37,9 @@ class LetterDelivery(Invariant):
                 self._arrived(host, number)
 
     def _arrived(self, host: Host, number: int) -> None:
-        assert host.node is not None
         row = f"{MAIL_ROW}{number:012x}" in host.rows
         require(row, "a letter reported as arrived is on disk", host.name, number)
-        found = host.node.letters.mailbox.find(number)
+        found = host.running.letters.mailbox.find(number)
         if found is None:
             return  # already read
         has_lost_disk = "custody" in host.waived

@@ -90,8 +90,7 @@ def living_hosts(simulator: Simulator) -> list[Host]:
 
 
 def _node(host: Host) -> Node:
-    assert host.node is not None
-    return host.node
+    return host.running
 
 
 # --- links, members, routes -------------------------------------------------------------------

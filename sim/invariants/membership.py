@@ -34,6 +34,8 @@ class DetectorAccuracy(Invariant):
     The invariant keeps its own record of each node's latest failure, and of which links are up.
     """
 
+    sees_heartbeats = True
+
     def __post_init__(self) -> None:
         self._down: set[NodeId] = set()
         self._trouble: dict[NodeId, Instant] = {}
@@ -92,7 +94,6 @@ class DetectorAccuracy(Invariant):
             return
         node = NodeId(str(note.fields["node"]))
         self.reached["a node was held for gone"] += 1
-        assert host.node is not None
         if node in self._down:
             return
         lately = local_time - self._trouble.get(node, -LATELY_NS) < LATELY_NS
@@ -103,15 +104,14 @@ class DetectorAccuracy(Invariant):
             lately, "no node is declared dead because of a planned contact gap", host.name, node
         )
         is_hidden = "neighbourhood" in host.waived and node not in self._reachable_from(
-            host, local_time, host.node.router.directory.members
+            host, local_time, host.running.router.directory.members
         )
         is_fair = waive(self.reached, Waiver.DORMANT_SITES, is_hidden)
         require(is_fair, "no reachable node is declared dead", host.name, node)
 
     def _is_excused(self, host: Host, node: NodeId) -> bool:
         """Return whether a host's verdict on a node rests on a wrong clock or on a liar's word."""
-        assert host.node is not None
-        is_deceived = not self._liars.isdisjoint(host.node.membership.accusers(node))
+        is_deceived = not self._liars.isdisjoint(host.running.membership.accusers(node))
         return waive(self.reached, Waiver.WRONG_CLOCK, host.clock is not None) or waive(
             self.reached, Waiver.LYING_NODE, is_deceived
         )

@@ -16,8 +16,6 @@ class OutagePlanning(Invariant):
     It reads the schedules from each node's gossip table, not from the machine that acts on them.
     """
 
-    sees_heartbeats = False
-
     def __post_init__(self) -> None:
         self._suspected: dict[NodeId, set[str]] = {}
         """The nodes on which each node has a verdict, which an outage does not lift."""
@@ -46,8 +44,7 @@ class OutagePlanning(Invariant):
 
 def _meets_outage(host: Host, node: NodeId, at: Instant) -> bool:
     """Return whether `host` holds a statement in which `node` announces an outage at that time."""
-    assert host.node is not None
-    entry = host.node.gossip.tables().statements.get(tag_of(node, f"outages/{node}"))
+    entry = host.running.gossip.tables().statements.get(tag_of(node, f"outages/{node}"))
     schedule = None if entry is None else entry.statement.body
     if not isinstance(schedule, OutageSchedule):
         return False

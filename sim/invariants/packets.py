@@ -37,8 +37,6 @@ class ForwardingRules(Invariant):
     its hop count increased by one.
     """
 
-    sees_heartbeats = False
-
     def __post_init__(self) -> None:
         self._came: dict[tuple[int, PacketId], set[int]] = {}
         self._accepted: set[tuple[int, int, PacketId, int]] = set()
@@ -122,15 +120,13 @@ class ForwardingRules(Invariant):
         """Check that a node which acknowledges a packet has recorded it in its table of
         seen ones.
         """
-        assert host.node is not None
-        seen = packet in self._forged or (packet, hop) in host.node.forwarder.tables().seen
+        seen = packet in self._forged or (packet, hop) in host.running.forwarder.tables().seen
         require(seen, "a node records every packet that it accepts", host.name, packet, hop)
 
 
 def _is_standing(host: Host, link: LinkId) -> bool:
     """Return whether a link ignores the contact plan, as a bootstrap link does."""
-    assert host.node is not None
-    return any(each.link == link and each.standing for each in host.node.neighbours.view())
+    return any(each.link == link and each.standing for each in host.running.neighbours.view())
 
 
 class CustodyConservation(Invariant):
@@ -140,8 +136,6 @@ class CustodyConservation(Invariant):
     link failure, refusal or message from a neighbour may lose a packet. A durable packet must be on
     a relay's disk when the relay acknowledges it, and must be restored after a restart.
     """
-
-    sees_heartbeats = False
 
     def __post_init__(self) -> None:
         self._held: dict[int, dict[Key, Instant]] = {}
@@ -155,12 +149,11 @@ class CustodyConservation(Invariant):
         """
 
     def after_event(self, host: Host, step: Step) -> None:
-        assert host.node is not None
         if isinstance(step.message, Packet):
             self._received(host, step.message)
         for effect in step.effects:
             self._given_up(effect)
-        held = host.node.forwarder.tables().custody.packets
+        held = host.running.forwarder.tables().custody.packets
         before = self._held.setdefault(host.index, {})
         if held.keys() == before.keys():
             return
@@ -202,9 +195,8 @@ class CustodyConservation(Invariant):
         """Mark a received packet as settled if this node is its destination and has
         delivered it.
         """
-        assert host.node is not None
-        is_here = host.node.router.is_mine(packet.destination)
-        if is_here and packet.id in host.node.forwarder.tables().delivered:
+        is_here = host.running.router.is_mine(packet.destination)
+        if is_here and packet.id in host.running.forwarder.tables().delivered:
             self._settled.add(packet.id)
 
     def _given_up(self, effect: Effect) -> None:
@@ -260,8 +252,6 @@ class SourceAuthenticity(Invariant):
     forgeries without any key.
     """
 
-    sees_heartbeats = False
-
     def __post_init__(self) -> None:
         self._sent: set[int] = set()
 
@@ -271,15 +261,15 @@ class SourceAuthenticity(Invariant):
                 sent = protocols.LINK.decode(effect.frame)
                 if isinstance(sent, Packet) and sent.source == host.id and len(sent.hops) == 1:
                     self._sent.add(hash(covered(sent)))
-        assert host.node is not None
-        if isinstance(step.message, Packet) and host.node.router.is_mine(step.message.destination):
+        if isinstance(step.message, Packet) and host.running.router.is_mine(
+            step.message.destination
+        ):
             self._received(host, step.message)
 
     def _received(self, host: Host, packet: Packet) -> None:
-        assert host.node is not None
         if hash(covered(packet)) not in self._sent:
             self.reached["a packet in the name of another was refused"] += 1
-            acted = packet.id in host.node.forwarder.tables().delivered
+            acted = packet.id in host.running.forwarder.tables().delivered
             require(
                 not acted,
                 "no packet with a forged source is delivered",

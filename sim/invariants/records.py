@@ -25,8 +25,6 @@ from sim.invariants.waivers import Waiver, waive
 class RecordMonotonicity(Invariant):
     """Checks that each author's sequence numbers only increase, and that statements are signed."""
 
-    sees_heartbeats = False
-
     def __post_init__(self) -> None:
         self._seen: dict[tuple[int, int, int], int] = {}
         self._forgiven: set[NodeId] = set()
@@ -70,14 +68,12 @@ class RecordMonotonicity(Invariant):
 
         A revoked node starts afresh if it is admitted again.
         """
-        assert host.node is not None
-        held = host.node.gossip.tables().statements
+        held = host.running.gossip.tables().statements
         for place in [p for p in self._seen if p[0] == host.index and held.get(p[2]) is None]:
             del self._seen[place]
 
     def _received(self, host: Host, message: wire.Records, local_time: Instant) -> None:
-        assert host.node is not None
-        table = host.node.gossip.tables().statements
+        table = host.running.gossip.tables().statements
         for record in message.records:
             said = decode_entry(record)
             statement = said.statement
@@ -116,8 +112,6 @@ class RecordAuthorization(Invariant):
     directly, independently of `meshd.core.trust`.
     """
 
-    sees_heartbeats = False
-
     def after_event(self, host: Host, step: Step) -> None:
         if not host.config.trust.operators or host.node is None:
             return
@@ -138,8 +132,7 @@ class RecordAuthorization(Invariant):
     def _check_statement(
         self, host: Host, tag: int, statement: Statement, local_time: Instant
     ) -> None:
-        assert host.node is not None
-        held = host.node.gossip.tables().statements.get(tag)
+        held = host.running.gossip.tables().statements.get(tag)
         refused = held is None or held.statement.sequence < statement.sequence
         self.reached["a statement was not believed of who may not say it"] += refused and (
             not self._allowed(host, statement, local_time)

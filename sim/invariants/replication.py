@@ -24,8 +24,6 @@ class ReplicationSafety(Invariant):
     The reference value of a row is the one held by the first leader that knew it to be committed.
     """
 
-    sees_heartbeats = False
-
     def __post_init__(self) -> None:
         self._seen: dict[tuple[int, JobId], tuple[StateVersion, int]] = {}
         self._leaders: dict[tuple[Group, int], NodeId] = {}
@@ -33,8 +31,7 @@ class ReplicationSafety(Invariant):
         self._amnesia = JobAmnesia(self.reached)
 
     def after_event(self, host: Host, step: Step) -> None:
-        assert host.node is not None
-        for name, replica in host.node.scheduler.view().replicas.items():
+        for name, replica in host.running.scheduler.view().replicas.items():
             head = replica.raft.hard_state
             key = (host.index, name)
             seen = (head.held, head.settled)

@@ -10,6 +10,8 @@ from sim.invariants.invariant import Invariant, Step, require
 class RevokedJobs(Invariant):
     """Checks that a coordinator goes on with no job whose origin it knows to be revoked."""
 
+    sees_heartbeats = True
+
     def after_event(self, host: Host, step: Step) -> None:
         if host.node is None or not isinstance(step.event, TimerFired):
             return

@@ -15,16 +15,13 @@ from sim.invariants.waivers import Waiver, waive
 class ServiceContinuity(Invariant):
     """Checks after each event that a node's services advance by one turn at a time."""
 
-    sees_heartbeats = False
-
     def __post_init__(self) -> None:
         self._rows: dict[tuple[int, str], ServiceRow] = {}
         self._answered: dict[tuple[int, str, Instant], int] = {}
         """The latest turn whose answer was reported, per (host, service name, start time)."""
 
     def after_event(self, host: Host, step: Step) -> None:
-        assert host.node is not None
-        for service in host.node.services.view():
+        for service in host.running.services.view():
             key = (host.index, service.name)
             row = service.row
             before = self._rows.get(key)
@@ -78,8 +75,7 @@ def _check_single_turn(host: Host, service: Service) -> None:
     """Check that a service's only running jobs are its current turn and that turn's
     standby copy.
     """
-    assert host.node is not None
     own = [service.row.job, service.standby.job if service.standby else None]
-    for view in host.node.scheduler.coordinator.view():
+    for view in host.running.scheduler.coordinator.view():
         if view.job.rpartition(".")[0] == service.name and view.row.status == "running":
             require(view.job in own, "two turns of a service never run at once", view.job, own)
