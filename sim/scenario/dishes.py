@@ -10,8 +10,7 @@ from msgspec.structs import replace
 
 from meshd.host.adapters.access_files import read_access
 from meshd.orbits.contacts.access_profile import AccessProfile
-from protocols.errors import MeshError
-from sim.scenario.errors import ScenarioError
+from sim.scenario.errors import ScenarioError, at_key
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.schema import Scenario
 
@@ -28,10 +27,8 @@ def with_access(scenario: Scenario, folder: Path) -> Scenario:
     name = scenario.link.access
     if not isinstance(name, str):
         return scenario
-    try:
+    with at_key("link.access"):
         profile = read_access(name, folder) if name else UNSET
-    except MeshError as error:
-        raise ScenarioError(error.message, "link.access") from None
     return replace(scenario, link=replace(scenario.link, access=profile))
 
 

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from protocols.errors import InputError
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from protocols.errors import InputError, MeshError
 
 
 class ScenarioError(InputError):
@@ -12,3 +15,14 @@ class ScenarioError(InputError):
         super().__init__("bad-scenario", f"{message}, at {where}" if where else message)
         self.where = where
         """Path of the offending key, such as `timeline[2].nodes`; "" for the whole scenario."""
+
+
+@contextmanager
+def at_key(where: str) -> Iterator[None]:
+    """Turn any other `MeshError` in the block into a `ScenarioError` about the key `where`."""
+    try:
+        yield
+    except ScenarioError:
+        raise
+    except MeshError as error:
+        raise ScenarioError(error.message, where) from None

@@ -28,7 +28,7 @@ from meshd.scheduler.power.spacecraft import spacecraft_named
 from protocols.errors import MeshError
 from sim.scenario.actions import Action, FaultAction, Submit
 from sim.scenario.dishes import with_access
-from sim.scenario.errors import ScenarioError
+from sim.scenario.errors import ScenarioError, at_key
 from sim.scenario.own_functions import check_names, with_sources
 from sim.scenario.schema import (
     Cable,
@@ -298,10 +298,8 @@ def _instants(scenario: Scenario) -> Iterator[tuple[str, str]]:
 
 
 def _parse(parse: Callable[[str], Any], text: str, where: str) -> Any:
-    try:
+    with at_key(where):
         return parse(text)
-    except MeshError as error:
-        raise ScenarioError(error.message, where) from None
 
 
 # --- msgspec's errors, with spelling suggestions ------------------------------------------------

@@ -19,8 +19,7 @@ from meshd.host.adapters.user_files import read_user_function
 from meshd.orbits.contacts.link_policy import BUILT_IN_ROUTING, Lasers
 from meshd.orbits.sky import parse_duration
 from meshd.scheduler.placement.own_rule import check_placement
-from protocols.errors import MeshError
-from sim.scenario.errors import ScenarioError
+from sim.scenario.errors import ScenarioError, at_key
 from sim.scenario.schema import LinkRules, Scenario
 
 KEYS = ("isl", "step", "routing", "sources")
@@ -72,10 +71,8 @@ def function_rules(link: LinkRules, folder: Path) -> dict[str, Any]:
         ScenarioError: If a function cannot be read, or `step` is not a duration.
     """
     rules: dict[str, Any] = {"isl": link.isl, **dict(_functions(link, folder))}
-    try:
+    with at_key("link.step"):
         return rules if link.step is UNSET else rules | {"step_ns": parse_duration(link.step)}
-    except MeshError as error:
-        raise ScenarioError(error.message, "link.step") from None
 
 
 def placement_of(scenario: Scenario, folder: Path) -> UserFunction | None:
@@ -87,10 +84,8 @@ def placement_of(scenario: Scenario, folder: Path) -> UserFunction | None:
     if not is_function_name(name := scenario.node.placement or ""):
         return None
     function = _function(name, scenario.link, folder, "node.placement")
-    try:
+    with at_key("node.placement"):
         return check_placement(function)
-    except MeshError as error:
-        raise ScenarioError(error.message, "node.placement") from None
 
 
 def _functions(link: LinkRules, folder: Path) -> Iterator[tuple[str, UserFunction]]:
@@ -103,9 +98,7 @@ def _function(text: str, link: LinkRules, folder: Path, where: str) -> UserFunct
     """Return a function from `link.sources` if it is embedded there, or else from its file."""
     sources = dict(link.sources or ())
     file, name = split_function_name(text)
-    try:
+    with at_key(where):
         if file in sources:
             return UserFunction(file, name, sources[file])
         return read_user_function(text, folder)
-    except MeshError as error:
-        raise ScenarioError(error.message, where) from None

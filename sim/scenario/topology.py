@@ -26,7 +26,7 @@ from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.own_rule import check_rule
 from protocols.errors import MeshError
 from protocols.types import MINUTE, Duration
-from sim.scenario.errors import ScenarioError
+from sim.scenario.errors import ScenarioError, at_key
 from sim.scenario.lattice_plan import has_lattice, is_lazy, plan_of_lattice
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.own_functions import KEYS, function_rules, placement_of
@@ -217,10 +217,8 @@ def _with_routing(topology: Topology, link: LinkRules, folder: Path) -> Topology
         return topology
     if topology.plan is None:
         raise ScenarioError("a routing rule needs contacts: it does not see cables", "link.routing")
-    try:
+    with at_key("link.routing"):
         return replace(topology, plan=check_rule(replace(topology.plan, routing=routing)))
-    except MeshError as error:
-        raise ScenarioError(error.message, "link.routing") from None
 
 
 def _member(name: str, index: dict[str, int], where: str) -> int:
@@ -232,11 +230,9 @@ def _member(name: str, index: dict[str, int], where: str) -> int:
 def _sky(scenario: Scenario, folder: Path) -> LoadedSky:
     stations = []
     for number, name in enumerate(scenario.stations):
-        try:
+        with at_key(f"stations[{number}]"):
             stations += load_stations([name], folder)
-        except MeshError as error:
-            raise ScenarioError(error.message, f"stations[{number}]") from None
-    try:
+    with at_key("constellation" if scenario.constellation else "catalog"):
         if scenario.constellation:
             return LoadedSky(sky_from_preset(scenario.constellation, stations))
         if (path := folder / scenario.catalog).is_dir():
@@ -244,11 +240,6 @@ def _sky(scenario: Scenario, folder: Path) -> LoadedSky:
         rules = scenario.link.rules or SKY_RULES
         select = partial(_subset, scenario.subset)
         return sky_from_documents(read_sky_documents([path]), stations, rules, select)
-    except ScenarioError:
-        raise
-    except MeshError as error:
-        where = "constellation" if scenario.constellation else "catalog"
-        raise ScenarioError(error.message, where) from None
 
 
 def _subset(subset: Subset, names: tuple[str, ...]) -> tuple[str, ...]:
@@ -263,12 +254,8 @@ def _checked_policy(link: LinkRules, sky: Sky, folder: Path) -> LinkPolicy:
         name: getattr(link, name) for name in LinkRules.__struct_fields__ if name not in others
     }
     rules = {name: value for name, value in rules.items() if value is not msgspec.UNSET}
-    try:
+    with at_key("link"):
         return policy_with(sky, rules | function_rules(link, folder))
-    except ScenarioError:
-        raise
-    except MeshError as error:
-        raise ScenarioError(error.message, "link") from None
 
 
 def torus_cables(rows: int, columns: int, light: str) -> list[dict[str, object]]:
