@@ -89,10 +89,6 @@ def living_hosts(simulator: Simulator) -> list[Host]:
     return [host for host in running if host.name not in simulator.revoked]
 
 
-def _node(host: Host) -> Node:
-    return host.running
-
-
 # --- links, members, routes -------------------------------------------------------------------
 
 
@@ -105,12 +101,12 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
     by_id = {host.id: host for host in living}
     for host in living:
         graph.add_node(host.name)
-        for neighbour in _node(host).neighbours.view():
+        for neighbour in host.running.neighbours.view():
             other = by_id.get(neighbour.node)
             if (
                 other is not None
                 and neighbour.ready
-                and _node(other).neighbours.ready_link(host.id)
+                and other.running.neighbours.ready_link(host.id)
             ):
                 contact = _contact(simulator, host, other)
                 delay = _delay(simulator, host, other, contact)
@@ -118,8 +114,8 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
                 ending = contact is not None and contact.finish < simulator.now + SLACK_NS
                 graph.add_edge(host.name, other.name, delay=delay, ending=ending)
     for host in living:
-        for wanted in sorted(_node(host).neighbours.standing_links()):
-            if wanted in by_id and _node(host).neighbours.keeps_standing_link(wanted):
+        for wanted in sorted(host.running.neighbours.standing_links()):
+            if wanted in by_id and host.running.neighbours.keeps_standing_link(wanted):
                 there = graph.has_edge(host.name, by_id[wanted].name)
                 require(there, "a standing link is re-established", host.name, by_id[wanted].name)
     plan = simulator.plan
@@ -131,7 +127,7 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
             if one is None or other is None or one not in living or other not in living:
                 continue
             # A handshake whose frames are dropped is repeated only after its timeout.
-            is_greeting = any(each.node == other.id for each in _node(one).neighbours.view())
+            is_greeting = any(each.node == other.id for each in one.running.neighbours.view())
             setup_ns = SLACK_NS + (HANDSHAKE_NS if is_greeting else 0)
             young = contact is None or now - contact.begin < setup_ns
             there = young or graph.has_edge(one.name, other.name)
@@ -170,7 +166,7 @@ def _delay(simulator: Simulator, host: Host, other: Host, contact: Contact | Non
     measured delay.
     """
     if simulator.plan is None or contact is None:
-        return _node(host).router.standing_delay_ns(other.id)
+        return host.running.router.standing_delay_ns(other.id)
     ends = sorted((simulator.plan.index_of(host.config.site), contact.peer))
     return simulator.plan.light_time_ns(ends[0], ends[1], simulator.now)
 
@@ -183,7 +179,7 @@ def _members(hosts: list[Host], lately: Instant) -> None:
     """
     newest: dict[tuple[NodeId, str], int] = {}
     for host in hosts:
-        for statement in _node(host).gossip.view():
+        for statement in host.running.gossip.view():
             if (
                 statement.author == host.id
                 and statement.issued_at < lately
@@ -192,7 +188,7 @@ def _members(hosts: list[Host], lately: Instant) -> None:
                 newest[host.id, type(statement.body).__name__] = statement.sequence
     spoken: dict[tuple[NodeId, str, int], Statement] = {}
     for host in hosts:
-        for statement in _node(host).gossip.view():
+        for statement in host.running.gossip.view():
             if statement.issued_at < lately and not isinstance(statement.body, Beacon):
                 number = (statement.author, kind_of(statement.body), statement.sequence)
                 same = spoken.setdefault(number, statement) == statement
@@ -203,14 +199,14 @@ def _members(hosts: list[Host], lately: Instant) -> None:
                     *number,
                 )
     for host in hosts:
-        members = _node(host).router.directory.members
+        members = host.running.router.directory.members
         for other in hosts:
             known = members.get(other.id)
             require(
                 known is not None, "every node knows all reachable nodes", host.name, other.name
             )
             assert known is not None
-            own = _node(other).router.directory.members[other.id]
+            own = other.running.router.directory.members[other.id]
             # A model's controller changes with every gap between contacts.
             listed = (own if own.issued_at < lately else known).presence.features
             models = tuple(feature for feature in listed if feature.startswith(MODEL))
@@ -219,9 +215,9 @@ def _members(hosts: list[Host], lately: Instant) -> None:
             require(
                 same, "every node's presence is up to date", host.name, other.name, known.presence
             )
-            verdict = _node(host).membership.verdict(other.id)
+            verdict = host.running.membership.verdict(other.id)
             require(verdict is None, "no live node is suspected", host.name, other.name, verdict)
-        held = {(s.author, type(s.body).__name__): s.sequence for s in _node(host).gossip.view()}
+        held = {(s.author, type(s.body).__name__): s.sequence for s in host.running.gossip.view()}
         for key, sequence in newest.items():
             level = held.get(key, 0) == sequence
             require(level, "gossip has converged", host.name, *key, held.get(key), sequence)
@@ -251,7 +247,7 @@ def _is_link_state_spreading(hosts: list[Host], lately: Instant) -> bool:
     held = {
         frozenset(
             (each.author, each.sequence)
-            for each in _node(host).gossip.view()
+            for each in host.running.gossip.view()
             if isinstance(each.body, LinkState)
             and each.author in authors
             and each.issued_at >= lately
@@ -275,7 +271,7 @@ def _neighbourhoods(simulator: Simulator, graph: nx.DiGraph, reached: Counter[st
     settled = nx.DiGraph(e for e in graph.edges if stations.isdisjoint(e) and is_settled(*e))
     for name in sorted(settled):
         host = simulator.host(name)
-        router = _node(host).router
+        router = host.running.router
         for near in sorted(nx.ego_graph(settled, name, router.gossip_hops)):
             other = simulator.host(near)
             known = router.directory.members.get(other.id)
@@ -302,7 +298,7 @@ def _routes(simulator: Simulator, graph: nx.DiGraph, name: str, names: list[str]
         to = simulator.host(target).id
         if target not in best or target == name:
             continue
-        way = _node(source).router.predict(source.id, to, simulator.now)
+        way = source.running.router.predict(source.id, to, simulator.now)
         require(way is not None, "every reachable node has a route", name, target)
         assert way is not None
         excess = way.arrive - simulator.now - best[target]
@@ -324,7 +320,7 @@ def _walk(simulator: Simulator, host: Host, to: NodeId, hops_max: int) -> None:
     at = simulator.now
     met = [host.name]
     while host.id != to:
-        router = _node(host).router
+        router = host.running.router
         router.forget_searches()
         hop = router.next_hop(to, at)
         require(hop is not None, "every hop has a route to the destination", *met)
@@ -363,7 +359,7 @@ def _check_recoverable(simulator: Simulator, host: Host) -> None:
 
     The comparison covers jobs, results, standing links and the gossip sequence number.
     """
-    node = _node(host)
+    node = host.running
     keys = host.sign, modelled_verifier(), host.authenticate
     fresh = Node(host.config, random_stream(0, "fresh"), *keys)
     fresh.handle(Started(tuple(sorted(host.rows.items()))), simulator.now)
