@@ -18,7 +18,15 @@ from typing import Annotated, Any
 import typer
 
 from meshd.cli.completion import complete_blob, complete_node
-from meshd.cli.output import Home, Json, check_room, format_bytes, print_table, write_file
+from meshd.cli.output import (
+    Columns,
+    Home,
+    Json,
+    check_room,
+    format_bytes,
+    print_records,
+    write_file,
+)
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client
 from meshd.client.upload import ASKED_FIRST_BYTES, prepare_blobs, upload
@@ -294,14 +302,9 @@ def ls(home: Home = None, json: Json = False) -> None:
     Example: meshd blob ls
     """
     rows = Client(home).get("/v1/blobs")
-    if json:
-        print_json(rows)
-        return
-    print_table(
-        ("CID", "SIZE", "KEPT"),
-        [
-            (row["cid"], format_bytes(row["bytes"]), "yes" if row["kept"] else "while space lasts")
-            for row in rows
-        ],
-        "no blobs; put one with: meshd blob put FILE",
-    )
+    columns: Columns = {
+        "CID": "cid",
+        "SIZE": lambda row: format_bytes(row["bytes"]),
+        "KEPT": lambda row: "yes" if row["kept"] else "while space lasts",
+    }
+    print_records(rows, columns, "no blobs; put one with: meshd blob put FILE", json=json)

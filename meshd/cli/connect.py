@@ -12,11 +12,13 @@ import typer
 
 from meshd.cli.completion import complete_node
 from meshd.cli.output import (
+    Columns,
     Home,
     Json,
     exit_code,
     format_count,
     format_ms,
+    print_records,
     print_table,
     seconds_between,
 )
@@ -234,11 +236,10 @@ def ls(home: Home = None, json: Json = False) -> None:
     Example: meshd bootstrap ls
     """
     rows = Client(home).get("/v1/bootstrap")
-    if json:
-        print_json(rows)
-        return
-    print_table(
-        ("NAME", "LINK", "ADDRESS"),
-        [(row["name"], "up" if row["linked"] else "-", row["address"]) for row in rows],
-        "no bootstrap nodes; add one with: meshd bootstrap add ADDRESS",
-    )
+    columns: Columns = {
+        "NAME": "name",
+        "LINK": lambda row: "up" if row["linked"] else "-",
+        "ADDRESS": "address",
+    }
+    empty = "no bootstrap nodes; add one with: meshd bootstrap add ADDRESS"
+    print_records(rows, columns, empty, json=json)

@@ -24,6 +24,7 @@ from meshd.cli.completion import complete_job, complete_node
 from meshd.cli.output import (
     JOB_FAILED,
     TIMED_OUT,
+    Columns,
     Home,
     Json,
     format_bytes,
@@ -33,6 +34,7 @@ from meshd.cli.output import (
     format_ms,
     print_error,
     print_fields,
+    print_records,
     print_table,
 )
 from meshd.cli.transfer_progress import TransferProgress
@@ -280,23 +282,17 @@ def plan(
 
 def _print_plan(answer: dict[str, Any]) -> None:
     rows = answer["shards"]
-    print_table(
-        ("SHARD", "STAGE", "NODE", "STARTS", "ENDS", "RESULT AFTER", "ENERGY", "WHY"),
-        [
-            (
-                _shard_name(row),
-                row["stage"] or None,
-                row["name"],
-                _from_now(row["starts_ms"]),
-                _from_now(row["ends_ms"]),
-                _from_now(row["arrives_ms"]),
-                format_energy(row["energy_j"]),
-                row["why"],
-            )
-            for row in rows
-        ],
-        "no shards",
-    )
+    columns: Columns = {
+        "SHARD": _shard_name,
+        "STAGE": lambda row: row["stage"] or None,
+        "NODE": "name",
+        "STARTS": lambda row: _from_now(row["starts_ms"]),
+        "ENDS": lambda row: _from_now(row["ends_ms"]),
+        "RESULT AFTER": lambda row: _from_now(row["arrives_ms"]),
+        "ENERGY": lambda row: format_energy(row["energy_j"]),
+        "WHY": "why",
+    }
+    print_records(rows, columns, "no shards")
     energy = "unknown: the nodes do not report it"
     if answer["energy_j"] is not None:
         energy = format_energy(answer["energy_j"])
@@ -337,25 +333,16 @@ def ls(home: Home = None, json: Json = False) -> None:
     Example: meshd job ls
     """
     rows = Client(home).get("/v1/jobs")
-    if json:
-        print_json(rows)
-        return
-    print_table(
-        ("JOB", "NAME", "KIND", "STATUS", "DONE", "SUBMITTED", "RESULTS AT"),
-        [
-            (
-                row["job"],
-                row["name"],
-                row["kind"],
-                _status(row),
-                f"{row['counts']['delivered']}/{row['shards']}",
-                row["submitted_at"],
-                row["sink_name"],
-            )
-            for row in rows
-        ],
-        "no jobs; submit one with: meshd job submit FILE",
-    )
+    columns: Columns = {
+        "JOB": "job",
+        "NAME": "name",
+        "KIND": "kind",
+        "STATUS": _status,
+        "DONE": lambda row: f"{row['counts']['delivered']}/{row['shards']}",
+        "SUBMITTED": "submitted_at",
+        "RESULTS AT": "sink_name",
+    }
+    print_records(rows, columns, "no jobs; submit one with: meshd job submit FILE", json=json)
 
 
 def _status(job: dict[str, Any]) -> str:
@@ -389,27 +376,20 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
         ]
     )
     ended = answer["status"] != "running"  # Unfinished shards of an ended job have stopped.
-    has_inputs = any(row.get("input") for row in answer["shard_list"])
-    inputs = ("INPUT",) if has_inputs else ()
+    shards = answer["shard_list"]
+    columns: Columns = {
+        "SHARD": _shard_name,
+        "STAGE": lambda row: row["stage"] or None,
+        "PHASE": lambda row: _phase(row, ended),
+        "NODE": "holder_name",
+        "RUN TIME": lambda row: f"{row['wall_ms'] / 1e3:.3f} s",
+        "REASSIGNED": _reassignments,
+        "FAILED": "failures",
+        **({"INPUT": "input"} if any(row.get("input") for row in shards) else {}),
+        "WHY": lambda row: f"{row['message']} [{row['code']}]" if row["code"] else None,
+    }
     print_line("")
-    print_table(
-        ("SHARD", "STAGE", "PHASE", "NODE", "RUN TIME", "REASSIGNED", "FAILED", *inputs, "WHY"),
-        [
-            (
-                _shard_name(row),
-                row["stage"] or None,
-                _phase(row, ended),
-                row["holder_name"],
-                f"{row['wall_ms'] / 1e3:.3f} s",
-                _reassignments(row),
-                row["failures"],
-                *([row["input"]] if has_inputs else []),
-                f"{row['message']} [{row['code']}]" if row["code"] else None,
-            )
-            for row in answer["shard_list"]
-        ],
-        "no shards",
-    )
+    print_records(shards, columns, "no shards")
 
 
 def _phase(shard: dict[str, Any], ended: bool) -> str:
@@ -657,19 +637,13 @@ def explain(
     print_line("")
     rows = answer["considered"]
     shown = rows if everyone else rows[:CANDIDATES_SHOWN]
-    print_table(
-        ("NODE", "RESULT AFTER", "KNOWN BY", "WHY"),
-        [
-            (
-                row["name"],
-                format_ms(row["arrives_ms"]),
-                "its offer" if row["answered"] else "its beacon",
-                f"chosen: {row['why']}" if row["chosen"] else row["why"],
-            )
-            for row in shown
-        ],
-        "there was no candidate",
-    )
+    columns: Columns = {
+        "NODE": "name",
+        "RESULT AFTER": lambda row: format_ms(row["arrives_ms"]),
+        "KNOWN BY": lambda row: "its offer" if row["answered"] else "its beacon",
+        "WHY": lambda row: f"chosen: {row['why']}" if row["chosen"] else row["why"],
+    }
+    print_records(shown, columns, "there was no candidate")
     if len(rows) > len(shown):
         print_status(f"and {len(rows) - len(shown)} more candidates; to show all: --all")
     _print_excluded(answer["others"], everyone)
@@ -687,23 +661,19 @@ def receipt(job: JobName, home: Home = None, json: Json = False) -> None:
         print_json(answer)
         return
     rows = answer["receipts"]
-    print_table(
-        ("SHARD", "NODE", "RUN TIME", "ENERGY", "FROM BATTERY", "IN, BYTES x HOPS", "OUT", "ENDED"),
-        [
-            (
-                _shard_name(row),
-                row["node_name"] + (f" ({row['accelerator']})" if row.get("accelerator") else ""),
-                format_duration(row["wall_ms"] / 1e3),
-                format_energy(row["energy_j"]),
-                _watt_hours(row["battery_wh"]),
-                format_bytes(row["input_byte_hops"]),
-                format_bytes(row["result_byte_hops"]),
-                row["ended_at"],
-            )
-            for row in rows
-        ],
-        "no result yet",
-    )
+    columns: Columns = {
+        "SHARD": _shard_name,
+        "NODE": lambda row: (
+            row["node_name"] + (f" ({row['accelerator']})" if row.get("accelerator") else "")
+        ),
+        "RUN TIME": lambda row: format_duration(row["wall_ms"] / 1e3),
+        "ENERGY": lambda row: format_energy(row["energy_j"]),
+        "FROM BATTERY": lambda row: _watt_hours(row["battery_wh"]),
+        "IN, BYTES x HOPS": lambda row: format_bytes(row["input_byte_hops"]),
+        "OUT": lambda row: format_bytes(row["result_byte_hops"]),
+        "ENDED": "ended_at",
+    }
+    print_records(rows, columns, "no result yet")
     energy = "unknown: the nodes do not measure it"
     if answer["energy_j"] is not None:
         battery = _watt_hours(answer["battery_wh"])

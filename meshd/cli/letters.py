@@ -14,7 +14,7 @@ from typing import Annotated, BinaryIO
 import typer
 
 from meshd.cli.connect import NodeName
-from meshd.cli.output import Home, Json, format_bytes, print_table
+from meshd.cli.output import Columns, Home, Json, format_bytes, print_records
 from meshd.client.connection import Client
 from meshd.client.mesh import Letter, Mesh
 from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_warning
@@ -169,22 +169,13 @@ def ls(home: Home = None, json: Json = False) -> None:
     Example: meshd letter ls
     """
     rows = Client(home).get("/v1/letters")
-    if json:
-        print_json(rows)
-        return
-    print_table(
-        ("LETTER", "TO", "PORT", "SIZE", "TRIES", "EXPIRES", "REFUSED"),
-        [
-            (
-                row["letter"],
-                row["name"],
-                row["port"],
-                format_bytes(row["bytes"]),
-                row["tries"],
-                row["expires_at"],
-                row.get("refused") or None,
-            )
-            for row in rows
-        ],
-        "no letters wait for delivery",
-    )
+    columns: Columns = {
+        "LETTER": "letter",
+        "TO": "name",
+        "PORT": "port",
+        "SIZE": lambda row: format_bytes(row["bytes"]),
+        "TRIES": "tries",
+        "EXPIRES": "expires_at",
+        "REFUSED": lambda row: row.get("refused") or None,
+    }
+    print_records(rows, columns, "no letters wait for delivery", json=json)

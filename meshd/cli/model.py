@@ -7,7 +7,7 @@ from typing import Annotated, Any
 import typer
 
 from meshd.cli.completion import complete_model
-from meshd.cli.output import Home, Json, print_fields, print_table
+from meshd.cli.output import Columns, Home, Json, print_fields, print_records, print_table
 from meshd.client.connection import Client, served_path
 from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
 
@@ -74,37 +74,35 @@ def show(name: Name, home: Home = None, json: Json = False) -> None:
     state = ": ".join(filter(None, (model["status"], model["message"])))
     print_fields([*fields, ("status", state), ("over", ", ".join(model["over"]) or None)])
     print_line("")
-    print_table(
-        ("STAGE", "NODE", "ROLE", "STATE", "BUSY", "BATCHES", "TAKES OVER AT"),
-        list(map(_replica, model["replicas"])),
-        "no node has it",
-    )
+    columns: Columns = {
+        "STAGE": "stage",
+        "NODE": "node_name",
+        "ROLE": "role",
+        "STATE": "state",
+        "BUSY": lambda row: f"{row['busy']:.0%}",
+        "BATCHES": lambda row: {True: "yes", False: "no"}.get(row["batches"]),
+        "TAKES OVER AT": "switch_at",
+    }
+    print_records(model["replicas"], columns, "no node has it")
     print_line("")
-    print_table(
-        ("CLIENT", "ANSWERS", "SERVED BY", "HAND-OVERS", "LONGEST GAP"),
-        list(map(_client, model["clients"])),
-        "no client has used it in the last minute",
-    )
+    columns = {
+        "CLIENT": "node_name",
+        "ANSWERS": "answers",
+        "SERVED BY": "served_by",
+        "HAND-OVERS": "hand_overs",
+        "LONGEST GAP": lambda row: f"{row['gap_ms_max']:.0f} ms",
+    }
+    print_records(model["clients"], columns, "no client has used it in the last minute")
     print_line("")
-    print_table(
-        ("AT", "PLACE", "STAGE", "FROM", "TO", "WHY"),
-        [
-            (r["at"], r["place"] or None, r["stage"], r["before"], r["after"], _WHY[r["why"]])
-            for r in model["hand_overs"][-HANDOVERS_SHOWN:]
-        ],
-        "no hand-over yet",
-    )
-
-
-def _replica(row: dict[str, Any]) -> tuple[object, ...]:
-    batches = {True: "yes", False: "no"}.get(row["batches"])
-    load = f"{row['busy']:.0%}", batches
-    return row["stage"], row["node_name"], row["role"], row["state"], *load, row["switch_at"]
-
-
-def _client(row: dict[str, Any]) -> tuple[object, ...]:
-    gap = f"{row['gap_ms_max']:.0f} ms"
-    return row["node_name"], row["answers"], row["served_by"], row["hand_overs"], gap
+    columns = {
+        "AT": "at",
+        "PLACE": lambda r: r["place"] or None,
+        "STAGE": "stage",
+        "FROM": "before",
+        "TO": "after",
+        "WHY": lambda r: _WHY[r["why"]],
+    }
+    print_records(model["hand_overs"][-HANDOVERS_SHOWN:], columns, "no hand-over yet")
 
 
 def endpoint(

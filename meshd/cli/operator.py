@@ -16,7 +16,15 @@ from typing import Annotated, Any, Literal, TypeAlias
 import msgspec
 import typer
 
-from meshd.cli.output import Home, Json, print_fields, print_table, split_names, write_file
+from meshd.cli.output import (
+    Columns,
+    Home,
+    Json,
+    print_fields,
+    print_records,
+    split_names,
+    write_file,
+)
 from meshd.client.connection import Client
 from meshd.host.adapters.address import in_base58, parse_node_id, validate_address
 from meshd.host.adapters.terminal import print_json, print_line, print_status
@@ -495,21 +503,16 @@ def show(operator: Folder = None, json: Json = False) -> None:
     print_fields(
         [("operator", authority.id), ("name", authority.book.name), ("trust", folder / CARD)]
     )
-    print_table(
-        ("SERIAL", "SITE", "ROLES", "UNTIL", "STATE", "NODE"),
-        [
-            (
-                row["serial"],
-                row["site"] or "-",
-                ",".join(row["roles"]) or "-",
-                row["until"],
-                "revoked" if row["revoked"] else "signed",
-                row["node"],
-            )
-            for row in rows
-        ],
-        "no node is certified yet; certify one with: meshd operator sign ID",
-    )
+    columns: Columns = {
+        "SERIAL": "serial",
+        "SITE": lambda row: row["site"] or "-",
+        "ROLES": lambda row: ",".join(row["roles"]) or "-",
+        "UNTIL": "until",
+        "STATE": lambda row: "revoked" if row["revoked"] else "signed",
+        "NODE": "node",
+    }
+    empty = "no node is certified yet; certify one with: meshd operator sign ID"
+    print_records(rows, columns, empty)
 
 
 def _instant(text: str | None) -> int:

@@ -7,6 +7,7 @@ import re
 import shutil
 import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from operator import itemgetter
 from pathlib import Path
 from typing import Annotated, Any, TypeAlias
 
@@ -242,6 +243,31 @@ def print_table(
         print_status(empty)
         return
     print_line(*table_lines(head, rows, spare))
+
+
+Columns: TypeAlias = Mapping[str, str | Callable[[Any], object]]
+"""The columns of a table by heading: each a key of the records, or a function of one record."""
+
+
+def tabulate(records: Iterable[Any], columns: Columns) -> tuple[list[str], list[list[object]]]:
+    """Return the headings and the rows of a table that has one row for each record."""
+    getters = [itemgetter(each) if isinstance(each, str) else each for each in columns.values()]
+    return list(columns), [[get(record) for get in getters] for record in records]
+
+
+def print_records(
+    records: Iterable[Any],
+    columns: Columns,
+    empty: str,
+    spare: Sequence[str] = (),
+    *,
+    json: bool = False,
+) -> None:
+    """Print a table of records as `print_table` does, or with `json` the whole records as JSON."""
+    if json:
+        print_json(records)
+    else:
+        print_table(*tabulate(records, columns), empty, spare)
 
 
 def table_lines(

@@ -9,12 +9,13 @@ import typer
 
 from meshd.cli.output import (
     Catalog,
+    Columns,
     Constellation,
     Home,
     Json,
     format_duration,
     format_ms,
-    print_table,
+    print_records,
 )
 from meshd.client.connection import Client
 from meshd.host.adapters.region_files import read_outline
@@ -222,20 +223,14 @@ def _print_region(answer: dict[str, Any], kind: str) -> None:
     if answer.get("basis") == "lattice" or not answer["nearest"]:
         staying = sorted(answer["now"], key=lambda row: -row["stays_s"])
         rows = [*staying[:LATTICE_ROWS_SHOWN], *answer["next"][:LATTICE_ROWS_SHOWN]]
-    print_table(
-        ("SATELLITE", "ENTERS", "LEAVES", "STAYS", "NODE"),
-        [
-            (
-                row["satellite"],
-                row["begin"] or "inside now",
-                row["finish"] or "later",
-                format_duration(row["stays_s"]),
-                row.get("node"),
-            )
-            for row in rows
-        ],
-        "no satellite enters the region in that time",
-    )
+    columns: Columns = {
+        "SATELLITE": "satellite",
+        "ENTERS": lambda row: row["begin"] or "inside now",
+        "LEAVES": lambda row: row["finish"] or "later",
+        "STAYS": lambda row: format_duration(row["stays_s"]),
+        "NODE": lambda row: row.get("node"),
+    }
+    print_records(rows, columns, "no satellite enters the region in that time")
     if len(rows) < len(answer["now"]) + len(answer["next"]):
         counts = f"{len(answer['now']):,} satellites inside now, {len(answer['next']):,} passes"
         print_line(f"{counts} to come; --json lists them all")
@@ -277,21 +272,15 @@ def _print_forecast(answer: dict[str, Any]) -> None:
     """Print a region's capacity now, its forecast and its earliest start."""
     _print_capacities([answer["capacity"]])
     print_line("")
-    print_table(
-        ("FORECAST FROM", "SATELLITES", "SLOTS", "LEAST", "MOST", "SUNLIT"),
-        [
-            (
-                row["begin"],
-                f"{row['satellites']:,.1f}",
-                f"{row['slots']:,.1f}",
-                f"{row['slots_min']:,}",
-                f"{row['slots_max']:,}",
-                _percent(row["sunlit_share"]),
-            )
-            for row in answer["forecast"]
-        ],
-        "no forecast",
-    )
+    columns: Columns = {
+        "FORECAST FROM": "begin",
+        "SATELLITES": lambda row: f"{row['satellites']:,.1f}",
+        "SLOTS": lambda row: f"{row['slots']:,.1f}",
+        "LEAST": lambda row: f"{row['slots_min']:,}",
+        "MOST": lambda row: f"{row['slots_max']:,}",
+        "SUNLIT": lambda row: _percent(row["sunlit_share"]),
+    }
+    print_records(answer["forecast"], columns, "no forecast")
     if answer["sampled_share"] < 1:
         print_line(f"the forecast is estimated from {answer['sampled_share']:.0%} of the fleet")
     on = f" on {answer['earliest_satellite']}" if answer["earliest_satellite"] else ""
@@ -299,23 +288,17 @@ def _print_forecast(answer: dict[str, Any]) -> None:
 
 
 def _print_capacities(rows: list[dict[str, Any]]) -> None:
-    print_table(
-        ("REGION", "SATELLITES", "REPORTING", "SLOTS", "FREE", "SUNLIT", "ROUND TRIP", "AGE"),
-        [
-            (
-                row["name"],
-                f"{row['satellites']:,}",
-                None if row["reporting"] is None else f"{row['reporting']:,}",
-                f"{row['slots']:,}",
-                f"{row['free_slots']:,}",
-                _percent(row["sunlit_share"]),
-                format_ms(row["round_trip_ms"]),
-                None if row["age_s"] is None else format_duration(row["age_s"]),
-            )
-            for row in rows
-        ],
-        "no regions",
-    )
+    columns: Columns = {
+        "REGION": "name",
+        "SATELLITES": lambda row: f"{row['satellites']:,}",
+        "REPORTING": lambda row: None if row["reporting"] is None else f"{row['reporting']:,}",
+        "SLOTS": lambda row: f"{row['slots']:,}",
+        "FREE": lambda row: f"{row['free_slots']:,}",
+        "SUNLIT": lambda row: _percent(row["sunlit_share"]),
+        "ROUND TRIP": lambda row: format_ms(row["round_trip_ms"]),
+        "AGE": lambda row: None if row["age_s"] is None else format_duration(row["age_s"]),
+    }
+    print_records(rows, columns, "no regions")
 
 
 def _percent(share: float | None) -> str | None:

@@ -17,6 +17,7 @@ from meshd.cli.completion import complete_node
 from meshd.cli.output import (
     NO_ROUTE,
     Catalog,
+    Columns,
     Home,
     Isl,
     Json,
@@ -28,6 +29,7 @@ from meshd.cli.output import (
     format_duration,
     format_ms,
     print_fields,
+    print_records,
     print_table,
 )
 from meshd.cli.route_csv import as_csv
@@ -314,21 +316,15 @@ def _print_transfer(transfer: dict[str, Any]) -> None:
         print_status(f"{size}: {transfer['why']}")
         return
     print_line(f"{size} arrive at {transfer['arrive']}, after {transfer['takes_s']:.3f} s:")
-    print_table(
-        ("FROM", "TO", "WAITS", "SENDING", "LIGHT", "RATE"),
-        [
-            (
-                hop["from"],
-                hop["to"],
-                f"{hop['wait_s']:.3f} s",
-                f"{hop['sending_s']:.3f} s",
-                format_ms(hop["light_ms"]),
-                f"{hop['rate_bps'] / 1e9:g} Gb/s",
-            )
-            for hop in transfer["hops"]
-        ],
-        "no hops: both ends are the same place",
-    )
+    columns: Columns = {
+        "FROM": "from",
+        "TO": "to",
+        "WAITS": lambda hop: f"{hop['wait_s']:.3f} s",
+        "SENDING": lambda hop: f"{hop['sending_s']:.3f} s",
+        "LIGHT": lambda hop: format_ms(hop["light_ms"]),
+        "RATE": lambda hop: f"{hop['rate_bps'] / 1e9:g} Gb/s",
+    }
+    print_records(transfer["hops"], columns, "no hops: both ends are the same place")
 
 
 def print_alternatives(answer: dict[str, Any], k: int) -> None:
@@ -359,19 +355,15 @@ def print_alternatives(answer: dict[str, Any], k: int) -> None:
 
 def _print_explanation(explanation: dict[str, Any]) -> None:
     print_status("")
-    print_table(
-        ("FROM", "TO", "CONTACT", "REMAINS"),
-        [
-            (
-                row["from"],
-                row["to"],
-                f"{row['begin'][11:23]} to {row['finish'][11:23]}",
-                format_duration(row["left_s"]) + (" or more" if row["beyond_plan"] else ""),
-            )
-            for row in explanation["contacts"]
-        ],
-        "there is no path now",
-    )
+    columns: Columns = {
+        "FROM": "from",
+        "TO": "to",
+        "CONTACT": lambda row: f"{row['begin'][11:23]} to {row['finish'][11:23]}",
+        "REMAINS": lambda row: (
+            format_duration(row["left_s"]) + (" or more" if row["beyond_plan"] else "")
+        ),
+    }
+    print_records(explanation["contacts"], columns, "there is no path now")
     rows: list[tuple[str, object]] = []
     if (ends := explanation["ends"]) is not None:
         reason = f": {ends['why']}" if ends["why"] else ""
@@ -416,18 +408,15 @@ def _short_path(names: list[str]) -> str:
 
 
 def _print_timeline(answer: dict[str, Any]) -> None:
-    rows = [
-        (
-            f"+{row['at_s']:.3f}",
-            format_duration(row["for_s"]),
-            _change_ms(row["rtt_ms"], row["rtt_end_ms"]),
-            row["hops"] or "-",
-            _via(row["names"]),
-            row["why"],
-        )
-        for row in answer["changes"]
-    ]
-    print_table(("FROM", "FOR", "ROUND TRIP", "HOPS", "VIA", "WHY"), rows, "no changes")
+    columns: Columns = {
+        "FROM": lambda row: f"+{row['at_s']:.3f}",
+        "FOR": lambda row: format_duration(row["for_s"]),
+        "ROUND TRIP": lambda row: _change_ms(row["rtt_ms"], row["rtt_end_ms"]),
+        "HOPS": lambda row: row["hops"] or "-",
+        "VIA": lambda row: _via(row["names"]),
+        "WHY": "why",
+    }
+    print_records(answer["changes"], columns, "no changes")
     print_status("")
     print_fields(_timeline_summary(answer))
 
@@ -487,19 +476,14 @@ def table(home: Home = None, json: Json = False) -> None:
     if json:
         print_json(answer)
         return
-    print_table(
-        ("TO", "NEXT", "HOLD", "ONE WAY", "HOPS"),
-        [
-            (
-                row["to"],
-                row["next"],
-                format_ms(row["hold_ms"]) if row["hold_ms"] else "-",
-                format_ms(row["one_way_ms"]),
-                row["hops"],
-            )
-            for row in answer["entries"]
-        ],
-        "no other node can be reached; join one with: meshd connect ADDRESS",
-    )
+    columns: Columns = {
+        "TO": "to",
+        "NEXT": "next",
+        "HOLD": lambda row: format_ms(row["hold_ms"]) if row["hold_ms"] else "-",
+        "ONE WAY": lambda row: format_ms(row["one_way_ms"]),
+        "HOPS": "hops",
+    }
+    empty = "no other node can be reached; join one with: meshd connect ADDRESS"
+    print_records(answer["entries"], columns, empty)
     if answer["unreachable"]:
         print_line(f"no route to: {', '.join(answer['unreachable'])}")

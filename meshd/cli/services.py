@@ -14,12 +14,7 @@ import msgspec
 import typer
 
 from meshd.cli.completion import complete_service
-from meshd.cli.output import (
-    Home,
-    Json,
-    print_fields,
-    print_table,
-)
+from meshd.cli.output import Columns, Home, Json, print_fields, print_records
 from meshd.cli.region import PLACE_HELP, Heading, Radius, Speed
 from meshd.client.connection import Client
 from meshd.client.upload import upload
@@ -130,26 +125,18 @@ def ls(home: Home = None, json: Json = False) -> None:
     Example: meshd service ls
     """
     rows = Client(home).get("/v1/services")
-    if json:
-        print_json(rows)
-        return
-    print_table(
-        ("SERVICE", "STATUS", "TURNS", "NOW ON", "NEXT", "HAND-OVERS", "LONGEST GAP", "STATE"),
-        [
-            (
-                row["service"],
-                _status(row),
-                row["turns"],
-                row["node_name"],
-                row["next_name"],
-                row["hand_overs"],
-                f"{row['gap_ms_max']:.0f} ms",
-                _brief(row["text"]),
-            )
-            for row in rows
-        ],
-        "no services; start one with: meshd service run NAME --region CITY -- COMMAND",
-    )
+    columns: Columns = {
+        "SERVICE": "service",
+        "STATUS": _status,
+        "TURNS": "turns",
+        "NOW ON": "node_name",
+        "NEXT": "next_name",
+        "HAND-OVERS": "hand_overs",
+        "LONGEST GAP": lambda row: f"{row['gap_ms_max']:.0f} ms",
+        "STATE": lambda row: _brief(row["text"]),
+    }
+    empty = "no services; start one with: meshd service run NAME --region CITY -- COMMAND"
+    print_records(rows, columns, empty, json=json)
 
 
 def _status(row: dict[str, Any]) -> str:
@@ -187,21 +174,15 @@ def show(name: Name, home: Home = None, json: Json = False) -> None:
         ]
     )
     print_line("")
-    print_table(
-        ("SATELLITE", "FROM", "LAST STATE", "TURNS", "GAP BEFORE", "WHY"),
-        [
-            (
-                row["node_name"],
-                row["begin"],
-                row["finish"],
-                row["turns"],
-                f"{row['gap_ms']:.0f} ms",
-                _WHY.get(row["why"], f"the satellite before failed [{row['why']}]"),
-            )
-            for row in answer["tenures"]
-        ],
-        "no satellite has run it yet",
-    )
+    columns: Columns = {
+        "SATELLITE": "node_name",
+        "FROM": "begin",
+        "LAST STATE": "finish",
+        "TURNS": "turns",
+        "GAP BEFORE": lambda row: f"{row['gap_ms']:.0f} ms",
+        "WHY": lambda row: _WHY.get(row["why"], f"the satellite before failed [{row['why']}]"),
+    }
+    print_records(answer["tenures"], columns, "no satellite has run it yet")
 
 
 _WHY = {

@@ -18,6 +18,7 @@ from meshd.cli.completion import complete_node
 from meshd.cli.operator import publish_records
 from meshd.cli.output import (
     Catalog,
+    Columns,
     Constellation,
     Home,
     Json,
@@ -27,6 +28,7 @@ from meshd.cli.output import (
     Stations,
     format_ms,
     print_fields,
+    print_records,
     print_table,
 )
 from meshd.client.connection import Client
@@ -92,21 +94,15 @@ def links(
 
 def _print_links(answer: dict[str, Any]) -> None:
     print_status(f"{answer['node']}, {answer['from']} to {answer['until']}")
-    print_table(
-        ("PEER", "BEGIN", "FINISH", "RANGE", "LIGHT", "NOW"),
-        [
-            (
-                row["peer"],
-                row["begin"],
-                row["finish"],
-                f"{row['range_km']:.1f} km",
-                format_ms(row["light_ms"]),
-                _link_state(row),
-            )
-            for row in answer["links"]
-        ],
-        "no contact is predicted in that time",
-    )
+    columns: Columns = {
+        "PEER": "peer",
+        "BEGIN": "begin",
+        "FINISH": "finish",
+        "RANGE": lambda row: f"{row['range_km']:.1f} km",
+        "LIGHT": lambda row: format_ms(row["light_ms"]),
+        "NOW": _link_state,
+    }
+    print_records(answer["links"], columns, "no contact is predicted in that time")
 
 
 def _link_state(row: dict[str, Any]) -> str:
@@ -271,24 +267,17 @@ def constellations(json: Json = False) -> None:
 
     rows = [_preset(preset) for preset in CONSTELLATIONS.values()]
     rows += [_hypatia_preset(name, shell) for name, shell in HYPATIA_PRESETS.items()]
-    if json:
-        print_json(rows)
-        return
-    print_table(
-        ("NAME", "PLANES x SATELLITES", "TOTAL", "ALTITUDE", "INCLINATION", "SOURCE"),
-        [
-            (
-                row["name"],
-                _planes(row["shells"]),
-                row["satellites"],
-                f"{_range([shell['altitude_km'] for shell in row['shells']])} km",
-                f"{_range([shell['inclination_deg'] for shell in row['shells']])} deg",
-                row["source"],
-            )
-            for row in rows
-        ],
-        "none",
-    )
+    columns: Columns = {
+        "NAME": "name",
+        "PLANES x SATELLITES": lambda row: _planes(row["shells"]),
+        "TOTAL": "satellites",
+        "ALTITUDE": lambda row: f"{_range([shell['altitude_km'] for shell in row['shells']])} km",
+        "INCLINATION": lambda row: (
+            f"{_range([shell['inclination_deg'] for shell in row['shells']])} deg"
+        ),
+        "SOURCE": "source",
+    }
+    print_records(rows, columns, "none", json=json)
 
 
 def _planes(shells: list[dict[str, Any]]) -> str:

@@ -10,6 +10,7 @@ import typer
 
 from meshd.base.distribution import installed_version
 from meshd.cli.output import (
+    Columns,
     Home,
     Json,
     format_bytes,
@@ -18,7 +19,7 @@ from meshd.cli.output import (
     format_ms,
     format_state,
     print_fields,
-    print_table,
+    print_records,
 )
 from meshd.cli.sandbox_report import describe_sandbox
 from meshd.client.connection import Client
@@ -218,26 +219,22 @@ def peers(home: Home = None, json: Json = False) -> None:
     if json:
         print_json(rows)
         return
-    print_table(
-        ("NAME", "STATE", "LINK", "WAY", "DELAY", "MEASURED", "SENT", "RECEIVED", "ADDRESS", "ID"),
-        [
-            (
-                row["name"] if row["name"] != row["node"] else "?",
-                row["state"],
-                row["kind"] if row["ready"] else "handshake",
-                row["direction"],
-                format_ms(row["delay_ms"]),
-                format_ms(row["measured_delay_ms"]),
-                format_bytes(row["sent_bytes"]),
-                format_bytes(row["received_bytes"]),
-                re.sub(r"^/(?:ip4|dns4?)/(.+)/tcp/", r"\1:", row["address"].partition("/p2p/")[0]),
-                row["node"],
-            )
-            for row in rows
-        ],
-        "no links are up; join another node with: meshd connect ADDRESS",
-        spare=("WAY", "RECEIVED"),
-    )
+    columns: Columns = {
+        "NAME": lambda row: row["name"] if row["name"] != row["node"] else "?",
+        "STATE": "state",
+        "LINK": lambda row: row["kind"] if row["ready"] else "handshake",
+        "WAY": "direction",
+        "DELAY": lambda row: format_ms(row["delay_ms"]),
+        "MEASURED": lambda row: format_ms(row["measured_delay_ms"]),
+        "SENT": lambda row: format_bytes(row["sent_bytes"]),
+        "RECEIVED": lambda row: format_bytes(row["received_bytes"]),
+        "ADDRESS": lambda row: re.sub(
+            r"^/(?:ip4|dns4?)/(.+)/tcp/", r"\1:", row["address"].partition("/p2p/")[0]
+        ),
+        "ID": "node",
+    }
+    empty = "no links are up; join another node with: meshd connect ADDRESS"
+    print_records(rows, columns, empty, spare=("WAY", "RECEIVED"))
     for refusal in client.get("/v1/status")["refused_by"]:
         print_status(f"refused by {refusal['name']} ({refusal['code']}): {refusal['message']}")
 
@@ -250,43 +247,29 @@ def nodes(home: Home = None, json: Json = False) -> None:
     Example: meshd nodes
     """
     rows = Client(home).get("/v1/nodes")
-    if json:
-        print_json(rows)
-        return
-    print_table(
-        [
-            "NAME",
-            "STATE",
-            "SITE",
-            "DELAY",
-            "BUSY",
-            "QUEUED",
-            "WAIT",
-            "RUNS",
-            "POWER",
-            "LABELS",
-            "ID",
-        ],
-        [
-            (
-                row["name"] + (" (this)" if row["me"] else ""),
-                format_state(row)
-                + (f" until {row['dark_until'][11:19]}Z" if row["dark_until"] else "")
-                + ("" if row.get("encrypts", True) else ", unencrypted"),
-                None if row["site"] in ("", row["name"]) else row["site"],
-                format_ms(row["delay_ms"]) if row["reachable"] else "no route",
-                "unknown" if row["slots"] is None else f"{row['running']}/{row['slots']}",
-                row["queued"] or None,
-                f"{row['wait_ms'] / 1e3:.1f} s" if row["wait_ms"] else None,
-                ",".join([*row["kinds"], *row.get("accelerators", ())]) if row["kinds"] else None,
-                _power_reserve(row),
-                ",".join(row["labels"]) or None,
-                row["node"],
-            )
-            for row in rows
-        ],
-        "no node is known yet, not even this one: the daemon has just started",
-    )
+    columns: Columns = {
+        "NAME": lambda row: row["name"] + (" (this)" if row["me"] else ""),
+        "STATE": lambda row: (
+            format_state(row)
+            + (f" until {row['dark_until'][11:19]}Z" if row["dark_until"] else "")
+            + ("" if row.get("encrypts", True) else ", unencrypted")
+        ),
+        "SITE": lambda row: None if row["site"] in ("", row["name"]) else row["site"],
+        "DELAY": lambda row: format_ms(row["delay_ms"]) if row["reachable"] else "no route",
+        "BUSY": lambda row: (
+            "unknown" if row["slots"] is None else f"{row['running']}/{row['slots']}"
+        ),
+        "QUEUED": lambda row: row["queued"] or None,
+        "WAIT": lambda row: f"{row['wait_ms'] / 1e3:.1f} s" if row["wait_ms"] else None,
+        "RUNS": lambda row: (
+            ",".join([*row["kinds"], *row.get("accelerators", ())]) if row["kinds"] else None
+        ),
+        "POWER": _power_reserve,
+        "LABELS": lambda row: ",".join(row["labels"]) or None,
+        "ID": "node",
+    }
+    empty = "no node is known yet, not even this one: the daemon has just started"
+    print_records(rows, columns, empty, json=json)
 
 
 def _power_reserve(row: dict[str, Any]) -> str:

@@ -10,6 +10,7 @@ from typing import Annotated, Any
 import typer
 
 from meshd.cli.output import (
+    Columns,
     Home,
     Json,
     format_bytes,
@@ -17,6 +18,7 @@ from meshd.cli.output import (
     format_state,
     seconds_between,
     table_lines,
+    tabulate,
 )
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import full_screen, print_json, print_line
@@ -107,18 +109,15 @@ def _nodes(nodes: list[dict[str, Any]]) -> list[str]:
         busy = (node["running"] or 0) + (node["queued"] or 0)
         return node["state"] not in ("suspect", "gone"), not node.get("drained"), -busy
 
-    rows = [
-        (
-            node["name"],
-            format_state(node),
-            format_ms(node["delay_ms"]),
-            f"{node['running']}/{node['slots']}" if node["slots"] else None,
-            node["queued"],
-            node["node"],
-        )
-        for node in sorted(nodes, key=urgency)
-    ]
-    return table_lines(("NODE", "STATE", "DELAY", "BUSY", "QUEUED", "ID"), rows)
+    columns: Columns = {
+        "NODE": "name",
+        "STATE": format_state,
+        "DELAY": lambda node: format_ms(node["delay_ms"]),
+        "BUSY": lambda node: f"{node['running']}/{node['slots']}" if node["slots"] else None,
+        "QUEUED": "queued",
+        "ID": "node",
+    }
+    return table_lines(*tabulate(sorted(nodes, key=urgency), columns))
 
 
 def _links(now: dict[str, Any], before: dict[str, Any]) -> list[str]:
@@ -150,14 +149,12 @@ def _links(now: dict[str, Any], before: dict[str, Any]) -> list[str]:
 
 
 def _jobs(jobs: list[dict[str, Any]]) -> list[str]:
-    rows = [
-        (
-            job["job"],
-            job["name"],
-            job["status"],
-            f"{job['counts']['delivered']}/{job['shards']}",
-            job["holders"],
-        )
-        for job in sorted(jobs, key=lambda job: job["status"] != "running")
-    ]
-    return table_lines(("JOB", "NAME", "STATUS", "DONE", "NODES"), rows)
+    columns: Columns = {
+        "JOB": "job",
+        "NAME": "name",
+        "STATUS": "status",
+        "DONE": lambda job: f"{job['counts']['delivered']}/{job['shards']}",
+        "NODES": "holders",
+    }
+    running_first = sorted(jobs, key=lambda job: job["status"] != "running")
+    return table_lines(*tabulate(running_first, columns))

@@ -10,6 +10,7 @@ import typer
 from meshd.base.intake.places import split_places
 from meshd.cli.output import (
     Antennas,
+    Columns,
     Constellation,
     Ground,
     Isl,
@@ -19,7 +20,7 @@ from meshd.cli.output import (
     Terminals,
     format_duration,
     print_fields,
-    print_table,
+    print_records,
 )
 from meshd.host.adapters.terminal import print_json
 
@@ -93,19 +94,14 @@ def topology(
 
 
 def _print_answer(answer: dict[str, Any]) -> None:
-    print_table(
-        ("SHELL", "INCLINATION", "SATELLITES", "PLANES"),
-        [
-            (
-                f"{shell['altitude_km']:.1f} km",
-                f"{shell['inclination_deg']:.2f} deg",
-                shell["satellites"],
-                shell["planes"],
-            )
-            for shell in answer["fitted_shells"]
-        ],
-        "no shells: fewer than 8 satellites share an orbit",
-    )
+    columns: Columns = {
+        "SHELL": lambda shell: f"{shell['altitude_km']:.1f} km",
+        "INCLINATION": lambda shell: f"{shell['inclination_deg']:.2f} deg",
+        "SATELLITES": "satellites",
+        "PLANES": "planes",
+    }
+    empty = "no shells: fewer than 8 satellites share an orbit"
+    print_records(answer["fitted_shells"], columns, empty)
     changes = answer.get("changes")
     print_fields(
         [

@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 import typer
 
-from meshd.cli.output import Home, Json, format_bytes, print_table, split_names
+from meshd.cli.output import Columns, Home, Json, format_bytes, print_records, split_names
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
 from protocols.errors import InputError, MeshError
@@ -111,13 +111,13 @@ def _change_saved(client: Client, forwards: list[str] | None, remove: bool, json
         raise MeshError(error.code, message) from None
     for row in rows:
         _warn_if_public(row["address"])
-    if json:
-        return print_json(rows)
-    shown = [
-        (row["address"], row["node_name"], row["target"], row["error"] or "listening")
-        for row in rows
-    ]
-    print_table(("ADDRESS", "NODE", "TARGET", "STATE"), shown, "no forward is saved")
+    columns: Columns = {
+        "ADDRESS": "address",
+        "NODE": "node_name",
+        "TARGET": "target",
+        "STATE": lambda row: row["error"] or "listening",
+    }
+    print_records(rows, columns, "no forward is saved", json=json)
 
 
 def proxy(
@@ -296,10 +296,11 @@ def expose(
         )
     else:
         rows = client.get("/v1/tunnels/exposed")
-    if json:
-        return print_json(rows)
-    shown = [(row["target"], ", ".join(row["nodes"]) or "every node of the mesh") for row in rows]
-    print_table(("TARGET", "TO"), shown, "nothing is exposed")
+    columns: Columns = {
+        "TARGET": "target",
+        "TO": lambda row: ", ".join(row["nodes"]) or "every node of the mesh",
+    }
+    print_records(rows, columns, "nothing is exposed", json=json)
 
 
 def _change_exposed(client: Client, targets: list[str], to: str | None, remove: bool) -> Any:

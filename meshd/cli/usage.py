@@ -10,13 +10,14 @@ import typer
 
 from meshd.base.escaping import for_sheet
 from meshd.cli.output import (
+    Columns,
     Home,
     Json,
     format_bytes,
     format_count,
     format_energy,
     print_fields,
-    print_table,
+    print_records,
 )
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import (
@@ -123,23 +124,20 @@ def _print_report(report: dict[str, Any]) -> None:
     )
     print_fields([*_scope(report), ("total", ", ".join(sums))])
     print_line("")
-    print_table(
-        ("ACCEPTED", "JOB", "NAME", "SUBMITTER", "REGION", "STATUS", "SLOT-S", "ENERGY", "CARRIED"),
-        [_row(job) for job in report["jobs"]],
-        "this daemon's ledger has no job in this period",
-        spare=("NAME",),
-    )
-
-
-def _row(job: dict[str, Any]) -> tuple[object, ...]:
-    return (
-        job["accepted_at"].partition(".")[0] + "Z",
-        job["job"] + (f" (attempt {job['attempt']})" if job["attempt"] > 1 else ""),
-        job["name"],
-        f"api {job['capability']}" if job["submitter"] == "api" else job["submitter"],
-        job["region"],
-        job["status"] + ("" if job["complete"] else " (incomplete)"),
-        f"{job['slot_seconds']:.3f}",
-        format_energy(job["energy_j"]),
-        format_bytes(job["byte_hops"]),
-    )
+    columns: Columns = {
+        "ACCEPTED": lambda job: job["accepted_at"].partition(".")[0] + "Z",
+        "JOB": lambda job: (
+            job["job"] + (f" (attempt {job['attempt']})" if job["attempt"] > 1 else "")
+        ),
+        "NAME": "name",
+        "SUBMITTER": lambda job: (
+            f"api {job['capability']}" if job["submitter"] == "api" else job["submitter"]
+        ),
+        "REGION": "region",
+        "STATUS": lambda job: job["status"] + ("" if job["complete"] else " (incomplete)"),
+        "SLOT-S": lambda job: f"{job['slot_seconds']:.3f}",
+        "ENERGY": lambda job: format_energy(job["energy_j"]),
+        "CARRIED": lambda job: format_bytes(job["byte_hops"]),
+    }
+    empty = "this daemon's ledger has no job in this period"
+    print_records(report["jobs"], columns, empty, spare=("NAME",))
