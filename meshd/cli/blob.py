@@ -24,6 +24,7 @@ from meshd.cli.output import (
     Json,
     check_room,
     format_bytes,
+    print_outcome,
     print_records,
     write_file,
 )
@@ -148,10 +149,8 @@ def get(
     if output is None and not screen:
         return
     facts = {"cid": cid, **download.facts, **({"file": str(output.expanduser())} if output else {})}
-    if json:
-        print_json(facts)
-    else:
-        print_status(f"{format_bytes(facts['bytes'])} in {facts.get('file', 'the daemon store')}")
+    text = f"{format_bytes(facts['bytes'])} in {facts.get('file', 'the daemon store')}"
+    print_outcome(facts, text, json)
 
 
 def _parts(client: Client, cid: str) -> list[FilePart]:

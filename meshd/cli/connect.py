@@ -18,8 +18,9 @@ from meshd.cli.output import (
     exit_code,
     format_count,
     format_ms,
+    print_outcome,
     print_records,
-    print_table,
+    print_result,
     seconds_between,
 )
 from meshd.client.connection import Client
@@ -56,12 +57,8 @@ def connect(
     answer = Client(home).post("/v1/connect", address=address)
     if answer["warning"]:
         print_warning(answer["warning"])
-    if json:
-        print_json(answer)
-    else:
-        print_line(
-            f"linked to {answer['name']} ({answer['node']}), {format_ms(answer['delay_ms'])} away"
-        )
+    text = f"linked to {answer['name']} ({answer['node']}), {format_ms(answer['delay_ms'])} away"
+    print_result(answer, text, json)
 
 
 def disconnect(node: NodeName, home: Home = None, json: Json = False) -> None:
@@ -156,20 +153,15 @@ def trace(node: NodeName, home: Home = None, json: Json = False) -> None:
     there = answer["predicted_path_there"]
     print_status(f"path there, predicted: {' > '.join(there) if there else 'unknown'}")
     print_status("path back, measured, in ms since the answer left:")
-    print_table(
-        ("HOP", "NODE", "PREDICTED", "MEASURED", "ID"),
-        [
-            (
-                number,
-                hop["name"],
-                format_ms(hop["predicted_ms"]),
-                format_ms(hop["measured_ms"]),
-                hop["node"],
-            )
-            for number, hop in enumerate(answer["hops"])
-        ],
-        "the answer lists no hops",
-    )
+    columns: Columns = {
+        "HOP": "number",
+        "NODE": "name",
+        "PREDICTED": lambda hop: format_ms(hop["predicted_ms"]),
+        "MEASURED": lambda hop: format_ms(hop["measured_ms"]),
+        "ID": "node",
+    }
+    hops = [hop | {"number": number} for number, hop in enumerate(answer["hops"])]
+    print_records(hops, columns, "the answer lists no hops")
     print_line(
         f"round trip: {format_ms(answer['measured_rtt_ms'])} measured, "
         f"{format_ms(answer['predicted_rtt_ms'])} predicted"
@@ -199,10 +191,7 @@ def add(
     Example: meshd bootstrap add /ip4/192.0.2.7/tcp/4001/p2p/12D3KooW...
     """
     answer = Client(home).post("/v1/bootstrap", address=address)
-    if json:
-        print_json(answer)
-    else:
-        print_status(f"added: {answer['address']}")
+    print_outcome(answer, f"added: {answer['address']}", json)
 
 
 def rm(
@@ -224,10 +213,7 @@ def rm(
     Example: meshd bootstrap rm alice
     """
     answer = Client(home).post("/v1/bootstrap", address=node, wanted=False)
-    if json:
-        print_json(answer)
-    else:
-        print_status(f"removed: {answer['node']}")
+    print_outcome(answer, f"removed: {answer['node']}", json)
 
 
 def ls(home: Home = None, json: Json = False) -> None:

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from meshd.cli.output import Home, Json
+from meshd.cli.output import Home, Json, print_result
 from meshd.client.connection import Client
-from meshd.host.adapters.terminal import print_json, print_line, print_status
+from meshd.host.adapters.terminal import print_status
 from protocols.errors import InputError, NotFound
 
 if TYPE_CHECKING:
@@ -88,10 +88,7 @@ def dashboard(
 
 def show_page(page: DashboardAnswer, *, no_open: bool = False, json: bool = False) -> None:
     """Print the URL of a page and, unless `no_open` is set, open it in a browser."""
-    if json:
-        print_json({"address": page.address})
-    else:
-        print_line(page.address)
+    print_result({"address": page.address}, page.address, json)
     if not no_open:
         open_browser(page).join(BROWSER_S)
 

@@ -15,16 +15,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from meshd.cli.operator import At, Folder, Roles, Site, folder_of, parse_lifetime, validity
-from meshd.cli.output import Home, Json, format_duration
+from meshd.cli.output import Home, Json, format_duration, print_outcome, print_result
 from meshd.client.connection import Client
 from meshd.host.adapters.address import split_address
-from meshd.host.adapters.terminal import (
-    live_progress,
-    print_json,
-    print_line,
-    print_status,
-    print_warning,
-)
+from meshd.host.adapters.terminal import live_progress, print_status, print_warning
 from meshd.host.config import is_loopback
 from protocols.bounds import ADDRESSES_MAX
 from protocols.client import Failure
@@ -171,10 +165,7 @@ def _print_token(token: JoinToken, json: bool) -> None:
     from meshd.orbits.sky.timescale import format_time
 
     until = format_time(token.expires_at)
-    if json:
-        print_json({"token": format_token(token), "expires_at": until})
-    else:
-        print_line(format_token(token))
+    print_result({"token": format_token(token), "expires_at": until}, format_token(token), json)
     sys.stdout.flush()
     print_status(
         "on the new node, run: meshd up --detach --join TOKEN",
@@ -221,7 +212,5 @@ def _print_certified(request: Join, serial: int, not_after: int, json: bool) -> 
     from meshd.orbits.sky.timescale import format_time
 
     until = format_time(not_after)
-    if json:
-        print_json({"node": request.node, "serial": serial, "site": request.site, "until": until})
-    else:
-        print_status(f"certified {request.node} (serial {serial}) until {until}")
+    facts = {"node": request.node, "serial": serial, "site": request.site, "until": until}
+    print_outcome(facts, f"certified {request.node} (serial {serial}) until {until}", json)

@@ -32,6 +32,7 @@ from meshd.cli.output import (
     format_duration,
     format_energy,
     format_ms,
+    parse_seconds,
     print_error,
     print_fields,
     print_records,
@@ -51,7 +52,6 @@ from meshd.host.adapters.terminal import (
 from meshd.host.jobfiles import build, read
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
-from protocols.types import SECOND
 
 File: TypeAlias = Annotated[Path, typer.Argument(metavar="FILE", help="Job file, in TOML or JSON.")]
 JobName: TypeAlias = Annotated[
@@ -176,9 +176,7 @@ class Submission:
     def from_options(cls, id: str | None, strict: bool, timeout: str | None) -> Submission:
         if timeout is None:
             return cls(id, STRICT_TIMEOUT_S if strict else None)
-        from meshd.orbits.sky.timescale import parse_duration  # imports NumPy
-
-        return cls(id, parse_duration(timeout) / SECOND)
+        return cls(id, parse_seconds(timeout))
 
 
 def send_job(client: Client, job: build.BuiltJob, submission: Submission) -> dict[str, Any]:
@@ -222,9 +220,7 @@ class JobOverrides:
         spec = job.spec
         spec["sink"] = self.sink or spec["sink"]
         if self.deadline is not None:
-            from meshd.orbits.sky.timescale import parse_duration  # imports NumPy
-
-            spec["deadline_s"] = parse_duration(self.deadline) / SECOND
+            spec["deadline_s"] = parse_seconds(self.deadline)
         return job
 
 

@@ -25,7 +25,7 @@ from meshd.cli.job import (
 )
 from meshd.cli.job_result import mention_out_files
 from meshd.cli.job_stdin import STDIN_NAME, note_unread_stdin, spooled_stdin
-from meshd.cli.output import Home, Json, format_count, parse_mebibytes
+from meshd.cli.output import Home, Json, format_count, parse_mebibytes, parse_seconds
 from meshd.client.connection import Client, job_path
 from meshd.host.adapters.terminal import print_bytes, print_status, print_warning, working
 from meshd.host.jobfiles.build import BuiltJob, build
@@ -35,7 +35,6 @@ from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.split_input import count_text_lines
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import RETRIES, Limits
-from protocols.types import SECOND
 
 Texts = list[str] | None
 
@@ -191,9 +190,7 @@ def job_keys(
     output_size: str | None,
 ) -> dict[str, Any]:
     """Return the keys of a job file for these options."""
-    from meshd.orbits.sky.timescale import parse_duration  # imports NumPy
-
-    seconds = parse_duration(deadline) / SECOND
+    seconds = parse_seconds(deadline)
     return {
         "env": dict(map(_variable, env or ())),
         "shards": shards,

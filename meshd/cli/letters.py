@@ -14,7 +14,7 @@ from typing import Annotated, BinaryIO
 import typer
 
 from meshd.cli.connect import NodeName
-from meshd.cli.output import Columns, Home, Json, format_bytes, print_records
+from meshd.cli.output import Columns, Home, Json, format_bytes, parse_seconds, print_records
 from meshd.client.connection import Client
 from meshd.client.mesh import Letter, Mesh
 from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_warning
@@ -76,9 +76,7 @@ def send(
 
     Example: meshd letter send bob 'the pass is at 12:04'
     """
-    from meshd.orbits.sky.timescale import parse_duration
-
-    seconds = parse_duration(lifetime) / 1e9
+    seconds = parse_seconds(lifetime)
     letter = Mesh(home).send(node, _body(text, file), port, stream, seconds, wait, print_warning)
     if json:
         print_json({"letter": letter, "state": "delivered" if wait else "sending"})
@@ -135,9 +133,7 @@ def recv(
 
     Example: meshd letter recv --count 1
     """
-    from meshd.orbits.sky.timescale import parse_duration
-
-    wait_s = parse_duration(timeout) / 1e9 if timeout else None
+    wait_s = parse_seconds(timeout) if timeout else None
     printed = 0
     for letter in Mesh(home).receive(port, wait_s):
         _print(letter, raw, json)

@@ -7,7 +7,7 @@ from typing import Any
 
 from meshd.base.watchdog import Watchdog
 from meshd.cli.detach import POLL_S, STALL_S, StartLog
-from meshd.cli.output import Home, Json
+from meshd.cli.output import Home, Json, print_outcome
 from meshd.client.connection import Client
 from meshd.host.adapters.log_file import LOG
 from meshd.host.adapters.processes import is_running, processor_seconds
@@ -45,12 +45,8 @@ def undrain(home: Home = None, json: Json = False) -> None:
     Example: meshd undrain
     """
     answer = _post(Client(home), "undrain")
-    if json:
-        print_json(answer)
-    elif answer["was_drained"]:
-        print_status("undrained: this node accepts work again")
-    else:
-        print_status("this node was not drained")
+    text = "undrained: this node accepts work again"
+    print_outcome(answer, text if answer["was_drained"] else "this node was not drained", json)
 
 
 def restart(home: Home = None, json: Json = False) -> None:
@@ -71,10 +67,8 @@ def restart(home: Home = None, json: Json = False) -> None:
     with working(f"restarting {before['name']}"):
         _await_restart(client, before["pid"], log)
     facts = client.get("/v1/id")
-    if json:
-        print_json(facts)
-    else:
-        print_status(f"{facts['name']} ({facts['id']}) has restarted, version {facts['version']}")
+    text = f"{facts['name']} ({facts['id']}) has restarted, version {facts['version']}"
+    print_outcome(facts, text, json)
 
 
 def _post(client: Client, command: str) -> Any:

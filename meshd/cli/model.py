@@ -7,7 +7,15 @@ from typing import Annotated, Any
 import typer
 
 from meshd.cli.completion import complete_model
-from meshd.cli.output import Columns, Home, Json, print_fields, print_records, print_table
+from meshd.cli.output import (
+    Columns,
+    Home,
+    Json,
+    print_fields,
+    print_outcome,
+    print_records,
+    print_table,
+)
 from meshd.client.connection import Client, served_path
 from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
 
@@ -140,6 +148,4 @@ def stop(name: Name, home: Home = None, json: Json = False) -> None:
     Example: meshd model stop digits
     """
     answer = Client(home).post(f"{served_path(name)}/stop")
-    if json:
-        return print_json(answer)
-    print_status(f"{answer['name']} is no longer served")
+    print_outcome(answer, f"{answer['name']} is no longer served", json)

@@ -11,7 +11,7 @@ import msgspec
 import typer
 
 from meshd.cli.operator import FOLDER_VARIABLE, folder_of, publish_records
-from meshd.cli.output import Home, Json, print_table
+from meshd.cli.output import Columns, Home, Json, print_outcome, print_records
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
 from protocols.errors import NotFound
@@ -63,10 +63,8 @@ def add(
     request = {"at": at, "duration": duration, "lasers_only": lasers_only, "reason": reason}
     change = change_outages(Client(home), "/v1/outages", operator, node=node, **request)
     (outage,) = change["outages"]
-    if json:
-        print_json(outage | {"changed": change["changed"]})
-    else:
-        print_status(f"{'planned' if change['changed'] else 'already planned'}: {describe(outage)}")
+    text = f"{'planned' if change['changed'] else 'already planned'}: {describe(outage)}"
+    print_outcome(outage | {"changed": change["changed"]}, text, json)
 
 
 def ls(home: Home = None, json: Json = False) -> None:
@@ -78,17 +76,16 @@ def ls(home: Home = None, json: Json = False) -> None:
     if json:
         print_json(answer)
         return
-    head = ("ID", "NODE", "FROM (UTC)", "UNTIL (UTC)", "LINKS", "STATE", "REASON")
-    rows = [
-        (
-            *(outage[key] for key in ("id", "name", "at", "until")),
-            "lasers" if outage["lasers_only"] else "all",
-            "active" if outage["active"] else "planned",
-            outage["reason"] or None,
-        )
-        for outage in answer["outages"]
-    ]
-    print_table(head, rows, "no outage is planned")
+    columns: Columns = {
+        "ID": "id",
+        "NODE": "name",
+        "FROM (UTC)": "at",
+        "UNTIL (UTC)": "until",
+        "LINKS": lambda outage: "lasers" if outage["lasers_only"] else "all",
+        "STATE": lambda outage: "active" if outage["active"] else "planned",
+        "REASON": lambda outage: outage["reason"] or None,
+    }
+    print_records(answer["outages"], columns, "no outage is planned")
 
 
 def cancel(

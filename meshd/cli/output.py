@@ -120,6 +120,13 @@ def parse_mebibytes(text: str) -> int:
     return math.ceil(float(match[1]) * (1 << 10 * "MGT".index((match[2] or "M").upper())))
 
 
+def parse_seconds(text: str) -> float:
+    """Parse a duration such as 90s or 5m into seconds."""
+    from meshd.orbits.sky.timescale import parse_duration  # imports NumPy
+
+    return parse_duration(text) / 1e9
+
+
 def seconds_between(least: float, most: float) -> Callable[[str], float]:
     """Return the parser of an option that takes a duration such as 500ms, or bare seconds."""
 
@@ -127,9 +134,7 @@ def seconds_between(least: float, most: float) -> Callable[[str], float]:
         try:
             seconds = float(text)
         except ValueError:
-            from meshd.orbits.sky.timescale import parse_duration  # imports NumPy
-
-            seconds = parse_duration(text) / 1e9
+            seconds = parse_seconds(text)
         if not least <= seconds <= most:
             raise typer.BadParameter(f"{text} is not between {least:g} and {most:g} seconds")
         return seconds
@@ -225,6 +230,22 @@ OPEN_WARNING = (
     "experiments only; close the mesh with --trust operator.toml (meshd operator init makes one)"
 )
 """Warning that `meshd up` prints when no operator is configured, so that any node can join."""
+
+
+def print_result(answer: Any, text: str, json: bool) -> None:
+    """Print a command's result on stdout: `answer` if `json` is set, or else a line of text."""
+    if json:
+        print_json(answer)
+    else:
+        print_line(text)
+
+
+def print_outcome(answer: Any, text: str, json: bool) -> None:
+    """Report what a command did: `answer` on stdout if `json` is set, or else `text` on stderr."""
+    if json:
+        print_json(answer)
+    else:
+        print_status(text)
 
 
 def print_table(

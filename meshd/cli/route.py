@@ -30,7 +30,6 @@ from meshd.cli.output import (
     format_ms,
     print_fields,
     print_records,
-    print_table,
 )
 from meshd.cli.route_csv import as_csv
 from meshd.client.connection import Client
@@ -337,20 +336,14 @@ def print_alternatives(answer: dict[str, Any], k: int) -> None:
         print_status("", f"{k} paths that share no {shared}, the shortest in total")
     if rows and answer["path"] not in [row["names"] for row in rows]:
         print_status("The path above is not among them, so they are no backups for it.")
-    print_table(
-        ("", "ROUND TRIP", "HOPS", "ENERGY", "PATH"),
-        [
-            (
-                number,
-                format_ms(row["rtt_ms"]),
-                row["hops"],
-                f"{row['energy_hops']:.1f}",
-                _short_path(row["names"]),
-            )
-            for number, row in enumerate(rows, start=1)
-        ],
-        "none",
-    )
+    columns: Columns = {
+        "": "number",
+        "ROUND TRIP": lambda row: format_ms(row["rtt_ms"]),
+        "HOPS": "hops",
+        "ENERGY": lambda row: f"{row['energy_hops']:.1f}",
+        "PATH": lambda row: _short_path(row["names"]),
+    }
+    print_records([row | {"number": n} for n, row in enumerate(rows, start=1)], columns, "none")
 
 
 def _print_explanation(explanation: dict[str, Any]) -> None:

@@ -14,12 +14,20 @@ import msgspec
 import typer
 
 from meshd.cli.completion import complete_service
-from meshd.cli.output import Columns, Home, Json, print_fields, print_records
+from meshd.cli.output import (
+    Columns,
+    Home,
+    Json,
+    parse_seconds,
+    print_fields,
+    print_outcome,
+    print_records,
+)
 from meshd.cli.region import PLACE_HELP, Heading, Radius, Speed
 from meshd.client.connection import Client
 from meshd.client.upload import upload
 from meshd.host.adapters.region_files import read_outline
-from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_status
+from meshd.host.adapters.terminal import print_bytes, print_json, print_line
 from protocols.errors import InputError
 
 Name = Annotated[
@@ -78,9 +86,6 @@ def run(
 
     Example: meshd service run count --region London -- sh -c 'read n; echo $((n + 1))'
     """
-    from meshd.orbits.sky.timescale import parse_duration  # imports NumPy
-    from protocols.types import SECOND
-
     if not place:
         raise InputError("usage", "say where the service should run, such as --region London")
     motion = {"radius_km": radius_km, "speed_km_h": speed_km_h, "heading_deg": heading_deg}
@@ -88,14 +93,11 @@ def run(
     if model is not None:
         work["model"] = str(model.absolute())
     client = Client(home)
-    every_s = parse_duration(every) / SECOND
+    every_s = parse_seconds(every)
     client.get("/v1/id")  # Fail before reading any files if no daemon is running.
     spec = _turn(name, work, place, motion, client)
     answer = client.post("/v1/services", service=name, spec=spec, every_s=every_s)
-    if json:
-        print_json(answer)
-    else:
-        print_status(f"{name} runs over {place}; its state: meshd service show {name}")
+    print_outcome(answer, f"{name} runs over {place}; its state: meshd service show {name}", json)
 
 
 def _turn(
@@ -227,7 +229,4 @@ def stop(name: Name, home: Home = None, json: Json = False) -> None:
     Example: meshd service stop count
     """
     answer = Client(home).post(f"{_path(name)}/stop")
-    if json:
-        print_json(answer)
-    else:
-        print_status(f"{name} has stopped after {answer['turns']} turns")
+    print_outcome(answer, f"{name} has stopped after {answer['turns']} turns", json)

@@ -20,6 +20,7 @@ from meshd.cli.output import (
     format_state,
     print_fields,
     print_records,
+    print_result,
 )
 from meshd.cli.sandbox_report import describe_sandbox
 from meshd.client.connection import Client
@@ -325,7 +326,4 @@ def version(json: Json = False) -> None:
     Example: meshd version
     """
     number = installed_version()
-    if json:
-        print_json({"version": number})
-    else:
-        print_line(f"meshd {number}")
+    print_result({"version": number}, f"meshd {number}", json)

@@ -19,7 +19,7 @@ from meshd.daemon.api.socket_path import SOCKET, fits_a_socket
 from meshd.host.adapters.home_folder import home_folder
 from meshd.host.adapters.log_file import LOG
 from meshd.host.adapters.terminal import print_bytes
-from meshd.host.config import PREFIX, Config, load_config, sources_of
+from meshd.host.config import PREFIX, Config, load_config, sources_of, up_command
 
 SYSTEMD = """\
 [Unit]
@@ -70,10 +70,6 @@ class _Service:
     """
     environment: dict[str, str]
 
-    @property
-    def command(self) -> list[str]:
-        return [sys.executable, "-P", "-m", "meshd.cli", "up", "--home", str(self.home)]
-
 
 def unit(
     system: Annotated[
@@ -115,7 +111,7 @@ def _systemd(service: _Service, config: Config) -> str:
         user=f"\nUser={service.user}" if service.user else "",
         environment=" ".join(_word(f"{k}={v}") for k, v in service.environment.items()),
         make_home=_command_line(["/bin/sh", "-c", script, home, *owner]),
-        start=_command_line(service.command),
+        start=_command_line(up_command(service.home, {})),
         home=_word(home),
         tmp=SHARED_TMP if in_tmp or not fits_a_socket(service.home / SOCKET) else "PrivateTmp=yes",
         target="multi-user.target" if service.user else "default.target",
@@ -139,7 +135,7 @@ def _launchd(service: _Service) -> str:
 
     job = {
         "Label": "meshd",
-        "ProgramArguments": service.command,
+        "ProgramArguments": up_command(service.home, {}),
         "EnvironmentVariables": service.environment,
         "RunAtLoad": True,
         "KeepAlive": {"SuccessfulExit": False},  # Do not restart after `meshd down`.

@@ -20,7 +20,17 @@ from meshd.base.intake.places import split_places
 from meshd.base.watchdog import Watchdog
 from meshd.cli.config import describe_remembered, remember
 from meshd.cli.detach import fork_daemon
-from meshd.cli.output import OPEN_WARNING, Antennas, Ground, Home, Isl, Json, Stations, Terminals
+from meshd.cli.output import (
+    OPEN_WARNING,
+    Antennas,
+    Ground,
+    Home,
+    Isl,
+    Json,
+    Stations,
+    Terminals,
+    print_outcome,
+)
 from meshd.client.connection import Client
 from meshd.host.adapters.address import split_address
 from meshd.host.adapters.disk_space import check_space
@@ -335,10 +345,8 @@ def down(home: Home = None, json: Json = False) -> None:
     facts = client.get("/v1/id")
     client.post("/v1/stop")
     await_exit(client, facts["name"], facts["pid"])
-    if json:
-        print_json({"id": facts["id"], "stopped": True})
-    else:
-        print_status(f"{facts['name']} ({facts['id']}) has stopped")
+    text = f"{facts['name']} ({facts['id']}) has stopped"
+    print_outcome({"id": facts["id"], "stopped": True}, text, json)
 
 
 def await_exit(client: Client, name: str, pid: int) -> None:
