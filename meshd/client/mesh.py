@@ -641,9 +641,7 @@ def _built(client: Client, job: Job | Path, folder: Path | None, split: int) -> 
     if isinstance(job, Job):
         if job.function is not None or job.items is not None or job.requirements:
             return _built_python(client, job, Path(folder or Path.cwd()), split)
-        job = replace(job, requirements=())
-    if isinstance(job, Job):
-        document = JobDocument(job.to_document(), {})
+        document = JobDocument(replace(job, requirements=()).to_document(), {})
         written = check_job(document, Path(folder or Path.cwd()), "the job", "job")
     else:
         written = read_job(Path(job))

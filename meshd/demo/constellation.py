@@ -101,12 +101,7 @@ class Demo:
         self.tell(f"{links.up} lasers and ground links up, of {links.planned} planned now")
         route = await probe.measure("London", "Sydney", PINGS, self.tell)
         self._tell_route(route)
-        if self.on_page is not None:
-            self.on_page(
-                await fleet.daemons["London"]
-                .api.applications.get(DashboardApi)
-                .open(DashboardRequest())
-            )
+        await self.open_page(fleet)
         job = await probe.run_job(digits, ("London", "Sydney"), self.tell)
         self.tell(
             f"job done in {job.seconds:.1f} s: {job.completed} of {job.shards} shards, "
@@ -123,6 +118,12 @@ class Demo:
             job=job,
             seconds=round(trio.current_time() - started, 2),
         )
+
+    async def open_page(self, fleet: DaemonFleet) -> None:
+        """Open London's dashboard and pass its address to `on_page`, if that is set."""
+        if self.on_page is not None:
+            dashboard = fleet.daemons["London"].api.applications.get(DashboardApi)
+            self.on_page(await dashboard.open(DashboardRequest()))
 
     def _tell_route(self, route: RouteFacts) -> None:
         self.tell(f"London to Sydney: {' > '.join(route.path)}")

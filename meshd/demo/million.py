@@ -19,14 +19,13 @@ import trio
 
 from meshd.base.watchdog import Watchdog
 from meshd.core import LivenessHinted, RecordsLoaded
-from meshd.daemon.api.schema import DashboardRequest, NodeRequest, TraceAnswer
+from meshd.daemon.api.schema import NodeRequest, TraceAnswer
 from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.handlers.links import LinksApi
 from meshd.daemon.lattice_searches import LatticeSearches
 from meshd.daemon.planner import PlanSource, plan_source_of
 from meshd.daemon.site_lookup import SiteLookup
 from meshd.daemon.up import freeze_garbage
-from meshd.dashboard.routes import DashboardApi
 from meshd.demo.constellation import Demo, Tell
 from meshd.demo.corridor import VICTIM_HOP, corridor, links_of
 from meshd.demo.digits_job import load_digits
@@ -135,11 +134,7 @@ async def _show(demo: Demo, probe: PathProbe, started: float) -> MillionFacts:
     route = await probe.trace(demo.tell)
     demo.tell(f"London to Sydney: {' > '.join(route.path)}")
     if demo.on_page is not None:
-        demo.on_page(
-            await fleet.daemons[CITIES[0]]
-            .api.applications.get(DashboardApi)
-            .open(DashboardRequest())
-        )
+        await demo.open_page(fleet)
         await trio.sleep(WATCH_S)
     job = await probe.run_job(load_digits(DIGITS), CITIES, demo.tell)
     demo.tell(f"job done in {job.seconds:.1f} s: {job.completed} of {job.shards} shards")

@@ -20,7 +20,7 @@ from meshd.apps.serving.chat import Chats
 from meshd.apps.serving.frames import FrameStream
 from meshd.apps.serving.gateway import Gateway, ModelClient
 from meshd.apps.serving.model_calls import EncodeForEmbedding
-from meshd.apps.serving.openai_protocol import error_response
+from meshd.apps.serving.openai_protocol import cancel_on_disconnect, error_response
 from meshd.apps.serving.openai_requests import NO_EFFECT
 from meshd.apps.serving.schema import FrameAnswer, FramesRequest
 from meshd.apps.serving.worker.tensors import unpack_tensors
@@ -105,14 +105,9 @@ class EmbeddingsResponse(Response):
         self._request_body = body
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        async def watch() -> None:
-            while (await receive())["type"] != "http.disconnect":
-                pass
-            tasks.cancel_scope.cancel()
-
         response = None
         async with task_group() as tasks:
-            tasks.start_soon(watch)
+            tasks.start_soon(cancel_on_disconnect, receive, tasks.cancel_scope)
             try:
                 response = Response(await self._answer(), media_type="application/json")
             except MeshError as error:

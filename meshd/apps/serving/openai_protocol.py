@@ -46,6 +46,13 @@ def openai_error(error: MeshError) -> tuple[int, dict[str, Any]]:
     return status, {"error": {"message": error.message, "type": kind, "param": None, "code": code}}
 
 
+async def cancel_on_disconnect(receive: Receive, scope: trio.CancelScope) -> None:
+    """Cancel a scope as soon as the HTTP client disconnects."""
+    while (await receive())["type"] != "http.disconnect":
+        pass
+    scope.cancel()
+
+
 def error_response(error: MeshError) -> Response:
     """Return the response for an error, with headers that tell OpenAI's client whether to retry."""
     status, body = openai_error(error)
@@ -113,18 +120,13 @@ class CompletionResponse(Response):
         """The server-sent events to write. The context length bounds their number."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        async def watch() -> None:
-            while (await receive())["type"] != "http.disconnect":
-                pass
-            tasks.cancel_scope.cancel()
-
         async def generate() -> None:
             with self._events:
                 self._whole_response = await self._answer()
 
         is_streaming = False
         async with task_group() as tasks:
-            tasks.start_soon(watch)
+            tasks.start_soon(cancel_on_disconnect, receive, tasks.cancel_scope)
             tasks.start_soon(generate)
             async for event in self._unsent:
                 if not is_streaming:
