@@ -78,7 +78,7 @@ Isl: TypeAlias = Annotated[
     typer.Option(
         "--isl",
         help="Policy that chooses the inter-satellite links: plus-grid, fitted, nearest, lattice, "
-        "or your own as FILE.py:FUNCTION. Default: depends on the constellation.",
+        "none, or your own as FILE.py:FUNCTION. Default: depends on the constellation.",
     ),
 ]
 Terminals: TypeAlias = Annotated[

@@ -43,7 +43,8 @@ class LinkGeometry:
         if a > b:
             a, b = b, a
         if self.sky.kinds[b] == "satellite":
-            return self._why_no_laser(a, b)
+            has_lasers = self.policy.isl != "none"
+            return self._why_no_laser(a, b) if has_lasers else "the satellites have no lasers"
         if self.sky.kinds[a] == "ground":
             return "two stations have no link"
         return self._why_no_radio(a, b) or self._why_obstructed(a, b)

@@ -23,7 +23,7 @@ from meshd.orbits.sky.timescale import parse_duration
 from protocols.errors import InputError
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
 
-Lasers: TypeAlias = Literal["plus-grid", "fitted", "nearest", "listed", "lattice"]
+Lasers: TypeAlias = Literal["plus-grid", "fitted", "nearest", "listed", "lattice", "none"]
 Ground: TypeAlias = Literal["all", "highest", "longest", "relays"]
 
 BUILT_IN_ROUTING = "delay"
@@ -75,6 +75,7 @@ class LinkPolicy:
     - `listed` uses the pairs that were loaded with the constellation.
     - `lattice` computes the pairs of Walker shells by arithmetic, and needs no contact plan. See
       `meshd/orbits/lattice`.
+    - `none` selects no pairs, for satellites without lasers.
     - `own` uses the pairs that the user's function `links` returns at every multiple of `step_ns`.
 
     A selected pair has a contact only while it also meets the geometric limits in the other fields.
@@ -154,7 +155,7 @@ class LinkPolicy:
         release 0.1.0 is included only if it affects the links.
         """
         values = {field.name: getattr(self, field.name) for field in fields(self)}
-        if self.rules == 1 or self.isl in ("plus-grid", "listed", "lattice"):
+        if self.rules == 1 or self.isl in ("plus-grid", "listed", "lattice", "none"):
             del values["rules"]
         elif self.isl != "nearest":
             values["rules"] = 2  # version 3 changed the links of `nearest` only
@@ -419,9 +420,9 @@ def check_policy(policy: LinkPolicy) -> LinkPolicy:
             "bad-policy", f"the minimum elevation must be in [-5, 90), not {p.min_elevation_deg}"
         )
     if not (1 <= p.terminals <= 8 and 1 <= p.antennas <= 64):
-        raise InputError(
-            "bad-policy", "a satellite must have 1 to 8 terminals, and a station 1 to 64 antennas"
-        )
+        message = "a satellite must have 1 to 8 terminals, and a station 1 to 64 antennas"
+        hint = "; for satellites without lasers, use isl=none" if p.terminals == 0 else ""
+        raise InputError("bad-policy", message + hint)
     if not 0 <= p.acquisition_ns <= 10 * MINUTE:
         raise InputError("bad-policy", "the acquisition time must be from 0 to 10 minutes")
     if not STEP_MIN_NS <= p.step_ns <= STEP_MAX_NS or p.step_ns % MILLISECOND:
