@@ -44,6 +44,9 @@ from protocols.sketch import Sketch
 OutFiles: TypeAlias = Annotated[tuple[Cid_, ...], Meta(max_length=1)]
 """The CID of the tar archive of a program's other files in `out/`, or () if it left none."""
 
+URGENT_PRIORITY = 10
+"""The priority with which a sink fetches an urgent result, which is above that of any job."""
+
 RESULTS_LOST = "results-lost"
 """The code with which a sink reports that it lacks results that it had confirmed."""
 
@@ -241,6 +244,8 @@ class Adopt(msgspec.Struct, frozen=True, array_like=True, tag="adopt"):
 class Finished(LastFieldOptional, frozen=True, tag="finished"):
     """A holder's report to the coordinator that a shard has succeeded or failed."""
 
+    optional_items = 2
+
     job: Job_
     shard: ShardIndex
     epoch: Epoch
@@ -258,6 +263,8 @@ class Finished(LastFieldOptional, frozen=True, tag="finished"):
     """A sketch of the output for approximate comparison, or None unless the offer asked for one."""
     out_files: OutFiles | None = None
     """The program's other files, or None for a model or a holder that discards them (0.2.0)."""
+    urgent: bool | None = None
+    """True if the program has marked its result as urgent, otherwise None."""
 
 
 class LogOutput(LastFieldOptional, frozen=True, tag="said"):
@@ -310,7 +317,7 @@ class Release(msgspec.Struct, frozen=True, array_like=True, tag="release"):
 class ResultReady(LastFieldOptional, frozen=True, tag="ready"):
     """The coordinator's request that the job's sink fetch a shard's output from its holder."""
 
-    optional_items = 3
+    optional_items = 4
 
     job: Job_
     shard: ShardIndex
@@ -340,6 +347,8 @@ class ResultReady(LastFieldOptional, frozen=True, tag="ready"):
 
     A sink that has fewer has lost its disk, and answers with `RESULTS_LOST`.
     """
+    priority: Annotated[int, Meta(ge=0, le=URGENT_PRIORITY)] | None = None
+    """The priority of the fetch: the job's or `URGENT_PRIORITY`, or None for the default of 5."""
 
 
 class ResultStored(msgspec.Struct, frozen=True, array_like=True, tag="stored"):

@@ -36,6 +36,9 @@ Command: TypeAlias = Annotated[tuple[Text, ...], Meta(max_length=256)]
 JobPriority: TypeAlias = Annotated[int, Meta(ge=0, le=9)]
 """A job's scheduling priority from 0 to 9. Shards with a higher priority start first."""
 
+DEFAULT_PRIORITY = 5
+"""The priority of a job that sets none."""
+
 FILE_PATH = r"\A(?!/)(?!(.*/)?\.{0,2}(/|\Z))[^\\\x00-\x1f\x7f]+\Z"
 """Pattern of a file path that cannot escape its directory.
 
@@ -265,7 +268,7 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Name of the job's first stage, which is the one that the job's own fields describe."""
     stages: Annotated[tuple[StageSpec, ...], Meta(max_length=STAGES_MAX)] = ()
     """The job's additional stages, which shards select with `ShardSpec.stage`."""
-    priority: JobPriority = 5
+    priority: JobPriority = DEFAULT_PRIORITY
     placement: PlacementSpec = PlacementSpec()
     verify: Annotated[str, Meta(max_length=16, pattern=VERIFY)] = "none"
     """How results are verified by redundant execution.

@@ -333,6 +333,8 @@ class ShardFinished:
     """The device that the model ran on, or UNSET if the job did not ask for an accelerator."""
     out_files: tuple[Cid, ...] | UnsetType = UNSET
     """The blob that archives a program's other files in `out/`, or () if it left none."""
+    urgent: bool | UnsetType = UNSET
+    """True if the program has marked its result as urgent, otherwise UNSET."""
 
 
 @dataclass(frozen=True, slots=True)

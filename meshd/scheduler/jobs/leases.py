@@ -36,6 +36,7 @@ from protocols.bounds import SHARDS_MAX
 from protocols.features import WORKERS_2
 from protocols.guard import Members
 from protocols.job import (
+    URGENT_PRIORITY,
     Accept,
     Adopt,
     CheckpointSaved,
@@ -53,7 +54,7 @@ from protocols.job import (
     ResultUnavailable,
     ShardMessage,
 )
-from protocols.jobspec import RETRIES
+from protocols.jobspec import DEFAULT_PRIORITY, RETRIES
 from protocols.types import SECOND, Instant, JobId, NodeId
 
 DELIVERY_NS = 20 * SECOND
@@ -398,6 +399,7 @@ class Leases:
             receipt=finished.receipt,
             sketch=finished.sketch,
             out_files=finished.out_files if is_final and self._revision >= 3 else None,
+            urgent=finished.urgent or None,
         )
         job.put(number, row)
         job.watches[number].awaiting_input = False
@@ -566,6 +568,7 @@ class Leases:
         if watch.deliveries >= DELIVERIES_MAX and not is_silent:
             return self.reclaim(job, number, "undelivered", now)
         watch.on_announced(trip_ns, now)
+        priority = URGENT_PRIORITY if row.urgent else job.row.spec.priority
         ready = ResultReady(
             job=job.name,
             shard=number,
@@ -579,6 +582,7 @@ class Leases:
             kind=job.row.spec.work(job.spec_of(number)).kind if self._revision >= 2 else None,
             out_files=row.out_files,
             confirmed=self._confirmed_results(job),
+            priority=None if priority == DEFAULT_PRIORITY else priority,
         )
         sent = self._messenger.send(job.sink, ready, now)
         job.on_sent(sent.packet, number)

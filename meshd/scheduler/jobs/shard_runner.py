@@ -570,6 +570,7 @@ class ShardRunner:
             wall_ns=event.wall_ns,
             sketch=event.sketch,
             out_files=None if event.out_files is UNSET else event.out_files,
+            urgent=event.urgent or None,
         )
         # Delay the report only if no shard needs this output and the leader supports batches.
         is_tiny = receipt is not None and event.wall_ns < BATCH_NS // 2

@@ -116,7 +116,7 @@ class ShardRow(LastFieldOptional, frozen=True):
     carry an older epoch and are rejected.
     """
 
-    optional_items = 2
+    optional_items = 3
 
     phase: Phase = Phase.WAITING
     epoch: Tally = 0
@@ -144,6 +144,8 @@ class ShardRow(LastFieldOptional, frozen=True):
     """The other files that a finished run left in `out/`, or None if they are unknown or unused."""
     saved_inputs: InputsDigest | None = None
     """The inputs from which `saved` was made, or None if they are unknown or cannot change."""
+    urgent: bool | None = None
+    """True if the latest run has marked its result as urgent, otherwise None."""
 
     def to(self, phase: Phase, **changes: object) -> ShardRow:
         """Return a copy of the row in `phase`, with `changes` applied. The move must be legal."""
@@ -166,7 +168,7 @@ class ShardRow(LastFieldOptional, frozen=True):
 class ResultRow(LastFieldOptional, frozen=True):
     """The persistent record of one result that this node has stored as a job's sink."""
 
-    optional_items = 3
+    optional_items = 4
 
     output: Cid
     name: str
@@ -185,6 +187,8 @@ class ResultRow(LastFieldOptional, frozen=True):
 
     Results without a time are the oldest of a full sink, and are evicted first.
     """
+    urgent: bool | None = None
+    """True if the program has marked the result as urgent, otherwise None."""
 
     @property
     def cids(self) -> tuple[Cid, ...]:
