@@ -230,7 +230,12 @@ class BlobWanted:
     cid: Cid
     source: NodeId
     lifetime_ns: Duration
-    """Idle timeout: the download fails if no piece arrives for this long."""
+    """Idle timeout: the download fails if no piece arrives during this much time in contact."""
+    priority: int = 5
+    """Rank among the downloads from the same source, of which only the highest run.
+
+    Shards and results have their job's priority, from 0 to 9. Urgent results have a higher one.
+    """
 
 
 @dataclass(frozen=True, slots=True)
