@@ -135,8 +135,8 @@ class Worker:
         try:
             if shard.kind == "onnx":
                 finished = self._run_model(assignment, blobs)
-            else:
-                self._run_program(assignment, blobs)
+            elif self._run_program(assignment, blobs):
+                finished = replace(finished, urgent=True)
             size = output.stat().st_size
             data = None
             if assignment.inline and size <= min(PUSHED_BYTES_MAX, shard.output_bytes_max):
@@ -181,8 +181,12 @@ class Worker:
         used = UNSET if wanted == CPU else outputs.accelerator
         return ShardFinished(shard.run, "ok", sketch=sketch, accelerator=used)
 
-    def _run_program(self, assignment: Assignment, blobs: ShardBlobs) -> None:
-        """Run a command or a WebAssembly module in the run folder, and collect what it wrote."""
+    def _run_program(self, assignment: Assignment, blobs: ShardBlobs) -> bool:
+        """Run a command or a WebAssembly module in the run folder, and collect what it wrote.
+
+        Returns:
+            Whether the program has marked its result as urgent.
+        """
         shard = assignment.shard
         output = Path(assignment.output)
         folder = self._run_folder
@@ -199,8 +203,10 @@ class Worker:
             files.finish()  # a limit takes precedence over the failure that it caused
         folder.collect(output)
         folder.out_archive.unlink(missing_ok=True)
+        is_urgent = folder.take_urgent_mark()
         pack_out_files(folder)
         report_stray_files(folder, prepared)
+        return is_urgent
 
     def _load_module(
         self, shard: RunShard, blobs: ShardBlobs, compiled: str | None

@@ -52,6 +52,7 @@ class RunFolder:
     - `files/`: the job's files. A command also finds them at their own relative paths.
     - `out/result`: the output, if the program writes it here instead of to stdout.
     - `out/state`: the program's latest checkpoint, which it must replace atomically.
+    - `out/.urgent`: a file that marks the result as urgent, so that it travels before others.
     - `out/`: any other files to return with the output.
     """
 
@@ -137,6 +138,15 @@ class RunFolder:
         # A symbolic link could lead outside the folder.
         if result.is_file() and not result.is_symlink() and not result.parent.is_symlink():
             shutil.copyfile(result, target, follow_symlinks=False)
+
+    def take_urgent_mark(self) -> bool:
+        """Return whether the program has created `out/.urgent`, and delete that file."""
+        mark = self.work / "out" / ".urgent"
+        # A symbolic link could lead outside the folder.
+        is_marked = mark.is_file() and not (self.work.is_symlink() or mark.parent.is_symlink())
+        if is_marked:
+            mark.unlink()
+        return is_marked
 
     def stderr_ends(self) -> bytes:
         """Return the program's stderr, without its middle if it is long."""
