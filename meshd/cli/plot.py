@@ -11,9 +11,9 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
+from meshd.orbits.contacts.terrestrial import FIBRE_INDEX
 from meshd.orbits.sky import format_time
 from meshd.queries.answer import ground_rtt_ms
-from meshd.queries.query import FIBRE_INDEX
 from meshd.queries.timeline import PathHistory, samples_of
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant

@@ -71,13 +71,13 @@ def _add_links(
     Site `s` becomes an entry vertex `2s` and an exit vertex `2s + 1`. The capacity of the arc
     between them limits how many paths may cross the site. Each link leads from an exit to an entry.
     """
-    for site, kind in enumerate(plan.kinds):
-        if kind == "satellite" and site not in ends:
+    for site, relays in enumerate(plan.relays):
+        if relays and site not in ends:
             flow.add(2 * site, 2 * site + 1, 0, 1 if apart == "nodes" else ALTERNATIVES_MAX)
     for row in plan.open_rows(at).tolist():
         a = int(plan.a[row])
         b = int(plan.b[row])
-        if all(plan.kinds[site] == "satellite" or site in ends for site in (a, b)):
+        if all(plan.relays[site] or site in ends for site in (a, b)):
             cost = objective.whole_cost(plan.light_time_ns(a, b, at))
             flow.add(2 * a + 1, 2 * b, cost, 1)
             flow.add(2 * b + 1, 2 * a, cost, 1)

@@ -262,6 +262,8 @@ class PlanPredictor(Predictor):
         geometry = self._geometry(at)
         if geometry is None:
             return "the plan has a contact between them"
+        if self.plan.kinds[link[0]] == "ground":
+            return "a terrestrial link joins the two stations"
         if self.plan.kinds[link[1]] == "ground":
             elevation = geometry.elevation_deg(*link)
             return f"{elevation:.1f} degrees over the horizon of {self.names[link[1]]}"

@@ -12,6 +12,7 @@ from decimal import Decimal
 
 import numpy as np
 
+from meshd.orbits.contacts.terrestrial import FIBRE_INDEX
 from meshd.orbits.sky.timescale import format_time, parse_duration
 from meshd.queries.answer import (
     ROUTE_WINDOW_NS,
@@ -29,9 +30,6 @@ from meshd.queries.timeline import (
 )
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration
-
-FIBRE_INDEX = 1.47
-"""Refractive index of terrestrial optical fibre, in which light travels at 0.68 c."""
 
 STICKY = "stable"
 """Value of `--by` that keeps the current path while it is nearly as short as the best one."""

@@ -334,7 +334,7 @@ def positions_of(plan: ContactPlan, sites: Iterable[int], at: Instant) -> FloatA
 def path_light_ns(plan: ContactPlan, path: Path, instants: IntArray) -> FloatArray:
     """Return a path's one-way light time at each instant, whether or not its links are open."""
     total = np.zeros(instants.size)
-    if plan.trajectory is None:
+    if plan.trajectory is None or plan.fibre:
         for a, b in pairwise(path):
             total += [plan.light_time_ns(a, b, at) for at in instants.tolist()]
         return total
@@ -533,16 +533,30 @@ class UsableLinks(NamedTuple):
     b: IntArray
     begin: IntArray
     finish: IntArray
+    fibre_ns: IntArray
+    """The constant delay of a terrestrial link, or -1 for any other link."""
+
+    def lengths(
+        self, motion: KnotStates, rows: IntArray, parts: tuple[float, float]
+    ) -> LengthBounds:
+        """Bound the lengths of some links as `link_length_bounds` does, with fibre as a vacuum."""
+        bounds = link_length_bounds(motion, self.a[rows], self.b[rows], parts)
+        if (is_fibre := self.fibre_ns[rows] >= 0).any():
+            length_km = self.fibre_ns[rows][is_fibre] / NS_PER_KM
+            for column, value in zip(bounds, (*[length_km] * 4, 0.0, 0.0), strict=True):
+                column[is_fibre] = value
+        return bounds
 
 
 def usable_links(plan: ContactPlan, source: int, target: int) -> UsableLinks:
-    """Return the plan's contacts, except those of ground stations other than the two ends."""
-    ground = np.array([kind == "ground" for kind in plan.kinds])
+    """Return the plan's contacts, except those of sites that neither relay nor are an end."""
+    ground = ~np.array(plan.relays)
     ground[[source, target]] = False
     rows = np.flatnonzero(~(ground[plan.a] | ground[plan.b]))
     a = plan.a[rows].astype(np.int64)
     b = plan.b[rows].astype(np.int64)
-    return UsableLinks(a, b, plan.begin[rows], plan.finish[rows])
+    fibre_ns = plan.fibre.delays_ns(a, b) if plan.fibre else np.full(rows.size, -1)
+    return UsableLinks(a, b, plan.begin[rows], plan.finish[rows], fibre_ns)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -582,7 +596,7 @@ class PlanWindow:
         """Return the lengths of the given links, and bounds on them, over a part of the window."""
         step_ns = self.motion.step_s * SECOND
         parts = (span[0] - self.knot) / step_ns, (span[1] - self.knot) / step_ns
-        return link_length_bounds(self.motion, self.links.a[links], self.links.b[links], parts)
+        return self.links.lengths(self.motion, links, parts)
 
     def costs_to(self, cost: FloatArray, target: int, limit: float = np.inf) -> FloatArray:
         """Return the least cost from every site to `target`, or infinity if it exceeds `limit`."""
@@ -647,7 +661,7 @@ def window_of(
     knots = slice(k, k + 2)
     step_s = trajectory.step_ns / SECOND
     motion = KnotStates(trajectory.positions[knots], trajectory.velocities[knots], step_s)
-    lengths = link_length_bounds(motion, open_links.a, open_links.b, parts)
+    lengths = links.lengths(motion, rows, parts)
     up, down = objective.curvature(lengths)
     return PlanWindow(
         begin=begin,

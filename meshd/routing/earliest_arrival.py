@@ -39,7 +39,7 @@ from meshd.orbits.kernels.graph import (
     arcs_between,
 )
 from meshd.orbits.kernels.shortest_path import bucket_search
-from meshd.routing.graph import NO_GRAPH, graph_at
+from meshd.routing.graph import NO_GRAPH, graph_at, has_positions
 from meshd.routing.overlay import EMPTY, Overlay
 from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant
 
@@ -102,7 +102,7 @@ class ArrivalTree:
     start: Instant
     vertices: int
     station: SiteArray = field(repr=False)
-    """Index of each site among the ground stations, or -1 for a satellite."""
+    """Index of each site among the ground stations that do not relay, or -1 if it relays."""
     labels: ArrivalLabels = field(repr=False)
     _first_hops: dict[int, ArrivalHop] = field(default_factory=dict, init=False, repr=False)
     """Cache for `first_hop`, because a router asks for the same vertex with every packet."""
@@ -190,8 +190,9 @@ def earliest_arrival(
     """Find the earliest arrival at every vertex for data that is ready at `source` at `start`.
 
     A hop departs as soon as the data is ready and the contact is open, and takes the light time at
-    its departure. Satellites relay. A ground station relays only from or to a standing link. Ties
-    go to the path with fewer hops, then to the lower vertex.
+    its departure. A site that is not among `plan.relays` relays only from or to a standing link.
+    Of the paths that reach each of their vertices earliest, the one with fewer hops wins, and then
+    the one through the lower vertex.
 
     Args:
         plan: The contact plan, or None if only standing links exist.
@@ -344,7 +345,7 @@ def _bounds_from(plan: ContactPlan, start: Instant) -> ArrivalBounds | None:
     if graph is None:
         return None
     graph = _with_arcs(graph, *arcs_between(graph, start, end))
-    if graph.fixed_ns.size or trajectory is None:
+    if not has_positions(graph) or trajectory is None:
         least_ns = graph.fixed_ns
     elif trajectory.start <= start and end <= trajectory.end:
         least_ns = _least_ns(plan, trajectory, start)[graph.row]
@@ -418,7 +419,7 @@ def reference_search(
     search = _ReferenceSearch(plan, overlay, query)
     if query.source not in overlay.absent:
         search.run()
-    ground = np.array([kind == "ground" for kind in (plan.kinds if plan else ())], dtype=np.bool_)
+    ground = ~np.array(plan.relays if plan else (), dtype=np.bool_)
     station = np.where(ground, np.cumsum(ground) - 1, -1).astype(np.int32)
     states = vertices + int(ground.sum())
     labels = ArrivalLabels(
@@ -479,7 +480,7 @@ class _ReferenceSearch:
             depart = max(begin, now)
             sent = depart + transmission_ns(self.query.size_bytes, rate)
             if max(sent, depart + 1) <= finish and self.usable(vertex, peer):
-                to = 2 * peer + (plan.kinds[peer] == "ground")
+                to = 2 * peer + (not plan.relays[peer])
                 arrive = sent + plan.light_time_ns(vertex, peer, depart)
                 self.reach(to, (arrive, hops), (state, depart, False))
 

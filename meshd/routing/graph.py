@@ -66,7 +66,7 @@ def graph_at(plan: ContactPlan, at: Instant) -> ContactMultigraph | None:
     """
     graph = graph_of(plan)
     trajectory = plan.trajectory
-    if graph is None or graph.fixed_ns.size or trajectory is None:
+    if graph is None or not has_positions(graph) or trajectory is None:
         return graph
     begin = at - (at - trajectory.first) % trajectory.step_ns
     if not trajectory.start <= begin < trajectory.end:
@@ -81,6 +81,11 @@ def graph_at(plan: ContactPlan, at: Instant) -> ContactMultigraph | None:
             by_step.pop(old, None)  # another thread may have removed it
         by_step[begin] = prepared
     return prepared
+
+
+def has_positions(graph: ContactMultigraph) -> bool:
+    """Return whether any of a graph's light times follow from the positions of its sites."""
+    return graph.knots is not _NOWHERE
 
 
 def shift_of(graph: ContactMultigraph, at: Instant) -> int:
@@ -98,7 +103,7 @@ def _graph(plan: ContactPlan) -> ContactMultigraph | None:
     trajectory = plan.trajectory
     knots = _NOWHERE
     fixed = np.empty(0, dtype=np.int64)
-    if trajectory is not None and light == trajectory.light_time_ns:
+    if trajectory is not None and (plan.fibre or light == trajectory.light_time_ns):
         knots = TrajectoryKnots(
             trajectory.first,
             trajectory.step_ns,
@@ -109,6 +114,8 @@ def _graph(plan: ContactPlan) -> ContactMultigraph | None:
         )
         across_km = 4 * float(np.nanmax(np.abs(trajectory.positions), initial=0))
         longest = across_km / SPEED_OF_LIGHT_KM_S * SECOND
+        if plan.fibre:
+            fixed = plan.fibre.delays_ns(plan.a.astype(np.int64), plan.b.astype(np.int64))
     elif isinstance(light, FixedLightTimes):
         ends = zip(plan.a.tolist(), plan.b.tolist(), strict=True)
         fixed = np.array([light(a, b, plan.start) for a, b in ends], dtype=np.int64)
@@ -117,7 +124,7 @@ def _graph(plan: ContactPlan) -> ContactMultigraph | None:
         return None
     fixed = fixed.astype(np.int32 if longest < _SHORT_NS else np.int64)
     first, peer, row = arcs_by_site(plan.a, plan.b, plan.n_sites)
-    ground = np.array([kind == "ground" for kind in plan.kinds], dtype=np.bool_)
+    ground = ~np.array(plan.relays, dtype=np.bool_)
     stations = np.flatnonzero(ground).astype(np.int32)
     station = np.full(plan.n_sites, -1, dtype=np.int32)
     station[stations] = np.arange(stations.size)
@@ -126,7 +133,7 @@ def _graph(plan: ContactPlan) -> ContactMultigraph | None:
         peer,
         plan.begin[row],
         plan.finish[row],
-        plan.rate_bps[row],
+        np.where(peer == plan.b[row], plan.rate_bps[row], plan.back_bps[row]),
         row,
         fixed[row] if fixed.size else fixed,
         ground,

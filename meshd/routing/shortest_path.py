@@ -148,7 +148,7 @@ def snapshot_route(
 ) -> SnapshotRoute | None:
     """Return the cheapest path over the links that are open at `at`, or None if there is none.
 
-    Only satellites relay. Link costs are computed from the light times at `at` and summed as
+    Only `plan.relays` relay. Link costs are computed from the light times at `at` and summed as
     integers. Ties go to the path with fewer hops, then to lower site numbers, compared from the
     target backwards.
 
@@ -212,7 +212,7 @@ class SnapshotTree:
 def snapshot_tree(graph: ContactMultigraph, source: int, at: Instant) -> SnapshotTree:
     """Return the shortest paths from `source` to all sites over the links that are open at `at`.
 
-    Only satellites relay. Link lengths are the light times at `at`, summed in whole nanoseconds.
+    Link lengths are the light times at `at`, summed in whole nanoseconds.
     Ties go to the path with fewer hops, then to lower site numbers, compared from the end
     backwards.
     """
@@ -222,7 +222,7 @@ def snapshot_tree(graph: ContactMultigraph, source: int, at: Instant) -> Snapsho
 def _a_star(
     plan: ContactPlan, source: int, target: int, at: Instant, objective: Objective
 ) -> SnapshotRoute | None:
-    kinds = plan.kinds
+    relays = plan.relays
     light = plan.light_time_ns
     contacts_of = plan.contacts_of
     cost = objective.whole_cost
@@ -242,12 +242,12 @@ def _a_star(
             path = tuple(reversed(sites))
             return SnapshotRoute(source, target, at, sum(light_times(plan, path, at)), path)
         settled.add(site)
-        if site != source and kinds[site] == "ground":
+        if site != source and not relays[site]:
             continue
         for peer, begin, finish, _rate in contacts_of(site):
             if begin > at:
                 break
-            if finish <= at or peer in settled or (kinds[peer] == "ground" and peer != target):
+            if finish <= at or peer in settled or not (relays[peer] or peer == target):
                 continue
             label = (length + cost(light(site, peer, at)), hops + 1, site)
             known = labels.get(peer)

@@ -46,7 +46,8 @@ class LinkGeometry:
             has_lasers = self.policy.isl != "none"
             return self._why_no_laser(a, b) if has_lasers else "the satellites have no lasers"
         if self.sky.kinds[a] == "ground":
-            return "two stations have no link"
+            is_joined = self.policy.terrestrial_rate_bps is not None
+            return None if is_joined else "two stations have no link"
         return self._why_no_radio(a, b) or self._why_obstructed(a, b)
 
     def elevation_deg(self, satellite: int, station: int) -> float:

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
 
-from meshd.orbits.contacts.plan import WHOLE, ContactColumns, ContactPlan, PlanHeader, assemble
+from meshd.orbits.contacts.plan import WHOLE, ContactPlan, plan_with_rows
 from protocols.types import Instant
 
 INTERRUPTED_PLANS_MAX = 8
@@ -54,12 +53,6 @@ def _without(plan: ContactPlan, interruptions: tuple[Interruption, ...]) -> Cont
         finish = np.append(finish, finish[hit])
         finish[hit] = each.begin
     kept = begin < finish
-    rows = rows[kept]
-    ends = plan.a[rows].astype(np.int64), plan.b[rows].astype(np.int64)
-    columns = ContactColumns(*ends, begin[kept], finish[kept], plan.rate_bps[rows])
-    header = PlanHeader(
-        plan.sky_digest, plan.policy_code, plan.digest, plan.names, plan.kinds, plan.start, plan.end
-    )
-    rest = assemble(header, columns, plan.trajectory, plan.light_time_ns, plan.sites_failed, plan)
+    rest = plan_with_rows(plan, rows[kept], (begin[kept], finish[kept]))
     rest.cache[WHOLE] = plan.cache.get(WHOLE, plan)
-    return replace(rest, routing=plan.routing)
+    return rest

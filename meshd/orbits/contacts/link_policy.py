@@ -47,6 +47,9 @@ LATTICE_SLOTS_MIN = 3
 LATTICE_ACQUISITION_MAX_NS = 30 * SECOND
 """Maximum acquisition time under `lattice`, which takes motion during it as a straight line."""
 
+TERRESTRIAL_STATIONS_MAX = 128
+"""Maximum number of stations that terrestrial links may join. Each keeps a link to every other."""
+
 _NOT_IN_LATTICE = (
     "terminals",
     "cross_plane_latitude_max_deg",
@@ -58,6 +61,7 @@ _NOT_IN_LATTICE = (
     "antennas",
     "tick_ns",
     "routing",
+    "terrestrial_rate_bps",
 )
 """The settings that `lattice` does not model, and that must therefore keep their defaults."""
 
@@ -126,6 +130,7 @@ class LinkPolicy:
     antennas: int = 1
     """Maximum number of simultaneous links per ground station, unless `ground` is `all`."""
     ground_rate_bps: float = 10e9
+    """Rate of a ground link in each direction that has no rate of its own."""
     tick_ns: Duration = 5 * MINUTE
     """Interval at which short-lived laser pairs are reselected by `nearest` and `fitted`."""
     rules: int = SKY_RULES
@@ -141,6 +146,22 @@ class LinkPolicy:
     """
     isl_full_rate_km: float | None = None
     """Distance beyond which a laser's rate falls below `isl_rate_bps`. See `laser_rates.py`."""
+    uplink_rate_bps: float | None = None
+    """Rate from a station to a satellite, or None for `ground_rate_bps`."""
+    downlink_rate_bps: float | None = None
+    """Rate from a satellite to a station, or None for `ground_rate_bps`."""
+    terrestrial_rate_bps: float | None = None
+    """Rate of the fibre between any two stations, or None for no fibre. See `terrestrial.py`."""
+
+    @property
+    def up_bps(self) -> float:
+        """The rate in effect from a station to a satellite."""
+        return self.uplink_rate_bps or self.ground_rate_bps
+
+    @property
+    def down_bps(self) -> float:
+        """The rate in effect from a satellite to a station."""
+        return self.downlink_rate_bps or self.ground_rate_bps
 
     @property
     def name(self) -> str:
@@ -159,8 +180,12 @@ class LinkPolicy:
             del values["rules"]
         elif self.isl != "nearest":
             values["rules"] = 2  # version 3 changed the links of `nearest` only
-        if self.isl_full_rate_km is None:
-            del values["isl_full_rate_km"]
+        values["ground_rate_bps"] = self.down_bps
+        values["uplink_rate_bps"] = None if self.up_bps == self.down_bps else self.up_bps
+        del values["downlink_rate_bps"]
+        for name in ("isl_full_rate_km", "uplink_rate_bps", "terrestrial_rate_bps"):
+            if values[name] is None:
+                del values[name]
         if self.links is None:
             del values["step_ns"]
         own = {name: values.pop(name) for name in ("links", "routing")}
@@ -275,6 +300,9 @@ def policy_with(sky: Sky, rules: Mapping[str, Any]) -> LinkPolicy:
     policy = check_policy(replace(default, **given))
     if is_lattice:
         return check_lattice(sky, policy)
+    if policy.terrestrial_rate_bps and len(sky.stations) > TERRESTRIAL_STATIONS_MAX:
+        message = f"terrestrial links join at most {TERRESTRIAL_STATIONS_MAX} stations"
+        raise InputError("bad-policy", f"{message}, and there are {len(sky.stations):,}")
     if sky.n_satellites > FITTED_MAX and any(shell.relay for shell in sky.shells):
         message = (
             f"the link policy {policy.name} needs a contact plan, which is too large for "
@@ -410,6 +438,9 @@ def check_policy(policy: LinkPolicy) -> LinkPolicy:
         p.sun_exclusion_deg,
         p.isl_range_min_km,
         p.isl_full_rate_km,
+        p.uplink_rate_bps,
+        p.downlink_rate_bps,
+        p.terrestrial_rate_bps,
     )
     numbers = [p.min_elevation_deg, p.grazing_altitude_km, p.isl_rate_bps, p.ground_rate_bps]
     numbers += [limit for limit in limits if limit is not None]
@@ -436,7 +467,15 @@ def check_policy(policy: LinkPolicy) -> LinkPolicy:
 
 
 def _check_positive(policy: LinkPolicy) -> None:
-    if min(policy.isl_rate_bps, policy.ground_rate_bps, policy.tick_ns) <= 0:
+    if 0 in (policy.uplink_rate_bps, policy.downlink_rate_bps):
+        message = (
+            "the uplink and downlink rates must be greater than 0, because daemons need both "
+            "directions for a link; queries accept one-way contacts in a file given with --plan"
+        )
+        raise InputError("bad-policy", message)
+    rates = policy.isl_rate_bps, policy.ground_rate_bps, policy.up_bps, policy.down_bps
+    fibre_bps = policy.terrestrial_rate_bps
+    if min(*rates, policy.tick_ns) <= 0 or (fibre_bps is not None and fibre_bps <= 0):
         raise InputError("bad-policy", "the link rates and the tick must be greater than 0")
     if policy.isl_full_rate_km is not None and policy.isl_full_rate_km < 0.001:
         raise InputError("bad-policy", "isl_full_rate_km must be at least 0.001")

@@ -18,6 +18,7 @@ import numpy as np
 
 from meshd.base.intake.functions import UserFunction
 from meshd.base.names import fold, not_found
+from meshd.orbits.contacts.terrestrial import FibreLightTimes
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray, Trajectory
 from meshd.orbits.sky.propagate import PropagationFailure
 from meshd.orbits.sky.sky import Kind
@@ -44,12 +45,13 @@ LightTime: TypeAlias = Callable[[int, int, Instant], Duration]
 
 
 class Contact(NamedTuple):
-    """A time interval [begin, finish) in which a site can link to the site with index `peer`."""
+    """A time interval [begin, finish) in which a site can send to the site with index `peer`."""
 
     peer: int
     begin: Instant
     finish: Instant
     rate_bps: float
+    """The rate towards `peer`, which may differ from that of the opposite direction."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -77,6 +79,7 @@ class ContactPlan:
     begin: IntArray
     finish: IntArray
     rate_bps: FloatArray
+    """The rate from `a` to `b`, which is the downlink of a ground link. See also `back_bps`."""
     trajectory: Trajectory | None
     """The positions of all sites over the window, or None if the plan has no orbits."""
     sites_failed: tuple[PropagationFailure, ...]
@@ -84,9 +87,9 @@ class ContactPlan:
     light_time_ns: LightTime = field(repr=False)
     """The function `(a, b, at)` that returns the one-way light time between two sites in ns.
 
-    This is their distance at the departure time `at`, divided by the speed of light. Routers, links
-    and simulators all use this one function. It raises ValueError outside the trajectory, which
-    extends one step (30 s) beyond the window.
+    This is their distance at the departure time `at`, divided by the speed of light, or the delay
+    of a terrestrial link. Routers, links and simulators all use this one function. It raises
+    ValueError outside the trajectory, which extends one step (30 s) beyond the window.
     """
     _index: Mapping[str, int] = field(repr=False)
     _sites: Mapping[str, int] = field(repr=False)
@@ -98,6 +101,37 @@ class ContactPlan:
     """Results derived from the plan, by name, so that all its users compute each only once."""
     routing: UserFunction | None = None
     """The user's routing function for this plan, or None to route by earliest arrival."""
+    _back_bps: FloatArray | None = field(default=None, repr=False)
+
+    @property
+    def back_bps(self) -> FloatArray:
+        """The rate of each contact from `b` to `a`.
+
+        Only in an imported plan can a contact be one-way, with a rate of 0 in one direction.
+        """
+        return self.rate_bps if self._back_bps is None else self._back_bps
+
+    @property
+    def is_symmetric(self) -> bool:
+        """Whether every contact has the same rate in both directions."""
+        return self._back_bps is None
+
+    @property
+    def fibre(self) -> FibreLightTimes | None:
+        """The delays of the terrestrial links between stations, or None if there are none."""
+        return self.light_time_ns if isinstance(self.light_time_ns, FibreLightTimes) else None
+
+    @property
+    def relays(self) -> tuple[bool, ...]:
+        """Whether each site passes data from one contact to another.
+
+        Satellites always do, and ground stations only if terrestrial links join them.
+        """
+        if "relays" not in self.cache:
+            is_joined = self.fibre is not None
+            self.cache["relays"] = tuple(is_joined or kind != "ground" for kind in self.kinds)
+        relays: tuple[bool, ...] = self.cache["relays"]
+        return relays
 
     @property
     def n_sites(self) -> int:
@@ -123,14 +157,15 @@ class ContactPlan:
         return self._sites.get(name)
 
     def contacts_of(self, site: int) -> tuple[Contact, ...]:
-        """Return all contacts of a site, sorted by start time and then by peer."""
+        """Return the contacts in which a site can send, sorted by start time and then by peer."""
         contacts = self._by_site.get(site)
         if contacts is None:
             rows = self._rows.of(site)
-            a = self.a[rows]
-            b = self.b[rows]
-            columns = (np.where(a == site, b, a), self.begin[rows], self.finish[rows])
-            values = zip(*(c.tolist() for c in (*columns, self.rate_bps[rows])), strict=True)
+            is_low = self.a[rows] == site
+            peer = np.where(is_low, self.b[rows], self.a[rows])
+            rate = np.where(is_low, self.rate_bps[rows], self.back_bps[rows])
+            columns = (peer, self.begin[rows], self.finish[rows], rate)
+            values = zip(*(column[rate > 0].tolist() for column in columns), strict=True)
             contacts = self._by_site[site] = tuple(Contact(*row) for row in values)
         return contacts
 
@@ -248,11 +283,22 @@ def assemble(
     light_time_ns: LightTime,
     sites_failed: tuple[PropagationFailure, ...] = (),
     like: ContactPlan | None = None,
+    back_bps: FloatArray | None = None,
 ) -> ContactPlan:
     """Sort and index contacts to build a `ContactPlan`.
 
-    `like` may be an existing plan with the same sites, whose name lookup tables are then reused.
+    Args:
+        light_time_ns: The light time function. If it is the trajectory's, contacts between two
+            stations get the delay of fibre instead.
+        like: An existing plan with the same sites, whose name lookup tables are then reused.
+        back_bps: The rate of each contact from `b` to `a`, by default the same as from `a` to `b`.
     """
+    is_by_orbits = trajectory is not None and light_time_ns == trajectory.light_time_ns
+    if is_by_orbits and header.kinds[columns.a.max(initial=0)] == "ground":  # stations come last
+        assert trajectory is not None
+        light_time_ns = FibreLightTimes.of(trajectory, header.kinds)
+    if back_bps is not None and np.array_equal(back_bps, columns.rate_bps):
+        back_bps = None
     order = np.lexsort((columns.b, columns.a, columns.begin))
     a = columns.a[order].astype(np.int32)
     b = columns.b[order].astype(np.int32)
@@ -274,21 +320,27 @@ def assemble(
         _by_peer={},
         _changes={},
         cache={},
+        _back_bps=None if back_bps is None else back_bps[order],
     )
 
 
-def plan_with_rows(plan: ContactPlan, rows: IntArray) -> ContactPlan:
+def plan_with_rows(
+    plan: ContactPlan, rows: IntArray, times: tuple[IntArray, IntArray] | None = None
+) -> ContactPlan:
     """Return a copy of a plan that holds only the contacts with the indices `rows`.
 
     The copy keeps the sites, window, routing function and digest, but starts with an empty cache.
+    If `times` is given, it replaces the (begin, finish) of those contacts.
     """
     header = PlanHeader(
         plan.sky_digest, plan.policy_code, plan.digest, plan.names, plan.kinds, plan.start, plan.end
     )
     a = plan.a[rows].astype(np.int64)
     b = plan.b[rows].astype(np.int64)
-    columns = ContactColumns(a, b, plan.begin[rows], plan.finish[rows], plan.rate_bps[rows])
-    rest = assemble(header, columns, plan.trajectory, plan.light_time_ns, plan.sites_failed, plan)
+    begin, finish = times or (plan.begin[rows], plan.finish[rows])
+    columns = ContactColumns(a, b, begin, finish, plan.rate_bps[rows])
+    light = plan.trajectory, plan.light_time_ns
+    rest = assemble(header, columns, *light, plan.sites_failed, plan, plan.back_bps[rows])
     return replace(rest, routing=plan.routing)
 
 

@@ -92,7 +92,7 @@ def build_plan(
     Args:
         known: An earlier plan. If it has the same constellation and policy, its orbit states and
             pair selections are reused.
-        lasers: If false, the plan contains only ground links.
+        lasers: If false, the plan contains only the links of stations.
 
     Raises:
         InputError: "bad-window" if the window is empty, and "plan-too-large" if there are more than
@@ -123,7 +123,8 @@ def build_plan(
     builder = PlanBuilder(sky, policy, (start, end), geometry, selections, nearest)
     between = [builder.laser_contacts(builder.laser_pairs())] if lasers else []
     passes = builder.ground_contacts(np.arange(sky.n_satellites))
-    return builder.plan([*between, *passes], _failures(sky, trajectory))
+    fibre = builder.terrestrial_contacts()
+    return builder.plan([*between, *passes, fibre], _failures(sky, trajectory))
 
 
 def update_plan(plan: ContactPlan, satellite: int, elements: Elements) -> ContactPlan:
@@ -158,7 +159,7 @@ def update_plan(plan: ContactPlan, satellite: int, elements: Elements) -> Contac
     if last.policy.ground == "all":
         parts += builder.ground_contacts(np.array([satellite]))
     else:  # a station that now selects this satellite drops another one
-        old |= ~laser
+        old |= ~laser & (plan.a < n)
         parts += builder.ground_contacts(np.arange(n))
     kept = ContactColumns(
         a=plan.a[~old].astype(np.int64),
@@ -302,7 +303,15 @@ class PlanBuilder:
     def _station_contacts(self, satellites: IntArray, stations: IntArray) -> ContactColumns:
         pairs = ground_site_pairs(satellites, stations)
         usable = antenna_contacts(self.geometry, self.policy, pairs, self._visible(pairs))
-        return self._contacts(pairs.a, pairs.b, usable, self.policy.ground_rate_bps)
+        return self._contacts(pairs.a, pairs.b, usable, self.policy.down_bps)
+
+    def terrestrial_contacts(self) -> ContactColumns:
+        """Return a contact for the whole window between every two stations, if fibre joins them."""
+        rate_bps = self.policy.terrestrial_rate_bps or 0.0
+        a, b = np.triu_indices(len(self.sky.stations) if rate_bps else 0, 1)
+        first = self.sky.n_satellites
+        begin, finish = (np.full(a.size, edge) for edge in self.window)
+        return ContactColumns(first + a, first + b, begin, finish, np.full(a.size, rate_bps))
 
     def _visible(self, pairs: SitePairs) -> Intervals:
         visible = unobstructed(self.geometry.visible(pairs), pairs, self.sky, self.trajectory)
@@ -340,7 +349,9 @@ class PlanBuilder:
         sites = tuple(sky.names), tuple(sky.kinds)
         header = PlanHeader(sky.digest, policy.code, digest, *sites, *self.window)
         light_time_ns = self.trajectory.light_time_ns
-        plan = assemble(header, columns, self.trajectory, light_time_ns, failures, like)
+        is_radio = (columns.a < sky.n_satellites) & (columns.b >= sky.n_satellites)
+        back_bps = np.where(is_radio, policy.up_bps, columns.rate_bps)
+        plan = assemble(header, columns, self.trajectory, light_time_ns, failures, like, back_bps)
         plan.cache[_BUILDER] = self
         return replace(plan, routing=policy.routing)
 

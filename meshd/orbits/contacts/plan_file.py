@@ -22,7 +22,7 @@ from meshd.orbits.contacts.plan import (
     assemble,
     plan_digest,
 )
-from meshd.orbits.contacts.trajectory import IntArray, make_trajectory
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray, make_trajectory
 from meshd.orbits.sky.sky import Sky
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, Instant
@@ -46,7 +46,7 @@ _COLUMNS = 5
 """Number of columns: start delta (ms), duration (ms), site a, site b and index of the rate."""
 
 
-class _Head(msgspec.Struct, frozen=True, array_like=True):
+class _Head(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """The header of a plan file. `rates_bps` lists the distinct rates that the contacts index."""
 
     sky_digest: str
@@ -55,11 +55,14 @@ class _Head(msgspec.Struct, frozen=True, array_like=True):
     end: Instant
     contacts: int
     rates_bps: tuple[float, ...]
+    back_rates_bps: tuple[float, ...] | None = None
+    """The rate from b to a for each entry of `rates_bps`, or None if all of them are equal."""
 
 
 def encode_plan(plan: ContactPlan) -> bytes:
     """Serialise a contact plan. `decode_plan` restores it, given the same constellation."""
-    rates, rate = np.unique(plan.rate_bps, return_inverse=True)
+    # Complex numbers sort as pairs, and much faster than the rows of an array do.
+    rates, rate = np.unique(plan.rate_bps + 1j * plan.back_bps, return_inverse=True)
     begin = (plan.begin - plan.start) // MILLISECOND
     length = (plan.finish - plan.begin) // MILLISECOND
     columns = (np.diff(begin, prepend=0), length, plan.a, plan.b, rate)
@@ -70,7 +73,8 @@ def encode_plan(plan: ContactPlan) -> bytes:
         plan.start,
         plan.end,
         plan.n_contacts,
-        tuple(rates.tolist()),
+        tuple(rates.real.tolist()),
+        None if plan.is_symmetric else tuple(rates.imag.tolist()),
     )
     header = msgspec.msgpack.encode(head)
     body = len(header).to_bytes(4, "big") + header + compressed
@@ -93,7 +97,7 @@ def decode_plan(data: bytes, sky: Sky) -> ContactPlan:
             "elements, compare with the old element file instead of its plan",
         )
     try:
-        columns = _columns(head, compressed, sky.n_sites)
+        columns, back_bps = _columns(head, compressed, sky.n_sites)
     except (zlib.error, IndexError, ValueError) as error:
         raise InputError("bad-plan", f"the columns of this plan cannot be read: {error}") from None
     trajectory = make_trajectory(sky, head.start, head.end)
@@ -106,7 +110,7 @@ def decode_plan(data: bytes, sky: Sky) -> ContactPlan:
         start=head.start,
         end=head.end,
     )
-    return assemble(header, columns, trajectory, trajectory.light_time_ns)
+    return assemble(header, columns, trajectory, trajectory.light_time_ns, back_bps=back_bps)
 
 
 def _read(data: bytes) -> tuple[_Head, bytes]:
@@ -131,7 +135,8 @@ def _read(data: bytes) -> tuple[_Head, bytes]:
     return head, body[4 + size :]
 
 
-def _columns(head: _Head, compressed: bytes, sites: int) -> ContactColumns:
+def _columns(head: _Head, compressed: bytes, sites: int) -> tuple[ContactColumns, FloatArray]:
+    """Decode the contacts of a plan file, and the rate of each from b to a."""
     size = head.contacts * _BYTES_EACH * _COLUMNS
     raw = zlib.decompressobj().decompress(compressed, size + 1)
     planes = np.frombuffer(raw, np.uint8).reshape(_COLUMNS, _BYTES_EACH, head.contacts)
@@ -140,7 +145,8 @@ def _columns(head: _Head, compressed: bytes, sites: int) -> ContactColumns:
     finish = begin + length * MILLISECOND
     if head.contacts and (int(b.max()) >= sites or (a >= b).any() or int(finish.max()) > head.end):
         raise ValueError("a contact has an invalid site or lies outside the window")
-    return ContactColumns(a, b, begin, finish, np.array(head.rates_bps)[rate])
+    back_bps = np.array(head.back_rates_bps or head.rates_bps)[rate]
+    return ContactColumns(a, b, begin, finish, np.array(head.rates_bps)[rate]), back_bps
 
 
 def _column(planes: np.ndarray[tuple[int, int], np.dtype[np.uint8]]) -> IntArray:

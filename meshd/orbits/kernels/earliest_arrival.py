@@ -457,7 +457,7 @@ def light_over(
     `spot` is the precomputed position of the first site, which is reused if its time equals
     `depart`.
     """
-    if graph.fixed_ns.size:
+    if graph.fixed_ns.size and graph.fixed_ns[arc] >= 0:
         return int(graph.fixed_ns[arc])
     if spot.at != depart or spot.u < 0.0:
         return light_between(graph.knots, ends, depart)

@@ -43,13 +43,16 @@ class ContactMultigraph(NamedTuple):
     row: SiteArray
     """The index of each arc's contact in the plan's arrays."""
     fixed_ns: LengthArray
-    """Each arc's light time if the plan gives fixed ones, or empty if it follows from `knots`.
+    """Each arc's fixed light time, or -1 if it follows from `knots`. Empty if all of them do.
 
     Its dtype is also used for link lengths. It is 32 bits wide if all light times are below 2.1 s,
     because the searches are memory-bound.
     """
     ground: BoolArray
-    """Whether each site is a ground station."""
+    """Whether each site is a ground station that does not relay.
+
+    The kernels treat a station that has terrestrial links like a satellite.
+    """
     station: SiteArray
     """Each site's index among the ground stations, or -1 for a satellite."""
     stations: SiteArray
@@ -142,7 +145,7 @@ def snapshot_at(graph: ContactMultigraph, at: int) -> Snapshot:
     given = graph.fixed_ns.size > 0
     knots = graph.knots
     inside = knots.first <= at <= knots.first + knots.step_ns * (knots.positions.shape[0] - 1)
-    places = places_at(knots, at) if inside and not given else np.empty((0, 3))
+    places = places_at(knots, at) if inside else np.empty((0, 3))
     first = np.zeros(sites + 1, np.int64)
     peers = np.empty_like(graph.peer)
     lengths = np.empty(graph.peer.size, graph.fixed_ns.dtype)
@@ -156,7 +159,7 @@ def snapshot_at(graph: ContactMultigraph, at: int) -> Snapshot:
             if graph.finish[arc] <= at:
                 continue
             peer = graph.peer[arc]
-            if given:
+            if given and graph.fixed_ns[arc] >= 0:
                 length = min(int(graph.fixed_ns[arc]), LONGEST)
             else:
                 length = light_ns(_spot(places, site), _spot(places, peer))

@@ -200,9 +200,10 @@ class Lattice:
         return tuple(sorted(contacts, key=lambda contact: (contact.begin, contact.peer)))
 
     def rate_bps(self, a: int, b: int) -> float:
-        """Return the data rate of a link between two sites."""
-        is_ground = self.is_station(max(a, b))
-        return self.policy.ground_rate_bps if is_ground else self.policy.isl_rate_bps
+        """Return the data rate of a link from site `a` to site `b`."""
+        if self.is_station(a):
+            return self.policy.up_bps
+        return self.policy.down_bps if self.is_station(b) else self.policy.isl_rate_bps
 
     def path_until(self, path: Sequence[int], at: Instant, end: Instant) -> Instant:
         """Return the first instant from `at` at which a link of a path is down, or at most `end`.

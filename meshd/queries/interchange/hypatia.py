@@ -70,6 +70,9 @@ def write_folder(plan: ContactPlan, sky: Sky, policy: LinkPolicy, step: Duration
     if obstructed := [station.name for station in sky.stations if station.obstructions]:
         message = f"Hypatia has no obstruction maps: leave out that of {obstructed[0]}"
         raise InputError("not-hypatia", message)
+    if plan.fibre:
+        message = "Hypatia has no links between stations: leave out terrestrial_rate_bps"
+        raise InputError("not-hypatia", message)
     listed = sky.wiring if policy.isl == "listed" else None
     wiring = listed or _fixed_links(plan, sky)
     if step <= 0 or step % MILLISECOND:
