@@ -83,4 +83,5 @@ def plan_of_lattice(lattice: Lattice, start: Instant, end: Instant) -> ContactPl
     header = PlanHeader(*ids, digest, tuple(sky.names), tuple(sky.kinds), start, end)
     trajectory = make_trajectory(sky, start, end)
     columns = ContactColumns(a, b, begin, finish, rates)
-    return assemble(header, columns, trajectory, trajectory.light_time_ns)
+    back_bps = np.array([lattice.rate_bps(c.peer, site) for site, c in contacts], np.float64)
+    return assemble(header, columns, trajectory, trajectory.light_time_ns, back_bps=back_bps)

@@ -60,6 +60,9 @@ class LinkRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ground: Ground | None = None
     antennas: int | None = None
     ground_rate_bps: Positive | None = None
+    uplink_rate_bps: Positive | UnsetType = UNSET
+    downlink_rate_bps: Positive | UnsetType = UNSET
+    terrestrial_rate_bps: Positive | UnsetType = UNSET
     rules: int | None = None
     """Version of the rules that order, identify and link a catalogue's satellites.
 

@@ -65,7 +65,8 @@ RULES = (
         " link.min_elevation_deg link.cross_plane_latitude_max_deg link.grazing_altitude_km"
         " link.isl_range_max_km link.isl_range_min_km link.slew_max_deg_s link.sun_exclusion_deg"
         " link.acquisition_ns link.age_margin link.isl_rate_bps link.isl_full_rate_km"
-        " link.ground_range_max_km link.ground link.antennas link.ground_rate_bps link.rules",
+        " link.ground_range_max_km link.ground link.antennas link.ground_rate_bps link.rules"
+        " link.uplink_rate_bps link.downlink_rate_bps link.terrestrial_rate_bps",
         lambda use: use.scenario.members,
         "members have no orbits, and their links are the scenario's contacts and cables",
     ),
@@ -81,9 +82,27 @@ RULES = (
         "members without contacts have no site, and so no radiation",
     ),
     Rule(
-        "node.ground_slots link.ground link.antennas link.ground_rate_bps",
+        "node.ground_slots link.ground link.antennas link.ground_rate_bps link.uplink_rate_bps"
+        " link.downlink_rate_bps",
         lambda use: not use.has_stations,
         "the scenario has no stations",
+    ),
+    Rule(
+        "link.terrestrial_rate_bps",
+        lambda use: use.sky and len(use.sky.stations) < 2,
+        "the scenario has fewer than two stations",
+    ),
+    Rule(
+        "link.ground_rate_bps",
+        lambda use: use.scenario.link.uplink_rate_bps and use.scenario.link.downlink_rate_bps,
+        "link.uplink_rate_bps and link.downlink_rate_bps replace it",
+    ),
+    Rule(
+        "link.terminals link.cross_plane_latitude_max_deg link.grazing_altitude_km"
+        " link.isl_range_max_km link.isl_range_min_km link.slew_max_deg_s link.sun_exclusion_deg"
+        " link.acquisition_ns link.isl_rate_bps link.isl_full_rate_km",
+        lambda use: use.isl == "none",
+        'with isl = "none", the satellites have no lasers',
     ),
     Rule(
         "link.min_elevation_deg link.ground_range_max_km",
