@@ -110,8 +110,9 @@ class LatticeMedium(Medium):
         if finish <= at:
             return super().channel_between(a, b, at)
         light_time = _LightTime(self._lattice, low, high)
-        rate_bps = self._lattice.rate_bps(low, high)
-        return LinkChannel(light_time, rate_bps, finish if finish < end else None)
+        rate_bps = self._lattice.rate_bps(self._sites[a], self._sites[b])
+        back_bps = self._lattice.rate_bps(self._sites[b], self._sites[a])
+        return LinkChannel(light_time, rate_bps, finish if finish < end else None, (), back_bps)
 
 
 class _LightTime:

@@ -116,7 +116,7 @@ class Medium:
         channel = link.channel
         transmitter.frames += 1
         depart = transmitter.free_at if transmitter.free_at > now else now
-        rate = channel.rate_at(depart)
+        rate = channel.rate_at(depart, side)
         room = OUTBOX_BYTES_MAX
         impairment = self.impairment_on(link, side)
         if impairment is not None:
@@ -187,7 +187,9 @@ def _channel_of(plan: ContactPlan, site: int, contact: Contact) -> LinkChannel:
             later_rates.append((each.begin, each.rate_bps))
             last = each
     light_time = _light_time(plan, site, contact.peer)
-    return LinkChannel(light_time, contact.rate_bps, last.finish, tuple(later_rates))
+    back = None if plan.is_symmetric else plan.open_contact(contact.peer, site, contact.begin)
+    back_bps = back.rate_bps if back and back.rate_bps != contact.rate_bps else None
+    return LinkChannel(light_time, contact.rate_bps, last.finish, tuple(later_rates), back_bps)
 
 
 def _light_time(plan: ContactPlan, a: int, b: int) -> LightTime:
@@ -216,9 +218,13 @@ class LinkChannel:
     """The time at which the contact ends, or None for a cable."""
     later_rates: tuple[tuple[Instant, float], ...] = ()
     """The times at which the rate changes from `rate_bps`, in order, each with the new rate."""
+    back_bps: float | None = None
+    """The rate from the listener to the dialler, or None if both directions have the same."""
 
-    def rate_at(self, at: Instant) -> float:
-        """Return the channel's rate at an instant, in bit/s."""
+    def rate_at(self, at: Instant, side: int = 0) -> float:
+        """Return the rate at which the dialler (side 0) or the listener sends, in bit/s."""
+        if side and self.back_bps:
+            return self.back_bps
         changes = self.later_rates and bisect_right(self.later_rates, (at, inf))
         return self.later_rates[changes - 1][1] if changes else self.rate_bps
 
@@ -277,7 +283,8 @@ class Link:
         still queued.
         """
         transmitter = self.transmitters[side]
-        waiting = max(0, transmitter.free_at - now) * self.channel.rate_at(now) / (8 * SECOND)
+        rate_bps = self.channel.rate_at(now, side)
+        waiting = max(0, transmitter.free_at - now) * rate_bps / (8 * SECOND)
         return max(0.0, transmitter.taken_bytes - waiting)
 
 

@@ -196,6 +196,8 @@ def is_predictable(plan: ContactPlan, sites: Set[int], span: tuple[Instant, Inst
     """
     if plan.rate_bps.min(initial=RATE_MIN_BPS) < RATE_MIN_BPS:
         return False
+    if plan.fibre or not plan.is_symmetric:  # the arithmetic of hops models neither
+        return False
     overlay = Overlay(absent=frozenset(range(plan.n_sites)) - sites)
     free_at: dict[tuple[int, int], Instant] = {}
     for a, b, begin, finish in _contacts(plan, sites, span):

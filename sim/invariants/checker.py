@@ -164,7 +164,7 @@ class InvariantChecker:
         key = (link.id, side)
         free = ride.depart >= self._free_at.get(key, 0)
         require(free, "a link carries no more than its rate", link.id, ride)
-        took = (size + LENGTH_BYTES) * 8 * SECOND / link.channel.rate_at(ride.depart)
+        took = (size + LENGTH_BYTES) * 8 * SECOND / link.channel.rate_at(ride.depart, side)
         self._free_at[key] = ride.depart + int(took)
         self.checks += 1
 

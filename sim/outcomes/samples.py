@@ -275,7 +275,8 @@ class TrafficSampler:
             self._left[link.id] = left
             bytes_sent += sum(sent)
             if is_open:
-                shares.append(max(sent) * 8 / (link.channel.rate_at(now) * span_s))
+                rates = (link.channel.rate_at(now, side) * span_s for side in (0, 1))
+                shares.append(max(n * 8 / rate for n, rate in zip(sent, rates, strict=True)))
         yield Sample(now, "traffic_bytes_s", "", bytes_sent / span_s)
         if open_count:
             yield Sample(now, "link_utilisation_mean", "", sum(shares) / open_count)
