@@ -308,11 +308,11 @@ def _routes(simulator: Simulator, graph: nx.DiGraph, name: str, names: list[str]
 
 
 def _stations(simulator: Simulator) -> set[str]:
-    """Return the names of the ground stations, which do not relay packets."""
+    """Return the names of the ground stations that do not relay packets."""
     plan = simulator.plan
     if plan is None:
         return set()
-    return {name for name, kind in zip(plan.names, plan.kinds, strict=True) if kind == "ground"}
+    return {name for name, relays in zip(plan.names, plan.relays, strict=True) if not relays}
 
 
 def _walk(simulator: Simulator, host: Host, to: NodeId, hops_max: int) -> None:

@@ -58,7 +58,7 @@ class DetectorAccuracy(Invariant):
                 self._stations.update(() if is_transit else (host.id,))
             case PlanLoaded(plan=plan):
                 site = plan.site_of(host.config.site)
-                if site is not None and plan.kinds[site] == "ground":
+                if site is not None and not plan.relays[site]:
                     self._stations.add(host.id)
             case LinkUp(link=link, node=node):
                 links[link] = (node, step.local_time)
