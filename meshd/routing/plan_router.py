@@ -226,7 +226,7 @@ class PlanRouter(Router):
         return all(
             (min(site, peer), max(site, peer)) in overlay.dead
             or peer in overlay.absent
-            or (plan.kinds[peer] == "ground" and peer != here)
+            or not (plan.relays[peer] or peer == here)
             for peer in peers
         )
 
