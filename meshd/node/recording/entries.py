@@ -73,6 +73,8 @@ class RecordedPlan(msgspec.Struct, frozen=True, array_like=True, tag="plan"):
     states: tuple[bytes, bytes]
     """Positions and velocities, as little-endian float64 arrays of shape (samples, sites, 3)."""
     sites_failed: tuple[PropagationFailure, ...]
+    back_bps: bytes = b""
+    """The rates from b to a as little-endian float64, or empty if they equal those from a to b."""
 
 
 class RecordedEvent(msgspec.Struct, frozen=True, array_like=True, tag="event"):

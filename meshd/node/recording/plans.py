@@ -33,6 +33,7 @@ def encode_plan(plan: ContactPlan) -> RecordedPlan:
         step_ns=trajectory.step_ns,
         states=(_bytes(trajectory.positions), _bytes(trajectory.velocities)),
         sites_failed=plan.sites_failed,
+        back_bps=b"" if plan.is_symmetric else _bytes(plan.back_bps),
     )
 
 
@@ -57,9 +58,9 @@ def decode_plan(recorded: RecordedPlan) -> ContactPlan:
             recorded.end,
         )
         trajectory = trajectory_of(recorded.first, recorded.step_ns, (positions, velocities))
-        return assemble(
-            header, columns, trajectory, trajectory.light_time_ns, recorded.sites_failed
-        )
+        light = trajectory, trajectory.light_time_ns
+        back_bps = _floats(recorded.back_bps or rate)
+        return assemble(header, columns, *light, recorded.sites_failed, back_bps=back_bps)
     except (ValueError, IndexError) as error:
         message = f"plan {recorded.digest[:12]} cannot be read: {error}"
         raise InputError("recording-damaged", message) from None
