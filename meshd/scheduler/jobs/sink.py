@@ -14,7 +14,14 @@ from meshd.scheduler.jobs.states import RESULT_ROW, ResultRow, result_rows
 from meshd.scheduler.placement.messenger import JobMessenger
 from protocols.appended import shortened
 from protocols.children import CHILD_MARK
-from protocols.job import RESULTS_LOST, ResultReady, ResultStored, ResultUnavailable
+from protocols.job import (
+    RESULTS_LOST,
+    URGENT_PRIORITY,
+    ResultReady,
+    ResultStored,
+    ResultUnavailable,
+)
+from protocols.jobspec import DEFAULT_PRIORITY
 from protocols.types import HOUR, SECOND, Cid, Instant, JobId, NodeId
 
 FETCH_NS = 60 * SECOND
@@ -130,7 +137,10 @@ class Sink:
             ready = msgspec.structs.replace(ready, out_files=None)
         self.expected[key] = (scheduler, ready)
         self._missing[key] = set(_cids(ready))
-        wanted: list[Effect] = [BlobWanted(cid, ready.holder, FETCH_NS) for cid in _cids(ready)]
+        priority = DEFAULT_PRIORITY if ready.priority is None else ready.priority
+        wanted: list[Effect] = [
+            BlobWanted(cid, ready.holder, FETCH_NS, priority) for cid in _cids(ready)
+        ]
         # A later epoch means a new holder. Cancel the fetch from the old one, which may never end.
         return wanted if before is None else [*wanted, *map(BlobUnwanted, _cids(before[1]))]
 
@@ -201,6 +211,8 @@ class Sink:
             row = ResultRow(
                 ready.output, ready.name, ready.shards, home, hops, ready.kind, ready.out_files
             )
+            if ready.priority == URGENT_PRIORITY:
+                row = msgspec.structs.replace(row, urgent=True)
             if self._revision >= 3 and 2 * len(self.rows) >= RESULTS_MAX:
                 row = msgspec.structs.replace(row, stored_at=now)
             self._add(*key, row)

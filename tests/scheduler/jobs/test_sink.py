@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 import protocols
 from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, PayloadOffered, Persist, ReportJob
@@ -141,3 +142,14 @@ def test_results_survive_a_restart() -> None:
     effects = restarted.restore(((persist.key, persist.value),), ME)
     assert effects == [BlobWanted(OUT, ME, 60 * SECOND)]
     assert restarted.view() == sink.view()
+
+
+@pytest.mark.parametrize(("announced", "fetched"), [(None, 5), (0, 0), (8, 8), (10, 10)])
+def test_a_result_is_fetched_with_its_announced_priority(
+    announced: int | None, fetched: int
+) -> None:
+    sink = make_sink()
+    effects = sink.on_ready(LEADER, replace(ready(), priority=announced), T0)
+    assert effects == [BlobWanted(OUT, B, 60 * SECOND, fetched)]
+    sink.on_blob_stored(OUT, T0)
+    assert bool(sink.rows[J, 0].urgent) == (fetched == 10)
