@@ -6,7 +6,8 @@ Links that differ from the plan are applied to it as an `Overlay`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from itertools import takewhile
 
 from meshd.core import Effect
@@ -32,6 +33,7 @@ from meshd.routing.router import (
     Router,
     Routing,
 )
+from meshd.routing.volume import transfer_legs
 from protocols.errors import InputError
 from protocols.forward import Packet, RoutedPacket, path_of
 from protocols.types import Duration, Instant, NodeId
@@ -188,20 +190,40 @@ class PlanRouter(Router):
         size_bytes: int = 0,
         dead: DeadLinks = (),
     ) -> Prediction | None:
-        index = self.node_index
-        a = index.vertex.get(source)
-        b = index.vertex.get(destination)
+        path = self._path(source, destination, at, size_bytes, dead)
+        if path is None:
+            return None
+        nodes = self.node_index.node
+        hops = tuple(PredictedHop(nodes[hop.node], hop.depart, hop.arrive) for hop in path)
+        return Prediction(at, source, hops)
+
+    def _path(
+        self,
+        source: NodeId,
+        destination: NodeId,
+        at: Instant,
+        size_bytes: int = 0,
+        dead: DeadLinks = (),
+    ) -> Sequence[ArrivalHop] | None:
+        """Return the hops that `predict` reports, between vertices instead of nodes."""
+        a = self.node_index.vertex.get(source)
+        b = self.node_index.vertex.get(destination)
         if a is None or b is None:
             return None
         if self.is_ruled(source, destination):
-            path = ruled_path(self.plan, (a, b), at, self._without(dead), size_bytes)
-        else:
-            tree = earliest_arrival_at(self.plan, a, at, self._without(dead), b, size_bytes)
-            path = None if tree.arrival(b) is None else tree.path(b)
-        if path is None:
+            return ruled_path(self.plan, (a, b), at, self._without(dead), size_bytes)
+        tree = earliest_arrival_at(self.plan, a, at, self._without(dead), b, size_bytes)
+        return None if tree.arrival(b) is None else tree.path(b)
+
+    def transfer_arrival(
+        self, source: NodeId, destination: NodeId, at: Instant, size_bytes: int
+    ) -> Instant | None:
+        vertex = self.node_index.vertex.get(source)
+        if vertex is None:
             return None
-        hops = tuple(PredictedHop(index.node[h.node], h.depart, h.arrive) for h in path)
-        return Prediction(at, source, hops)
+        search = partial(self._path, source, destination)
+        legs = transfer_legs(self.plan, search, vertex, at, size_bytes)
+        return None if legs is None else legs[-1].arrive
 
     def is_reachable(self, node: NodeId, now: Instant, wait_ns: Duration) -> bool:
         path = None if self._is_cut_off(node) else self.predict(self._me, node, now)

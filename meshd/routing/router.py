@@ -461,6 +461,24 @@ class Router(ABC):
             None if either node is unknown or no path exists.
         """
 
+    def transfer_arrival(
+        self, source: NodeId, destination: NodeId, at: Instant, size_bytes: int
+    ) -> Instant | None:
+        """Predict when the last byte of a transfer that is ready at `at` reaches its destination.
+
+        The transfer continues over as many contacts as it needs. Like `predict`, the call never
+        changes the router's decisions. A router that knows no future contacts predicts only the
+        delay of the path.
+
+        Args:
+            size_bytes: Size of the transfer, or 0 for a message.
+
+        Returns:
+            None if either node is unknown, or if the known contacts cannot carry the transfer.
+        """
+        path = self.predict(source, destination, at)
+        return None if path is None else path.arrive
+
     def round_trip(self, destination: NodeId, at: Instant) -> tuple[Prediction, Prediction] | None:
         """Predict the path to `destination` and that of an immediate reply.
 
