@@ -62,8 +62,8 @@ class Sink:
     ) -> None:
         self._has_ended = has_ended
         self._revision = revision
-        self._missing: dict[tuple[JobId, int], set[Cid]] = {}
-        """The blobs of each expected result that have not arrived: its output and other files."""
+        self._lacking: dict[Cid, dict[tuple[JobId, int], None]] = {}
+        """The expected results that lack each blob, which is their output or their other files."""
         self._take_byte_hops = take_byte_hops
         self._messenger = JobMessenger(me, "s", pace)
         self.rows: dict[tuple[JobId, int], ResultRow] = {}
@@ -135,8 +135,11 @@ class Sink:
             return []
         if self._revision < 3:
             ready = msgspec.structs.replace(ready, out_files=None)
+        if before is not None:
+            self._stop_expecting(key)
         self.expected[key] = (scheduler, ready)
-        self._missing[key] = set(_cids(ready))
+        for cid in _cids(ready):
+            self._lacking.setdefault(cid, {})[key] = None
         priority = DEFAULT_PRIORITY if ready.priority is None else ready.priority
         wanted: list[Effect] = [
             BlobWanted(cid, ready.holder, FETCH_NS, priority) for cid in _cids(ready)
@@ -162,9 +165,17 @@ class Sink:
             effects.append(Persist(f"{RESULT_ROW}{job}/{key[1]}", None))
             effects += map(BlobUnwanted, self.rows.pop(key).cids)
         for key in [key for key in self.expected if key[0] == job]:
-            effects += map(BlobUnwanted, _cids(self.expected.pop(key)[1]))
-            del self._missing[key]
+            effects += map(BlobUnwanted, _cids(self._stop_expecting(key)[1]))
         return effects
+
+    def _stop_expecting(self, key: tuple[JobId, int]) -> tuple[NodeId, ResultReady]:
+        """Remove an expected result, and return its coordinator and announcement."""
+        scheduler, ready = self.expected.pop(key)
+        for cid in _cids(ready):
+            self._lacking.get(cid, {}).pop(key, None)
+            if not self._lacking.get(cid):
+                self._lacking.pop(cid, None)
+        return scheduler, ready
 
     def _evict(self, arriving: JobId, now: Instant) -> list[Effect]:
         """Delete the results of the oldest ended jobs, to make room for a result of `arriving`."""
@@ -201,11 +212,10 @@ class Sink:
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
         """Persist and acknowledge every announced result that the newly stored blob completes."""
         effects: list[Effect] = []
-        for key, (scheduler, ready) in list(self.expected.items()):
-            self._missing[key].discard(cid)
-            if self._missing[key]:
+        for key in self._lacking.pop(cid, ()):
+            if any(key in self._lacking.get(other, ()) for other in _cids(self.expected[key][1])):
                 continue
-            del self.expected[key], self._missing[key]
+            scheduler, ready = self._stop_expecting(key)
             home = ready.home or scheduler
             hops = sum(map(self._take_byte_hops, _cids(ready)))
             row = ResultRow(
@@ -225,12 +235,11 @@ class Sink:
     def on_blob_failed(self, cid: Cid, code: str, now: Instant) -> list[Effect]:
         """Report every announced result that lacks this blob as unavailable."""
         effects: list[Effect] = []
-        for key, (scheduler, ready) in list(self.expected.items()):
-            if cid in self._missing[key]:
-                del self.expected[key], self._missing[key]
-                effects += [BlobUnwanted(other) for other in _cids(ready) if other != cid]
-                effects.append(Note("result-unfetched", {"job": ready.job, "code": code}))
-                effects.append(self._unavailable(scheduler, ready, code, now))
+        for key in self._lacking.pop(cid, ()):
+            scheduler, ready = self._stop_expecting(key)
+            effects += [BlobUnwanted(other) for other in _cids(ready) if other != cid]
+            effects.append(Note("result-unfetched", {"job": ready.job, "code": code}))
+            effects.append(self._unavailable(scheduler, ready, code, now))
         return effects
 
     def _add(self, job: JobId, shard: int, row: ResultRow) -> None:
