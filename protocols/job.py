@@ -47,6 +47,9 @@ OutFiles: TypeAlias = Annotated[tuple[Cid_, ...], Meta(max_length=1)]
 URGENT_PRIORITY = 10
 """The priority with which a sink fetches an urgent result, which is above that of any job."""
 
+STILL_FETCHING = "still-fetching"
+"""The code with which a sink answers a repeated announcement of a result that is on its way."""
+
 RESULTS_LOST = "results-lost"
 """The code with which a sink reports that it lacks results that it had confirmed."""
 

@@ -394,7 +394,7 @@ class Node:
 
     def _transport_subscribers(self, echo: Machine) -> _Subscribers:
         """Return the subscribers to the events of packets, letters and blobs."""
-        route_users = (self.forwarder, self.blobs)
+        route_users = (self.forwarder, self.blobs, self.scheduler)
         return {
             RoutesChanged: (*route_users, self.letters) if self._revision else route_users,
             PayloadOffered: (self.forwarder,),

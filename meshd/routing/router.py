@@ -319,6 +319,11 @@ class Router(ABC):
             )
         return self._overlay
 
+    @property
+    def has_failures(self) -> bool:
+        """Whether routes avoid a node that is gone, or a planned link that is down."""
+        return bool(self.directory.gone or self._down_links())
+
     def is_reported_down(self, node: NodeId) -> bool:
         """Return whether another node reports that its planned link to `node` has failed."""
         return any(peer == node for _, peer in self._down_links())
@@ -340,6 +345,11 @@ class Router(ABC):
     def geometry(self) -> Geometry:
         """The places of the constellation's sites. It is replaced whenever `plan` is."""
         return self.directory.geometry
+
+    @property
+    def plan_end(self) -> Instant | None:
+        """The time after which no contact is known, or None if predictions have no such limit."""
+        return None if self.plan is None else self.plan.end
 
     def is_mine(self, destination: NodeId) -> bool:
         """Return whether packets with this destination are delivered at this node."""

@@ -28,6 +28,12 @@ from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId, Pack
 PARCEL_PORT = "parcel"
 """Port of packets whose payload is a `Parcel`, a batch of several smaller payloads."""
 
+EXPIRY_SPREAD_NS = 35 * SECOND
+"""Largest difference between the expiries of payloads in one parcel, which expires with the first.
+
+A payload that can wait for the next pass must not be lost with one that cannot.
+"""
+
 SMALL_BYTES = 4_096
 """Size of the largest payload that may be batched. Larger payloads are sent immediately."""
 
@@ -121,6 +127,8 @@ class PayloadBatcher:
         is_burst = self._revision >= 2 and self._continues_burst(offer, now)
         if not (wait_ns or is_burst or lane in self._batches) or not self._may_wait(offer):
             return [offer]
+        if self._expires_apart(offer, lane, now):
+            return [self._pack(lane, now), *self.add(offer, held_count, now)]
         if lane not in self._batches:
             due = max(now, self._free_at.get(lane, now))
             if due == now and not is_burst:
@@ -133,6 +141,12 @@ class PayloadBatcher:
         batch.expires_at = min(batch.expires_at, now + offer.lifetime_ns)
         full = batch.bytes >= FULL_BYTES or len(batch.offers) == PARCEL_PARTS_MAX
         return [self._pack(lane, now)] if full else []
+
+    def _expires_apart(self, offer: PayloadOffered, lane: Lane, now: Instant) -> bool:
+        """Return whether sharing its lane's parcel would cut short the life of some payload."""
+        batch = self._batches.get(lane)
+        apart_ns = 0 if batch is None else abs(now + offer.lifetime_ns - batch.expires_at)
+        return apart_ns > EXPIRY_SPREAD_NS * self._pace
 
     def _continues_burst(self, offer: PayloadOffered, now: Instant) -> bool:
         if offer.priority is not Priority.CONTROL or offer.destination == self._me:

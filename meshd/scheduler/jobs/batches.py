@@ -97,7 +97,8 @@ class ShardBatcher:
             free = (
                 number
                 for number in job.waiting
-                if number not in job.being_placed and each.node not in job.watches[number].declined
+                if number not in job.being_placed and number not in job.absent
+                if each.node not in job.watches[number].declined
             )
             yield each.node, list(islice(free, max(0, room)))
 

@@ -70,6 +70,7 @@ from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.explain import RankedCandidate, with_decline_reason
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
+from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.placement.transfer_cost import TransferCosts
 from meshd.scheduler.zones.directory import ZoneDirectory
 from meshd.scheduler.zones.scout import Scout
@@ -371,8 +372,8 @@ class JobCoordinator:
     def on_yield(self, source: NodeId, proposal: Yield, now: Instant) -> list[Effect]:
         """Move a queued shard to the idle node that its holder proposes (work stealing).
 
-        The proposal is ignored if the shard must stay where it is, a user's rule placed it, or the
-        node is not eligible.
+        The proposal is ignored if the shard must stay where it is, a user's rule placed it, the
+        node is not eligible, or a gap in contact would delay the result from there.
         """
         job = self.store.jobs.get(proposal.job)
         number = proposal.shard
@@ -391,9 +392,13 @@ class JobCoordinator:
             or not self._loads.accepts(node, work.kind, job.sink, now)
         ):
             return []
+        request = PlacementRequest(job.name, spec, work, (number,), job.sink, own={number: shard})
+        move = self.broker.move(request, source, node, now)
+        if move is None:
+            return []
         effects = self._leases.reclaim(job, number, "moved", now)
-        lot = self.broker.lot(work, shard)
-        return persist_first([*effects, *self._leases.grant(job, number, node, now, lot)])
+        effects += self._leases.grant(job, number, node, now, move.lot, move.booking)
+        return persist_first(effects)
 
     # --- other events and timers ----------------------------------------------------------------
 
@@ -502,6 +507,8 @@ class JobCoordinator:
                 ]
             case LostLeadership():
                 self._strict.remove(job.name)
+                for number, held in job.rows_held():
+                    self._loads.on_ended(held.holder or self._me, (job.name, number))
                 pinned = job.pinned_blobs if job.running else []
                 dropped = [*self.store.drop(job), ReportJob(job.name, "handed-over")]
                 return [*dropped, *self._end_children(job, now), *map(BlobUnwanted, pinned)]
@@ -524,6 +531,7 @@ class JobCoordinator:
         row = job.shards[stored.shard]
         if self._replicator is None or row.phase is not Phase.FINISHED:
             return []
+        job.watches[stored.shard].deliveries = 0  # The sink has answered, and the commit may wait.
         shard = job.shard_of(stored.shard)
         rows = result_rows(job, {shard: row.delivered(stored)})
         if stages.is_last(job, shard) and not self._sink_failover.is_switching(job):
@@ -575,6 +583,7 @@ class JobCoordinator:
         has_ended = job.name not in self.store.running
         if has_ended or job.search_at is None or job.search_at > now:
             return effects
+        self._leases.review_absent(job, now)
         if self._splitter and self._splitter.takes(job):
             effects += self._sink_failover.replace_if_silent(job, now)
             effects += self._splitter.advance(job, now)

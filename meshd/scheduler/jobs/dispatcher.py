@@ -27,6 +27,9 @@ Thousands of simultaneous offers would keep the mesh busy for so long that they 
 be sent again.
 """
 
+OFFERS_AHEAD_MAX = 512
+"""Maximum number of one job's offers that wait for a contact. They do not count as outstanding."""
+
 NEXT_OFFERS_NS = SECOND // 10
 """Maximum delay before the next round of offers for a job that has too many shards for
 one round.
@@ -86,6 +89,8 @@ class ShardDispatcher:
                 busy_nodes=job.holders if job.row.spec.placement.spread else (),
                 own={i: job.spec_of(i) for i in shards},
                 gangs={i: job.gangs[i][0] for i in shards if i in job.gangs},
+                waiting=len(job.waiting),
+                is_in_contact=len(job.offered_ahead) >= OFFERS_AHEAD_MAX,
             )
             try:
                 effects += self._broker.request(request, now)
@@ -127,7 +132,8 @@ class ShardDispatcher:
         """Return the rows to place now, limited to `OFFERS_MAX` in flight for a large job."""
         if len(job.waiting) <= OFFERS_MAX or job.gangs:
             return stages.rows_to_place(job)
-        room = max(0, OFFERS_MAX - len(job.being_placed) - job.count[Phase.OFFERED])
+        outstanding = job.count[Phase.OFFERED] - len(job.offered_ahead)
+        room = max(0, OFFERS_MAX - len(job.being_placed) - outstanding)
         rows = stages.rows_to_place(job) if room else []
         if not room or len(rows) > room:
             job.place_at = now + NEXT_OFFERS_NS
@@ -168,7 +174,8 @@ class ShardDispatcher:
         watch.batched_at = 0
         watch.begins_at = max(watch.begins_at, placement.begins_at)
         pushed = stages.pushed(job, shard, node)
-        return [*pushed, *self._leases.grant(job, shard, node, now, placement.lot)]
+        granted = self._leases.grant(job, shard, node, now, placement.lot, placement.booking)
+        return [*pushed, *granted]
 
     def _schedule_search(self, job: ActiveJob, has_unplaced: bool, now: Instant) -> list[Effect]:
         """Schedule a placement retry with exponential backoff if any shard found no node."""

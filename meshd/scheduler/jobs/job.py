@@ -18,6 +18,7 @@ from meshd.scheduler.jobs.gangs import gangs_of
 from meshd.scheduler.jobs.lease_deadline import LEASE_NS
 from meshd.scheduler.jobs.split import SplitState
 from meshd.scheduler.jobs.states import IDLE, JobRow, JobStatus, JobView, Phase, ShardRow
+from meshd.scheduler.placement.forecast import Booking
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId, PacketId
 
@@ -86,6 +87,10 @@ class ActiveJob:
     """The numbers of the rows that are not assigned to any node, as an ordered set."""
     being_placed: set[int] = field(default_factory=set)
     """The numbers of the rows for which the broker is currently choosing a node."""
+    offered_ahead: set[int] = field(default_factory=set)
+    """The numbers of the rows whose offers wait in custody for a contact."""
+    absent: dict[int, tuple[NodeId, Instant]] = field(default_factory=dict)
+    """The holder of each row before a restart, and when its claim is due (0 if not known yet)."""
     count: Counter[Phase] = field(default_factory=Counter)
     """Number of rows in each phase."""
     stored: int = 0
@@ -171,7 +176,8 @@ class ActiveJob:
     def view(self) -> JobView:
         """Return an immutable snapshot of the job for status queries."""
         unplaceable = self.unplaceable_count > 0
-        return JobView(self.name, self.row, self.sink, tuple(self.shards), unplaceable)
+        bookings = tuple(watch.booking for watch in self.watches) if self.running else ()
+        return JobView(self.name, self.row, self.sink, tuple(self.shards), unplaceable, bookings)
 
     # --- shards and their rows ------------------------------------------------------------------
 
@@ -239,6 +245,7 @@ class ActiveJob:
         self.shards[number] = row
         if row.phase is before:
             return
+        self.offered_ahead.discard(number)
         self.unfinished[holder] -= before in _UNFINISHED
         self.unfinished[row.holder] += row.phase in _UNFINISHED
         self.count[before] -= 1
@@ -316,7 +323,9 @@ class ActiveJob:
     @property
     def search_at(self) -> Instant | None:
         """Time of the next placement attempt, delayed by any claim period; None if none is due."""
-        return None if self.place_at is None else max(self.place_at, self.claims_until)
+        times = [due_at for _, due_at in self.absent.values()]
+        first = min(times if self.place_at is None else [*times, self.place_at], default=None)
+        return None if first is None else max(first, self.claims_until)
 
     def next_deadline(self) -> Instant:
         times = (self.deadline, self._next_end(), self.search_at, self.sink_lost_at)
@@ -362,6 +371,8 @@ class ShardWatch:
     """Time at which a pipeline shard is expected to receive its inputs and start."""
     work_ns: Duration = 0
     """Expected run time of the shard."""
+    booking: Booking | None = None
+    """The times that placement predicted for the latest offer, or None for a batch."""
     batched_at: Instant = 0
     """Time of the shard's latest offer if that was part of a batch, otherwise 0."""
     deliveries: int = 0

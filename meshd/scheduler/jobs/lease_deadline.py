@@ -73,3 +73,10 @@ class LeaseDeadlines:
             has_gap = arrives_at > leaves_at + trip_ns + SECOND
             deadlines[node, patience_ns] = arrives_at + (wait_ns if has_gap else 0)
         return deadlines[node, patience_ns]
+
+    def review_at(self, due_at: Instant, now: Instant) -> Instant:
+        """Return when to predict a distant expiry again. That is rare while nothing has failed."""
+        usual_ns = LEASE_REVIEW_NS * self._router.pace
+        if due_at - now <= 2 * usual_ns or self._router.has_failures:
+            return now + usual_ns
+        return (now + due_at) // 2

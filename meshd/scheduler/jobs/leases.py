@@ -20,7 +20,6 @@ from meshd.scheduler.jobs.checkpoints import Checkpoints
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.lease_deadline import (
     LEASE_NS,
-    LEASE_REVIEW_NS,
     LeaseDeadlines,
     lease_length_ns,
 )
@@ -29,6 +28,7 @@ from meshd.scheduler.jobs.replicator import JobReplicator
 from meshd.scheduler.jobs.states import IDLE, Phase, ShardRow
 from meshd.scheduler.jobs.store import JobStore
 from meshd.scheduler.placement.constraints import PlacementConstraints, regions_of
+from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.request import Lot
@@ -36,6 +36,7 @@ from protocols.bounds import SHARDS_MAX
 from protocols.features import WORKERS_2
 from protocols.guard import Members
 from protocols.job import (
+    STILL_FETCHING,
     URGENT_PRIORITY,
     Accept,
     Adopt,
@@ -105,21 +106,31 @@ class Leases:
     # --- a new holder ---------------------------------------------------------------------------
 
     def grant(
-        self, job: ActiveJob, shard: int, node: NodeId, now: Instant, lot: Lot
+        self,
+        job: ActiveJob,
+        shard: int,
+        node: NodeId,
+        now: Instant,
+        lot: Lot,
+        booking: Booking | None = None,
     ) -> list[Effect]:
         """Offer a waiting shard to a node under a new epoch.
 
         Args:
             lot: The shard's expected run time and the size of the data that it needs.
+            booking: The shard's predicted times, if placement has computed them.
         """
         watch = job.watches[shard]
+        watch.booking = booking
         discarded = self.checkpoints.before_offer(job, shard)
         watch.awaits_claim = False
         watch.awaiting_input = shard in job.gangs and not stages.may_begin(job, shard)
         watch.work_ns = lot.work_ns
         watch.lease_ns = lease_length_ns(lot.work_ns)
         self._assign(job, shard, node, now, resumed_ns=job.shards[shard].saved_ns)
-        self._loads.on_sent(node, (job.name, shard), lot.work_ns, now)
+        self._loads.on_sent(node, (job.name, shard), lot.work_ns, now, booking)
+        if self._loads.gaps.arrival(node, now):
+            job.offered_ahead.add(shard)
         lease_ns = self._deadlines.lease_ns(watch.lease_ns)
         leaders = self._leaders(job.name)
         offer = stages.offer_of(job, shard, self._me, lease_ns, leaders, now)
@@ -138,6 +149,7 @@ class Leases:
         shard = claim.shard
         job.watches[shard].awaiting_input = isinstance(claim, Leased) and claim.unfed
         job.watches[shard].inputs = None
+        job.absent.pop(shard, None)
         self._assign(job, shard, node, now)
         epoch = job.shards[shard].epoch
         adopt = Adopt(job.name, shard, epoch, claim.epoch, self._leaders(job.name))
@@ -163,8 +175,10 @@ class Leases:
         watch = job.watches[shard]
         lease_ns = LEASE_NS if row.phase is Phase.FINISHED else watch.lease_ns
         due_at = self._deadlines.renewal_due_at(row.holder, lease_ns, now)
+        if row.holder == self._me and row.phase is Phase.FINISHED:  # It renews at the next pass.
+            due_at += (self._loads.gaps.arrival(job.sink, now) or now) - now
         watch.expires_at = min(due_at, at_most or due_at)
-        review_at = now + LEASE_REVIEW_NS * self._router.pace if self._revision >= 3 else due_at
+        review_at = self._deadlines.review_at(due_at, now) if self._revision >= 3 else due_at
         job.expect(shard, min(watch.expires_at, review_at))
 
     def _send_lease(
@@ -186,6 +200,18 @@ class Leases:
             if job.shards[shard].epoch:
                 job.watches[shard].awaits_claim = True
                 job.claims_until = now + CLAIM_WINDOW_NS * self._router.pace
+
+    def review_absent(self, job: ActiveJob, now: Instant) -> None:
+        """Hold back the shards whose holders from before a restart are behind a gap.
+
+        Each waits until its holder's claim should have arrived, and is placed again only then.
+        """
+        for shard, (node, due_at) in list(job.absent.items()):
+            if not due_at and self._loads.gaps.arrival(node, now):
+                due_at = self._deadlines.renewal_due_at(node, LEASE_NS, now)
+            job.absent[shard] = (node, due_at)
+            if due_at <= now or shard not in job.waiting:
+                del job.absent[shard]
 
     # --- messages from holders and sinks --------------------------------------------------------
 
@@ -217,6 +243,9 @@ class Leases:
                     return []
                 result = job.shards[shard].delivered(message)
                 return self.deliver(job, job.shard_of(shard), result, now)
+            case ResultUnavailable(code=code) if code == STILL_FETCHING:
+                job.watches[shard].deliveries = 0
+                return []
             case ResultUnavailable(code=code):
                 return self.reclaim(job, shard, code, now) if phase is Phase.FINISHED else []
             case _:

@@ -33,6 +33,7 @@ from meshd.core import (
     ReplicaLoadChanged,
     ReportJob,
     RosterLoaded,
+    RoutesChanged,
     ShardCheckpointed,
     ShardFinished,
     ShardLogged,
@@ -68,7 +69,7 @@ from meshd.scheduler.jobs.states import JobStatus, JobView
 from meshd.scheduler.jobs.stealing import WorkStealing
 from meshd.scheduler.jobs.store import persist_first
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_MAX_NS, BEACON_GAP_NS
-from meshd.scheduler.placement.messenger import JOB_PORT
+from meshd.scheduler.placement.messenger import JOB_PORT, JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.sunlight import supply_of
 from meshd.scheduler.zones.directory import ZoneDirectory
@@ -76,6 +77,7 @@ from protocols.certificate import Revocations
 from protocols.children import CHILD_PORT, ChildReport
 from protocols.errors import ProtocolError
 from protocols.job import (
+    STILL_FETCHING,
     Adopt,
     Bid,
     Finished,
@@ -86,6 +88,7 @@ from protocols.job import (
     Release,
     Renew,
     ResultReady,
+    ResultUnavailable,
     Steal,
     Yield,
 )
@@ -139,6 +142,7 @@ class Scheduler:
         self._trust = trust
         self._health = router.local_health
         self.loads = LoadTable(me, router, policy.kinds)
+        self.gaps = self.loads.gaps
         self.replicator = JobReplicator(me, router, self.loads, revision, self._coordinated)
         self.coordinator = JobCoordinator(
             me,
@@ -164,6 +168,7 @@ class Scheduler:
             lambda node: revision >= 2 and accepts_batches(router, node),
             self._own_platform,
             router.outages,
+            self.gaps,
         )
         self.sink = Sink(me, receipts.take_byte_hops, router.pace, revision, self._has_ended)
         self.stealing = WorkStealing(me, self.loads, self.runner, router.pace, router.outages)
@@ -171,6 +176,7 @@ class Scheduler:
             me, self.coordinator, self.sink, self.runner.child_refusal, router.pace
         )
         """The part that hosts child jobs, or None outside a lattice."""
+        self._messenger = JobMessenger(me, "y", router.pace)
         self._handlers = self._message_handlers()
 
     def _own_platform(self) -> str:
@@ -292,10 +298,15 @@ class Scheduler:
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Process one event, and return the effects that the driver must carry out, in order."""
+        if isinstance(event, RoutesChanged):
+            self.gaps.clear()
+            self.runner.renewals.on_routes_changed(now)
+            return []
         effects = self._handle(event, now)
         if changes := self.coordinator.apply_replication(now):
             # Persist a change of leadership and the new leader's actions in one commit.
             effects = persist_first([*effects, *changes])
+        effects = [self.gaps.outlast(effect, now) for effect in effects]
         if isinstance(event, Started):
             return effects  # No beacon yet: the node's presence comes first and reports it as idle.
         row = self.runner.supply.row(now)
@@ -458,5 +469,14 @@ class Scheduler:
             return []  # In a lattice, this node may have left the job's region by now.
         if isinstance(message, Probe):
             return self.runner.on_probe(source, message, now, behind_ns)
+        if isinstance(message, ResultReady) and self._is_fetching(source, message):
+            pending = ResultUnavailable(message.job, message.shard, message.epoch, STILL_FETCHING)
+            return [self._messenger.send(source, pending, now)]
         handler = self._handlers.get(type(message), self.coordinator.on_message)
         return handler(source, message, now)
+
+    def _is_fetching(self, leader: NodeId, ready: ResultReady) -> bool:
+        """Return whether a coordinator repeats an announcement, and can be asked for patience."""
+        known = self.sink.expected.get((ready.job, ready.result))
+        is_repeated = known and (known[1].shard, known[1].epoch) == (ready.shard, ready.epoch)
+        return bool(is_repeated) and not self.replicator.runs_earlier_release(leader)

@@ -1,17 +1,16 @@
 """The worker side of jobs: accepts shards from coordinators, fetches their inputs and runs them.
 
 `ShardRunner` answers probes and offers, starts a shard once its inputs, a slot and power are
-available, and renews the lease until the result is delivered. `HeldShard` is the state of one shard
-from its offer to its release, and `WorkPolicy` says which work the node accepts. `placement.slots`
-decides the order in which queued shards run. Worker processes are controlled through the effects
-`RunShard` and `StopShard`. A `scheduler` argument is the node that coordinates the shard's job.
+available, and renews the lease until the result is delivered. `WorkPolicy` says which work the node
+accepts, and `placement.slots` decides the order in which queued shards run. Worker processes are
+controlled through the effects `RunShard` and `StopShard`. A `scheduler` argument is the node that
+coordinates the shard's job.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
-from enum import StrEnum
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -20,7 +19,6 @@ from meshd.core import (
     BlobUnwanted,
     BlobWanted,
     Effect,
-    RunShard,
     ShardCheckpointed,
     ShardFinished,
     ShardLogged,
@@ -31,7 +29,13 @@ from meshd.core.trust.trust import Trust
 from meshd.routing.local_health import LocalHealth
 from meshd.routing.outages import Outages
 from meshd.scheduler.jobs.batches import BATCH_NS
+from meshd.scheduler.jobs.held_shard import HeldShard as HeldShard
+from meshd.scheduler.jobs.held_shard import Lease as Lease
+from meshd.scheduler.jobs.held_shard import RunState as RunState
+from meshd.scheduler.jobs.held_shard import expected_run_ns
 from meshd.scheduler.jobs.receipts import ReceiptSigner
+from meshd.scheduler.jobs.renewals import Renewals, renewal_ns
+from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_NS, BeaconPublisher
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import QUEUE_MAX
@@ -39,7 +43,7 @@ from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.solar_supply import AMPLE_POWER, UNFORESEEN_NS
 from meshd.scheduler.power.spacecraft import Spacecraft
 from meshd.scheduler.power.supply import Mains, PowerSupply
-from protocols.bounds import SHARDS_RENEWED_MAX, SPEED_MIN
+from protocols.bounds import SPEED_MIN
 from protocols.job import (
     Accept,
     Adopt,
@@ -47,24 +51,18 @@ from protocols.job import (
     CheckpointSaved,
     Decline,
     Finished,
-    Input,
     InputsReady,
-    Leased,
     LogOutput,
     NotLeader,
     Offer,
     Probe,
     Release,
-    Renew,
     inputs_digest,
 )
 from protocols.platforms import best_platform
 from protocols.receipt import BATCH_SHARDS_MAX, WorkReceipt
 from protocols.record import Beacon
-from protocols.types import MILLISECOND, SECOND, Cid, Duration, Instant, JobId, NodeId
-
-Lease = tuple[JobId, int, int]
-"""The identifier of one lease on a shard: (job id, shard number, epoch)."""
+from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
 HELD_MAX = 4_096
 """Maximum number of shards that a node holds, including finished ones not yet released."""
@@ -82,12 +80,6 @@ FETCH_NS = 60 * SECOND
 SAVED_MAX = 2
 """Number of a running shard's checkpoints kept, so that one can be fetched as the next is saved."""
 
-RENEWALS_A_LEASE = 3
-"""Number of renewals that a holder sends within one lease duration."""
-
-RENEWAL_GAP_MIN_NS = 500 * MILLISECOND
-"""Minimum interval between lease renewals, however short the lease in an offer is."""
-
 RELEASED_TRIPS = 4
 """Number of one-way trips between the end of a shard and the arrival of its release.
 
@@ -96,9 +88,6 @@ They are the report, the request for the output, the output, and the release.
 
 OUTAGE_RETRY_NS = 5 * SECOND
 """Time for which a shard that was declined for an outage stays away, as that may be cancelled."""
-
-MEGABYTE = 1 << 20
-"""Number of bytes in the "MB" of a job's memory and output limits (one mebibyte)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +129,7 @@ class ShardRunner:
         accepts_batches: Callable[[NodeId], bool] = lambda node: False,
         platform: Callable[[], str] = str,
         outages: Outages | None = None,
+        gaps: Gaps | None = None,
     ) -> None:
         self._platform = platform
         """Returns this node's platform for Python wheels, or "" if it has none."""
@@ -160,7 +150,7 @@ class ShardRunner:
         self._messenger = JobMessenger(me, "h", pace)
         self.held: dict[Lease, HeldShard] = {}
         self.schedule: SlotSchedule[Lease] = SlotSchedule(policy.slots, revision=revision)
-        self._renew_at: Instant | None = None
+        self.renewals = Renewals(me, gaps)
         self._draining = False
         self._replica_slots = 0.0
         """Number of slots' worth of computing that model replicas do, rounded to a tenth."""
@@ -176,7 +166,8 @@ class ShardRunner:
         times = [shard.offer.ends_at for shard in self.held.values()]
         publish_at = self.beacon_publisher.publish_at
         look_at = self.schedule.look_at
-        others = (publish_at, self._renew_at, self._report_at, look_at, self.supply.next_deadline())
+        renew_at = self.renewals.due_at
+        others = (publish_at, renew_at, self._report_at, look_at, self.supply.next_deadline())
         return min((*times, *(at for at in others if at is not None)), default=None)
 
     # --- messages from coordinators -------------------------------------------------------------
@@ -239,8 +230,8 @@ class ShardRunner:
         task = SlotTask(scheduler, offer.priority, expected_ns, now)
         task.begins_at = None if offer.waits_ns is None else now + offer.waits_ns
         self.schedule.add(lease, task)
-        self._renew_by(now + renewal_ns(offer))
-        wanted = [BlobWanted(cid, node, FETCH_NS) for cid, node in shard.blobs]
+        self.renewals.due_by(now + renewal_ns(offer))
+        wanted = [BlobWanted(cid, node, FETCH_NS, offer.priority) for cid, node in shard.blobs]
         # Send `Accept` last: the coordinator may be this node, and may release a result at once.
         return [*wanted, *(self._start(now) if not shard.missing else []), accept]
 
@@ -256,7 +247,8 @@ class ShardRunner:
         if not ready.inputs:
             self.schedule.mark_first(lease)
         shard.add_inputs(ready.inputs)
-        wanted = [BlobWanted(given.cid, given.node, FETCH_NS) for given in ready.inputs]
+        priority = shard.offer.priority
+        wanted = [BlobWanted(each.cid, each.node, FETCH_NS, priority) for each in ready.inputs]
         return [*wanted, *self._start(now)]
 
     def on_release(self, scheduler: NodeId, release: Release, now: Instant) -> list[Effect]:
@@ -358,8 +350,7 @@ class ShardRunner:
         if lease is None:
             return []
         offset = None if event.stdout_offset is UNSET else event.stdout_offset
-        log = LogOutput(*lease, event.text, offset)
-        return [self._messenger.send(self.held[lease].scheduler, log, now)]
+        return self._report_progress(self.held[lease], LogOutput(*lease, event.text, offset), now)
 
     def on_checkpoint(self, event: ShardCheckpointed, now: Instant) -> list[Effect]:
         """Report a new checkpoint to the coordinator, and keep only the shard's latest two."""
@@ -372,8 +363,18 @@ class ShardRunner:
         saved = (*shard.saved, CheckpointSaved(*lease, event.state, ran_ns, inputs))
         shard.saved = saved[-SAVED_MAX:]
         old = saved[:-SAVED_MAX]
-        sent = self._messenger.send(shard.scheduler, saved[-1], now)
-        return [*(BlobUnwanted(checkpoint.state) for checkpoint in old), sent]
+        sent = self._report_progress(shard, saved[-1], now)
+        return [*(BlobUnwanted(checkpoint.state) for checkpoint in old), *sent]
+
+    def _report_progress(
+        self, shard: HeldShard, report: LogOutput | CheckpointSaved, now: Instant
+    ) -> list[Effect]:
+        """Send a report to the coordinator, or keep it here while that is out of contact."""
+        if self.renewals.gap_ends_at(shard.scheduler, now):
+            shard.withhold(report)
+            return []
+        reports = (*shard.take_withheld(), report)
+        return [self._messenger.send(shard.scheduler, each, now) for each in reports]
 
     def _running(self, run: str) -> Lease | None:
         """Return the lease of the running shard that workers know as `run`, or None."""
@@ -386,7 +387,7 @@ class ShardRunner:
         """Handle due timers: batched reports, renewals, job deadlines, power and reserved slots."""
         is_due = self._report_at is not None and self._report_at <= now
         effects = self._report(now) if is_due else []
-        if self._renew_at is not None and self._renew_at <= now:
+        if self.renewals.due_at is not None and self.renewals.due_at <= now:
             effects += self._renew(now)
         # Drop shards past their job's deadline: the release may be lost or unable to reach us.
         ended = [lease for lease, shard in self.held.items() if shard.offer.ends_at <= now]
@@ -594,6 +595,8 @@ class ShardRunner:
         for shard, receipt, data in ended:
             assert shard.finished is not None
             shard.finished = replace(shard.finished, receipt=receipt and next(signed))
+            logs = (each for each in shard.take_withheld() if isinstance(each, LogOutput))
+            effects += [self._messenger.send(shard.scheduler, log, now) for log in logs]
             sent = self._messenger.send(shard.scheduler, shard.finished, now)
             output = shard.finished.output
             sink = shard.offer.sink
@@ -629,124 +632,9 @@ class ShardRunner:
 
     def _renew(self, now: Instant) -> list[Effect]:
         """Renew all leases, and retransmit the reports of shards whose release is overdue."""
-        self._renew_at = None
-        for shard in self.held.values():
-            self._renew_by(now + renewal_ns(shard.offer))
         reports = self._report(now)
-        messages = renewals(self.held, now - RELEASED_TRIPS * self._health.slack_ns)
+        messages = self.renewals.take(self.held, now - RELEASED_TRIPS * self._health.slack_ns, now)
         return reports + [self._messenger.send(node, message, now) for node, message in messages]
-
-    def _renew_by(self, at: Instant) -> None:
-        self._renew_at = at if self._renew_at is None else min(self._renew_at, at)
-
-
-class RunState(StrEnum):
-    """The progress of a shard on the node that holds it."""
-
-    FETCHING = "fetching"
-    QUEUED = "queued"
-    RUNNING = "running"
-    DONE = "done"
-
-
-@dataclass(slots=True)
-class HeldShard:
-    """A shard that this node has accepted, from the offer until its release."""
-
-    scheduler: NodeId
-    """The node that currently coordinates the shard's job."""
-    offer: Offer
-    run: str
-    """The id by which workers know the run. It names the first lease, even after an adoption."""
-    state: RunState
-    missing: tuple[Cid, ...]
-    """The blobs that the shard needs and that have not arrived yet."""
-    since: Instant
-    """Time at which the shard was accepted, started or ended, whichever was latest."""
-    finished: Finished | None = None
-    failed: tuple[Cid, ...] = ()
-    """The blobs that could not be fetched. They are not pinned, so they must not be released."""
-    byte_hops: int = 0
-    """Network cost of fetching the shard's blobs, in bytes multiplied by links crossed."""
-    speed: float = 1.0
-    """Speed factor set at the start of the run; below 1 if the node is thermally throttled."""
-    saved: tuple[CheckpointSaved, ...] = ()
-    """The reports of the shard's latest checkpoints, whose blobs this node still keeps."""
-    lost: bool = False
-    """Whether the coordinator is gone or deposed, so that renewals go to all guardians."""
-    renewals: int = 0
-    """Number of renewals since the shard finished, which paces retransmission of its report."""
-
-    @property
-    def blobs(self) -> list[tuple[Cid, NodeId]]:
-        """The blobs that the shard needs, each with the node to fetch it from.
-
-        That node is the coordinator or, for the output of an earlier stage, the node that ran it.
-        """
-        offer = self.offer
-        home = self.scheduler
-        model = [(cid, home) for cid in (offer.model, offer.state) if cid is not None]
-        files = [(file.cid, home) for file in offer.files]
-        if offer.options is not None:
-            files += [(cid, home) for cid in offer.options.cids]
-        return [*model, *((given.cid, given.node) for given in offer.inputs), *files]
-
-    @property
-    def awaits_input(self) -> bool:
-        """Whether this is a pipeline shard that is still waiting for `InputsReady`."""
-        return self.state is RunState.FETCHING and self.offer.waits_ns is not None
-
-    def add_inputs(self, inputs: tuple[Input, ...]) -> None:
-        self.offer = replace(self.offer, inputs=(*self.offer.inputs, *inputs), waits_ns=None)
-        self.missing = tuple(dict.fromkeys((*self.missing, *(given.cid for given in inputs))))
-
-    def is_led_by(self, node: NodeId) -> bool:
-        """Return whether `node` is the job's coordinator, or a guardian that may have
-        taken over.
-        """
-        return node == self.scheduler or node in self.offer.guardians
-
-    def transfer_to(self, leader: NodeId, adopt: Adopt) -> None:
-        """Switch the shard to a new leader and lease epoch, while the run itself continues."""
-        self.scheduler = leader
-        self.lost = False
-        self.offer = replace(self.offer, epoch=adopt.epoch, guardians=adopt.guardians)
-        self.saved = tuple(replace(saved, epoch=adopt.epoch) for saved in self.saved)
-        self.finished = self.finished and replace(self.finished, epoch=adopt.epoch)
-        self.renewals = 0
-
-    def repeats_report(self) -> bool:
-        """Count a renewal, and return whether it should retransmit the `Finished` report.
-
-        Retransmissions back off exponentially: they replace the 2nd, 4th, 8th... renewal.
-        """
-        self.renewals += 1
-        return self.renewals > 1 and self.renewals & (self.renewals - 1) == 0
-
-    def run_order(self) -> RunShard:
-        """Build the `RunShard` effect that tells a worker process to run this shard."""
-        offer = self.offer
-        speed = self.speed
-        scratch_mb = offer.limits.scratch_mb
-        return RunShard(
-            run=self.run,
-            kind=offer.kind,
-            model=offer.model,
-            inputs=tuple(given.cid for given in offer.inputs),
-            command=offer.command,
-            wall_ns=round(offer.limits.wall_s * SECOND / speed),
-            memory_bytes=offer.limits.memory_mb * MEGABYTE,
-            output_bytes_max=offer.limits.output_mb * MEGABYTE,
-            estimate_ns=offer.estimate_ns,
-            fuel=offer.limits.fuel,
-            files=tuple((file.path, file.cid) for file in offer.files),
-            speed=speed,
-            sketch=offer.sketch,
-            checkpoint_ns=round(offer.limits.checkpoint_s * SECOND),
-            state=offer.state,
-            given_options=offer.options or UNSET,
-            scratch_bytes_max=UNSET if scratch_mb is UNSET else scratch_mb * MEGABYTE,
-        )
 
 
 def _with_own_wheels(offer: Offer, platform: Callable[[], str]) -> Offer:
@@ -758,41 +646,3 @@ def _with_own_wheels(offer: Offer, platform: Callable[[], str]) -> Offer:
     if best is None:
         return offer
     return replace(offer, options=replace(options, environments={best: options.environments[best]}))
-
-
-def expected_run_ns(offer: Offer) -> Duration:
-    """Return a shard's run time at speed 1: the coordinator's estimate, or else the job's own."""
-    return offer.estimate_ns if offer.expected_ns is None else offer.expected_ns
-
-
-def renewal_ns(offer: Offer) -> Duration:
-    """Return the interval at which the lease in an offer must be renewed."""
-    return max(RENEWAL_GAP_MIN_NS, offer.lease_ns // RENEWALS_A_LEASE)
-
-
-def renewals(
-    held: Mapping[Lease, HeldShard], ended_by: Instant
-) -> list[tuple[NodeId, Finished | Renew]]:
-    """Build the messages that renew all held leases, grouped by coordinator.
-
-    If a shard's coordinator is lost, its lease is also renewed with all guardians of the job.
-
-    Args:
-        ended_by: A shard that ended by this time is overdue for release, so its `Finished` report
-            may be retransmitted in place of a renewal.
-    """
-    leases: dict[NodeId, list[Leased]] = {}
-    messages: list[tuple[NodeId, Finished | Renew]] = []
-    for lease, shard in held.items():
-        others = shard.offer.guardians if shard.lost else ()
-        nodes = [node for node in others if node != shard.scheduler]
-        if shard.finished and shard.since <= ended_by and shard.repeats_report():
-            messages.append((shard.scheduler, shard.finished))
-        else:
-            nodes.append(shard.scheduler)
-        for node in nodes:
-            leases.setdefault(node, []).append(Leased(*lease, shard.awaits_input))
-    for node, leased in sorted(leases.items()):
-        pieces = range(0, len(leased), SHARDS_RENEWED_MAX)
-        messages += [(node, Renew(tuple(leased[at : at + SHARDS_RENEWED_MAX]))) for at in pieces]
-    return messages

@@ -101,8 +101,9 @@ def has_inputs(job: ActiveJob, shard: int) -> bool:
 
 
 def _is_open(job: ActiveJob, number: int) -> bool:
-    """Return whether a row is not being placed and its shard has no accepted output yet."""
-    return number not in job.being_placed and job.shard_of(number) not in job.outputs
+    """Return whether a row is neither being placed nor awaited, and has no accepted output."""
+    is_taken = number in job.being_placed or number in job.absent
+    return not is_taken and job.shard_of(number) not in job.outputs
 
 
 def _lacks_input(job: ActiveJob, shard: int) -> bool:

@@ -12,6 +12,7 @@ from typing import Annotated, TypeAlias
 
 import msgspec
 
+from meshd.scheduler.placement.forecast import Booking
 from protocols.appended import LastFieldOptional
 from protocols.bounds import Job_, Nanoseconds, Node_, ShardIndex
 from protocols.guard import InputsDigest
@@ -217,6 +218,8 @@ class JobView:
     """The rows of the job's shards, followed by those of their verification copies."""
     unplaceable: bool = False
     """Whether the latest placement attempt found no node for at least one shard."""
+    bookings: tuple[Booking | None, ...] = ()
+    """The predicted times of each row. Only the coordinator of a running job knows them."""
 
     @property
     def shards(self) -> tuple[ShardView, ...]:

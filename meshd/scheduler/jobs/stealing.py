@@ -18,6 +18,7 @@ from meshd.core import Effect
 from meshd.routing.outages import Outages
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.shard_runner import Lease, ShardRunner
+from meshd.scheduler.placement.gaps import GAP_NS
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.job import Steal, Yield
@@ -154,14 +155,15 @@ class WorkStealing:
         self._backoffs[node] = _Backoff(start + delay_ns * self._pace, delay_ns)
 
     def _nearest_queues(self, now: Instant) -> list[tuple[NodeId, Duration, Duration]]:
-        """Return the (node, queue wait, one-way delay) of the nearest possible victims."""
+        """Return the (node, queue wait, one-way delay) of the nearest nodes in contact."""
         workers = [
             (candidate.node, candidate.wait_ns, candidate.to_ns)
             for kind in self._runner.policy.kinds
             for candidate in self._loads.candidates(kind, self._me, now, VICTIMS_MAX)
             if candidate.node != self._me
         ]
-        return [*workers, *self._loads.private_queues(VICTIMS_MAX, now)]
+        queues = [*workers, *self._loads.private_queues(VICTIMS_MAX, now)]
+        return [queue for queue in queues if queue[2] <= GAP_NS]
 
     def _request(self, victim: NodeId, now: Instant) -> Effect:
         steal = Steal(self._runner.policy.kinds, self._runner.schedule.speed)

@@ -71,11 +71,12 @@ class JobStore:
             row = job_rows.decode(value)
             producers = {index for shard in row.spec.shards for index in shard.takes}
             runs = (*range(len(row.spec.shards)), *row.copies)
+            stored = [known.get(shard_key(name, number), ShardRow()) for number in range(len(runs))]
             shards = [
-                _restored(known.get(shard_key(name, number), ShardRow()), shard in producers)
-                for number, shard in enumerate(runs)
+                _restored(stored[number], run in producers) for number, run in enumerate(runs)
             ]
-            self.add(name, row, shards)
+            job = self.add(name, row, shards)
+            job.absent = {i: (holder, 0) for i in job.waiting if (holder := stored[i].holder)}
         return list(self.jobs.values())
 
     def forget_oldest(self) -> list[Effect]:

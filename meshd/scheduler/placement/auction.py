@@ -21,6 +21,7 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
+from meshd.scheduler.placement.across_passes import AcrossPasses, away_slots, schedule_of
 from meshd.scheduler.placement.candidates import CROWDED_NS, NEVER_NS, CandidateTable, Longs
 from meshd.scheduler.placement.earliest_finish import (
     EarliestFinish,
@@ -28,6 +29,7 @@ from meshd.scheduler.placement.earliest_finish import (
     from_beacons,
     place_pipelines,
 )
+from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import WORK_NS_MAX
 from protocols.job import Bid, Probe
@@ -130,6 +132,8 @@ class Auction:
     """The row chosen for each lot in the latest round, or None if no node can take the lot."""
     ends_at: dict[int, Instant] = field(default_factory=dict)
     """The expected end of the run of each lot that was assigned in the latest round."""
+    bookings: dict[int, Booking | None] = field(default_factory=dict)
+    """The predicted times of each lot that was assigned in the latest round."""
     earlier: list[tuple[int, Instant]] = field(default_factory=list)
     """The row and expected end time of each lot that was assigned in an earlier round."""
     last_at: Instant = 0
@@ -151,11 +155,17 @@ class Auction:
             for lot, row in self.assigned.items()
         }
 
-    def rounds(self) -> Iterator[PlacementRound]:
+    def rounds(
+        self, places: EarliestFinish | None = None, explained: int | None = None
+    ) -> Iterator[PlacementRound]:
         """Choose a node for each unassigned lot in turn, without changing the auction.
 
         A lot goes to the node from which its result reaches the sink first. If the job has to wait
         for a later result anyway, the lot may go to a slower node instead.
+
+        Args:
+            places: The schedule to fill. By default it is a new one.
+            explained: The lot for which the time from every candidate must be exact.
 
         Yields:
             The lot's index, the time until its result would reach the sink from each candidate, and
@@ -163,7 +173,7 @@ class Auction:
         """
         table = self.candidates
         lots = self.lots
-        places = self._places() if self.bids else from_beacons(table, len(lots))
+        places = places or self.schedule()
         has_refusals = any(lot.refused for lot in lots)
         rows = {node: row for row, node in enumerate(table.nodes)} if has_refusals else {}
 
@@ -176,7 +186,8 @@ class Auction:
         last_ns = self.last_at - self.decided_at
         for index in self.left:
             lot = lots[index]
-            ends = places.ends_ns(lot.work_ns, refused(index), lot.size_bytes)
+            is_exact = index == explained or self.choose is not None
+            ends = places.ends_of(lot, refused(index), is_exact=is_exact)
             if self.choose is None:
                 row = places.assign(lot.work_ns, ends, lot.size_bytes, last_ns - self.links_ns)
             else:  # An explanation repeats the rounds, but must not run the user's code again.
@@ -186,21 +197,23 @@ class Auction:
             last_ns = last_ns if row is None else max(last_ns, int(ends[row]))
             yield index, ends, row
 
-    def _places(self) -> EarliestFinish:
-        """Build the schedule of free slots from the bids received so far.
+    def schedule(self) -> EarliestFinish:
+        """Build the schedule of free slots from the beacons and the bids received so far.
 
         The published wait of a node that was not probed is increased by the run time of the longest
         lot, because its beacon may be stale. A probed node that has not answered is assumed to
         match its beacon until the deadline, and gets no work after it.
         """
         table = self.candidates
+        if not self.bids:
+            return schedule_of(table, len(self.lots))
         since_ns = self.decided_at - self.asked_at
         penalty_ns = max(lot.work_ns for lot in self.lots)
         wait = table.wait_ns + penalty_ns
         free = np.minimum(table.free, len(self.lots))
         speed = table.speed.copy()
         begin = np.zeros(len(wait), np.int64)
-        known: dict[int, list[int]] = {}
+        known = away_slots(table)
         for row in self.silent:
             answers_ns = max(0, 2 * int(table.to_ns[row]) - since_ns)
             begin[row] = answers_ns
@@ -214,7 +227,8 @@ class Auction:
         for row, ends_at in self.earlier:
             known.setdefault(row, [int(wait[row])] * int(free[row]))
             heapq.heapreplace(known[row], max(0, ends_at - self.decided_at))
-        return EarliestFinish(table, wait, free, speed, begin, since_ns, known)
+        kind = EarliestFinish if table.forecast is None else AcrossPasses
+        return kind(table, wait, free, speed, begin, since_ns, known)
 
     def awaits(self, row: int | None) -> bool:
         """Return whether the node in `row` was probed and still has time to answer."""
@@ -363,7 +377,7 @@ class Auctioneer:
         places = from_beacons(table, 1)
         ends = places.ends_ns(largest_ns, refused, size_bytes)
         reach_ns = max(round(REACH * largest_ns), _farthest_ns(table, lots))
-        near = int(np.searchsorted(table.to_ns, reach_ns, "right"))
+        near = min(int(np.searchsorted(table.to_ns, reach_ns, "right")), table.in_contact)
         low_ns, high_ns = SPREAD_WORK_NS
         spread = round(SPREAD * min(max(largest_ns, low_ns), high_ns))
         quantiles = np.frombuffer(self._rng.randbytes(2 * near), np.uint16) & 4095
@@ -398,7 +412,8 @@ class Auctioneer:
         room = table.room.copy()
         expected = None
         last_at = auction.last_at
-        for index, ends, row in auction.rounds():
+        places = auction.schedule()
+        for index, ends, row in auction.rounds(places):
             if row is None:
                 auction.assigned[index] = None
                 continue
@@ -407,7 +422,9 @@ class Auctioneer:
                 expected = (row, arrives_at)
                 break
             auction.assigned[index] = row
-            auction.ends_at[index] = arrives_at - int(table.after_ns[row])
+            booking = auction.bookings[index] = places.booking
+            ends_at = booking.ends_at if booking else arrives_at - int(table.after_ns[row])
+            auction.ends_at[index] = ends_at
             earlier.append((row, auction.ends_at[index]))
             last_at = max(last_at, arrives_at)
             room[row] -= 1
@@ -430,6 +447,7 @@ class Auctioneer:
             left=left,
             assigned={},
             ends_at={},
+            bookings={},
             earlier=earlier,
             last_at=last_at,
         )
@@ -437,7 +455,7 @@ class Auctioneer:
 
 def worth_asking(table: CandidateTable, lots: Sequence[Lot]) -> bool:
     """Return whether the expected cost of stale beacons exceeds the round trip of probing."""
-    if len(table.nodes) < 2:
+    if table.in_contact < 2:
         return False
     mean_ns = sum(lot.work_ns for lot in lots) / len(lots)
     return RISK * math.sqrt(table.busy) * mean_ns > 2 * _farthest_ns(table, lots)
@@ -456,4 +474,4 @@ def _probe_count(lots: Sequence[Lot]) -> int:
 
 def _farthest_ns(table: CandidateTable, lots: Sequence[Lot]) -> Duration:
     """Return the one-way delay of the smallest radius that holds enough nodes to probe."""
-    return int(table.to_ns[min(_probe_count(lots), len(table.nodes)) - 1])
+    return int(table.to_ns[min(_probe_count(lots), table.in_contact) - 1])

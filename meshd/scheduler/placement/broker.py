@@ -7,10 +7,12 @@ from random import Random
 
 from meshd.core import Effect
 from meshd.scheduler.placement.auction import Auction, Auctioneer
-from meshd.scheduler.placement.candidates import CandidateCache, with_energy_cost
+from meshd.scheduler.placement.candidates import CandidateCache, with_energy_cost, with_forecast
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.estimates import RuntimeEstimates, claimed_ns
 from meshd.scheduler.placement.explain import RankedCandidate, rank_candidates
+from meshd.scheduler.placement.forecast import Booking
+from meshd.scheduler.placement.gaps import GAP_NS
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement, PlacementShard
@@ -45,6 +47,8 @@ class ShardPlacement:
 
     In a pipeline this is the end of the previous stage. Otherwise it is the time of the decision.
     """
+    booking: Booking | None = None
+    """The shard's predicted times on that node, or None for a shard of a pipeline."""
 
 
 class ResourceBroker:
@@ -102,6 +106,8 @@ class ResourceBroker:
         is_free = request.spec.placement == PlacementSpec() and not features_of(request.spec)
         count = None if is_free else NODES_MAX
         candidates = self._loads.candidates(request.work.kind, request.sink, now, count)
+        if request.is_in_contact:
+            candidates = [each for each in candidates if not each.is_away]
         groups = self._constraints.eligible_groups(request, candidates, now)
         placed = {shard for shards, _ in groups for shard in shards}
         nowhere = tuple(shard for shard in request.shards if shard not in placed)
@@ -115,7 +121,12 @@ class ResourceBroker:
                 table = self.transfer_costs.with_link_costs(table, now)
             if request.gangs:
                 table = table._replace(between_ns=self._loads.delay_between(table, now))
-            elif self.rule is not None:
+            else:
+                forecast = self._loads.forecast(part, eligible, now)
+                forecast.gaps = self._loads.gaps
+                forecast.backlog_ns = request.waiting * work_ns
+                table = with_forecast(table, forecast)
+            if self.rule is not None and not request.gangs:
                 described = [
                     PlacementShard(request.spec.name, shard, lot.work_ns, lot.size_bytes)
                     for shard, lot in zip(shards, lots, strict=True)
@@ -129,6 +140,29 @@ class ResourceBroker:
                 haul_bytes = 0 if has_inputs else None
                 effects.append(self._messenger.send(node, probe, now, haul_bytes))
         return effects
+
+    def move(
+        self, request: PlacementRequest, holder: NodeId, thief: NodeId, now: Instant
+    ) -> ShardPlacement | None:
+        """Place a queued shard on an idle node, or return None if its result would come later.
+
+        The holder has found that the move pays, but knows nothing of gaps or of published inputs.
+        """
+        shard = request.shards[0]
+        lot = self.lot(request.work, request.own[shard])
+        forecast = self._loads.forecast(request, (), now)
+        there = self._loads.candidate(thief, request.work.kind, request.sink, now)
+        here = self._loads.candidate(holder, request.work.kind, request.sink, now)
+        assert there is not None
+        ready_at = forecast.ready_at(thief, lot, (), now)
+        run_ns = round(lot.work_ns / there.speed)
+        arrives_at = forecast.arrives_at(thief, lot, (), ready_at + run_ns)
+        if arrives_at > now + run_ns + GAP_NS:
+            stays_until = now + max(here.wait_ns if here else 0, lot.work_ns)
+            if arrives_at > forecast.arrives_at(holder, lot, (), stays_until) + GAP_NS:
+                return None
+        booking = Booking(ready_at, ready_at + run_ns, arrives_at, priority=forecast.priority)
+        return ShardPlacement(request.job, shard, lot, thief, now, booking)
 
     def on_bid(self, source: NodeId, bid: Bid, now: Instant) -> None:
         self._loads.on_bid(source, bid, now)
@@ -157,7 +191,8 @@ class ResourceBroker:
                 del self._explanations[next(iter(self._explanations))]
             follows = index > 0 and auction.lots[index - 1].gang == lot.gang is not None
             begins_at = auction.ends_at.get(index - 1, now) if follows else now
-            placements.append(ShardPlacement(request.job, shard, lot, node, begins_at))
+            booking = auction.bookings.get(index)
+            placements.append(ShardPlacement(request.job, shard, lot, node, begins_at, booking))
         return placements
 
     def explain(self, job: JobId, shard: int) -> tuple[Instant, list[RankedCandidate]] | None:
@@ -203,9 +238,10 @@ class ResourceBroker:
             refused: Nodes that must not get the shard.
             gang: The first shard of the shard's pipeline, or None if it is not in a pipeline.
         """
-        blobs = (work.model, *(file.cid for file in work.files), own.input)
-        size_bytes = self.transfer_costs.size_bytes(blobs)
-        return Lot(self.expect(work, own), refused, size_bytes, gang, work.output_bytes)
+        shared_bytes = self.transfer_costs.size_bytes((work.model, *(f.cid for f in work.files)))
+        size_bytes = shared_bytes + self.transfer_costs.size_bytes([own.input])
+        work_ns = self.expect(work, own)
+        return Lot(work_ns, refused, size_bytes, gang, work.output_bytes, shared_bytes)
 
     def expect(self, work: JobSpec | StageSpec, own: ShardSpec) -> Duration:
         """Return the expected run time of shard `own` of `work` on a node of speed 1."""

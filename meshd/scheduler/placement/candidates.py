@@ -14,6 +14,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, SunlightProfile, SunlightProfiles
+from meshd.scheduler.placement.forecast import Forecast
+from meshd.scheduler.placement.gaps import GAP_NS
 from meshd.scheduler.power.run_cost import soft_costs_ns
 from protocols.record import Power
 from protocols.types import SECOND, Duration, Instant, NodeId
@@ -57,6 +59,11 @@ class Candidate(NamedTuple):
     power: Power | None = None
     """The node's published battery charge and temperature, or None if it is on mains power."""
     light: SunlightProfile = ALWAYS_SUNLIT
+
+    @property
+    def is_away(self) -> bool:
+        """Whether the node is out of contact with the coordinator."""
+        return self.to_ns > GAP_NS
 
 
 class CandidatePower(NamedTuple):
@@ -106,6 +113,13 @@ class CandidateTable(NamedTuple):
     """
     between_ns: DelayBetween | None = None
     """The delay between consecutive stages when a pipeline is being placed, otherwise None."""
+    forecast: Forecast | None = None
+    """The predictions across gaps in contact, or None to take the present delays as lasting."""
+
+    @property
+    def in_contact(self) -> int:
+        """The number of leading rows whose nodes are in contact, and so can be probed."""
+        return int(np.searchsorted(self.to_ns, GAP_NS, "right"))
 
     @property
     def busy_ns(self) -> Duration:
@@ -122,10 +136,20 @@ def with_energy_cost(table: CandidateTable, work_ns: Duration, now: Instant) -> 
     """Return the table with each node's battery and heat penalty for a run of `work_ns` added."""
     if table.powers is None:
         return table
-    begin = now + table.wait_ns
+    begin = now + np.maximum(table.wait_ns, np.where(table.to_ns > GAP_NS, table.to_ns, 0))
     finish = begin + np.rint(work_ns / table.speed).astype(np.int64)
     cost = soft_costs_ns(*table.powers, begin, finish, table.speed)
     return table._replace(after_ns=table.after_ns + cost, cost_ns=cost, powers=None)
+
+
+def with_forecast(table: CandidateTable, forecast: Forecast) -> CandidateTable:
+    """Return the table with a forecast, and without the waits for contacts that it replaces.
+
+    The way back begins when a shard ends, so a gap at this moment says nothing about it.
+    """
+    is_gap = table.after_ns - table.cost_ns > GAP_NS
+    after_ns = np.where(is_gap, table.cost_ns, table.after_ns)
+    return table._replace(after_ns=after_ns, forecast=forecast)
 
 
 @dataclass(slots=True)
@@ -192,7 +216,7 @@ class CandidateCache:
         """Return a table of the candidates that have slots and room in their queue.
 
         A shard can start after three one-way delays: the offer travels to the node, the node
-        requests the inputs, and the inputs travel to the node.
+        requests the inputs, and the inputs travel to the node. A gap is waited for only once.
         """
         self._update(candidates)
         columns = self._columns
@@ -207,7 +231,7 @@ class CandidateCache:
         return CandidateTable(
             nodes=columns.nodes,
             to_ns=to,
-            ready_ns=3 * to,
+            ready_ns=np.where(to > GAP_NS, to, 3 * to),
             wait_ns=wait,
             free=free,
             speed=columns.speed,

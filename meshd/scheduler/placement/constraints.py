@@ -278,7 +278,7 @@ def _first_reason(checks: Sequence[Check], node: NodeId, start: Instant, end: In
 
 def _begin_ns(candidate: Candidate) -> Duration:
     """Return the time until a shard could start on the candidate."""
-    return max(3 * candidate.to_ns, candidate.wait_ns)
+    return max(candidate.to_ns * (1 if candidate.is_away else 3), candidate.wait_ns)
 
 
 @lru_cache(CERTIFICATES_MAX)

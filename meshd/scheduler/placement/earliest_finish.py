@@ -22,6 +22,7 @@ from meshd.scheduler.placement.candidates import (
     Floats,
     Longs,
 )
+from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.request import Lot
 from protocols.types import Duration
 
@@ -84,6 +85,12 @@ class EarliestFinish:
         self._slack = max(SLACK_MIN, 1 - table.busy)
         self._asked: tuple[Duration, int] | None = None
         self._begin = self._ends = self._first
+        self.booking: Booking | None = None
+        """The predicted times of the shard that was placed last, if the table has a forecast."""
+
+    def ends_of(self, lot: Lot, refused: Sequence[int] = (), *, is_exact: bool = False) -> Longs:
+        """Return `ends_ns` for a lot. Without `is_exact`, entries may be lower bounds."""
+        return self.ends_ns(lot.work_ns, refused, lot.size_bytes)
 
     def ends_ns(self, work_ns: Duration, refused: Sequence[int] = (), size_bytes: int = 0) -> Longs:
         """Return, for each candidate, the time until a shard's result would reach the sink.
@@ -132,6 +139,11 @@ class EarliestFinish:
             size_bytes: Size of the shard's inputs.
             last_ns: Time until the job's latest result so far reaches the sink.
         """
+        row = self.choose(work_ns, ends_ns, last_ns)
+        return None if row is None else self.reserve(row, work_ns, size_bytes)
+
+    def choose(self, work_ns: Duration, ends_ns: Longs, last_ns: Duration = 0) -> int | None:
+        """Return the row that `assign` gives the shard, without reserving anything."""
         row = int(ends_ns.argmin()) if len(ends_ns) else -1
         if row < 0 or ends_ns[row] >= NEVER_NS:
             return None
@@ -139,7 +151,7 @@ class EarliestFinish:
             costs = self._costs_ns(work_ns, ends_ns, last_ns)
             cheapest = int(costs.argmin())
             row = cheapest if costs[cheapest] < NEVER_NS else row
-        return self.reserve(row, work_ns, size_bytes)
+        return row
 
     def reserve(self, row: int, work_ns: Duration, size_bytes: int) -> int:
         """Give `row` the shard that `ends_ns` was last asked about, and return the row."""

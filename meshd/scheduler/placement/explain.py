@@ -43,7 +43,7 @@ class RankedCandidate:
 
 def rank_candidates(auction: Auction, index: int) -> list[RankedCandidate]:
     """Rank the candidates for lot `index`: the chosen node first, then by result arrival time."""
-    for lot, ends, row in auction.rounds():
+    for lot, ends, row in auction.rounds(explained=index):
         if lot != index:
             continue
         ranked = []

@@ -29,7 +29,10 @@ from meshd.scheduler.placement.candidates import (
     Longs,
     utilization,
 )
+from meshd.scheduler.placement.forecast import Booking, Forecast
+from meshd.scheduler.placement.gaps import GAP_NS, Gaps
 from meshd.scheduler.placement.reputation import Reputation
+from meshd.scheduler.placement.request import PlacementRequest
 from protocols.bounds import BID_SLOTS_MAX
 from protocols.job import Bid
 from protocols.record import Beacon
@@ -118,7 +121,8 @@ class LoadTable:
     """Tracks the load of every node and lists the candidates for a shard.
 
     A node's load is its latest beacon, corrected by its recent bid and by the work sent to it
-    since. Without a fresh beacon, the idle load from its presence or the roster is used.
+    since. Without a fresh beacon, the idle load from its presence or the roster is used. The load
+    of a node that is out of contact is what it last said, plus the shards that it holds from here.
     """
 
     def __init__(self, me: NodeId, router: Router, own_kinds: tuple[str, ...] = ()) -> None:
@@ -134,6 +138,9 @@ class LoadTable:
         """The latest bid of each node, with the estimated time at which the node made it."""
         self._suspended: dict[NodeId, Instant] = {}
         self.reputation = Reputation()
+        self.gaps = Gaps(me, router)
+        self._bookings: dict[NodeId, dict[Hashable, Booking]] = {}
+        """The predicted times of the unfinished shards that this node has leased to each node."""
         self.queues: dict[NodeId, tuple[int, Instant]] = {}
         """The (queue length, issue time) in the latest beacon of each other node with a queue."""
         self.queues_begun = 0
@@ -197,9 +204,18 @@ class LoadTable:
             self._reassess(node)
             self._bids[node] = (now - self.trip_ns(node, now), bid)
 
-    def on_sent(self, node: NodeId, shard: Hashable, estimate_ns: Duration, now: Instant) -> None:
+    def on_sent(
+        self,
+        node: NodeId,
+        shard: Hashable,
+        estimate_ns: Duration,
+        now: Instant,
+        booking: Booking | None = None,
+    ) -> None:
         """Add a shard to a node's load until a beacon includes it or the shard ends."""
         self._reassess(node)
+        if booking is not None:
+            self._bookings.setdefault(node, {})[shard] = booking
         if node not in self._loads and node in self._idle:
             self._loads[node] = NodeLoad(*self._idle[node])
         if node in self._loads:
@@ -207,6 +223,8 @@ class LoadTable:
 
     def on_ended(self, node: NodeId, shard: Hashable) -> None:
         """Stop adding a shard that has ended to the node's load."""
+        if self._bookings.get(node, {}).pop(shard, None) and not self._bookings[node]:
+            del self._bookings[node]
         if node in self._loads and shard in self._loads[node].sent:
             del self._loads[node].sent[shard]
             self._reassess(node)
@@ -226,6 +244,7 @@ class LoadTable:
     def exclude(self, node: NodeId) -> None:
         """Discard everything known about a node's load, so that it gets no work."""
         self._bids.pop(node, None)
+        self._bookings.pop(node, None)
         self._reassess(node)
         self._loads.pop(node, None)
         self._idle.pop(node, None)
@@ -298,6 +317,48 @@ class LoadTable:
             return trips(row) + haul
 
         return between_ns
+
+    def forecast(
+        self, request: PlacementRequest, candidates: Sequence[Candidate], now: Instant
+    ) -> Forecast:
+        """Return the forecast with which to place the requested shards among `candidates`."""
+        return Forecast(
+            self._me,
+            request.sink,
+            self._router,
+            now,
+            request.spec.priority,
+            bookings={node: tuple(shards.values()) for node, shards in self._bookings.items()},
+            slot_times={c.node: self._slot_times(c.node, now) for c in candidates if c.is_away},
+            fillable={
+                each.node: each.slots * each.speed
+                for each in candidates
+                if each.room < len(request.shards) and not each.is_away
+            },
+        )
+
+    def _last_said(self, node: NodeId) -> tuple[Beacon, Instant] | None:
+        """Return a node's latest load and its time, however old it is."""
+        load = self._loads.get(node)
+        said = [self._idle.get(node), load and (load.beacon, load.issued_at)]
+        return max(filter(None, said), key=lambda entry: entry[1], default=None)
+
+    def _slot_times(self, node: NodeId, now: Instant) -> list[Duration]:
+        """Return the time until each slot of a node that is out of contact is free, soonest first.
+
+        This node's own shards end as predicted. If the node's last beacon counted other work too,
+        no slot is free before that beacon said.
+        """
+        said = self._last_said(node)
+        assert said is not None
+        beacon, issued_at = said
+        booked = self._bookings.get(node, {}).values()
+        own = sum(booking.ready_at <= issued_at for booking in booked)
+        is_shared = beacon.running + beacon.queued > own
+        first_at = max(now, issued_at + beacon.wait_ns if is_shared else now)
+        slots = min(beacon.slots, QUEUE_MAX)
+        ends = sorted([*(booking.ends_at for booking in booked), *[first_at] * slots])
+        return [at - now for at in ends[-slots:]]
 
     # --- candidates -----------------------------------------------------------------------------
 
@@ -379,7 +440,8 @@ class LoadTable:
         candidate, until = self._assessed_before.get(node, NOT_ASSESSED)
         to_ns = delays.to.get(node)
         back_ns = to_ns if delays.back is delays.to else delays.back.get(node)
-        if now >= until or isinstance(candidate, str) or to_ns is None or back_ns is None:
+        is_near = to_ns is not None and to_ns <= GAP_NS and back_ns is not None
+        if now >= until or isinstance(candidate, str) or not is_near:
             candidate = self.assess(node, delays, now)
             until = self._holds_until(candidate, now)
         else:
@@ -400,6 +462,8 @@ class LoadTable:
         if to_ns is None or back_ns is None:
             return "out of reach"
         beacon, since = self._current(node, now)
+        if to_ns > GAP_NS:
+            beacon, since = self._last_said(node) or (None, 0)
         if beacon is None:
             return "it has not reported its load recently"
         if beacon.slots == 0:
@@ -412,7 +476,10 @@ class LoadTable:
             return "it did not answer, and has not reported its load since"
         busy = beacon.running + beacon.queued
         wait_ns = beacon.wait_ns
-        if sent := self._sent_since(since, node, now):
+        if to_ns > GAP_NS:
+            busy = len(self._bookings.get(node, ()))
+            wait_ns = self._slot_times(node, now)[0]
+        elif sent := self._sent_since(since, node, now):
             busy += len(sent)
             if busy >= beacon.slots:
                 wait_ns += sum(sent) // beacon.slots
@@ -465,7 +532,7 @@ class LoadTable:
         """Return when an assessment expires if no message arrives; `now` if it cannot be cached."""
         if isinstance(candidate, str):
             return LAST  # new delay tables also invalidate it
-        if candidate.power is not None and candidate.power.begins_at > now:
+        if candidate.is_away or (candidate.power is not None and candidate.power.begins_at > now):
             return now
         node = candidate.node
         ends = [LAST]

@@ -32,6 +32,10 @@ class PlacementRequest:
 
     Unlike other shards of a request, those of a pipeline run different work, in sequence.
     """
+    waiting: int = 0
+    """Number of the job's shards that have no node yet, including these."""
+    is_in_contact: bool = False
+    """Whether only nodes that are in contact may be chosen."""
 
     @property
     def heaviest(self) -> ShardSpec:
@@ -57,4 +61,10 @@ class Lot:
     gang: int | None = None
     """Identifies the shard's pipeline, or is None. The lots of a pipeline are listed in order."""
     output_bytes: int = 0
-    """Expected size of the shard's output, which the next stage of its pipeline must fetch."""
+    """Expected size of the shard's output, which the sink or the next stage must fetch."""
+    shared_bytes: int = 0
+    """The part of `size_bytes` that a node fetches only once for all shards of the job."""
+    held_by: NodeId | None = None
+    """The node at which the shard's input was published, or None if this node has the input."""
+    held_bytes: int = 0
+    """Size of the input that `held_by` has."""

@@ -1,0 +1,145 @@
+"""Earliest-finish-time scheduling in contact time.
+
+`EarliestFinish` takes the delays of the moment, which is right for nodes that stay in contact and
+otherwise a lower bound. `AcrossPasses` checks the best candidate against a `Forecast`, corrects it,
+and chooses again until the best has been checked. A connected mesh thus costs one check per shard.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+import numpy as np
+
+from meshd.scheduler.placement.candidates import NEVER_NS, CandidateTable, Floats, Longs
+from meshd.scheduler.placement.earliest_finish import EarliestFinish
+from meshd.scheduler.placement.forecast import Booking
+from meshd.scheduler.placement.gaps import GAP_NS
+from meshd.scheduler.placement.node_loads import QUEUE_MAX
+from meshd.scheduler.placement.request import Lot
+from protocols.types import Duration, NodeId
+
+ELSEWHERE_MAX = 8
+"""Number of nodes, besides the coordinator and the sink, to which a published file may move."""
+
+
+class AcrossPasses(EarliestFinish):
+    """A tentative schedule in which offers, inputs and results wait for their contacts.
+
+    The arguments are those of `EarliestFinish`, and the table must have a forecast.
+    """
+
+    def __init__(
+        self,
+        table: CandidateTable,
+        wait_ns: Longs,
+        free: Longs,
+        speed: Floats,
+        begin_ns: Duration | Longs = 0,
+        since_ns: Duration = 0,
+        known: Mapping[int, list[int]] | None = None,
+    ) -> None:
+        assert table.forecast is not None
+        self._forecast = forecast = table.forecast
+        self._nodes = table.nodes
+        self._now = forecast.now + since_ns
+        known = known or away_slots(table)
+        super().__init__(table, wait_ns, free, speed, begin_ns, since_ns, known)
+        self._booked: dict[NodeId, Sequence[Booking]] = dict(forecast.bookings)
+        self._moved_bytes: Counter[NodeId | None] = Counter()
+        """The bytes of published files that the shards placed so far fetch from each holder."""
+        self._lot = Lot(0)
+        self._checked: dict[int, Booking | None] = {}
+        """The rows checked for the current lot, each with its times if it had to be corrected."""
+
+    def ends_of(self, lot: Lot, refused: Sequence[int] = (), *, is_exact: bool = False) -> Longs:
+        ends = super().ends_of(lot, refused).copy()
+        self._lot = lot
+        self._checked = {}
+        if lot.held_by is not None:  # Each other node would cost searches of its own.
+            usual = (lot.held_by, self._forecast.me, self._forecast.sink)
+            others = np.argsort(ends, kind="stable")[ELSEWHERE_MAX:].tolist()
+            ends[[row for row in others if self._nodes[row] not in usual]] = NEVER_NS
+        for row in np.flatnonzero(ends < NEVER_NS).tolist() if is_exact else ():
+            self._correct(row, ends)
+        return ends
+
+    def starts_ns(self, size_bytes: int = 0) -> Longs:
+        starts = super().starts_ns(size_bytes)
+        for row, booking in self._checked.items():
+            if booking is not None:
+                starts[row] = max(starts[row], booking.ready_at - self._now)
+        return starts
+
+    def choose(self, work_ns: Duration, ends_ns: Longs, last_ns: Duration = 0) -> int | None:
+        """Choose as `EarliestFinish` does, and correct the entries of `ends_ns` that matter."""
+        while (row := super().choose(work_ns, ends_ns, last_ns)) is not None:
+            if row in self._checked:
+                is_late = self._checked[row] is not None and ends_ns[row] > self._drained_ns()
+                return None if is_late else row
+            is_plain = self._lot.held_by is None
+            if is_plain and self._forecast.is_connected(self._nodes[row], int(ends_ns[row])):
+                return row
+            self._correct(row, ends_ns)
+        return None
+
+    def _correct(self, row: int, ends_ns: Longs) -> None:
+        """Replace the estimate for one candidate by the forecast, if that is clearly later."""
+        node = self._nodes[row]
+        lot = self._lot
+        forecast = self._forecast
+        booked = self._booked.get(node, ())
+        ready_at = forecast.ready_at(node, lot, booked, self._now, self._moved_bytes[lot.held_by])
+        starts_at = max(ready_at, self._now + int(self._begin[row]))
+        ends_at = starts_at + round(lot.work_ns / float(self.speed[row]))
+        arrives_at = forecast.arrives_at(node, lot, booked, ends_at)
+        arrives_ns = arrives_at - self._now + int(self._cost_ns[row])
+        tolerance_ns = 0 if lot.held_by or node in forecast.slot_times else GAP_NS
+        self._checked[row] = None
+        if arrives_ns > ends_ns[row] + tolerance_ns:
+            ends_ns[row] = arrives_ns
+            self._checked[row] = Booking(ready_at, ends_at, arrives_at)
+
+    def _drained_ns(self) -> Duration:
+        """Return the time in which the full nodes that are in contact could finish the whole job.
+
+        A shard had better wait for room on them than go to a node whose result comes even later.
+        """
+        room = dict(zip(self._nodes, self._room.tolist(), strict=True))
+        full = [speed for node, speed in self._forecast.fillable.items() if room.get(node, 0) <= 0]
+        queued_ns = len(full) * QUEUE_MAX * self._lot.work_ns
+        return round((queued_ns + self._forecast.backlog_ns) / sum(full)) if full else NEVER_NS
+
+    def reserve(self, row: int, work_ns: Duration, size_bytes: int) -> int:
+        lot = self._lot
+        node = self._nodes[row]
+        run_ns = round(work_ns / float(self.speed[row]))
+        booking = self._checked.get(row)
+        if booking is None:
+            starts_at = self._now + int(self._begin[row])
+            back_ns = int(self.after_ns[row]) - int(self._cost_ns[row])
+            ready_at = self._now + int(self._ready[row])
+            booking = Booking(ready_at, starts_at + run_ns, starts_at + run_ns + back_ns)
+        self._begin[row] = booking.ends_at - run_ns - self._now
+        self.booking = booking._replace(
+            input_bytes=lot.size_bytes - lot.shared_bytes,
+            output_bytes=lot.output_bytes,
+            priority=self._forecast.priority,
+        )
+        self._booked[node] = (*self._booked.get(node, ()), self.booking)
+        self._moved_bytes[lot.held_by] += lot.held_bytes if node != lot.held_by else 0
+        return super().reserve(row, work_ns, size_bytes)
+
+
+def schedule_of(table: CandidateTable, wanted: int, begin_ns: Duration = 0) -> EarliestFinish:
+    """Build a schedule like `from_beacons`, in contact time if the table has a forecast."""
+    kind = EarliestFinish if table.forecast is None else AcrossPasses
+    return kind(table, table.wait_ns, np.minimum(table.free, wanted), table.speed, begin_ns)
+
+
+def away_slots(table: CandidateTable) -> dict[int, list[int]]:
+    """Return the time until each slot is free, for the rows whose nodes are out of contact."""
+    times = table.forecast.slot_times if table.forecast else {}
+    rows = range(table.in_contact, len(table.nodes)) if times else ()
+    return {row: list(times[table.nodes[row]]) for row in rows}

@@ -1,0 +1,133 @@
+"""Predicts the life of a shard as a chain of earliest arrivals in the contact plan.
+
+The offer and the inputs go up, the shard queues and runs, and its result comes down from the time
+at which it exists. Each link of that chain may have to wait for a pass.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from meshd.routing.router import Prediction, Router
+from meshd.scheduler.placement.gaps import GAP_NS, REUSE_NS, Gaps
+from meshd.scheduler.placement.request import Lot
+from protocols.bounds import PUSHED_BYTES_MAX
+from protocols.types import HOUR, MINUTE, Duration, Instant, NodeId
+
+UNPLANNED_NS = 24 * HOUR
+"""Wait that is assumed after the end of the contact plan, if the plan has no further contact."""
+
+
+class Booking(NamedTuple):
+    """The predicted times of one shard on its node, and the bytes for which it needs a contact."""
+
+    ready_at: Instant
+    """Time at which the node has the offer and all inputs."""
+    ends_at: Instant
+    arrives_at: Instant
+    """Time at which the result is at the sink."""
+    input_bytes: int = 0
+    output_bytes: int = 0
+    priority: int = 5
+
+
+@dataclass(slots=True)
+class Forecast:
+    """The predictions for one placement request, which are computed on demand and then kept."""
+
+    me: NodeId
+    sink: NodeId
+    router: Router
+    now: Instant
+    priority: int = 5
+    bookings: Mapping[NodeId, Sequence[Booking]] = field(default_factory=dict)
+    """The undelivered shards that this node has leased to each node."""
+    slot_times: Mapping[NodeId, Sequence[Duration]] = field(default_factory=dict)
+    """The time until each slot is free, in ascending order, for every node out of contact."""
+    fillable: Mapping[NodeId, float] = field(default_factory=dict)
+    """The summed speed of the slots of each node in contact whose queue this request can fill."""
+    backlog_ns: Duration = 0
+    """The run time of all shards of the job that have no node yet."""
+    gaps: Gaps | None = None
+    """The node's own predictions, which spare the searches for short shards. Queries give None."""
+    _is_near: dict[NodeId, bool] = field(default_factory=dict)
+    _routes: dict[tuple[NodeId, NodeId], Prediction] = field(default_factory=dict)
+    _arrivals: dict[tuple[NodeId, NodeId, Instant, int], Instant] = field(default_factory=dict)
+
+    def is_connected(self, node: NodeId, for_ns: Duration) -> bool:
+        """Return whether it is known without a search that a node and the sink stay in contact."""
+        if self.gaps is None or for_ns > REUSE_NS:
+            return False
+        for each in (node, self.sink):
+            if each not in self._is_near:
+                self._is_near[each] = self.gaps.latest_arrival(each, self.now) is None
+        return self._is_near[node] and self._is_near[self.sink]
+
+    def ready_at(
+        self, node: NodeId, lot: Lot, booked: Sequence[Booking], at: Instant, queued_bytes: int = 0
+    ) -> Instant:
+        """Return when a node has all that it needs to run a shard that is offered at `at`.
+
+        Args:
+            booked: The node's other shards. The inputs of those of at least this priority go first.
+            queued_bytes: The bytes that other shards fetch first from the holder of the input.
+        """
+        offered_at = ready_at = self.arrival(self.me, node, at)
+        if lot.size_bytes > PUSHED_BYTES_MAX:
+            ahead = (b for b in booked if b.ready_at > offered_at and b.priority >= self.priority)
+            size_bytes = lot.size_bytes + sum(booking.input_bytes for booking in ahead)
+            ready_at = self._fetched_at(node, self.me, offered_at, size_bytes)
+        if lot.held_by is not None:
+            size_bytes = lot.held_bytes + queued_bytes
+            ready_at = max(ready_at, self._fetched_at(node, lot.held_by, offered_at, size_bytes))
+        return ready_at
+
+    def arrives_at(
+        self, node: NodeId, lot: Lot, booked: Sequence[Booking], ends_at: Instant
+    ) -> Instant:
+        """Return when the sink has the result of a shard that ends on a node at `ends_at`."""
+        announced_at = self.arrival(self.me, self.sink, self.arrival(node, self.me, ends_at))
+        if lot.output_bytes <= PUSHED_BYTES_MAX:
+            return max(announced_at, self.arrival(node, self.sink, ends_at))
+        waiting = (b for b in booked if b.ends_at <= ends_at and b.arrives_at > announced_at)
+        ahead_bytes = sum(b.output_bytes for b in waiting if b.priority >= self.priority)
+        return self._fetched_at(self.sink, node, announced_at, lot.output_bytes + ahead_bytes)
+
+    def _fetched_at(self, node: NodeId, source: NodeId, at: Instant, size_bytes: int) -> Instant:
+        """Return when a node has a blob that it requests from `source` at `at`."""
+        return self.arrival(source, node, self.arrival(node, source, at), size_bytes)
+
+    def arrival(self, source: NodeId, target: NodeId, at: Instant, size_bytes: int = 0) -> Instant:
+        """Return the earliest arrival of a message, or of the last of `size_bytes` bytes."""
+        if source == target:
+            return at
+        key = (source, target, at, size_bytes)
+        if key not in self._arrivals:
+            if size_bytes:
+                found = self.router.transfer_arrival(source, target, at, size_bytes)
+            else:
+                found = self._message_arrival(source, target, at)
+            self._arrivals[key] = found or self._unplanned_arrival(source, target, at)
+        return self._arrivals[key]
+
+    def _message_arrival(self, source: NodeId, target: NodeId, at: Instant) -> Instant | None:
+        route = self._routes.get((source, target))
+        if route is None or not route.at <= at <= route.hops[0].depart:
+            route = self.router.predict(source, target, at)
+        if route is None or not route.hops:
+            return None
+        self._routes[source, target] = route
+        return route.arrive
+
+    def _unplanned_arrival(self, source: NodeId, target: NodeId, at: Instant) -> Instant:
+        """Guess the arrival where the plan has none. Nodes in contact at its end remain so."""
+        end = self.router.plan_end
+        if end is None:
+            return at
+        last_at = max(self.now, end - MINUTE)
+        arrives_at = self._message_arrival(source, target, last_at)
+        if arrives_at is not None and arrives_at <= last_at + GAP_NS:
+            return max(at, end)
+        return max(at, end) + UNPLANNED_NS

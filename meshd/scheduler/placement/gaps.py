@@ -1,0 +1,69 @@
+"""Predicted gaps in contact between this node and the nodes with which it runs jobs."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from meshd.core import Effect, PayloadOffered
+from meshd.network.blobs.disk_effects import BLOB_PORT
+from meshd.routing.router import Router
+from meshd.scheduler.placement.messenger import JOB_PORT
+from protocols.types import SECOND, Instant, NodeId
+
+GAP_NS = 2 * SECOND
+"""One-way delay above which a node counts as out of contact."""
+
+LOOKAHEAD_NS = 20 * SECOND
+"""Time ahead for which a message is predicted, so that a contact that is about to end is seen."""
+
+REUSE_NS = 15 * SECOND
+"""Time for which such a prediction is reused. The rest of `LOOKAHEAD_NS` is left for retries."""
+
+
+class Gaps:
+    """Tells whether a message to a node has to wait for a contact, and for how long.
+
+    A message that leaves later never arrives earlier. One search for a departure in the near future
+    therefore bounds all messages until then, which keeps the cost low in a connected mesh.
+    """
+
+    def __init__(self, me: NodeId, router: Router) -> None:
+        self._me = me
+        self._router = router
+        self._since: Instant = 0
+        self._bounds: dict[NodeId, Instant | None] = {}
+
+    def clear(self) -> None:
+        """Discard the predictions, because routes have changed."""
+        self._bounds.clear()
+
+    def latest_arrival(self, node: NodeId, now: Instant) -> Instant | None:
+        """Return by when a message of the next seconds arrives, or None if it meets no long gap."""
+        if node == self._me:
+            return None
+        if now >= self._since + REUSE_NS:
+            self._since = now
+            self._bounds.clear()
+        if node not in self._bounds:
+            self._bounds[node] = self._late_arrival(node, self._since + LOOKAHEAD_NS)
+        return self._bounds[node]
+
+    def arrival(self, node: NodeId, now: Instant) -> Instant | None:
+        """Return when a message that is sent now arrives, or None if it meets no long gap."""
+        return self.latest_arrival(node, now) and self._late_arrival(node, now)
+
+    def _late_arrival(self, node: NodeId, at: Instant) -> Instant | None:
+        route = self._router.predict(self._me, node, at)
+        return route.arrive if route is not None and route.arrive > at + GAP_NS else None
+
+    def outlast(self, effect: Effect, now: Instant) -> Effect:
+        """Extend the lifetime of a job's packet, so that it waits in custody for its contact.
+
+        Its own lifetime then begins with that contact, and so it is lost if the pass fails.
+        """
+        if not isinstance(effect, PayloadOffered) or effect.port not in (JOB_PORT, BLOB_PORT):
+            return effect
+        arrives_at = self.latest_arrival(effect.destination, now)
+        if arrives_at is None:
+            return effect
+        return replace(effect, lifetime_ns=arrives_at - now + effect.lifetime_ns)
