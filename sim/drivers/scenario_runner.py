@@ -1,0 +1,139 @@
+"""`ScenarioRunner`, which takes a mesh through the timeline of a scenario under any driver."""
+
+from __future__ import annotations
+
+from bisect import insort
+from collections import deque
+from collections.abc import Callable
+
+import msgspec
+
+from meshd.orbits.sky import parse_duration
+from protocols.types import MILLISECOND, Instant
+from sim.drivers.discrete_event import NodeMesh
+from sim.drivers.mesh import Mesh
+from sim.outcomes.outcome import Outcome, TimelineEvent
+from sim.scenario.actions import (
+    Action,
+    Kill,
+    NodeSelector,
+    Ping,
+    Restart,
+    Send,
+    Submit,
+)
+from sim.scenario.node_selection import as_names
+from sim.scenario.schedule import HOLDER, ScheduledAction, schedule_of
+from sim.scenario.schema import Scenario
+from sim.scenario.topology import Topology
+
+UNLOGGED_ACTIONS = (Send, Ping, Submit)
+"""The actions left out of a run's timeline, because packet and job outcomes record them."""
+
+TimeCallback = Callable[[Instant], None]
+
+REPORT_NS = 20 * MILLISECOND
+"""Smallest step of simulated time by which the runner schedules its next progress report."""
+
+REPORTS = 100
+"""Divisor of the elapsed simulated time that gives the step to the next progress report.
+
+Progress is reported whenever the elapsed time has grown by 1 %, or by `REPORT_NS` if more.
+"""
+
+
+class ScenarioRunner:
+    """Drives a mesh through a scenario, performing actions and taking samples when they are due.
+
+    `tell` is a progress callback, which is called with the mission time as that advances.
+    """
+
+    def __init__(
+        self,
+        scenario: Scenario,
+        setting: Topology,
+        mesh: Mesh,
+        tell: TimeCallback = lambda now: None,
+    ) -> None:
+        self.scenario = scenario
+        self.setting = setting
+        self.mesh = mesh
+        self.timeline: list[TimelineEvent] = []
+        self.measured: dict[str, float] = {}
+        self.failed_claims: list[str] = []
+        self._report_time = tell
+        self._steps: deque[ScheduledAction] = deque(schedule_of(scenario, setting, mesh.seed))
+        self._sample_ns = parse_duration(scenario.sample_every)
+        self._sample_at: Instant = scenario.start
+
+    async def run_until(self, at: Instant) -> None:
+        """Advance to the instant `at`, performing each scheduled action at its own time."""
+        while True:
+            due = self._steps[0].at if self._steps else at
+            stop = min(due, self._sample_at, at, self._next_report(at))
+            await self.mesh.run_until(stop)
+            self._report_time(stop)
+            if stop == self._sample_at:
+                await self.mesh.sample()
+                self._sample_at += self._sample_ns
+            while self._steps and self._steps[0].at <= stop:
+                await self.act(self._steps.popleft().action)
+            if stop == at:
+                return
+
+    def _next_report(self, at: Instant) -> Instant:
+        """Return the latest time at which to pause the run for a progress report.
+
+        Only the heap driver is paused for reports. For other drivers this returns `at`.
+        """
+        if not isinstance(self.mesh, NodeMesh):
+            return at
+        return self.mesh.now + max(REPORT_NS, (self.mesh.now - self.mesh.start) // REPORTS)
+
+    async def act(self, action: Action) -> str:
+        """Perform an action now, and record it in the timeline unless it is a send, ping or submit.
+
+        Returns:
+            The id of the packet or job that the action created, or "".
+        """
+        if isinstance(action, Kill | Restart) and action.nodes == HOLDER:
+            action = msgspec.structs.replace(action, nodes=await self._holder(action))
+        name = await self.mesh.act(action) if getattr(action, "nodes", True) else ""
+        if not isinstance(action, UNLOGGED_ACTIONS):
+            nodes: NodeSelector = getattr(action, "nodes", getattr(action, "between", ()))
+            what = str(type(action).__struct_config__.tag)
+            self.timeline.append(TimelineEvent(self.mesh.now, what, as_names(nodes)))
+        return name
+
+    def schedule(self, at: Instant, action: Action) -> None:
+        """Add an action to the schedule, after those that are due at the same instant."""
+        insort(self._steps, ScheduledAction(at, action), key=lambda step: step.at)
+
+    async def run_to_end(self) -> Outcome:
+        """Advance to the end of the scenario and return the outcome.
+
+        Raises:
+            Violation: If an invariant is violated (heap driver only).
+        """
+        await self.run_until(self.scenario.end)
+        return await self.outcome()
+
+    async def outcome(self) -> Outcome:
+        """Return the outcome so far, including the timeline and the script's metrics and claims."""
+        outcome = await self.mesh.outcome()
+        return msgspec.structs.replace(
+            outcome,
+            happened=tuple(self.timeline),
+            measured=self.measured,
+            broken=(*outcome.broken, *self.failed_claims),
+        )
+
+    async def _holder(self, action: Kill | Restart) -> tuple[str, ...]:
+        """Resolve the node name `holder`: the busiest node for a kill, the last killed for a
+        restart.
+        """
+        if isinstance(action, Kill):
+            name = await self.mesh.busiest_holder()
+            return (name,) if name else ()
+        killed = [done.nodes for done in self.timeline if done.what == "kill" and done.nodes]
+        return killed[-1] if killed else ()
