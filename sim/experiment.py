@@ -33,7 +33,14 @@ from sim.drivers.scenario_runner import TimeCallback as TimeCallback
 from sim.engine.trace import TraceSink
 from sim.invariants.checker import Violation
 from sim.outcomes.metrics import evaluate_expectations, validate_expectations
-from sim.outcomes.outcome import JobOutcome, Outcome, PacketOutcome, TimelineEvent
+from sim.outcomes.outcome import (
+    Arrival,
+    JobOutcome,
+    LetterOutcome,
+    Outcome,
+    PacketOutcome,
+    TimelineEvent,
+)
 from sim.scenario.draws import with_drawn_epoch
 from sim.scenario.driver_support import check_supported
 from sim.scenario.errors import ScenarioError
@@ -58,6 +65,14 @@ _OPENING = re.compile(
     re.DOTALL,
 )
 """A pattern that extracts the question, method and expectation from a script's docstring."""
+
+_ANSWERS = (
+    ("packet", "a packet", PacketOutcome),
+    ("letter", "a letter", LetterOutcome),
+    ("job", "a job", JobOutcome),
+    ("next_arrival", "an arrival", Arrival),
+)
+"""The methods of the mesh that return a record, each with the record's description and type."""
 
 DriverName: TypeAlias = Literal["heap", "full", "real"]
 
@@ -155,8 +170,7 @@ def _misspelt_member(path: Path, runner: ScenarioRunner) -> str:
     world = mesh.world if use.takes_world and isinstance(mesh, NodeMesh) else None
     for what, owner, lines in (
         ("the world" if world else "the mesh", world or ExperimentMesh(runner), use.lines),
-        ("a packet", PacketOutcome, use.packet_lines),
-        ("a job", JobOutcome, use.job_lines),
+        *((what, kind, use.answer_lines.get(call, {})) for call, what, kind in _ANSWERS),
     ):
         for name, line in sorted(lines.items(), key=lambda item: item[1]):
             if name not in dir(owner):

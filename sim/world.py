@@ -31,6 +31,7 @@ from meshd.core import (
     Event,
     FindPath,
     JobSubmitted,
+    LetterArrived,
     LetterPosted,
     NodeLocated,
     OpenLink,
@@ -97,6 +98,7 @@ from sim.outcomes.recorder import (
     JobLog,
     OutcomeRecorder,
     job_view,
+    letter_payload,
     packets_held_by,
     packets_held_on,
     predicted_arrival,
@@ -523,6 +525,7 @@ class World(Simulator):
         job = self._identity(name, JobId(id)) if id else JobId(f"job-{len(self.recorder.jobs) + 1}")
         key = self.recorder.job_key(job, host.id)
         log = JobLog(job, host.id, self.now, len(spec.shards), spec.name, is_strict=strict_ns > 0)
+        log.sink = self.name_of(spec.sink or host.id)
         self.recorder.jobs.setdefault(key, log)
         if key != job:
             self._shared_ids.add(job)
@@ -536,6 +539,11 @@ class World(Simulator):
         if host.node is None:
             return identity_of(job, host.id, now)
         return host.node.scheduler.identity_for(job, now)
+
+    def _read_letter(self, host: Host, arrived: LetterArrived) -> None:
+        if host.node is not None and (payload := letter_payload(host.node, arrived)):
+            self.recorder.record(payload, self.now)
+        super()._read_letter(host, arrived)
 
     def _record(self, host: Host, effect: Effect) -> None:
         if not isinstance(effect, ReportJob) or host.node is None:

@@ -52,7 +52,7 @@ from sim.drivers.commands import (
 )
 from sim.drivers.environment import ExperimentEnvironment
 from sim.engine.simulator import LETTER_READ_DELAY_NS
-from sim.outcomes.recorder import packets_held_by, predicted_arrival
+from sim.outcomes.recorder import letter_payload, packets_held_by, predicted_arrival
 from sim.outcomes.samples import NodeSnapshot, snapshot_nodes
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
@@ -153,6 +153,8 @@ class LocalDaemonGroup:
         def on_notification(notification: Notification) -> bool:
             self._on_notification(notification, self.now)
             if isinstance(notification, LetterArrived):
+                if payload := letter_payload(daemon.node, notification):
+                    self._on_notification(payload, self.now)
                 taken = LetterTaken(notification.number)
                 self._environment.call_at(
                     self.now + LETTER_READ_DELAY_NS, daemon.driver.post, taken

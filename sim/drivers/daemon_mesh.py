@@ -156,6 +156,11 @@ class DaemonMesh(ABC):
     @abstractmethod
     async def run_until(self, at: Instant) -> None: ...
 
+    async def run_until_arrival(self, at: Instant) -> None:
+        with trio.CancelScope() as scope:
+            self.recorder.on_arrival = scope.cancel
+            await self.run_until(at)
+
     async def act(self, action: Action) -> str:
         if why := unsupported_reason(action, self.driver):
             word = type(action).__struct_config__.tag
@@ -307,6 +312,7 @@ class DaemonMesh(ABC):
         number = len(self.recorder.jobs)
         job = JobId(f"job-{number + 1}")
         log = JobLog(job, self._id[action.source], self.now, action.shards_in_all, action.name)
+        log.sink = action.sink
         self.recorder.jobs[job] = log
         taken = await self._group_of(action.source).execute(SubmitJob(job, number, action))
         log.at = taken or log.at

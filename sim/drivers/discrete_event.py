@@ -93,6 +93,7 @@ class NodeMesh:
         self.names = setting.names
         self.mode = mode
         self.world = world = build_world(scenario, setting, seed, mode)
+        self.recorder = world.recorder
         has_history = scenario.liveness is not None and mode == "full"
         self.history = HistoryLog(lambda: world.now, is_enabled=has_history)
         """The requests of clients and their answers, if the scenario has a `liveness` table."""
@@ -136,6 +137,9 @@ class NodeMesh:
 
     async def run_until(self, at: Instant) -> None:
         self.world.run_until(at)
+
+    async def run_until_arrival(self, at: Instant) -> None:
+        self.world.run_while(lambda: not self.recorder.arrivals, at)
 
     async def act(self, action: Action) -> str:
         perform = self._table.get(type(action))

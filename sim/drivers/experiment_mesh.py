@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeAlias, get_args
+from copy import copy
+from typing import Any, TypeAlias, TypeVar, get_args
+
+import msgspec
+import numpy as np
 
 from meshd.base.names import did_you_mean
 from meshd.orbits.sky import parse_duration
 from protocols.errors import MeshError
-from protocols.types import SECOND, Instant
+from protocols.types import SECOND, Instant, PacketId
 from sim.drivers.scenario_runner import ScenarioRunner
-from sim.outcomes.outcome import JobOutcome, PacketOutcome
+from sim.outcomes.outcome import Arrival, JobOutcome, LetterOutcome, PacketOutcome
 from sim.scenario.actions import (
     Action,
     Heal,
@@ -17,6 +21,7 @@ from sim.scenario.actions import (
     Outage,
     Partition,
     Ping,
+    Post,
     Restart,
     Restore,
     Send,
@@ -28,6 +33,8 @@ from sim.scenario.actions import (
 from sim.scenario.errors import ScenarioError
 from sim.scenario.schedule import resolve_nodes
 
+A = TypeVar("A", bound=Action)
+
 TimeSpan: TypeAlias = float | str
 """A duration, either as a number of seconds or as text such as `90s`."""
 
@@ -35,7 +42,7 @@ TimeSpan: TypeAlias = float | str
 class ExperimentMesh:
     """The simulated mesh, as it is passed to a script's `async def experiment(mesh)`.
 
-    Time advances only in `run_for` and `run_until`; every other method acts at the current time.
+    Time advances only in `run_for`, `run_until` and `next_arrival`; all else acts at once.
     Durations are seconds, or text such as "90s". Nodes are given by name or by a wildcard pattern
     such as `iridium-4-*`. Where one node is needed, a pattern selects its first match.
     """
@@ -87,6 +94,28 @@ class ExperimentMesh:
             Violation: If an invariant is violated meanwhile.
         """
         await self._runner.run_until(self._mesh.now + _ns(length))
+
+    async def next_arrival(self, within: TimeSpan | None = None) -> Arrival | None:
+        """Advance until a packet, a letter or a result arrives, and return that arrival.
+
+        Each arrival is returned once, in order. One that happened while the script advanced time in
+        another way is returned at once. The result of a job counts as arrived when its coordinator
+        learns that the sink has stored it.
+
+        Args:
+            within: The longest time to wait. By default, wait until the end of the scenario.
+
+        Returns:
+            The arrival, or None if the time has passed without one.
+
+        Raises:
+            ScenarioError: If `within` is text that is not a duration.
+            Violation: If an invariant is violated meanwhile.
+        """
+        until = self._runner.scenario.end if within is None else self.now + _ns(within)
+        await self._runner.run_until(max(until, self.now), stops_at_arrival=True)
+        arrivals = self._mesh.recorder.arrivals
+        return arrivals.popleft() if arrivals else None
 
     async def do(self, action: Action) -> str:
         """Perform any timeline action now.
@@ -193,36 +222,75 @@ class ExperimentMesh:
         """
         await self.do(Skew(nodes=nodes, by=by))
 
-    async def send(self, source: str, destination: str, size_bytes: int = 256) -> str:
-        """Send a packet with a lifetime of 60 s, without waiting for it to arrive.
+    async def send(
+        self,
+        source: str,
+        destination: str,
+        size_bytes: int = 256,
+        *,
+        lifetime: TimeSpan = "60s",
+        durable: bool = False,
+    ) -> str:
+        """Send a packet, without waiting for it to arrive.
 
         Args:
             source: Name of the sending node.
             destination: Name of the receiving node.
             size_bytes: Size of the payload.
+            lifetime: Time after which the packet expires. It must cover any wait for a contact.
+            durable: Make each relay write the packet to disk before it acknowledges it.
 
         Returns:
             The packet's id, to be passed to `packet`.
 
         Raises:
-            ScenarioError: If a name matches no node.
+            ScenarioError: If a name matches no node, or the size or lifetime is invalid.
         """
-        return await self.do(Send(source=source, destination=destination, size_bytes=size_bytes))
+        keys = {"size_bytes": size_bytes, "lifetime": _text(lifetime), "durable": durable}
+        return await self.do(_action(Send, source=source, destination=destination, **keys))
 
-    async def ping(self, source: str, destination: str) -> str:
+    async def ping(self, source: str, destination: str, *, lifetime: TimeSpan = "60s") -> str:
         """Send an echo request, without waiting. It counts as arrived when the reply is back.
 
         Args:
             source: Name of the node that sends the request.
             destination: Name of the node that replies.
+            lifetime: Time after which the request expires.
 
         Returns:
             The packet's id, to be passed to `packet`.
 
         Raises:
-            ScenarioError: If a name matches no node.
+            ScenarioError: If a name matches no node, or `lifetime` is not a duration.
         """
-        return await self.do(Ping(source=source, destination=destination))
+        return await self.do(Ping(source=source, destination=destination, lifetime=_text(lifetime)))
+
+    async def post(
+        self,
+        source: str,
+        destination: str,
+        size_bytes: int = 256,
+        *,
+        stream: str = "",
+        lifetime: TimeSpan = "1h",
+    ) -> str:
+        """Post a letter, which is kept on disk and retransmitted until it arrives or expires.
+
+        Args:
+            source: Name of the sending node.
+            destination: Name of the receiving node.
+            size_bytes: Size of the body.
+            stream: Name of a stream whose letters are delivered in order; "" for no ordering.
+            lifetime: Time after which the letter expires.
+
+        Returns:
+            The letter's id, to be passed to `letter`.
+
+        Raises:
+            ScenarioError: If a name matches no node, or the size or lifetime is invalid.
+        """
+        keys = {"size_bytes": size_bytes, "stream": stream, "lifetime": _text(lifetime)}
+        return await self.do(_action(Post, source=source, destination=destination, **keys))
 
     async def submit(self, source: str, sink: str, **spec: Any) -> str:
         """Submit a job, without waiting for it to finish.
@@ -256,6 +324,20 @@ class ExperimentMesh:
         packets = (await self._mesh.outcome()).packets
         return next(packet for packet in packets if packet.packet == name)
 
+    async def letter(self, name: str) -> LetterOutcome:
+        """Return the outcome of a letter so far: when it arrived, and what its sender knows.
+
+        Args:
+            name: The id that `post` returned.
+
+        Raises:
+            ScenarioError: If no letter has this id.
+        """
+        letter = self._mesh.recorder.letters.get(PacketId(name))
+        if letter is None:
+            raise ScenarioError(f"no letter has the id {name!r}; pass the id that `post` returned")
+        return copy(letter)
+
     async def job(self, name: str) -> JobOutcome:
         """Return the outcome of a job so far: its status and the state of each shard.
 
@@ -285,6 +367,26 @@ class ExperimentMesh:
         """
         if not holds:
             self._runner.failed_claims.append(what)
+
+
+def _action(kind: type[A], **fields: Any) -> A:
+    """Create an action, and check its values as those of a scenario's file are checked."""
+    try:
+        return msgspec.convert(msgspec.to_builtins(kind(**fields), enc_hook=_number), kind)
+    except msgspec.ValidationError as error:
+        raise ScenarioError(f"cannot {kind.__struct_config__.tag}: {error}") from None
+
+
+def _number(value: Any) -> Any:
+    """Convert a NumPy scalar, which scripts often compute, to the Python number that it holds."""
+    return value.item() if isinstance(value, np.generic) else str(value)
+
+
+def _text(length: TimeSpan) -> str:
+    """Return a duration as the text that an action takes."""
+    if (length_ns := _ns(length)) < 0:
+        raise ScenarioError(f"a duration cannot be negative, but {length} is")
+    return f"{length_ns // SECOND}.{length_ns % SECOND:09}s"
 
 
 def _ns(length: TimeSpan) -> int:

@@ -69,7 +69,7 @@ class JobClient:
         for data in each_job_file(world.seed, submit, number):
             world.store(host.name, data)
         key = world.recorder.job_key(attempt, host.id)
-        attempt_log = JobLog(attempt, host.id, world.now, log.shards, log.name)
+        attempt_log = JobLog(attempt, host.id, world.now, log.shards, log.name, sink=log.sink)
         world.recorder.jobs.setdefault(key, attempt_log)
         world.inject(host, JobRetried(view.job))
         return key

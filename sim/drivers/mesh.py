@@ -6,6 +6,7 @@ from typing import Protocol
 
 from protocols.types import Instant
 from sim.outcomes.outcome import Outcome
+from sim.outcomes.recorder import OutcomeRecorder
 from sim.scenario.actions import Action
 
 
@@ -21,6 +22,7 @@ class Mesh(Protocol):
     start: Instant
     names: tuple[str, ...]
     """The names of all nodes, in the order of the contact plan."""
+    recorder: OutcomeRecorder
 
     @property
     def now(self) -> Instant:
@@ -29,6 +31,10 @@ class Mesh(Protocol):
 
     async def run_until(self, at: Instant) -> None:
         """Run the mesh up to and including the mission time `at`."""
+        ...
+
+    async def run_until_arrival(self, at: Instant) -> None:
+        """Run as `run_until` does, but stop as soon as the recorder has a new arrival."""
         ...
 
     async def act(self, action: Action) -> str:

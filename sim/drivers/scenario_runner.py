@@ -66,12 +66,20 @@ class ScenarioRunner:
         self._sample_ns = parse_duration(scenario.sample_every)
         self._sample_at: Instant = scenario.start
 
-    async def run_until(self, at: Instant) -> None:
-        """Advance to the instant `at`, performing each scheduled action at its own time."""
-        while True:
+    async def run_until(self, at: Instant, *, stops_at_arrival: bool = False) -> None:
+        """Advance to the instant `at`, performing each scheduled action at its own time.
+
+        Args:
+            stops_at_arrival: Return early as soon as the recorder has an arrival.
+        """
+        mesh = self.mesh
+        advance = mesh.run_until_arrival if stops_at_arrival else mesh.run_until
+        while not (stops_at_arrival and mesh.recorder.arrivals):
             due = self._steps[0].at if self._steps else at
             stop = min(due, self._sample_at, at, self._next_report(at))
-            await self.mesh.run_until(stop)
+            await advance(stop)
+            if stops_at_arrival and mesh.recorder.arrivals:
+                return
             self._report_time(stop)
             if stop == self._sample_at:
                 await self.mesh.sample()

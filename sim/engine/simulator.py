@@ -197,6 +197,15 @@ class Simulator(ABC):
             action(*arguments)
         self.now = max(self.now, instant)
 
+    def run_while(self, condition: Callable[[], bool], instant: Instant) -> None:
+        """Run as `run_until` does, but stop after the call that makes `condition` false."""
+        for at, _, action, arguments in self.queue.pop_until(instant):
+            self.now = at
+            action(*arguments)
+            if not condition():
+                return
+        self.now = max(self.now, instant)
+
     def run_for(self, duration: Duration) -> None:
         self.run_until(self.now + duration)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 from protocols.types import Duration, Instant
@@ -75,6 +77,24 @@ class LetterOutcome(msgspec.Struct):
     state: str = "sending"
     """The delivery state: "sending", "ok", or the error code with which the letter failed."""
     settled_at: Instant | None = None
+    """Time at which the sender learned the final state; None while the letter is being sent."""
+    arrived_at: Instant | None = None
+    """Time at which the letter became readable at its destination; None until then."""
+
+
+class Arrival(msgspec.Struct, frozen=True):
+    """The arrival of a packet, a letter or a shard's result, to which a script can react."""
+
+    at: Instant
+    kind: Literal["packet", "letter", "result"]
+    name: str
+    """The id of the packet, letter or job."""
+    source: str
+    """Name of the node that sent the packet or letter, or that computed the result."""
+    destination: str
+    """Name of the node at which it arrived. For a ping, that is the node that sent it."""
+    shard: int | None = None
+    """Index of the shard whose result this is; None for anything but the result of a job."""
 
 
 class StreamOutcome(msgspec.Struct):

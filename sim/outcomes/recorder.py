@@ -6,7 +6,7 @@ functions read the state of nodes and hosts to complete those outcomes.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TypeAlias
@@ -18,6 +18,7 @@ from meshd.base.intake.functions import CODE as BAD_FUNCTION
 from meshd.core import (
     Effect,
     Event,
+    LetterArrived,
     LetterKept,
     LetterSettled,
     Note,
@@ -33,10 +34,20 @@ from protocols.forward import Packet
 from protocols.receipt import SignedReceipt, read_receipt
 from protocols.types import Cid, Duration, Instant, JobId, NodeId, PacketId
 from sim.engine.host import Host
-from sim.outcomes.outcome import JobEvent, JobOutcome, LetterOutcome, PacketOutcome, ShardOutcome
+from sim.outcomes.outcome import (
+    Arrival,
+    JobEvent,
+    JobOutcome,
+    LetterOutcome,
+    PacketOutcome,
+    ShardOutcome,
+)
 
 STEPS_MAX = 100_000
 """Maximum number of progress reports that are recorded for one job."""
+
+ARRIVALS_MAX = 100_000
+"""Maximum number of arrivals that wait for a script to take them. The oldest is dropped first."""
 
 PONG = "~"
 """The suffix that turns a ping's packet id into the id of its reply (`forwarding/echo.py`)."""
@@ -57,6 +68,10 @@ class OutcomeRecorder:
         self.jobs: dict[JobId, JobLog] = {}
         """The log of each job by its identity, or by `ID@NODE` if another origin has that too."""
         self.letters: dict[PacketId, LetterOutcome] = {}
+        self.arrivals: deque[Arrival] = deque(maxlen=ARRIVALS_MAX)
+        """The arrivals that no script has taken yet, oldest first."""
+        self.on_arrival: Callable[[], None] = lambda: None
+        """A callback with which a driver learns that `arrivals` has grown."""
         self.kept_letters: set[PacketId] = set()
         """Letters that their senders have stored on disk, and which must now arrive or expire."""
         self.lives: list[tuple[Instant, str, str]] = []
@@ -80,6 +95,8 @@ class OutcomeRecorder:
     def record(self, effect: Effect | Event, now: Instant) -> None:
         """Update the outcomes from one effect that a node produced at time `now`."""
         match effect:
+            case PayloadArrived(packet=packet) if packet in self.letters:
+                self._letter_arrived(self.letters[packet], now)
             case PayloadArrived():
                 self._arrived(effect, now)
             case PayloadLost(packet=packet, code=code):
@@ -124,6 +141,18 @@ class OutcomeRecorder:
             return
         sent.arrived_at = now
         sent.path = tuple(map(self._name_of, arrived.hops))
+        ends = (sent.source, sent.destination)
+        source, destination = ends[::-1] if sent.port == "ping" else ends
+        self._add(Arrival(now, "packet", sent.packet, source, destination))
+
+    def _letter_arrived(self, letter: LetterOutcome, now: Instant) -> None:
+        if letter.arrived_at is None:
+            letter.arrived_at = now
+            self._add(Arrival(now, "letter", letter.letter, letter.source, letter.destination))
+
+    def _add(self, arrival: Arrival) -> None:
+        self.arrivals.append(arrival)
+        self.on_arrival()
 
     def _lost(self, packet: PacketId, code: str) -> None:
         sent = self.sent.get(packet) or self.sent.get(PacketId(packet.removesuffix(PONG)))
@@ -145,6 +174,9 @@ class OutcomeRecorder:
             log.steps.append((now, report))
         if report.what in ("completed", "failed", "cancelled"):
             log.ended_at = now
+        if report.what == "delivered":
+            holder = self._name_of(report.node) if report.node else ""
+            self._add(Arrival(now, "result", log.job, holder, log.sink, report.shard))
 
     def on_node_killed(self, custody: Iterable[PacketId]) -> None:
         """Record that a node was killed before it could pass on or report these packets."""
@@ -184,6 +216,19 @@ class JobLog:
     """Number of guardians that the job should have if it was acknowledged as durable, else 0."""
     is_cancel_requested: bool = False
     """Whether a client has asked the job's coordinator to cancel it."""
+    sink: str = ""
+    """Name of the node to which the job's results were to go when it was submitted."""
+
+
+def letter_payload(node: Node, arrived: LetterArrived) -> PayloadArrived | None:
+    """Return a letter in a node's mailbox as the payload that `OutcomeRecorder.record` takes.
+
+    The notification itself has only a mailbox number. The result is None if the letter is gone.
+    """
+    stored = node.letters.mailbox.find(arrived.number)
+    if stored is None:
+        return None
+    return PayloadArrived(stored.letter.id, stored.source, arrived.port, b"", 0, (), ())
 
 
 def job_outcome(log: JobLog, view: JobView | None, name_of: NameOf) -> JobOutcome:

@@ -39,8 +39,8 @@ QUICK_ACTIONS = (
 All other actions involve jobs, letters, disks or Byzantine faults, or check invariants.
 """
 
-_WORK_CALLS = frozenset(("submit", "job", "do"))
-"""The `ExperimentMesh` methods that may involve jobs. A script that calls one needs mode `full`."""
+_WORK_CALLS = frozenset(("submit", "job", "post", "letter", "next_arrival", "do"))
+"""The `ExperimentMesh` methods that may involve more than packets, and so need mode `full`."""
 
 
 def mode_of(scenario: Scenario, folder: Path, driver: str) -> Mode:

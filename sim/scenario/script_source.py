@@ -33,10 +33,8 @@ class ScriptUse:
     """The metric names that the script passes to `measure`; for f-strings, the literal prefix."""
     has_other_measures: bool = False
     """Whether the script also passes `measure` names that are entirely computed at run time."""
-    packet_lines: dict[str, int] = field(default_factory=dict)
-    """The attributes read from the results of `mesh.packet()`, each with its first line."""
-    job_lines: dict[str, int] = field(default_factory=dict)
-    """The attributes read from the results of `mesh.job()`, each with its first line."""
+    answer_lines: dict[str, dict[str, int]] = field(default_factory=dict)
+    """The attributes read from the result of each call such as `mesh.job()`, with first lines."""
     is_complete: bool = True
     """Whether the analysis found every use: the argument is a mesh and never escapes."""
     takes_world: bool = False
@@ -104,7 +102,8 @@ class _Reader:
                 if _is_name(child, name):
                     self._read(parent, child, assigned)
             self._read_measure(parent, name)
-        for call, lines in (("packet", self.use.packet_lines), ("job", self.use.job_lines)):
+        for call in self.use.lines:
+            lines = self.use.answer_lines.setdefault(call, {})
             for member in _members_of_answers(nodes, name, call):
                 lines.setdefault(member.attr, member.lineno)
 
