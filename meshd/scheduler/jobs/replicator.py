@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
+from itertools import islice
 from typing import TypeAlias
 
 import msgspec
@@ -20,7 +21,7 @@ import protocols
 from meshd.core import BlobPushed, Effect, PayloadArrived, Persist, ReportJob
 from meshd.core.refusals import refusal
 from meshd.core.revision import REVISION
-from meshd.routing.router import Router
+from meshd.routing.router import Prediction, Router
 from meshd.scheduler.jobs.acceptance import Durability
 from meshd.scheduler.jobs.departed import DepartedJobs
 from meshd.scheduler.jobs.incarnation import GuardianMemory
@@ -43,7 +44,8 @@ from meshd.scheduler.jobs.states import JobStatus, JobView
 from meshd.scheduler.placement.constraints import missing_features
 from meshd.scheduler.placement.messenger import PUSHED_MAX, Messenger
 from meshd.scheduler.placement.node_loads import LoadTable
-from meshd.scheduler.placement.replicas import choose_replicas
+from meshd.scheduler.placement.replicas import choose_replicas, stays_in_contact
+from meshd.scheduler.replication.gap_waits import GapWaits
 from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
 from meshd.scheduler.replication.reconfiguration import LOOK_NS
@@ -66,7 +68,7 @@ from protocols.guard import (
     VoteReply,
 )
 from protocols.jobspec import JobSpec
-from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
+from protocols.types import MINUTE, SECOND, Cid, Duration, Instant, JobId, NodeId
 
 GUARD_PORT = "guard"
 """The mesh port on which the guardians of jobs exchange Raft messages."""
@@ -92,11 +94,17 @@ It is long enough for a second search for members.
 ALONE_NS = 10 * SECOND
 """Interval between attempts to replicate a job for which too few other nodes were available."""
 
+ALONE_MAX_NS = 5 * MINUTE
+"""Upper limit of that interval, which grows while the node has no contact at all."""
+
 QUORUM_LOST = "quorum-lost"
 """The error code of a job that was abandoned because no quorum could commit its end."""
 
 MESSAGE_LIFETIME_NS = 30 * SECOND
-"""Time after which the mesh drops a Raft message that it has not been able to deliver."""
+"""Time, beyond any predicted gap, after which the mesh drops an undelivered Raft message."""
+
+LINK_SETUP_NS = 2 * SECOND
+"""Real time allowed after a gap for the link to come up and the waiting messages to cross it."""
 
 FETCH_AGAIN_NS = 5 * SECOND
 """Delay before a guardian retries a failed fetch of one of a job's blobs."""
@@ -289,7 +297,7 @@ class JobReplicator:
         wanted = min(wanted, len(others) + 1 - len(others) % 2)
         if wanted == 1:
             if job.row.spec.guardians != 1:
-                self._alone[job.name] = (job, now + ALONE_NS)
+                self._alone[job.name] = (job, self._next_attempt(job, now))
             return []
         self._alone.pop(job.name, None)
         rows = job_to_rows(job)
@@ -469,7 +477,8 @@ class JobReplicator:
             if cid in replica.fetching:
                 del replica.fetching[cid]
                 replica.missing[cid] = None
-                replica.fetch_at = now + FETCH_AGAIN_NS
+                gaps = (self._gap_ns(node, now) for node in replica.raft.others)
+                replica.fetch_at = now + FETCH_AGAIN_NS + min(gaps, default=0)
 
     def wake(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
@@ -498,17 +507,33 @@ class JobReplicator:
     def _add(self, name: JobId) -> ReplicatedJob:
         replica = ReplicatedJob(RaftNode(self._me, name, self._trip_ns, RecordCheck().faults))
         replica.raft.readmits = lambda leader: not self.runs_earlier_release(leader)
+        replica.raft.gaps = GapWaits(self._gap_ns)
         self.replicas[name] = self.live[name] = replica
         return replica
 
     def _trip_ns(self, node: NodeId, at: Instant) -> Duration:
-        """Return the predicted one-way delay of a message sent to `node` at time `at`.
+        """Return the time that a message sent to `node` at `at` travels, without its waits.
 
-        Without a known route, the contact plan cannot explain the node's silence, so only the
-        allowance for processing delays is returned.
+        Without a known route, only the allowance for processing delays is returned.
         """
         route = self._router.predict(self._me, node, at)
-        return self._router.local_health.slack_ns + (0 if route is None else route.arrive - at)
+        return self._router.local_health.slack_ns + (0 if route is None else _travel_ns(route))
+
+    def _gap_ns(self, node: NodeId, at: Instant) -> Duration:
+        """Return how long a message sent to `node` at `at` and its reply wait for contacts, or 0.
+
+        The lack of a route is a gap only while the plan gives this node no contact at all. After a
+        restart in a gap, it may know nothing of the other node until its next pass.
+        """
+        router = self._router
+        there = router.predict(self._me, node, at)
+        if there is None:
+            until = None if router.peers_of(self._me, at) else router.planned_peers(at).until
+        elif there.arrive - at > _travel_ns(there):
+            until = (router.predict(node, self._me, there.arrive) or there).arrive
+        else:
+            until = None
+        return 0 if until is None else until - at + LINK_SETUP_NS * router.pace
 
     def _after(
         self, name: JobId, replica: ReplicatedJob, output: RaftOutput, now: Instant
@@ -561,7 +586,9 @@ class JobReplicator:
                 return message
 
     def _send(self, node: NodeId, message: GuardMessage, now: Instant) -> Effect:
-        return self._messenger.send(node, message, now)
+        offer = self._messenger.send(node, message, now)
+        gap_ns = self._gap_ns(node, now)
+        return replace(offer, lifetime_ns=offer.lifetime_ns + gap_ns) if gap_ns else offer
 
     def _report_ready(self, name: JobId, replica: ReplicatedJob, now: Instant) -> None:
         """Emit `ReplicationReady` once the guardians have the job, or the wait has timed out.
@@ -619,8 +646,19 @@ class JobReplicator:
     def _candidates(
         self, features: frozenset[str], taken: Collection[NodeId], ends_at: Instant, now: Instant
     ) -> list[NodeId]:
-        nodes = choose_replicas(self._router, self._loads, self._me, taken, ends_at, now)
-        return [node for node in nodes if not missing_features(self._router, node, features)]
+        """Return the best nodes that could become guardians, as many as a job can need."""
+        router = self._router
+        ranked = choose_replicas(router, self._loads, self._me, taken, ends_at, now)
+        able = (node for node in ranked if not missing_features(router, node, features))
+        steady = (node for node in able if stays_in_contact(router, self._me, node, ends_at, now))
+        return list(islice(steady, GUARDIANS_MAX))
+
+    def _next_attempt(self, job: ActiveJob, now: Instant) -> Instant:
+        """Return when to look again for the guardians of a job that has none."""
+        age_ns = now - job.row.submitted_at
+        is_isolated = not self._router.peers_of(self._me, now)
+        until = self._router.planned_peers(now).until if is_isolated else None
+        return max(now + ALONE_NS, min(until or now, now + min(age_ns, ALONE_MAX_NS)))
 
     def _lapse(self, name: JobId, replica: ReplicatedJob) -> list[Effect]:
         """Stop replicating a job that is `LAPSE_NS` past its deadline, and release its blobs.
@@ -654,3 +692,8 @@ class JobReplicator:
         raft = self.replicas.pop(name).raft
         self._memory.on_evicted(name)
         return [Persist(f"{GUARD_ROW}{name}/{key}", None) for key in (HEAD_KEY, *raft.rows)]
+
+
+def _travel_ns(route: Prediction) -> Duration:
+    """Return the time that a packet spends on the links of a route."""
+    return sum(hop.arrive - hop.depart for hop in route.hops)

@@ -10,16 +10,20 @@ from meshd.scheduler.placement.constraints import plane_of
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
 
-REACHABILITY_SAMPLES = 4
-"""Number of evenly spaced times, from now to the job's deadline, when a replica must be
-reachable.
+REACHABILITY_SAMPLES = 3
+"""Number of evenly spaced times within `AHEAD_MAX_NS` at which a replica must be reachable.
+
+As many again are spread over the rest of the job's life, as far as the contact plan covers it.
 """
 
 AHEAD_MAX_NS = 20 * MINUTE
-"""Limit on how far ahead reachability is checked, since the contact plan may end after it."""
+"""Time ahead for which every router can predict routes, even one without a contact plan."""
 
 GAP_NS = SECOND
 """Granularity for comparing worst-case delays: any node always within it ranks like a neighbour."""
+
+GAP_MAX_NS = 30 * SECOND
+"""Longest predicted delay to a guardian. A commit may have to wait this long for its quorum."""
 
 
 def choose_replicas(
@@ -32,10 +36,10 @@ def choose_replicas(
 ) -> list[NodeId]:
     """Return the nodes that could replicate a job's state, best first.
 
-    Only nodes that accept remote work and stay reachable qualify. They are ranked by these
-    criteria, in order:
+    Only nodes that accept remote work and are within `GAP_MAX_NS` at every sampled time qualify.
+    They are ranked by these criteria, in order:
 
-    1. Continuously connected nodes come before nodes with gaps in their connectivity.
+    1. Continuously connected nodes come before nodes with short gaps, such as handovers.
     2. Satellites come before ground stations. A ground station depends on the satellite above it,
        and losing that satellite cuts it off until the next one passes.
     3. Orbital planes with fewer replicas come first.
@@ -45,17 +49,19 @@ def choose_replicas(
         taken: Nodes that already hold a replica. They and `me` are not returned.
         ends_at: The job's deadline.
     """
-    last = min(ends_at, now + AHEAD_MAX_NS)
     delays = router.delays_from(me, now)
-    later = [
-        router.peek_delays_from(me, now + step * (last - now) // (REACHABILITY_SAMPLES - 1))
-        for step in range(1, REACHABILITY_SAMPLES)
+    near = [
+        node
+        for node, (beacon, _) in loads.view(now).items()
+        if node not in taken and node != me and beacon.kinds
+        if node in delays and delays[node] <= GAP_MAX_NS and node not in router.directory.suspects
     ]
+    if not near:
+        return []
+    later = [router.peek_delays_from(me, at) for at in _sample_times(router, ends_at, now)]
     ranked: list[tuple[Duration, bool, Duration, NodeId]] = []
-    for node, (beacon, _) in loads.view(now).items():
-        if node in taken or node == me or node not in delays or not beacon.kinds:
-            continue
-        if node in router.directory.suspects or any(node not in table for table in later):
+    for node in near:
+        if any(node not in table or table[node] > GAP_MAX_NS for table in later):
             continue
         worst_ns = max(delays[node], *(table[node] for table in later))
         is_ground = router.geometry.is_ground(router.directory.site(node))
@@ -67,3 +73,39 @@ def choose_replicas(
         spread.append((gap, is_ground, in_plane[plane], trip_ns, node))
         in_plane[plane] += 1
     return [node for *_, node in sorted(spread)]
+
+
+def _sample_times(router: Router, ends_at: Instant, now: Instant) -> list[Instant]:
+    """Return the future times at which a job's replicas must be reachable."""
+    soon = min(ends_at, now + AHEAD_MAX_NS)
+    last = soon if router.plan is None else min(ends_at, router.plan.end - GAP_MAX_NS)
+    spans = [(now, soon), (soon, last)] if last > soon else [(now, soon)]
+    steps = range(1, REACHABILITY_SAMPLES + 1)
+    return [begin + step * (end - begin) // len(steps) for begin, end in spans for step in steps]
+
+
+def stays_in_contact(
+    router: Router, me: NodeId, node: NodeId, ends_at: Instant, now: Instant
+) -> bool:
+    """Return whether the contact plan keeps two nodes connected until `ends_at`, or its own end.
+
+    Evenly spaced samples can all fall into passes. This checks the route at the instants that
+    matter most: when either node first runs out of contacts. Only a standing link helps it then.
+    """
+    gaps = {_first_gap(router, end, ends_at, now) for end in (me, node)}
+    routes = (router.predict(me, node, at) for at in sorted(at for at in gaps if at is not None))
+    return all(route is not None and route.arrive - route.at <= GAP_MAX_NS for route in routes)
+
+
+def _first_gap(router: Router, node: NodeId, ends_at: Instant, now: Instant) -> Instant | None:
+    """Return when a node's first gap of more than `GAP_MAX_NS` before `ends_at` begins, or None."""
+    site = router.directory.site(node)
+    if router.plan is None or site is None:
+        return None
+    covered_until = now
+    for contact in router.plan.contacts_of(site):
+        if contact.begin > covered_until + GAP_MAX_NS or covered_until >= ends_at:
+            break
+        if contact.finish > covered_until and router.directory.node_at(contact.peer) is not None:
+            covered_until = contact.finish
+    return covered_until if covered_until + GAP_MAX_NS < min(ends_at, router.plan.end) else None

@@ -10,8 +10,7 @@ quorum (a majority of the members) has it on disk.
   together with that state (section 5.4.2 of the paper).
 - Membership changes use joint consensus (section 6). A new node is a non-voting learner until it
   has all of the job's rows and blobs.
-- Timeouts include the delay that the contact plan predicts, so a planned gap in connectivity does
-  not trigger an election.
+- A gap that the contact plan predicts causes no election and no retransmission (`gap_waits`).
 - A member needs no rows to vote, but it must know the newest state that it ever acknowledged.
 - A member that has lost its record acknowledges nothing until the others have committed a newer
   state without it. It may have forgotten a later term, and would revive a deposed leader.
@@ -28,6 +27,7 @@ from dataclasses import dataclass, field
 import msgspec
 from msgspec.structs import replace
 
+from meshd.scheduler.replication.gap_waits import RECHECK_NS, GapWaits
 from meshd.scheduler.replication.leader import (
     LEADER_HEARTBEAT_NS,
     FollowerProgress,
@@ -75,7 +75,7 @@ HEAD_KEY = ""
 TripTime = Callable[[NodeId, Instant], Duration]
 """A function that predicts the one-way delay to a node for a message sent at a given time.
 
-The delay includes any time spent waiting for a contact.
+The delay leaves out any time spent waiting for a contact.
 """
 
 RowCheck = Callable[[Mapping[str, bytes], Mapping[str, bytes]], dict[str, str]]
@@ -118,6 +118,8 @@ class RaftNode:
         """Whether this node stores all of the job's files. Without them it cannot be elected."""
         self.readmits: Callable[[NodeId], bool] = lambda leader: True
         """Returns whether a leader readmits members that lost their record, unlike 0.3.0."""
+        self.gaps = GapWaits()
+        """The predicted gaps towards the other members. By default there are none."""
         self.catch_up_ns = CATCH_UP_NS
         """Time that this node, as the leader, gives a learner to fetch the job's blobs."""
         self._partial = PartialState()
@@ -220,7 +222,7 @@ class RaftNode:
         return tuple(
             node
             for node, progress in self._followers.items()
-            if now - progress.heard_at
+            if now - max(progress.heard_at, self.gaps.excused_until(node))
             > patience_ns + progress.extra_ns + 2 * self._trip_ns(node, now)
         )
 
@@ -323,6 +325,7 @@ class RaftNode:
     def on_message(self, source: NodeId, message: RaftMessage, now: Instant) -> RaftOutput:
         """Handle a Raft message from another node, and return what to persist and send."""
         output = RaftOutput()
+        self.gaps.on_heard(source)
         match message:
             case AppendRows():
                 self._on_append(source, message, output, now)
@@ -361,6 +364,8 @@ class RaftNode:
             return output
         if self._leader is not None:
             self._send_due(output, now)
+        elif (excused_until := self._leader_excused_until(now)) > now:
+            self._election_at = min(excused_until, now + RECHECK_NS)
         elif self.me not in self.hard_state.voters:
             self._forget(output)
         else:
@@ -471,10 +476,14 @@ class RaftNode:
         """Send missing rows, or a heartbeat, to every follower whose send timer has expired."""
         assert self._leader is not None
         for node, progress in self._followers_to_tell.items():
-            if progress.next_send_at <= now:
+            if progress.next_send_at > now:
+                continue
+            if self.gaps.try_send(node, now):
                 parts = self._leader.append_messages(self._job, node, self.hard_state, self.rows)
                 output.messages += [(node, part) for part in parts]
                 self._leader.on_sent(node, now, self._trip_ns(node, now), len(parts))
+            else:
+                progress.next_send_at = min(self.gaps.excused_until(node), now + RECHECK_NS)
 
     def _on_append_reply(
         self, source: NodeId, reply: AppendReply, output: RaftOutput, now: Instant
@@ -624,6 +633,14 @@ class RaftNode:
             return timeout_ns
         return timeout_ns + self._trip_ns(leader, now + LEADER_HEARTBEAT_NS)
 
+    def _leader_excused_until(self, now: Instant) -> Instant:
+        """Return when the election timeout expires if it restarts after the latest gap."""
+        leader = self.hard_state.voice
+        if leader is None or leader == self.me:
+            return 0
+        gap_end = self.gaps.recent_gap_end(leader, ELECTION_TIMEOUT_NS, now)
+        return gap_end + self._election_timeout_ns(now) if gap_end else 0
+
     def _rank(self) -> int:
         return sorted({*self.hard_state.voters, self.me}).index(self.me)
 
@@ -638,13 +655,15 @@ class RaftNode:
         elif self.hard_state.is_majority({self.me}):
             self._win(self._candidacy, output, now)
         else:
-            self._request_votes(self._candidacy, output)
+            self._request_votes(self._candidacy, output, now)
 
-    def _request_votes(self, candidacy: Candidacy, output: RaftOutput) -> None:
+    def _request_votes(self, candidacy: Candidacy, output: RaftOutput, now: Instant) -> None:
         request = RequestVote(
             self._job, candidacy.term, *self.hard_state.held, candidacy.is_pre_vote
         )
-        output.messages += [(node, request) for node in self.others]
+        output.messages += [
+            (node, request) for node in self.others if self.gaps.try_send(node, now)
+        ]
 
     def _on_vote(self, source: NodeId, vote: VoteReply, output: RaftOutput, now: Instant) -> None:
         self._newest_term = max(self._newest_term, vote.newest)
@@ -670,7 +689,7 @@ class RaftNode:
             self.hard_state = replace(self.hard_state, term=candidacy.term, voice=self.me)
             self._persist(output)
             if not self.hard_state.is_majority({self.me}):
-                self._request_votes(candidacy, output)
+                self._request_votes(candidacy, output, now)
                 return
         self._candidacy = None
         self._leader = LeaderState(self.hard_state.held.version + 1)

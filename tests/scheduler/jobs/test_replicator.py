@@ -188,7 +188,7 @@ def test_a_job_accepted_by_a_lone_node_is_replicated_once_others_join() -> None:
     assert world.recorder.jobs[job].reports["accepted"] == 1
 
 
-def test_nodes_that_will_be_out_of_reach_are_the_last_choice_as_replicas() -> None:
+def test_a_station_is_the_last_choice_as_a_replica_and_a_node_with_a_long_gap_is_none() -> None:
     """One neighbour is a ground station with no other link, and another has a planned gap."""
     names = ("p-1-1", "p-1-2", "p-2-1", "p-3-1", "Lagos")
     hour = 3_600 * SECOND
@@ -211,4 +211,4 @@ def test_nodes_that_will_be_out_of_reach_are_the_last_choice_as_replicas() -> No
     replicas = choose_replicas(
         node.router, node.scheduler.loads, world.host("p-1-1").id, (), hour, world.now
     )
-    assert [world.name_of(node_id) for node_id in replicas] == ["p-2-1", "p-1-2", "Lagos", "p-3-1"]
+    assert [world.name_of(node_id) for node_id in replicas] == ["p-2-1", "p-1-2", "Lagos"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.scheduler.replication.gap_waits import GapWaits
 from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS
 from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS
 from meshd.scheduler.replication.state import END_KEY
@@ -140,9 +141,8 @@ def test_another_node_leads_soon_after_the_leader_is_lost_for_good() -> None:
 def test_a_planned_gap_deposes_no_leader() -> None:
     cluster = replicated_cluster()
     gap_until = cluster.now + 5 * MINUTE
-    cluster.wait = lambda node, at: max(0, gap_until - at)  # type: ignore[method-assign]
     for node in "abc":
-        cluster.raft_of(node)._trip_ns = cluster.wait
+        cluster.raft_of(node).gaps = GapWaits(lambda node, at: max(0, gap_until - at))
     cluster.run(2)
     cluster.faults.cut_off = frozenset({NodeId("a")})
     cluster.run(290)

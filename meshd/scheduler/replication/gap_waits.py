@@ -1,0 +1,59 @@
+"""Keeps a Raft member quiet and patient during the gaps that the contact plan predicts.
+
+Raft retransmits until it gets an answer, and takes silence for failure. Across a predicted gap, one
+message waits in the network's custody instead, and silence counts only once the gap is over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from protocols.types import SECOND, Duration, Instant, NodeId
+
+RECHECK_NS = 30 * SECOND
+"""Longest time for which a member relies on a predicted gap, since a new link may end it early."""
+
+GapTime = Callable[[NodeId, Instant], Duration]
+"""A function that predicts how long an exchange with a node waits for contacts, or returns 0.
+
+It takes the time at which the first message is sent, and includes the waits of the reply.
+"""
+
+
+class GapWaits:
+    """Tracks the messages of one Raft member that wait for a contact, at most one for each peer."""
+
+    def __init__(self, gap_ns: GapTime = lambda node, at: 0) -> None:
+        self._gap_ns = gap_ns
+        self._until: dict[NodeId, Instant] = {}
+
+    def excused_until(self, node: NodeId) -> Instant:
+        """Return the time before which a gap explains why a node has not answered, or 0."""
+        return self._until.get(node, 0)
+
+    def try_send(self, node: NodeId, now: Instant) -> bool:
+        """Record a message to a node, unless an earlier one still waits for the same gap to end.
+
+        Returns:
+            Whether the message may be sent.
+        """
+        gap_ns = self._gap_ns(node, now)
+        is_waiting = now < self.excused_until(node)
+        if gap_ns and is_waiting:
+            return False
+        if gap_ns or is_waiting:
+            self._until[node] = now + gap_ns
+        return True
+
+    def on_heard(self, node: NodeId) -> None:
+        self._until.pop(node, None)
+
+    def recent_gap_end(self, node: NodeId, window_ns: Duration, now: Instant) -> Instant:
+        """Return the end of the latest gap towards a node in the past `window_ns`, or 0 if none.
+
+        The gap may still last. The window is sampled once a second.
+        """
+        for at in range(now, now - window_ns, -SECOND):
+            if gap_ns := self._gap_ns(node, at):
+                return at + gap_ns
+        return 0
