@@ -14,6 +14,7 @@ docs/reference/protocol.md.
 | packet port "guard"        | AppendRows, AppendReply, RequestVote, VoteReply, MemberRemoved, |
 |                            | CheckpointAvailable                                             |
 | packet port "letter"       | Letter, Receipt                                                 |
+| packet port "file.list"    | ListFiles, FileChanges                                          |
 | packet port "lattice.zone" | RollCall, RollReport, PagesWanted, Pages, TalliesWanted, Tallies|
 | port "lattice.child"       | StartChild, PollChild, EndChild, ChildReport                    |
 | packet port "report"       | Undelivered                                                     |
@@ -38,6 +39,7 @@ __all__ = [
     "BLOB",
     "BLOB_STREAM",
     "CHILD",
+    "FILE",
     "GUARD",
     "JOB",
     "JOB_STREAM",
@@ -56,6 +58,7 @@ if TYPE_CHECKING:
         BLOB,
         BLOB_STREAM,
         CHILD,
+        FILE,
         GUARD,
         JOB,
         JOB_STREAM,

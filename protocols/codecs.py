@@ -12,6 +12,7 @@ from protocols.bounds import PACKET_TAIL_BYTES_MAX, ROUTED_HEADER_BYTES_MAX
 from protocols.children import ChildMessage
 from protocols.client import BlobStreamMessage, JobStreamMessage
 from protocols.errors import MALFORMED, BrokenProtocol, ProtocolError
+from protocols.files import FileMessage
 from protocols.forward import (
     Accepted,
     ExtendedPacket,
@@ -148,6 +149,9 @@ BLOB: Codec[BlobMessage] = Codec(BlobMessage)
 
 LETTER: Codec[LetterMessage] = Codec(LetterMessage)
 """The codec for payloads on packet port "letter": letters and their receipts."""
+
+FILE: Codec[FileMessage] = Codec(FileMessage)
+"""The codec for payloads on packet port "file.list", which list the files of a node."""
 
 ZONE: Codec[ZoneMessage] = Codec(ZoneMessage)
 """The codec for payloads on packet port "lattice.zone": roll calls and what they find."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import cache
+from operator import attrgetter
 
 import msgspec
 
@@ -68,6 +69,12 @@ V4 = "v4"
 It stands for everything that all such nodes support, because each name lengthens every presence.
 """
 
+V4_FEATURES = frozenset({"job.held_by", "job.input_bytes"})
+"""The features of the job fields that release 0.4.0 added, for which `V4` stands."""
+
+FILES = "files"
+"""Feature of a node that has published files, and so is asked for their list."""
+
 STREAMS = "streams"
 """Feature of a node that accepts the byte streams on which tunnels and model serving run."""
 
@@ -114,7 +121,7 @@ NODE_FEATURES = (
     SKY_RULES_2,
     WORKERS_2,
     SHARD_BATCHES,
-    *sorted(_JOB_FEATURES - JOBS_3_FEATURES),
+    *sorted(_JOB_FEATURES - JOBS_3_FEATURES - V4_FEATURES),
     JOBS_3,
     V4,
 )
@@ -124,6 +131,8 @@ NODE_FEATURES = (
 def unsupported(wanted: frozenset[str], advertised: Iterable[str]) -> frozenset[str]:
     """Return the wanted features that a node with the advertised ones does not have."""
     listed = frozenset(advertised)
+    if V4 in listed:
+        listed |= V4_FEATURES
     return wanted - listed - JOBS_3_FEATURES if JOBS_3 in listed else wanted - listed
 
 
@@ -147,12 +156,15 @@ def features_of(spec: JobSpec) -> frozenset[str]:
     """Return the features that a node needs in order to replicate this job or run its shards."""
     works: list[JobSpec | StageSpec] = [spec, *spec.stages]
     parts = [part for work in works for part in (work, work.limits, *work.files)]
-    # A job may have 10,000 shards, so skip them unless `ShardSpec` has any added fields.
-    shards = spec.shards if _added_fields(type(spec.shards[0])) else ()
-    return frozenset(
-        f"job.{name}"
-        for part in (*parts, *shards, spec.placement, spec.placement.region)
+    used = {
+        name
+        for part in (*parts, spec.placement, spec.placement.region)
         if part is not None
         for name in _added_fields(type(part))
         if getattr(part, name) is not msgspec.UNSET
-    )
+    }
+    # A job may have 10,000 shards, for which `map` is ten times as fast as a loop.
+    for name in _added_fields(type(spec.shards[0])):
+        if set(map(attrgetter(name), spec.shards)) != {msgspec.UNSET}:
+            used.add(name)
+    return frozenset(f"job.{name}" for name in used)

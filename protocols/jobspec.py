@@ -173,6 +173,13 @@ class ShardSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     weight: Annotated[float, Meta(gt=0, le=1_000)] = 1.0
     """The shard's expected run time as a multiple of its stage's `estimate_s`."""
+    held_by: Node_ | UnsetType = UNSET
+    """The node that has published `input`, and from which the shard's node fetches it.
+
+    If it is unset, the input is one of the job's own blobs, which its guardians store.
+    """
+    input_bytes: Count | UnsetType = UNSET
+    """The size of an input that has `held_by`."""
 
 
 OUTLINE_CHARS_MAX = 24_000
@@ -329,11 +336,14 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def cids(self) -> list[Cid]:
-        """The CIDs of all blobs that the job refers to. A CID appears once for each reference."""
+        """The CIDs of the blobs that the job's guardians store, once for each reference.
+
+        Published inputs are not among them, because they stay on the nodes that hold them.
+        """
         works: list[JobSpec | StageSpec] = [self, *self.stages]
         cids = [work.model for work in works if work.model is not None]
         cids += [file.cid for work in works for file in work.files]
-        cids += [shard.input for shard in self.shards if shard.input is not None]
+        cids += [shard.input for shard in self.shards if shard.input and not shard.held_by]
         return cids + part_cids(self.parts or {}) + wheel_cids(self.environments or {})
 
     def parts_of(self, cids: Iterable[Cid | None]) -> Parts:

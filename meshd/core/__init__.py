@@ -79,6 +79,7 @@ from meshd.core.events import (
     StoreChanged,
     TimerFired,
 )
+from meshd.core.files import FileAdded, FilePublished, FileRemoved, FilesWanted
 from meshd.core.paths import FindPath, LivenessHinted, NodeLocated, PathFound
 from meshd.core.signals import (
     BlobFailed,
@@ -148,6 +149,10 @@ Event: TypeAlias = (
     | PieceWritten
     | BlobKept
     | BlobRejected
+    | FilePublished
+    | FileRemoved
+    | FileAdded
+    | FilesWanted
     | Signal
 )
 """Any input that a node or one of its machines can handle."""
@@ -173,6 +178,8 @@ Effect: TypeAlias = (
     | LetterKept
     | LetterSettled
     | LetterArrived
+    | FileAdded
+    | FileRemoved
     | JobSubmitted
     | JobCancelled
     | JobForgotten

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 from random import Random
-from typing import TypeAlias
+from typing import TypeAlias, get_args
 
 from meshd.base.intake.functions import UserFunction
 from meshd.core import (
@@ -29,6 +29,10 @@ from meshd.core import (
     Draining,
     Effect,
     Event,
+    FileAdded,
+    FilePublished,
+    FileRemoved,
+    FilesWanted,
     FrameReceived,
     JobCancelled,
     JobForgotten,
@@ -88,6 +92,8 @@ from meshd.core.revision import REVISION
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.trust import Trust
 from meshd.network.blobs.blobs import Blobs
+from meshd.network.files.listings import FileListings
+from meshd.network.files.published import PublishedFiles
 from meshd.network.forwarding.bootstrap import Bootstrap
 from meshd.network.forwarding.echo import Echo
 from meshd.network.forwarding.encryption import Encryption
@@ -111,7 +117,8 @@ from meshd.scheduler.zones.roll_call import RollCalls
 from protocols.bounds import ADDRESSES_MAX
 from protocols.children import CHILD_PORT
 from protocols.cipher import Cipher
-from protocols.features import DRAINED, MODEL, NODE_FEATURES, V4, can_decrypt
+from protocols.features import DRAINED, FILES, MODEL, NODE_FEATURES, V4, can_decrypt
+from protocols.files import FILE_PORT
 from protocols.forward import Accepted, Authenticator, ExtendedPacket, Packet, Refused, RoutedPacket
 from protocols.gossip import Ask, Digest, Have, Listing, Records
 from protocols.link import Instance
@@ -121,11 +128,16 @@ from protocols.zones import ZONE_PORT
 
 RESERVED_PORTS = (
     *("job", "guard", "blob", "letter", "parcel", "ping", "report"),
-    *(ZONE_PORT, CHILD_PORT),
+    *(ZONE_PORT, CHILD_PORT, FILE_PORT),
 )
 """The ports that the node's own machines use. Payloads for any other port go to applications."""
 
-_CHANGE_PRESENCE = (Started, AddressesChanged, SkyRulesChanged, ModelsChanged, DrainChanged)
+_PresenceChange: TypeAlias = (
+    Started | AddressesChanged | SkyRulesChanged | ModelsChanged | DrainChanged | FilePublished
+)
+"""An event that may change the node's presence."""
+
+_CHANGE_PRESENCE = get_args(_PresenceChange)
 """The events after which a node republishes its presence. `isinstance` is faster with a tuple."""
 
 _Subscribers: TypeAlias = dict[type, tuple[Machine, ...]]
@@ -207,6 +219,8 @@ class Node:
     """Whether the node has announced a drain that has not ended yet."""
     _addresses: tuple[str, ...] = ()
     _models: tuple[str, ...] = ()
+    _has_had_files = False
+    """Whether the node has had published files in this run, which its presence then says."""
 
     def __init__(
         self,
@@ -237,6 +251,8 @@ class Node:
         scope = scope_of(self.router)
         self.gossip = Gossip(me, rng, signer, verifier, self.trust, health, revision, scope)
         self.blobs = Blobs(me, self.router, revision)
+        self.files = PublishedFiles(me, self.blobs.pins)
+        self.listings = FileListings(me, self.router, self.files)
         self.letters = Letters(me, self.router, revision)
         receipts = ReceiptSigner(me, signer, verifier, self.blobs.pins.take_byte_hops)
         zones = self.roll_calls.directory if self.roll_calls else None
@@ -265,6 +281,7 @@ class Node:
             self.forwarder,
             self.gossip,
             self.blobs,
+            self.listings,
             self.letters,
             self.scheduler,
             self.services,
@@ -305,7 +322,11 @@ class Node:
             | self._gossip_subscribers()
             | self._transport_subscribers(echo)
             | self._work_subscribers()
+            | self._file_subscribers()
         )
+        kind: type
+        for kind in (RosterLoaded, StatementAccepted, NodeForgotten, TrustRevoked, PayloadArrived):
+            table[kind] = (*table[kind], self.listings)
         for kind in (Started, LinkReady, LinkLost, PayloadArrived, ZonesWanted, RollCallModelled):
             table[kind] = (*table.get(kind, ()), *([self.roll_calls] if self.roll_calls else []))
         return table
@@ -319,6 +340,8 @@ class Node:
                 self.membership,
                 self.gossip,
                 self.blobs,
+                self.files,
+                self.listings,
                 self.neighbours,
                 self.bootstrap,
                 self.forwarder,
@@ -419,6 +442,14 @@ class Node:
             **dict.fromkeys((ShardLogged, ReplicaLoadChanged), (self.scheduler,)),
         }
 
+    def _file_subscribers(self) -> _Subscribers:
+        """Return the subscribers to the events of published files."""
+        return {
+            **dict.fromkeys((FilePublished, FileRemoved), (self.files,)),
+            FileAdded: (),
+            FilesWanted: (self.listings,),
+        }
+
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Process one event at mission time `now`, and return the effects to perform, in order."""
         self._commits = False
@@ -433,11 +464,7 @@ class Node:
             effects += self._publish_presence(event, now)
         return worker_orders_first(effects) if self._commits else effects
 
-    def _publish_presence(
-        self,
-        event: Started | AddressesChanged | SkyRulesChanged | ModelsChanged | DrainChanged,
-        now: Instant,
-    ) -> list[Effect]:
+    def _publish_presence(self, event: _PresenceChange, now: Instant) -> list[Effect]:
         if isinstance(event, SkyRulesChanged):
             self.config = replace(self.config, features=event.features)
         elif isinstance(event, ModelsChanged):
@@ -446,9 +473,16 @@ class Node:
             if event.drained == self.is_drained:
                 return []
             self.is_drained = event.drained
+        elif isinstance(event, FilePublished):
+            if self._has_had_files or FILES in self.config.features or not self.files.count:
+                return []
         else:
             self._addresses = event.addresses[:ADDRESSES_MAX]
-        config = replace(self.config, features=self.config.features + self._models)
+        self._has_had_files |= self.files.count > 0
+        features = self.config.features + self._models
+        if self._has_had_files and FILES not in features:
+            features += (FILES,)
+        config = replace(self.config, features=features)
         if self.is_drained:  # Controllers of any release avoid a node that offers no slots.
             work = replace(config.work, slots=0, kinds=(), craft=None)
             config = replace(config, work=work, features=(*config.features, DRAINED))

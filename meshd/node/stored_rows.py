@@ -16,6 +16,9 @@ import msgspec
 import protocols
 from meshd.core import Effect, Note, Persist
 from meshd.core.roster import decode_entry
+from meshd.network.files.listings import LISTED_ROW, LISTING_ROW
+from meshd.network.files.published import FILE_ROW
+from meshd.network.files.table import file_rows
 from meshd.network.forwarding.callers import CALLER_ROW
 from meshd.network.forwarding.custody import CUSTODY_ROW
 from meshd.network.forwarding.planned_gaps import JOINED_ROW, JoinRecord
@@ -61,6 +64,8 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     CRAFT_ROW: partial(_decode, type=PowerState),
     CUSTODY_ROW: protocols.LINK.decode,
     SAVED_ROW: lambda value: decode_entry(_decode(value, type=Record)),
+    **dict.fromkeys((FILE_ROW, LISTED_ROW), file_rows.decode),
+    LISTING_ROW: partial(msgspec.json.decode, type=Nanoseconds),
     LETTER_ROW: partial(_decode, type=PostedLetter),
     **dict.fromkeys((TAKEN_ROW, DEPARTED_ROW), partial(msgspec.json.decode, type=Nanoseconds)),
     **dict.fromkeys((MAIL_ROW, EARLY_ROW), partial(_decode, type=StoredLetter)),

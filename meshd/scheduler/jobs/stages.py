@@ -130,7 +130,7 @@ def offer_of(
     work = spec.work(shard)
     row = job.shards[number]
     awaits_input = job.watches[number].awaiting_input
-    inputs = () if shard.input is None else (Input(shard.input, home),)
+    inputs = () if shard.input is None else (Input(shard.input, shard.held_by or home),)
     is_compared = len(job.copies[own]) > 1
     return Offer(
         job=job.name,
@@ -191,7 +191,8 @@ def pushed(job: ActiveJob, number: int, node: NodeId) -> list[Effect]:
     """Return effects that push a row's small files to `node` ahead of the offer."""
     shard = job.spec_of(number)
     work = job.row.spec.work(shard)
-    files = (work.model, job.shards[number].saved, shard.input, *(file.cid for file in work.files))
+    own = None if shard.held_by else shard.input
+    files = (work.model, job.shards[number].saved, own, *(file.cid for file in work.files))
     return [BlobPushed(cid, node) for cid in files[:PUSHED_MAX] if cid is not None]
 
 

@@ -1,0 +1,243 @@
+"""The state machine that copies the lists of other nodes' files, and serves this node's list.
+
+This is log shipping by polling. Gossip only says which nodes have files, by a feature in their
+presences. A follower asks each of them for the changes since its last reply. A request to a node
+that is out of contact waits in custody, so a gap costs one packet and the list is fetched as the
+pass begins. A checksum in the last reply shows whether the copy is right. If it is not, as after
+the publisher has lost its disk, the follower asks for the whole list.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from meshd.core import (
+    Effect,
+    Event,
+    FilesWanted,
+    NodeForgotten,
+    Note,
+    PayloadArrived,
+    PayloadOffered,
+    Persist,
+    RosterLoaded,
+    Started,
+    StatementAccepted,
+    TimerFired,
+    TrustRevoked,
+)
+from meshd.core.refusals import refusal
+from meshd.network.files.published import PUBLISHED_MAX, PublishedFiles
+from meshd.network.files.table import FileTable
+from meshd.routing.router import Router
+from protocols.codecs import FILE
+from protocols.errors import ProtocolError
+from protocols.features import FILES, V4
+from protocols.files import FILE_PORT, FileChanges, FileMessage, ListFiles
+from protocols.forward import PacketIds
+from protocols.record import Presence
+from protocols.types import HOUR, SECOND, Instant, NodeId
+
+LISTED_ROW = "listed/"
+"""Key prefix of the stored rows of other nodes' files. The node's id and the name follow."""
+
+LISTING_ROW = "listing/"
+"""Key prefix of the stored rows that say, for each other node, as of when its files are known."""
+
+POLL_NS = 60 * SECOND
+"""Interval at which a follower asks a node that is in contact for changes to its files."""
+
+TRANSIT_NS = 30 * SECOND
+"""Lifetime of a request or a reply, beyond the time that its predicted path takes."""
+
+PROMPT_NS = 2 * SECOND
+"""Longest wait for contacts with which a node still counts as in contact."""
+
+SILENT_NS = 30 * 24 * HOUR
+"""Time without a reply after which the files of a node that cannot be reached are forgotten."""
+
+LISTED_MAX = 1_000_000
+"""Maximum number of other nodes' files that a node lists. Beyond it, its lists grow old."""
+
+
+@dataclass(slots=True)
+class FileListing:
+    """This node's copy of the list of another node's files."""
+
+    table: FileTable
+    as_of: Instant = 0
+    """The latest time at which the copy is known to have been right, or 0 if there is none."""
+    cursor: Instant = 0
+    """The time up to which changes have been applied, and after which the next are asked for."""
+    ask_at: Instant = 0
+    """The time of the next request. Until then, an earlier one may still be on its way."""
+    is_awaited: bool = False
+    """Whether a node that is in contact has been asked, and has not replied in full yet."""
+    unconfirmed: set[str] = field(default_factory=set)
+    """The names that have not been listed again since the whole list was asked for."""
+
+
+class FileListings:
+    """Keeps copies of the lists of other nodes' files, and answers requests for this node's."""
+
+    def __init__(self, me: NodeId, router: Router, own: PublishedFiles) -> None:
+        self._me = me
+        self._router = router
+        self._own = own
+        self._ids = PacketIds(me, "fl")
+        self._listings: dict[NodeId, FileListing] = {}
+        self._is_following = False
+
+    def view(self) -> Mapping[NodeId, FileListing]:
+        """Return a live view of the list of each other node. The caller must not modify it."""
+        return self._listings
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        match event:
+            case PayloadArrived(port=port):
+                return self._on_payload(event, now) if port == FILE_PORT else []
+            case StatementAccepted(author=author, body=body):
+                return self._on_presence(author, body) if isinstance(body, Presence) else []
+            case NodeForgotten(node=node) | TrustRevoked(node=node):
+                return self._forget(node)
+            case FilesWanted():
+                return self._refresh(event, now)
+            case RosterLoaded():
+                return self._refresh(FilesWanted(), now) if self._is_following else []
+            case Started(rows=rows):
+                self._restore(rows)
+                return []
+            case _:
+                assert isinstance(event, TimerFired)
+                due = sorted(node for node, each in self._listings.items() if each.ask_at <= now)
+                return [effect for node in due for effect in self._ask(node, now)]
+
+    def next_deadline(self) -> Instant | None:
+        if not self._is_following:
+            return None
+        return min((listing.ask_at for listing in self._listings.values()), default=None)
+
+    def _restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
+        files: dict[NodeId, list[bytes]] = defaultdict(list)
+        for key, value in rows:
+            if key.startswith(LISTED_ROW):
+                files[NodeId(key.split("/")[1])].append(value)
+            elif key.startswith(LISTING_ROW):
+                listing = self._listing(NodeId(key.removeprefix(LISTING_ROW)))
+                listing.as_of = listing.cursor = int(value)
+        for node, values in files.items():
+            self._listing(node).table.restore(values)
+
+    # --- the nodes that have files ----------------------------------------------------------------
+
+    def _listing(self, node: NodeId) -> FileListing:
+        if node not in self._listings:
+            self._listings[node] = FileListing(FileTable(f"{LISTED_ROW}{node}/"))
+        return self._listings[node]
+
+    def _on_presence(self, node: NodeId, presence: Presence) -> list[Effect]:
+        if FILES not in presence.features:
+            return self._forget(node)
+        if self._is_following and node != self._me:
+            self._listing(node)
+        return []
+
+    def _forget(self, node: NodeId) -> list[Effect]:
+        listing = self._listings.pop(node, None)
+        if listing is None:
+            return []
+        removals = map(listing.table.remove, list(listing.table.files))
+        return [*removals, Persist(LISTING_ROW + node, None)]
+
+    # --- requests ---------------------------------------------------------------------------------
+
+    def _refresh(self, wanted: FilesWanted, now: Instant) -> list[Effect]:
+        """Ask the nodes that are in contact, and those to which no request is on its way.
+
+        A node that the event names is asked even if its presence lists no files, because the
+        presence of a far node in a lattice may be old.
+        """
+        self._is_following |= wanted.follow
+        members = self._router.directory.members
+        feature = V4 if wanted.nodes else FILES
+        effects: list[Effect] = []
+        for node in sorted(wanted.nodes or members):
+            if node == self._me or node not in members:
+                continue
+            if feature in members[node].presence.features:
+                is_due = self._listing(node).ask_at <= now
+                if is_due or self._router.is_reachable(node, now, PROMPT_NS):
+                    effects += self._ask(node, now)
+        return effects
+
+    def _ask(self, node: NodeId, now: Instant) -> list[Effect]:
+        """Send a request that waits for the next contact, and schedule the one after it."""
+        listing = self._listings[node]
+        # At a high speed, the interval is a real second.
+        poll_ns = max(POLL_NS, SECOND * self._router.pace)
+        trip = self._router.round_trip(node, now)
+        listing.is_awaited = trip is not None and self._router.is_reachable(node, now, PROMPT_NS)
+        if trip is None:
+            listing.ask_at = now + poll_ns
+            return self._forget(node) if 0 < listing.as_of < now - SILENT_NS else []
+        there, back = trip
+        listing.ask_at = back.arrive + poll_ns
+        return [self._send(node, ListFiles(listing.cursor), there.arrive, now)]
+
+    def _send(self, node: NodeId, message: FileMessage, arrive: Instant, now: Instant) -> Effect:
+        lifetime_ns = arrive - now + TRANSIT_NS * self._router.pace
+        packet = self._ids.next(now)
+        return PayloadOffered(packet, node, FILE_PORT, FILE.encode(message), lifetime_ns)
+
+    # --- replies ----------------------------------------------------------------------------------
+
+    def _on_payload(self, event: PayloadArrived, now: Instant) -> list[Effect]:
+        node = event.source
+        try:
+            message = FILE.decode(event.payload)
+        except ProtocolError as error:
+            return [refusal(node, error)]
+        if isinstance(message, ListFiles):
+            path = self._router.predict(self._me, node, now)
+            changes = self._own.changes(message.after, now)
+            return [self._send(node, changes, path.arrive if path else now, now)]
+        listing = self._listings.get(node)
+        if listing is None or message.after != listing.cursor:
+            return []
+        if not self._has_room(listing, message):
+            listing.is_awaited = False
+            return [Note("listings-full", {"node": node, "max": LISTED_MAX})]
+        return self._on_changes(node, message, now)
+
+    def _has_room(self, listing: FileListing, changes: FileChanges) -> bool:
+        files = listing.table.files
+        growth = sum(file.name not in files for file in changes.added)
+        growth -= sum(name in files for name in changes.removed)
+        total = sum(len(each.table.files) for each in self._listings.values())
+        # Until a copy is complete, it may hold all files that were removed beside all new ones.
+        return total + growth <= LISTED_MAX and len(files) + growth <= 2 * PUBLISHED_MAX
+
+    def _on_changes(self, node: NodeId, changes: FileChanges, now: Instant) -> list[Effect]:
+        listing = self._listings[node]
+        table = listing.table
+        listing.cursor = changes.until
+        listing.unconfirmed -= {file.name for file in changes.added}
+        removed = [*changes.removed]
+        if changes.checksum is not None:
+            removed += sorted(listing.unconfirmed)
+            listing.unconfirmed.clear()
+        effects: list[Effect] = [table.remove(name) for name in removed if name in table.files]
+        effects += [table.put(file) for file in changes.added if table.files.get(file.name) != file]
+        if changes.checksum == table.checksum:
+            listing.as_of = changes.until
+            listing.is_awaited = False
+            if effects or changes.added:  # A reply without news is not worth a commit.
+                effects.append(Persist(LISTING_ROW + node, b"%d" % listing.as_of))
+            return effects
+        if changes.checksum is not None:
+            listing.cursor = 0
+            listing.unconfirmed = set(table.files)
+        # A node that makes no progress, or whose whole list is wrong, waits for the next poll.
+        return [*self._ask(node, now), *effects] if listing.cursor != changes.after else effects
