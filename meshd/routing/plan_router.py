@@ -6,6 +6,7 @@ Links that differ from the plan are applied to it as an `Overlay`.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from itertools import takewhile
@@ -25,6 +26,8 @@ from meshd.routing.overlay import Overlay
 from meshd.routing.own_rule import RoutingView, rule_of, ruled_path
 from meshd.routing.route_cache import NOWHERE, DeadLinks, Delays
 from meshd.routing.router import (
+    GAP_MIN_NS,
+    ExchangeWindow,
     NextHop,
     PlannedPeers,
     PredictedHop,
@@ -33,7 +36,7 @@ from meshd.routing.router import (
     Router,
     Routing,
 )
-from meshd.routing.volume import transfer_legs
+from meshd.routing.volume import contacts_along, transfer_legs
 from protocols.errors import InputError
 from protocols.forward import Packet, RoutedPacket, path_of
 from protocols.types import Duration, Instant, NodeId
@@ -225,11 +228,44 @@ class PlanRouter(Router):
         legs = transfer_legs(self.plan, search, vertex, at, size_bytes)
         return None if legs is None else legs[-1].arrive
 
+    def exchange_window(self, node: NodeId, now: Instant) -> ExchangeWindow:
+        if self.plan is None:
+            return ExchangeWindow(now)
+        trip = self._round_trip_hops(node, now)
+        if trip is None:
+            return self._window_without_route(node, now)
+        wait_ns = _wait_ns(trip, now)
+        if wait_ns <= GAP_MIN_NS:
+            vertex = self.node_index.vertex
+            contacts = dict(contacts_along(self.plan, vertex[self._me], trip))
+            back = trip[1 + [hop.node for hop in trip].index(vertex[node]) :]
+            finish = min((contact.finish for contact in contacts.values()), default=None)
+            rates = (contacts[hop].rate_bps for hop in back if hop in contacts)
+            return ExchangeWindow(now, finish, 0, min(rates, default=math.inf))
+        later = self._round_trip_hops(node, now + wait_ns)
+        if later is not None and _wait_ns(later, now + wait_ns) <= GAP_MIN_NS:
+            return ExchangeWindow(now + wait_ns)
+        return ExchangeWindow(now, trip[-1].arrive, wait_ns)
+
+    def _round_trip_hops(self, node: NodeId, at: Instant) -> Sequence[ArrivalHop] | None:
+        """Return the hops to another node and back, or None if either path does not exist."""
+        there = self._path(self._me, node, at)
+        back = self._path(node, self._me, there[-1].arrive) if there else None
+        return (*there, *back) if there and back else None
+
+    def _window_without_route(self, node: NodeId, now: Instant) -> ExchangeWindow:
+        """Return an open window, unless the node is unknown and no neighbour could announce it.
+
+        A restart erases what gossip has told this node, and it learns nothing until it has a link.
+        """
+        if node in self.directory.members or self._standing:
+            return ExchangeWindow(now)
+        peers, until = self.planned_peers(now)
+        return ExchangeWindow(now if peers or until is None else until, until)
+
     def is_reachable(self, node: NodeId, now: Instant, wait_ns: Duration) -> bool:
         path = None if self._is_cut_off(node) else self.predict(self._me, node, now)
-        if path is None:
-            return False
-        return path.arrive - now - sum(hop.arrive - hop.depart for hop in path.hops) <= wait_ns
+        return path is not None and path.wait_ns <= wait_ns
 
     def _is_cut_off(self, node: NodeId) -> bool:
         """Return whether every planned link that could lead to a node is unusable.
@@ -283,3 +319,8 @@ class PlanRouter(Router):
         vertex = self.node_index.vertex[root]
         overlay = self.overlay
         return self._cache.tree(vertex, lambda: earliest_arrival(self.plan, vertex, start, overlay))
+
+
+def _wait_ns(hops: Sequence[ArrivalHop], at: Instant) -> Duration:
+    """Return the total time for which a packet that is ready at `at` waits on a path."""
+    return hops[-1].arrive - at - sum(hop.arrive - hop.depart for hop in hops)

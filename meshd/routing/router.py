@@ -10,6 +10,7 @@ The other machines of a node do not know which of them they have.
 
 from __future__ import annotations
 
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -50,10 +51,13 @@ from protocols.bounds import STANDING_MAX
 from protocols.forward import Authenticator, Packet, authentic, is_authentic
 from protocols.record import LinkState, Presence, StandingLink
 from protocols.tag import tag_of
-from protocols.types import HOUR, Duration, Instant, NodeId
+from protocols.types import HOUR, SECOND, Duration, Instant, NodeId
 
 LINK_STATE_TTL_NS = 24 * HOUR
 """Lifetime of the gossiped statement that lists a node's standing and failed links."""
+
+GAP_MIN_NS = 10 * SECOND
+"""Shortest wait for a contact that counts as a gap. Packets simply sit out shorter ones."""
 
 _ONLY_FOR_SUBCLASSES = (Started, StatementAccepted, PathFound, LivenessHinted, NodeLocated)
 """The other events that a router receives, which do not change its view of the network."""
@@ -97,6 +101,11 @@ class Prediction:
         return self.hops[-1].arrive if self.hops else self.at
 
     @property
+    def wait_ns(self) -> Duration:
+        """The total time for which the packet waits for contacts."""
+        return self.arrive - self.at - sum(hop.arrive - hop.depart for hop in self.hops)
+
+    @property
     def path(self) -> tuple[NodeId, ...]:
         return (self.source, *(hop.node for hop in self.hops))
 
@@ -119,6 +128,19 @@ class PlannedPeers(NamedTuple):
     sites: Sequence[int]
     until: Instant | None
     """The next time at which the sites may change, or None if they never do."""
+
+
+class ExchangeWindow(NamedTuple):
+    """The present or next period in which requests to a node can be answered."""
+
+    begin: Instant
+    """Start of the period. A request that is sent earlier is not answered any sooner."""
+    finish: Instant | None = None
+    """Time at which the prediction ends, or None if it holds until routes change."""
+    wait_ns: Duration = 0
+    """Time for which relays must carry a request and its reply, if no path connects both ends."""
+    rate_bps: float = math.inf
+    """Rate of the slowest planned contact on the path of the replies."""
 
 
 QueuedBytes: TypeAlias = Callable[[], Mapping[NodeId, int]]
@@ -498,6 +520,14 @@ class Router(ABC):
         there = self.predict(self._me, destination, at)
         back = self.predict(destination, self._me, there.arrive) if there else None
         return (there, back) if there and back else None
+
+    def exchange_window(self, node: NodeId, now: Instant) -> ExchangeWindow:
+        """Predict when this node can next exchange requests and replies with another.
+
+        Only a predicted gap postpones the window. It is open if no route is known at all, so that
+        the caller's timeouts run. Like `predict`, the call never changes the router's decisions.
+        """
+        return ExchangeWindow(now)
 
     @abstractmethod
     def is_reachable(self, node: NodeId, now: Instant, wait_ns: Duration) -> bool:

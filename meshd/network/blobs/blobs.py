@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection
 
 import protocols
@@ -39,16 +38,20 @@ from meshd.network.blobs.fetch import REQUESTED_MAX, BlobFetch, FetchProgress, I
 from meshd.network.blobs.paths import WINDOW_FIRST, FetchPath, disjoint_paths
 from meshd.network.blobs.pins import PinSet
 from meshd.network.blobs.server import PIECE_LIFETIME_NS, BlobServer
+from meshd.network.blobs.sources import BlobSource
 from meshd.routing.router import Router
 from protocols.blob import Chunk, Missing, Want
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.errors import ProtocolError
 from protocols.forward import PacketIds
-from protocols.types import SECOND, Cid, Instant, NodeId
+from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
-FETCHES_MAX = 1_024
+FETCHES_MAX = 65_536
 """Maximum number of blob fetches on a node, running or queued. More fail with "fetches-full"."""
+
+SOURCES_MAX = 1_024
+"""Maximum number of nodes from which a node fetches blobs. More fail with "fetches-full"."""
 
 FROM_ONE_MAX = 8
 """Maximum number of blobs fetched from one source concurrently. Further fetches are queued.
@@ -58,7 +61,10 @@ crowd out the responses.
 """
 
 UNWANTED_MAX = 1_024
-"""Number of stored but unreferenced blobs at which unsolicited (pushed) blobs are dropped."""
+"""Number of unreferenced blobs, stored or being written, at which pushed blobs are dropped."""
+
+STALL_NS = 10 * SECOND
+"""Real time for which a computer may stall without failing a fetch on a fast mission clock."""
 
 WRITE_NS = 60 * SECOND
 """Time allowed for writing a pushed blob to disk before its fetch times out."""
@@ -85,8 +91,9 @@ After any other failure the partial blob is kept, and a later fetch resumes from
 class Blobs:
     """State machine that fetches the blobs this node needs and serves the blobs that it holds.
 
-    It has one `BlobFetch` per blob being fetched, a `BlobServer` that answers requests, and a
-    `PinSet` that counts references to stored blobs.
+    It has one `BlobFetch` per blob being fetched, a `BlobSource` that schedules the fetches from
+    each node, a `BlobServer` that answers requests, and a `PinSet` that counts references to stored
+    blobs.
     """
 
     def __init__(self, me: NodeId, router: Router, revision: int = REVISION) -> None:
@@ -94,25 +101,33 @@ class Blobs:
         self._me = me
         self._router = router
         self._ids = PacketIds(me, "b")
-        self._server = BlobServer(me, revision)
+        self._server = BlobServer(me, router, revision)
         self.pins = PinSet()
         self._fetches: dict[Cid, BlobFetch] = {}
-        self._waiting: dict[Cid, None] = {}
-        """Fetches that are queued until their source has fewer than `FROM_ONE_MAX` running."""
-        self._last_counts = (0, 0)
-        """The numbers of all fetches and of queued fetches when `_start_next` last ran.
-
-        While both are unchanged, no queued fetch can start, so the scan is skipped.
-        """
+        self._running: dict[Cid, BlobFetch] = {}
+        """The fetches that have timers: those that their source has chosen, and pushed blobs."""
+        self._pushes: set[Cid] = set()
+        """The pushed blobs that are being written, which are in no source's queue."""
+        self._sources: dict[NodeId, BlobSource] = {}
+        self._changed: dict[NodeId, None] = {}
+        """The sources at which the current event may have changed which fetches should run."""
+        self._review_at: Instant | None = None
+        """The earliest time at which the contact with any source has to be predicted anew."""
 
     def view(self) -> tuple[FetchProgress, ...]:
         """Return the progress of every running or queued fetch, sorted by CID."""
-        return tuple(self._fetches[cid].progress for cid in sorted(self._fetches))
+        return tuple(self._progress(self._fetches[cid]) for cid in sorted(self._fetches))
 
     def progress(self, cid: Cid) -> FetchProgress | None:
         """Return the progress of a blob's fetch, or None if the blob is not being fetched."""
         fetch = self._fetches.get(cid)
-        return None if fetch is None else fetch.progress
+        return None if fetch is None else self._progress(fetch)
+
+    def _progress(self, fetch: BlobFetch) -> FetchProgress:
+        source = self._sources.get(fetch.source)
+        resumes_at = source.window.begin if source is not None and source.is_in_gap else None
+        sizes = fetch.size, fetch.received_bytes, fetch.resumed
+        return FetchProgress(fetch.cid, fetch.source, *sizes, resumes_at)
 
     def fetches(self) -> Collection[BlobFetch]:
         """Return a live view of the state of all fetches. The caller must not modify it."""
@@ -131,15 +146,12 @@ class Blobs:
         """
         if not isinstance(effect, ReleaseBlob):
             return False
-        is_open = effect.cid in self._fetches and effect.cid not in self._waiting
-        return is_open or effect.cid in self.pins
+        fetch = self._fetches.get(effect.cid)
+        return (fetch is not None and fetch.has_begun) or effect.cid in self.pins
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         effects = self._handle(event, now)
-        if self._waiting:
-            return effects + self._start_next(now)
-        self._last_counts = (0, 0)
-        return effects
+        return effects + self._schedule(now) if self._changed else effects
 
     def _handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
@@ -173,12 +185,11 @@ class Blobs:
                 return self._wake(now)
 
     def next_deadline(self) -> Instant | None:
-        times = [
-            min(p.again_at for p in f.asked.values()) for f in self._fetches.values() if f.asked
-        ]
-        times += [fetch.until for cid, fetch in self._fetches.items() if cid not in self._waiting]
-        idle_until = self.pins.next_deadline()
-        return min(times if idle_until is None else [*times, idle_until], default=None)
+        running = self._running.values()
+        times = [min(p.again_at for p in f.asked.values()) for f in running if f.asked]
+        times += [fetch.until for fetch in running]
+        times += [at for at in (self.pins.next_deadline(), self._review_at) if at is not None]
+        return min(times, default=None)
 
     # --- wants ------------------------------------------------------------------------------------
 
@@ -187,55 +198,51 @@ class Blobs:
         if cid in self.pins:
             self.pins.put(cid, 1, now)
             return [BlobStored(cid, 0)]
+        pace = self._router.pace
+        patience_ns = max(wanted.lifetime_ns, STALL_NS * (pace - 1))
         if cid in self._fetches:
-            return self._want_again(self._fetches[cid], wanted, now)
+            return self._want_again(self._fetches[cid], wanted, patience_ns, now)
         if wanted.source == self._me:
             return [BlobFailed(cid, "blob-missing")]
-        if len(self._fetches) >= FETCHES_MAX:
+        if len(self._fetches) >= FETCHES_MAX or not self._has_room_for(wanted.source):
             return [BlobFailed(cid, "fetches-full")]
-        until = now + wanted.lifetime_ns
-        self._fetches[cid] = BlobFetch(cid, wanted.source, wanted.lifetime_ns, until)
-        self._waiting[cid] = None
-        return []
+        fetch = BlobFetch(cid, wanted.source, patience_ns, wanted.priority, pace)
+        # The store may still hold a released copy, which makes waiting for a contact needless.
+        fetch.has_begun = self._enqueue(fetch, now).is_in_gap
+        return [OpenBlob(cid)] if fetch.has_begun else []
 
-    def _start_next(self, now: Instant) -> list[Effect]:
-        """Start queued fetches, oldest first, whose source is below its concurrency limit."""
-        if self._last_counts == (len(self._fetches), len(self._waiting)):
-            return []
-        started = (fetch for cid, fetch in self._fetches.items() if cid not in self._waiting)
-        busy = Counter(fetch.source for fetch in started)
-        effects: list[Effect] = []
-        for cid in list(self._waiting):
-            fetch = self._fetches[cid]
-            if busy[fetch.source] < FROM_ONE_MAX:
-                del self._waiting[cid]
-                busy[fetch.source] += 1
-                fetch.until = now + fetch.patience_ns
-                effects.append(OpenBlob(cid))
-        self._last_counts = len(self._fetches), len(self._waiting)
-        return effects
+    def _has_room_for(self, source: NodeId) -> bool:
+        return source in self._sources or len(self._sources) < SOURCES_MAX
 
-    def _remove(self, cid: Cid) -> BlobFetch | None:
-        """Remove a running or queued fetch and return it, or return None if there is none."""
-        self._waiting.pop(cid, None)
-        return self._fetches.pop(cid, None)
-
-    def _want_again(self, fetch: BlobFetch, wanted: BlobWanted, now: Instant) -> list[Effect]:
-        """Add a reference to an existing fetch and extend its timeout.
+    def _want_again(
+        self, fetch: BlobFetch, wanted: BlobWanted, patience_ns: Duration, now: Instant
+    ) -> list[Effect]:
+        """Add a reference to an existing fetch, extend its timeout and raise its priority.
 
         If the new request names a different source, the fetch switches to it, because the original
         source may have died.
         """
         fetch.wants += 1
-        fetch.patience_ns = max(fetch.patience_ns, wanted.lifetime_ns)
-        fetch.until = max(fetch.until, now + wanted.lifetime_ns)
-        if wanted.source in (fetch.source, self._me):
+        fetch.patience_ns = max(fetch.patience_ns, patience_ns)
+        fetch.until = max(fetch.until, max(now, fetch.carried_until) + patience_ns)
+        fetch.idle_ns = 0
+        is_moved = wanted.source not in (fetch.source, self._me)
+        is_moved = is_moved and self._has_room_for(wanted.source)
+        if not is_moved and wanted.priority <= fetch.priority:
             return []
-        fetch.source = wanted.source
-        fetch.paths_until = now
-        return [
-            e for offset in sorted(fetch.asked) for e in self._request_again(fetch, offset, now)
-        ]
+        is_queued = fetch.cid not in self._pushes
+        if is_queued:
+            self._dequeue(fetch)
+        fetch.priority = max(fetch.priority, wanted.priority)
+        if is_moved:
+            fetch.source = wanted.source
+            fetch.paths_until = now
+            fetch.carry_until(0, now)
+        if not is_queued:
+            return []
+        source = self._enqueue(fetch, now, is_first=fetch.cid in self._running)
+        offsets = sorted(fetch.asked) if is_moved and not source.is_in_gap else []
+        return [e for offset in offsets for e in self._request_again(fetch, offset, now)]
 
     def _unwant(self, cid: Cid) -> list[Effect]:
         fetch = self._fetches.get(cid)
@@ -252,6 +259,92 @@ class Blobs:
         self.pins.put(cid, 1 + (fetch.wants if fetch else 0), now)
         return [CloseBlob(cid, keep=False), BlobStored(cid, 0)] if fetch else []
 
+    # --- queues -----------------------------------------------------------------------------------
+
+    def _enqueue(self, fetch: BlobFetch, now: Instant, *, is_first: bool = False) -> BlobSource:
+        """Add a fetch to the queue of its source, and return the source."""
+        source = self._sources.get(fetch.source)
+        if source is None:
+            source = self._sources[fetch.source] = BlobSource(fetch.source, self._router, now)
+            self._note_review(source)
+        source.add(fetch, is_first=is_first)
+        if fetch.cid in self._running:
+            source.running[fetch.cid] = fetch
+        if fetch.cid in self._running or fetch.opened:
+            source.opened[fetch.cid] = fetch
+        self._fetches[fetch.cid] = fetch
+        self._changed[fetch.source] = None
+        return source
+
+    def _dequeue(self, fetch: BlobFetch) -> None:
+        self._sources[fetch.source].remove(fetch)
+        self._changed[fetch.source] = None
+
+    def _remove(self, cid: Cid) -> BlobFetch | None:
+        """Remove a running or queued fetch and return it, or return None if there is none."""
+        fetch = self._fetches.pop(cid, None)
+        self._running.pop(cid, None)
+        if cid in self._pushes:
+            self._pushes.remove(cid)
+        elif fetch is not None:
+            self._dequeue(fetch)
+        return fetch
+
+    def _schedule(self, now: Instant) -> list[Effect]:
+        """Start and suspend fetches at the sources that have changed, and drop idle sources."""
+        effects: list[Effect] = []
+        for node in self._changed:
+            source = self._sources[node]
+            effects += self._run_chosen(source, now)
+            if source.is_empty:
+                del self._sources[node]
+        self._changed = {}
+        if not self._sources:
+            self._review_at = None
+        return effects
+
+    def _run_chosen(self, source: BlobSource, now: Instant) -> list[Effect]:
+        """Run the fetches that a source chooses, and suspend its others.
+
+        A suspended fetch still takes the pieces that it has requested. In a gap it also closes its
+        partial blob, because the store can keep only a few of them open.
+        """
+        chosen = {fetch.cid: fetch for fetch in source.chosen(FROM_ONE_MAX)}
+        for cid in source.running:
+            if cid not in chosen:
+                self._running.pop(cid).suspend(now)
+        effects: list[Effect] = []
+        if source.is_in_gap:
+            for cid, fetch in source.opened.items():
+                fetch.close()
+                effects.append(CloseBlob(cid, keep=True))
+            source.opened = {}
+        for cid, fetch in chosen.items():
+            if cid not in self._running:
+                self._running[cid] = source.opened[cid] = fetch
+                effects += self._run(fetch, now)
+        source.running = chosen
+        return effects
+
+    def _run(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
+        fetch.run(now)
+        if not fetch.opened:
+            return [OpenBlob(fetch.cid)]
+        return self._retry_late(fetch, now) + self._request_more(fetch, now)
+
+    def _review(self, now: Instant) -> None:
+        """Predict anew the contact with each source whose prediction has ended."""
+        self._review_at = None
+        for node, source in self._sources.items():
+            if source.review_at is not None and source.review_at <= now:
+                source.review(now)
+                self._changed[node] = None
+            self._note_review(source)
+
+    def _note_review(self, source: BlobSource) -> None:
+        times = (self._review_at, source.review_at)
+        self._review_at = min((at for at in times if at is not None), default=None)
+
     # --- disk -------------------------------------------------------------------------------------
 
     def _on_disk_event(
@@ -263,11 +356,8 @@ class Blobs:
                 return self._on_stored(cid, now)
             case _ if fetch is None:
                 return []  # the fetch ended while the disk was busy
-            case BlobOpened(size=size, held=held):
-                if not fetch.opened:
-                    fetch.follows_delay = self._revision >= 2
-                    fetch.open(size, held)
-                return self._request_more(fetch, now)
+            case BlobOpened():
+                return self._on_opened(fetch, event, now)
             case PieceWritten(offset=offset, length=length):
                 fetch.on_written(offset, length)
                 return self._request_more(fetch, now)
@@ -275,12 +365,24 @@ class Blobs:
                 self._remove(cid)
                 return []
             case BlobRejected(cid=cid, code=code) if fetch.may_be_stale(code):
-                again = BlobFetch(cid, fetch.source, fetch.patience_ns, now + fetch.patience_ns)
+                self._remove(cid)
+                again = BlobFetch(cid, fetch.source, fetch.patience_ns, fetch.priority, fetch.pace)
                 again.wants = fetch.wants
-                self._fetches[cid] = again
-                return [OpenBlob(cid)]
+                self._enqueue(again, now, is_first=True)
+                return []
             case BlobRejected(cid=cid, code=code):
                 return self._fail(cid, code)
+
+    def _on_opened(self, fetch: BlobFetch, event: BlobOpened, now: Instant) -> list[Effect]:
+        if fetch.opened:
+            return self._request_more(fetch, now)
+        fetch.follows_delay = self._revision >= 2
+        fetch.open(event.size, event.held)
+        if fetch.cid not in self._sources[fetch.source].opened:  # it has yet to start or resume
+            fetch.close()
+            return [] if event.size is None else [CloseBlob(fetch.cid, keep=True)]
+        self._changed[fetch.source] = None
+        return self._request_more(fetch, now)
 
     def _on_stored(self, cid: Cid, now: Instant) -> list[Effect]:
         fetch = self._remove(cid)
@@ -293,7 +395,9 @@ class Blobs:
 
     def _request_more(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
         """Request as many further pieces of a blob as the windows of its paths allow."""
-        sharing = len(self._fetches) - len(self._waiting) * fetch.follows_delay
+        if fetch.cid not in self._running or not fetch.opened:
+            return []
+        sharing = len(self._running if fetch.follows_delay else self._fetches)
         share = max(WINDOW_FIRST, REQUESTED_MAX // max(1, sharing))
         is_large = fetch.follows_delay and (fetch.size or 0) >= MULTIPATH_BYTES_MIN
         if is_large and now >= fetch.paths_until:
@@ -318,23 +422,33 @@ class Blobs:
         self, fetch: BlobFetch, asked: Interval, path: FetchPath, now: Instant, tries: int = 1
     ) -> list[Effect]:
         packet = self._ids.next(now)
-        trip_ns = self._router.delays_from(self._me, now).get(fetch.source, 0)
-        fetch.on_requested(packet, asked, path, min(trip_ns, PIECE_LIFETIME_NS), now, tries)
+        wait_ns = self._sources[fetch.source].carry_ns(now)
+        trip_ns = 0 if wait_ns else self._router.delays_from(self._me, now).get(fetch.source, 0)
+        if now + wait_ns > max(now, fetch.carried_until):
+            fetch.carry_until(now + wait_ns, now)
+        trip_ns = min(trip_ns, PIECE_LIFETIME_NS)
+        fetch.on_requested(packet, asked, path, trip_ns, now + wait_ns, tries)
         want = protocols.BLOB.encode(
             Want(fetch.cid, asked[0], asked[1] - asked[0], path.avoid or None)
         )
-        return [PayloadOffered(packet, fetch.source, BLOB_PORT, want, PIECE_LIFETIME_NS)]
+        lifetime_ns = wait_ns + PIECE_LIFETIME_NS * fetch.pace
+        return [PayloadOffered(packet, fetch.source, BLOB_PORT, want, lifetime_ns)]
 
     def _wake(self, now: Instant) -> list[Effect]:
         effects = self.pins.wake(now)
-        for cid in sorted(self._fetches):
-            fetch = self._fetches[cid]
-            if cid not in self._waiting and fetch.until <= now:
+        if self._review_at is not None and self._review_at <= now:
+            self._review(now)
+            effects += self._schedule(now)
+        for cid, fetch in sorted(self._running.items()):
+            if fetch.until <= now:
                 effects += self._fail(cid, "fetch-timeout")
-                continue
-            for offset, _ in fetch.late(now):
-                effects += self._request_again(fetch, offset, now, 1)
+            else:
+                effects += self._retry_late(fetch, now)
         return effects
+
+    def _retry_late(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
+        offsets = [offset for offset, _ in fetch.late(now)]
+        return [e for offset in offsets for e in self._request_again(fetch, offset, now, 1)]
 
     # --- payloads ---------------------------------------------------------------------------------
 
@@ -357,20 +471,30 @@ class Blobs:
         """Handle the first-hop acknowledgement or the loss of an outgoing request or piece."""
         effects: list[Effect] = []
         if isinstance(event, PayloadLost) and event.port == BLOB_PORT:
-            for cid, fetch in list(self._fetches.items()):
-                fetch.on_request_lost(event.packet, now)
-                if event.code == ENCRYPTION_REQUIRED and event.destination == fetch.source:
-                    effects += self._fail(cid, event.code)
+            effects = self._on_request_lost(event, now)
         return effects + self._server.on_piece_sent(event.packet, now)
+
+    def _on_request_lost(self, lost: PayloadLost, now: Instant) -> list[Effect]:
+        source = self._sources.get(lost.destination)
+        if source is None:
+            return []
+        if lost.code == ENCRYPTION_REQUIRED:
+            return [e for fetch in source.fetches() for e in self._fail(fetch.cid, lost.code)]
+        for fetch in source.opened.values():
+            fetch.on_request_lost(lost.packet, now)
+        return []
 
     def _on_routes_changed(self, now: Instant) -> list[Effect]:
         """Bring forward retries of lost or long-delayed requests whose source is now reachable."""
-        for fetch in self._fetches.values():
+        for source in self._sources.values() if self._router.plan is not None else ():
+            source.on_routes_changed(now)
+            self._note_review(source)
+        for fetch in self._running.values():
             if any(p.lost or p.again_at > now + CONTACT_WAIT_NS for p in fetch.asked.values()):
                 trip_ns = self._router.delays_from(self._me, now).get(
                     fetch.source, PIECE_LIFETIME_NS
                 )
-                if trip_ns < PIECE_LIFETIME_NS:
+                if trip_ns < PIECE_LIFETIME_NS and not self._sources[fetch.source].carry_ns(now):
                     fetch.retry_soon(trip_ns, now)
         return []
 
@@ -383,13 +507,13 @@ class Blobs:
         length = min(fetch.asked[chunk.offset].length, chunk.size - chunk.offset)
         if len(chunk.data) != length:
             return self._fail(chunk.cid, "piece-length")
-        for other in self._fetches.values() if fetch.follows_delay else ():
-            if other.asked and other.source == fetch.source:
-                other.on_source_heard(fetch.asked[chunk.offset].asked_at, now)
+        for other in self._sources[fetch.source].running.values() if fetch.follows_delay else ():
+            other.on_source_heard(fetch.asked[chunk.offset].asked_at, now)
         fetch.on_piece(chunk.offset, length, now)
         fetch.byte_hops += length * (len(event.hops) - 1)
         if fetch.size is None:
             fetch.on_size(chunk.size)
+            self._changed[fetch.source] = None
         written = WriteBlob(chunk.cid, chunk.offset, chunk.data, chunk.size)
         return [written, *self._request_more(fetch, now)]
 
@@ -403,16 +527,20 @@ class Blobs:
         size = chunk.size
         if cid in self.pins or size > PUSHED_BYTES_MAX or len(chunk.data) != size:
             return []
-        if cid not in self._fetches:
-            if len(self._fetches) >= FETCHES_MAX // 2 or self.pins.idle >= UNWANTED_MAX:
+        pace = self._router.pace
+        fetch = self._fetches.get(cid)
+        if fetch is None:
+            is_full = len(self._fetches) >= FETCHES_MAX // 2
+            if is_full or self.pins.idle + len(self._pushes) >= UNWANTED_MAX:
                 return []
-            until = now + WRITE_NS
-            self._fetches[cid] = BlobFetch(cid, event.source, WRITE_NS, until, wants=0)
-        fetch = self._fetches[cid]
-        if fetch.opened:
+            fetch = BlobFetch(cid, event.source, WRITE_NS * pace, pace=pace, wants=0)
+        elif fetch.opened:
             return []  # a regular fetch of this blob is already running
-        self._waiting.pop(cid, None)
-        fetch.on_pushed(size, now + WRITE_NS)
+        else:
+            self._dequeue(fetch)
+        self._fetches[cid] = self._running[cid] = fetch
+        self._pushes.add(cid)
+        fetch.on_pushed(size, now + WRITE_NS * pace)
         fetch.byte_hops += size * (len(event.hops) - 1)
         return [WriteBlob(cid, 0, chunk.data, size)]
 

@@ -50,6 +50,7 @@ class RequestedPiece:
     """Id of the packet that carried the request for this piece."""
     length: int
     asked_at: Instant
+    """Time of the request, plus the time for which relays must carry it and its response."""
     again_at: Instant
     """Time at which the request times out and is retried."""
     tries: int
@@ -75,6 +76,8 @@ class FetchProgress:
     """Number of bytes of the blob that are on disk, including resumed ones."""
     resumed: int
     """Number of bytes that an earlier attempt had left on disk when this fetch began."""
+    resumes_at: Instant | None = None
+    """Start of the contact for which the fetch waits, or None if its source is not in a gap."""
 
 
 @dataclass(slots=True)
@@ -88,12 +91,21 @@ class BlobFetch:
     cid: Cid
     source: NodeId
     patience_ns: Duration
-    """Idle timeout: the fetch fails if no piece arrives for this long."""
-    until: Instant
-    """Time at which the fetch times out, unless another piece arrives first."""
+    """Idle timeout: the fetch fails if it runs for this long in contact, and no piece arrives."""
+    priority: int = 0
+    pace: int = 1
+    """Ratio of mission time to real time, by which the margins of timeouts are multiplied."""
+    until: Instant = 0
+    """Time at which the running fetch times out, unless another piece arrives first."""
+    idle_ns: Duration = 0
+    """The part of the idle timeout that had passed when the fetch was last suspended."""
+    carried_until: Instant = 0
+    """Time until which relays carry the latest request or its response, which is not idle time."""
     wants: int = 1
     """Number of local requests for the blob. Each becomes a pin when the fetch completes."""
     size: int | None = None
+    has_begun: bool = False
+    """Whether the store has been asked for the blob, or has been given any of it."""
     opened: bool = False
     received_bytes: int = 0
     resumed: int = 0
@@ -115,10 +127,6 @@ class BlobFetch:
     """Moving average of the time from requesting a piece to receiving it."""
 
     @property
-    def progress(self) -> FetchProgress:
-        return FetchProgress(self.cid, self.source, self.size, self.received_bytes, self.resumed)
-
-    @property
     def busy(self) -> int:
         """The number of pieces that are requested or are being written to disk."""
         return len(self.asked) + len(self.writing)
@@ -126,15 +134,40 @@ class BlobFetch:
     def open(self, size: int | None, held: tuple[Interval, ...]) -> None:
         """Start the fetch, skipping the byte ranges in `held`, which are already on disk."""
         self.opened = True
+        self.received_bytes = sum(high - low for low, high in held)
+        if self.size is None:
+            self.resumed = self.received_bytes
         self.size = size
-        self.received_bytes = self.resumed = sum(high - low for low, high in held)
         self.gaps = MissingRanges(CHUNK_BYTES_MAX if size is None else size, held)
+
+    def close(self) -> None:
+        """Forget all requests and windows, because the next contact may take another path."""
+        self.opened = False
+        self.gaps = MissingRanges(0)
+        self.asked = {}
+        self.writing = {}
+        self.paths = [FetchPath()]
+        self.paths_until = self.response_ns = self.carried_until = 0
+
+    def run(self, now: Instant) -> None:
+        """Start or continue the idle timeout."""
+        self.has_begun = True
+        self.until = max(now, self.carried_until) + self.patience_ns - self.idle_ns
+
+    def suspend(self, now: Instant) -> None:
+        """Stop the idle timeout until `run` is called."""
+        self.idle_ns = self.patience_ns - max(1, self.until - max(now, self.carried_until))
+
+    def carry_until(self, until: Instant, now: Instant) -> None:
+        """Set `carried_until`, and move the idle timeout with it."""
+        self.until += max(now, until) - max(now, self.carried_until)
+        self.carried_until = until
 
     def on_pushed(self, size: int, until: Instant) -> None:
         """Record that the whole blob has arrived unrequested, and allow until `until` to
         write it.
         """
-        self.pushed = self.opened = True
+        self.pushed = self.opened = self.has_begun = True
         self.size = size
         self.gaps = MissingRanges(0)
         self.writing = {0: size}
@@ -197,6 +230,7 @@ class BlobFetch:
 
         Args:
             trip_ns: The predicted one-way delay to the source.
+            now: The present, plus the time for which relays carry the request and its response.
         """
         again_at = self._due_at(trip_ns, now, tries)
         offsets = range(asked[0], asked[1], CHUNK_BYTES_MAX)
@@ -220,13 +254,14 @@ class BlobFetch:
         """
         for piece in self.asked.values():
             if piece.asked_at >= asked_at and not piece.lost:
-                piece.again_at = max(piece.again_at, now + PIECE_MARGIN_NS)
+                piece.again_at = max(piece.again_at, now + self._margin_ns(1))
 
     def retry_soon(self, trip_ns: Duration, now: Instant) -> None:
         """Shorten the request timeouts because the source is now reachable within `trip_ns`."""
+        self.carry_until(0, now)
         for piece in self.asked.values():
             if piece.lost:  # a lost request says nothing about response time, so reset its tries
-                piece.again_at = max(now, piece.asked_at + REQUEST_GAP_MIN_NS)
+                piece.again_at = max(now, min(now, piece.asked_at) + REQUEST_GAP_MIN_NS)
                 piece.tries = 0
             piece.again_at = min(piece.again_at, self._due_at(trip_ns, now, piece.tries))
 
@@ -235,18 +270,23 @@ class BlobFetch:
         for piece in self.asked.values():
             if piece.packet == packet:
                 piece.lost = True
-                piece.again_at = min(piece.again_at, now + _margin_ns(piece.tries))
+                piece.again_at = min(piece.again_at, now + self._margin_ns(piece.tries))
+                self.carry_until(0, now)
 
     def _due_at(self, trip_ns: Duration, now: Instant, tries: int) -> Instant:
         """Return the time at which a piece request sent now will time out."""
-        return now + 2 * trip_ns + _margin_ns(tries) + 4 * self.response_ns
+        return now + 2 * trip_ns + self._margin_ns(tries) + 4 * self.response_ns
+
+    def _margin_ns(self, tries: int) -> Duration:
+        return PIECE_MARGIN_NS * self.pace * min(tries, TRIES_COUNTED)
 
     def on_piece(self, offset: int, length: int, now: Instant) -> None:
         """Record a received piece, and update the path's window and the average response time."""
         piece = self.asked.pop(offset)
         self.writing[offset] = length
-        self.until = now + self.patience_ns
-        self.response_ns += (now - piece.asked_at - self.response_ns) // AVERAGE_SHARE
+        self.idle_ns = 0
+        self.run(now)
+        self.response_ns += (max(0, now - piece.asked_at) - self.response_ns) // AVERAGE_SHARE
         if not self.follows_delay:
             piece.path.window = min(WINDOW_BEFORE_REVISION_2, piece.path.window + 1)
         elif piece.place:
@@ -264,10 +304,6 @@ class BlobFetch:
         for path in dict.fromkeys(piece.path for _, piece in late):
             path.window = max(WINDOW_FIRST, path.window // 2)
         return late
-
-
-def _margin_ns(tries: int) -> Duration:
-    return PIECE_MARGIN_NS * min(tries, TRIES_COUNTED)
 
 
 class MissingRanges:

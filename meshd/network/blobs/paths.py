@@ -87,14 +87,9 @@ def choose_paths(predict: Callable[[DeadLinks], Prediction | None]) -> list[Dead
         if shared:
             avoid += (shared[0],)
             route = predict(avoid)
-        elif len(route.hops) > 2 * len(best.hops) + 2 or _waits(route):
+        elif len(route.hops) > 2 * len(best.hops) + 2 or route.wait_ns > QUEUE_NS:
             break
         else:
             found.append(avoid)
             used.update(map(frozenset, pairwise(route.path)))
     return found
-
-
-def _waits(route: Prediction) -> bool:
-    """Return whether a route spends more than `QUEUE_NS` waiting for contacts."""
-    return route.arrive - route.at - sum(hop.arrive - hop.depart for hop in route.hops) > QUEUE_NS

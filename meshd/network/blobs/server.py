@@ -5,20 +5,23 @@ round-robin order.
 from __future__ import annotations
 
 from collections import Counter, OrderedDict, deque
-from itertools import islice
 
 from msgspec import UNSET
 
 from meshd.core import Effect, ReadBlob
 from meshd.core.revision import REVISION
 from meshd.routing.route_cache import DeadLinks
+from meshd.routing.router import GAP_MIN_NS, Router
 from protocols.blob import Want
 from protocols.bounds import CHUNK_BYTES_MAX, PUSHED_BYTES_MAX
 from protocols.forward import PacketIds
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId, PacketId
 
 PIECE_LIFETIME_NS: Duration = 120 * SECOND
-"""Time to live of the packets that carry blob pieces and requests for them."""
+"""Time to live of the packets that carry blob pieces and requests for them.
+
+The time for which a packet is predicted to wait in gaps is added to it.
+"""
 
 SENDING_MAX = 96
 """Maximum number of served pieces that the first hop has not acknowledged yet (12 MiB)."""
@@ -45,11 +48,17 @@ Pushes have control priority, so on a slow link too many would delay the message
 accompany. A node that is not pushed a blob requests it instead.
 """
 
+PUSHES_WAITING_MAX = 64
+"""Maximum number of pushed blobs that wait for a contact (1 MiB). Further ones are not pushed.
+
+They leave before everything that is requested, so more of them would delay urgent blobs.
+"""
+
 PUSH_AGAIN_NS = 600 * SECOND
 """Time after which a blob may be pushed to the same node again, which may have released it."""
 
 PieceRequest = tuple[Cid, int, int, DeadLinks]
-"""A queued request for one piece: (CID, offset, length, links that the response must avoid)."""
+"""A request for one piece: (CID, offset, length, links that the response must avoid)."""
 
 
 class BlobServer:
@@ -59,16 +68,23 @@ class BlobServer:
     earlier ones.
     """
 
-    def __init__(self, me: NodeId, revision: int = REVISION) -> None:
+    def __init__(self, me: NodeId, router: Router, revision: int = REVISION) -> None:
+        self._me = me
+        self._router = router
         self._revision = revision
         self._ids = PacketIds(me, "d")
-        self._queues: dict[NodeId, deque[PieceRequest]] = {}
-        """The queued piece requests of each peer. A peer moves to the end when it has
-        been served.
+        self._queues: dict[NodeId, dict[PieceRequest, Duration]] = {}
+        """The queued piece requests of each peer, each with the lifetime of its response.
+
+        A peer moves to the end when it has been served.
         """
         self._sending: dict[PacketId, NodeId] = {}
         self._sending_to: Counter[NodeId] = Counter()
         self._pushed: OrderedDict[tuple[Cid, NodeId], Instant] = OrderedDict()
+        """The time at which each recent push left, or will leave when its gap ends."""
+        self._pushed_at: deque[Instant] = deque(maxlen=PUSHES_PER_SECOND)
+        self._waiting_until: list[Instant] = []
+        """The end of the gap for which each waiting push is held in custody."""
 
     @property
     def usage(self) -> tuple[int, int]:
@@ -83,31 +99,44 @@ class BlobServer:
         """
         if peer not in self._queues and len(self._queues) >= PEERS_MAX:
             return []
-        queue = self._queues.setdefault(peer, deque())
+        queue = self._queues.setdefault(peer, {})
+        lifetime_ns = self._gap_ns(peer, now) + PIECE_LIFETIME_NS * self._router.pace
         for offset in range(want.offset, want.offset + want.length, CHUNK_BYTES_MAX):
             length = min(CHUNK_BYTES_MAX, want.offset + want.length - offset)
             request = (want.cid, offset, length, want.avoid or ())
             if len(queue) < QUEUED_MAX and request not in queue:
-                queue.append(request)
+                queue[request] = lifetime_ns
         return self._serve(now)
 
     def push(self, cid: Cid, node: NodeId, now: Instant) -> list[Effect]:
         """Send a small blob, unrequested, to a node that will soon need it.
 
         This is best effort. The push is skipped if it was made recently or exceeds the rate limit,
-        and a node that does not receive the blob requests it.
+        and a node that does not receive the blob requests it. Across a gap, the blob waits in
+        custody.
         """
         if now < self._pushed.get((cid, node), now - PUSH_AGAIN_NS) + PUSH_AGAIN_NS:
             return []
-        last = islice(reversed(self._pushed.values()), PUSHES_PER_SECOND - 1, None)
-        if now < next(last, now - SECOND) + SECOND:
+        if len(self._pushed_at) == PUSHES_PER_SECOND and now < self._pushed_at[0] + SECOND:
             return []
+        if gap_ns := self._gap_ns(node, now):
+            self._waiting_until = [until for until in self._waiting_until if until > now]
+            if len(self._waiting_until) >= PUSHES_WAITING_MAX:
+                return []
+            self._waiting_until.append(now + gap_ns)
+        self._pushed_at.append(now)
         self._pushed.pop((cid, node), None)
-        self._pushed[cid, node] = now
+        self._pushed[cid, node] = now + gap_ns
         if len(self._pushed) > PUSHES_MAX:
             self._pushed.popitem(last=False)
         packet = self._ids.next(now)
-        return [ReadBlob(packet, cid, 0, PUSHED_BYTES_MAX, node, PIECE_LIFETIME_NS, whole=True)]
+        lifetime_ns = gap_ns + PIECE_LIFETIME_NS * self._router.pace
+        return [ReadBlob(packet, cid, 0, PUSHED_BYTES_MAX, node, lifetime_ns, whole=True)]
+
+    def _gap_ns(self, node: NodeId, now: Instant) -> Duration:
+        """Return how long a packet to a node has to wait in predicted gaps, or 0 if in none."""
+        path = None if self._router.plan is None else self._router.predict(self._me, node, now)
+        return path.wait_ns if path is not None and path.wait_ns > GAP_MIN_NS else 0
 
     def on_piece_sent(self, packet: PacketId, now: Instant) -> list[Effect]:
         """Free the window slot of a piece that was acknowledged or lost, and serve further
@@ -132,13 +161,14 @@ class BlobServer:
             if peer is None:
                 break
             queue = self._queues.pop(peer)
-            cid, offset, length, avoid = queue.popleft()
+            cid, offset, length, avoid = request = next(iter(queue))
+            lifetime_ns = queue.pop(request)
             if queue:
                 self._queues[peer] = queue
             packet = self._ids.next(now)
             self._sending[packet] = peer
             self._sending_to[peer] += 1
             effects.append(
-                ReadBlob(packet, cid, offset, length, peer, PIECE_LIFETIME_NS, avoid=avoid or UNSET)
+                ReadBlob(packet, cid, offset, length, peer, lifetime_ns, avoid=avoid or UNSET)
             )
         return effects

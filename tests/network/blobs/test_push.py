@@ -145,7 +145,8 @@ def test_a_queued_blob_that_is_pushed_has_time_to_be_written_and_frees_its_place
     assert want(blobs, OTHER) == [OpenBlob(CID)]
 
 
-def test_false_bytes_take_no_place_of_a_wanted_blob() -> None:
+def test_false_bytes_take_no_place_of_a_wanted_blob(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "FETCHES_MAX", 64)
     blobs = new_blobs()
     for number in range(limits.FETCHES_MAX + 1):
         push(blobs, b"?", OTHER, name=cid_of(str(number).encode()))

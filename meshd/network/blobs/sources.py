@@ -1,0 +1,101 @@
+"""The fetches that wait at each source of blobs, and the choice of those that may run.
+
+Scheduling is by strict priority with preemption, and first come, first served within a priority. No
+fetch runs while its source is behind a predicted gap. A fetch that does not run has no timer, so
+only the number of sources costs CPU time.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from itertools import accumulate, islice
+
+from meshd.network.blobs.fetch import BlobFetch
+from meshd.routing.router import Router
+from protocols.types import SECOND, Cid, Duration, Instant, NodeId
+
+SHARED_NS = SECOND
+"""Transmission time of the blobs that may share a pass. Later blobs wait for their turn."""
+
+REVIEW_GAP_NS = SECOND
+"""Minimum interval between the predictions of a source's contacts that route changes trigger."""
+
+
+class BlobSource:
+    """The queue of fetches from one node, and the predicted contact with that node."""
+
+    def __init__(self, node: NodeId, router: Router, now: Instant) -> None:
+        self.node = node
+        self._router = router
+        self._queues: dict[int, OrderedDict[Cid, BlobFetch]] = {}
+        """All fetches from the node, whether they run or not, by priority and then by age."""
+        self.running: dict[Cid, BlobFetch] = {}
+        self.opened: dict[Cid, BlobFetch] = {}
+        """The fetches that have run since the last gap, and may hold a partial blob open."""
+        self.review(now)
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._queues
+
+    def fetches(self) -> list[BlobFetch]:
+        """Return all fetches from the node, whether they run or not."""
+        return [fetch for queue in self._queues.values() for fetch in queue.values()]
+
+    def add(self, fetch: BlobFetch, *, is_first: bool = False) -> None:
+        """Queue a fetch behind the others of its priority, or else ahead of them."""
+        queue = self._queues.setdefault(fetch.priority, OrderedDict())
+        queue[fetch.cid] = fetch
+        queue.move_to_end(fetch.cid, last=not is_first)
+
+    def remove(self, fetch: BlobFetch) -> None:
+        queue = self._queues[fetch.priority]
+        del queue[fetch.cid]
+        if not queue:
+            del self._queues[fetch.priority]
+        self.running.pop(fetch.cid, None)
+        self.opened.pop(fetch.cid, None)
+
+    def review(self, now: Instant) -> None:
+        """Predict the present or next contact with the node."""
+        self.window = self._router.exchange_window(self.node, now)
+        self.is_in_gap = now < self.window.begin
+        self.review_at = self.window.begin if self.is_in_gap else self.window.finish
+        """Time at which the prediction has to be repeated, or None if it never has to."""
+        self._reviewed_at = now
+        self._ends_in_gap: bool | None = None
+
+    def on_routes_changed(self, now: Instant) -> None:
+        """Bring the next review forward."""
+        soon = max(now, self._reviewed_at + REVIEW_GAP_NS)
+        self.review_at = soon if self.review_at is None else min(self.review_at, soon)
+
+    def carry_ns(self, now: Instant) -> Duration:
+        """Return for how long relays have to carry a request that is sent now, and its response."""
+        if not self.window.wait_ns:
+            return 0
+        window = self._router.exchange_window(self.node, now)
+        return window.begin - now + window.wait_ns
+
+    def chosen(self, count_max: int) -> list[BlobFetch]:
+        """Return the fetches that should run: the oldest of the highest priority.
+
+        Before a gap, only as many run as are needed to fill the path. Large blobs that shared a
+        pass could all remain incomplete until the next one.
+        """
+        if self.is_in_gap or not self._queues:
+            return []
+        fetches = list(islice(self._queues[max(self._queues)].values(), count_max))
+        shared_bytes = self.window.rate_bps / 8 * SHARED_NS / SECOND
+        for count, size in enumerate(accumulate(fetch.size or 0 for fetch in fetches[:-1]), 1):
+            if size >= shared_bytes and self._is_before_gap():
+                return fetches[:count]
+        return fetches
+
+    def _is_before_gap(self) -> bool:
+        if self._ends_in_gap is None:
+            end = self.window.finish
+            self._ends_in_gap = (
+                end is not None and self._router.exchange_window(self.node, end).begin > end
+            )
+        return self._ends_in_gap

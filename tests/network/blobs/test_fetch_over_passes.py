@@ -1,0 +1,169 @@
+"""Tests, in simulated time, that fetches wait for passes, continue over them and take turns."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from meshd.core import BlobKept, BlobPushed, BlobWanted
+from meshd.network.blobs import blobs, server
+from meshd.orbits.contacts import plan_from_contacts
+from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Cid, Instant
+from sim.world import World, WorldOptions
+
+MEGABYTE = 10**6
+"""Number of bytes that every link carries in one second."""
+
+HOURLY = [("ground", "sat", hour * 3_600, hour * 3_600 + 12) for hour in range(1, 8)]
+"""Passes of 12 s at every full hour, each with a volume of 12 MB."""
+
+
+def world_of(contacts: list[tuple[str, str, int, int]]) -> World:
+    """Return a started world with contacts (a, b, begin_s, end_s), one second after time 0."""
+    names = sorted({name for row in contacts for name in row[:2]})
+    rows = [(names.index(a), names.index(b), t * SECOND, u * SECOND) for a, b, t, u in contacts]
+    kinds = ("satellite",) * len(names)
+    plan = plan_from_contacts(kinds, rows, 3 * MILLISECOND, (0, 24 * HOUR), names)
+    rates = np.full(len(rows), 8.0 * MEGABYTE)
+    plan = replace(plan, rate_bps=rates)
+    world = World(1, plan, physics=WorldOptions(roster="all"))
+    for name in names:
+        world.add(name, name)
+    world.start()
+    world.run_for(SECOND)
+    return world
+
+
+def fetch(world: World, size: int, priority: int = 5, source: str = "sat", mark: int = 0) -> Cid:
+    """Store a blob at the source, and make the node `ground` fetch it."""
+    cid = world.host(source).blobs.put(mark.to_bytes(4) + bytes(size - 4))
+    world.deliver(world.host("ground"), BlobWanted(cid, world.host(source).id, MINUTE, priority))
+    return cid
+
+
+def run_to(world: World, second: float) -> None:
+    world.run_for(round(second * SECOND) - world.now)
+
+
+def has(world: World, cid: Cid) -> bool:
+    return cid in world.node("ground").blobs.pins
+
+
+def arrival(world: World, cid: Cid) -> Instant:
+    """Run until a fetch ends, and return the time at which its blob was stored, to 0.1 s."""
+    while (progress := world.node("ground").blobs.progress(cid)) is not None:
+        world.run_for(max(SECOND // 10, (progress.resumes_at or 0) - world.now))
+    assert has(world, cid)
+    return world.now
+
+
+def test_a_fetch_is_silent_in_a_gap_and_starts_with_the_pass() -> None:
+    world = world_of(HOURLY)
+    cid = fetch(world, 100_000)
+    run_to(world, 3_599)
+    ground = world.node("ground")
+    assert ground.forwarder.view() == ()
+    assert [each.resumes_at for each in ground.blobs.view()] == [HOUR]
+    assert ground.blobs.next_deadline() == HOUR
+    run_to(world, 3_600.3)
+    assert has(world, cid)
+
+
+def test_a_large_blob_arrives_over_several_passes_when_it_is_predicted_to() -> None:
+    world = world_of(HOURLY)
+    ends = world.host("sat").id, world.host("ground").id
+    predicted = world.node("ground").router.transfer_arrival(*ends, world.now, 30 * MEGABYTE)
+    assert predicted is not None and predicted // HOUR == 3
+    assert 0 <= arrival(world, fetch(world, 30 * MEGABYTE)) - predicted < SECOND
+    assert world.medium.bytes_carried < 31 * MEGABYTE
+
+
+def test_a_fetch_continues_through_another_station() -> None:
+    wire = ("ground", "other", 0, 86_400)
+    world = world_of([wire, ("ground", "sat", 3_600, 3_603), ("other", "sat", 7_200, 7_212)])
+    cid = fetch(world, 6 * MEGABYTE)
+    run_to(world, 7_199)
+    assert world.node("other").forwarder.view() == ()
+    assert arrival(world, cid) < 7_204 * SECOND
+
+
+@pytest.mark.parametrize(("name", "rest_s"), [("ground", 9), ("sat", 3)])
+def test_a_fetch_keeps_its_pieces_when_either_end_restarts_in_a_gap(name: str, rest_s: int) -> None:
+    """A simulated crash tears every second piece of a partial blob."""
+    world = world_of(HOURLY)
+    cid = fetch(world, 14 * MEGABYTE)
+    world.deliver(world.host("sat"), BlobKept(cid, True))
+    run_to(world, 5_000)
+    world.kill(name)
+    world.restart(name)
+    world.run_for(SECOND)
+    fetch(world, 14 * MEGABYTE)
+    assert arrival(world, cid) < (7_200 + rest_s) * SECOND
+
+
+def test_a_lost_source_fails_the_fetch_after_its_timeout_in_contact() -> None:
+    world = world_of([("ground", "sat", hour * 3_600, hour * 3_600 + 25) for hour in range(1, 8)])
+    world.destroy("sat")
+    cid = fetch(world, 100_000)
+    run_to(world, 3_599)
+    assert world.node("ground").blobs.progress(cid) is not None
+    run_to(world, 3 * 3_600 + 25)
+    assert world.node("ground").blobs.view() == () and not has(world, cid)
+
+
+def test_a_satellite_carries_a_fetch_between_two_stations_that_it_never_sees_at_once() -> None:
+    far = [("far", "sat", begin + 1_800, end + 1_800) for _, _, begin, end in HOURLY]
+    world = world_of(HOURLY + far)
+    cid = fetch(world, 300_000, source="far")
+    run_to(world, 3 * 3_600 + 1)
+    assert has(world, cid)
+    assert world.medium.bytes_carried < 2.2 * 300_000
+
+
+def test_an_urgent_blob_takes_the_pass_from_running_and_queued_fetches() -> None:
+    world = world_of(HOURLY)
+    others = [fetch(world, 3 * MEGABYTE, mark=mark) for mark in range(12)]
+    run_to(world, 3_602)
+    urgent = fetch(world, 6 * MEGABYTE, priority=10)
+    assert arrival(world, urgent) < 3_609.2 * SECOND  # 6 s of its own, and the pieces under way
+    assert not any(has(world, cid) for cid in others)
+    assert max(arrival(world, cid) for cid in others) < 4 * HOUR + 12 * SECOND
+
+
+def test_large_blobs_do_not_share_a_pass_in_which_one_could_complete() -> None:
+    world = world_of(HOURLY)
+    first, *_ = (fetch(world, 10 * MEGABYTE, mark=mark) for mark in range(4))
+    assert arrival(world, first) < 3_612 * SECOND
+
+
+@pytest.mark.long
+def test_over_a_thousand_fetches_wait_for_a_pass_with_one_timer() -> None:
+    world = world_of([("ground", "sat", 3_600, 4_000)])
+    cids = [fetch(world, 100, mark=mark) for mark in range(1_100)]
+    world.run_for(SECOND)
+    handled = world.host("ground").handled
+    run_to(world, 3_599)
+    assert world.host("ground").handled - handled < 10
+    run_to(world, 3_700)
+    assert all(has(world, cid) for cid in cids)
+
+
+def test_the_sources_of_fetches_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(blobs, "SOURCES_MAX", 1)
+    world = world_of([*HOURLY, ("ground", "other", 100, 200)])
+    cids = [fetch(world, 100), fetch(world, 101, source="other"), fetch(world, 102)]
+    waiting = {each.cid for each in world.node("ground").blobs.view()}
+    assert waiting == {cids[0], cids[2]}
+
+
+def test_a_few_pushed_blobs_wait_in_custody_for_the_pass(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server, "PUSHES_WAITING_MAX", 2)
+    world = world_of(HOURLY)
+    cids = [world.store("sat", bytes([mark])) for mark in range(3)]
+    world.run_for(SECOND)
+    for cid in cids:
+        world.deliver(world.host("sat"), BlobPushed(cid, world.host("ground").id))
+    run_to(world, 3_601)
+    assert [has(world, cid) for cid in cids] == [True, True, False]
