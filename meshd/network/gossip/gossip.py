@@ -156,6 +156,8 @@ class Gossip:
         self._overtaken: set[int] = set()
         """Tags of our own statements that a received statement has superseded since startup."""
         self._compare_at: Instant | None = None
+        self._is_alone = False
+        """Whether this node has had no neighbour since its last anti-entropy round."""
         self._schedules: dict[NodeId, int] = {}
         """The tag of the outage schedule that was last stored about each node."""
 
@@ -245,8 +247,27 @@ class Gossip:
 
     def next_deadline(self) -> Instant | None:
         times = [peer.due_at for peer in self._peers.values()]
-        times += [self._compare_at, self._wants.next_deadline(), self._anti_entropy.next_deadline()]
+        times += [self._round_at(), self._wants.next_deadline(), self._anti_entropy.next_deadline()]
         return min((at for at in times if at is not None), default=None)
+
+    def _round_at(self) -> Instant | None:
+        """Return the time of the next anti-entropy round that has something to do.
+
+        Without a neighbour, a round only renews and expires statements. A satellite between passes
+        therefore sleeps through the rounds before that is due.
+        """
+        if not self._is_alone:
+            return self._compare_at
+        times = [_half_life_at(entry) for entry in self._renewable()]
+        if self._table.earliest_expiry is not None:
+            times.append(self._table.earliest_expiry)
+        return self._first_round_from(min(times)) if times else None
+
+    def _first_round_from(self, at: Instant) -> Instant | None:
+        """Return the first time on this node's schedule of rounds that is not before `at`."""
+        if self._compare_at is None:
+            return None
+        return max(self._compare_at, at + (self._compare_at - at) % ANTI_ENTROPY_NS)
 
     def _wake(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
@@ -254,6 +275,7 @@ class Gossip:
             effects += self._peers[node].due(self._table, now)
         if self._compare_at is not None and self._compare_at <= now:
             self._compare_at = now + ANTI_ENTROPY_NS
+            self._is_alone = not self._peers
             if not self._revision:
                 self._forget_expired(now)
             effects += self._renew(now)  # before expiry: a long suspend can outlast our own TTLs
@@ -314,20 +336,21 @@ class Gossip:
         return isinstance(presence, Presence) and presence.idle == body
 
     def _renew(self, now: Instant) -> list[Effect]:
-        """Republish this node's statements that have passed half their time to live.
+        """Republish this node's statements that have passed half their time to live."""
+        due = [entry for entry in self._renewable() if _half_life_at(entry) <= now]
+        return [effect for entry in due for effect in self._publish_again(entry, now)]
 
-        Statements in the roster are skipped because they never expire, and beacons because their
+    def _renewable(self) -> list[StatementEntry]:
+        """Return this node's statements that gossip keeps alive.
+
+        Statements in the roster are left out because they never expire, and beacons because their
         publisher renews them itself.
         """
-        half_expired = [
-            e for e in self._own_entries() if e.statement.issued_at + e.statement.ttl_ns // 2 <= now
-        ]
         return [
-            effect
-            for entry in half_expired
+            entry
+            for entry in self._own_entries()
             if not self._table.roster.holds(self._me, entry.statement.body)
             and not isinstance(entry.statement.body, Beacon)
-            for effect in self._publish_again(entry, now)
         ]
 
     def _own_entries(self) -> list[StatementEntry]:
@@ -545,6 +568,9 @@ class Gossip:
     def _connect(self, ready: LinkReady, now: Instant) -> list[Effect]:
         node = ready.node
         peer = self._peers[node] = GossipPeer(ready.link, ready.delay_ns, planned=ready.planned)
+        if self._is_alone:
+            self._compare_at = self._first_round_from(now)
+            self._is_alone = False
         self._wants.remove_peer(node)
         self._wants.add_peer(node, ready.delay_ns)
         self._anti_entropy.disconnect(node)
@@ -594,6 +620,10 @@ class Gossip:
             if (entry := self._table.get(tag)) and self._may_have(node, entry):
                 peer.queue(tag, now, give=True)
         return peer.flush(self._table, now)
+
+
+def _half_life_at(entry: StatementEntry) -> Instant:
+    return entry.statement.issued_at + entry.statement.ttl_ns // 2
 
 
 def _withdrawn(statement: Statement, now: Instant) -> list[Effect]:

@@ -35,7 +35,7 @@ class StatementTable:
 
         It is built on demand, for a neighbour that has a different roster.
         """
-        self._earliest_expiry: Instant | None = None
+        self.earliest_expiry: Instant | None = None
         """Lower bound on the expiry times of all received statements; None if there are none."""
 
     def __len__(self) -> int:
@@ -65,8 +65,8 @@ class StatementTable:
         statement = entry.statement
         self._received[entry.tag] = entry
         ends = statement.issued_at + statement.ttl_ns
-        if self._earliest_expiry is None or ends < self._earliest_expiry:
-            self._earliest_expiry = ends
+        if self.earliest_expiry is None or ends < self.earliest_expiry:
+            self.earliest_expiry = ends
         if not isinstance(statement.body, self._limited):
             self._index.put(entry.tag, entry.mark)
             self._whole = None
@@ -91,13 +91,13 @@ class StatementTable:
         """Remove and return the received statements that have expired. Roster entries
         never expire.
         """
-        if self._earliest_expiry is None or now < self._earliest_expiry:
+        if self.earliest_expiry is None or now < self.earliest_expiry:
             return []
         expired = [entry for entry in self._received.values() if entry.expired(now)]
         for entry in expired:
             self._drop(entry)
         ends = (e.statement.issued_at + e.statement.ttl_ns for e in self._received.values())
-        self._earliest_expiry = min(ends, default=None)
+        self.earliest_expiry = min(ends, default=None)
         return expired
 
     def forget_author(self, author: NodeId) -> list[StatementEntry]:

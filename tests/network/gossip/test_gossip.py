@@ -522,3 +522,25 @@ def test_an_outage_is_reported_before_the_suspicions_that_arrive_with_it():
     ]
     reported = [e.body for e in give(gossip(A), *records) if isinstance(e, StatementAccepted)]
     assert reported == [schedule, suspicion, presence()]
+
+
+def test_a_node_without_neighbours_wakes_only_to_renew_and_expire_statements() -> None:
+    machine = gossip(A)
+    machine.handle(Publish(presence("here"), 10 * HOUR), T0)
+    give(machine, record(C, 1, ttl=HOUR))
+    wakes = []
+    while (at := machine.next_deadline()) < T0 + 6 * HOUR:
+        machine.handle(TimerFired(), at)
+        wakes.append((at - T0) // limits.ANTI_ENTROPY_NS)
+    assert wakes == [0, 360, 1_800]
+    assert known(machine) == {A: 2}
+
+
+def test_anti_entropy_resumes_on_its_schedule_at_the_next_contact() -> None:
+    machine = gossip(A)
+    first = machine.next_deadline()
+    machine.handle(TimerFired(), first)
+    machine.handle(LinkReady(LINK, B, True, 0), first + HOUR - SECOND)
+    assert machine.next_deadline() == first + HOUR
+    (sent,) = machine.handle(TimerFired(), first + HOUR)
+    assert isinstance(protocols.LINK.decode(sent.frame), Digest)
