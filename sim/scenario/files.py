@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ast
 import json
+import math
 import re
 import tomllib
 import traceback
@@ -26,6 +27,7 @@ from meshd.host.jobfiles.parser import toml_key_lines
 from meshd.orbits.sky import parse_duration, parse_time
 from meshd.scheduler.power.spacecraft import spacecraft_named
 from protocols.errors import MeshError
+from protocols.types import HOUR
 from sim.scenario.actions import Action, FaultAction, Submit
 from sim.scenario.dishes import with_access
 from sim.scenario.errors import ScenarioError, at_key
@@ -201,7 +203,18 @@ def scenario_from_mapping(data: dict[str, Any]) -> Scenario:
         _convert(value, float, f"expect.{name}")
     scenario: Scenario = _convert(data, Scenario, "")
     check_scenario(scenario)
-    return scenario
+    if "sample_every" in data:
+        return scenario
+    return msgspec.structs.replace(scenario, sample_every=default_sample_every(scenario))
+
+
+def default_sample_every(scenario: Scenario) -> str:
+    """Return a second for a run of up to an hour, and otherwise a minute for each day begun.
+
+    At one sample a second, the table of a day would take 30 MB even for two nodes.
+    """
+    hours = scenario.duration_ns / HOUR
+    return "1s" if hours <= 1 else f"{math.ceil(hours / 24)}m"
 
 
 # --- checks beyond types ------------------------------------------------------------------------

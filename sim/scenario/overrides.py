@@ -11,7 +11,7 @@ import msgspec
 
 from meshd.base.names import did_you_mean
 from sim.scenario.errors import ScenarioError
-from sim.scenario.files import scenario_from_mapping
+from sim.scenario.files import default_sample_every, scenario_from_mapping
 from sim.scenario.schema import Scenario
 
 Override: TypeAlias = tuple[str, str]
@@ -66,6 +66,9 @@ def with_overrides(scenario: Scenario, changes: Sequence[Override]) -> Scenario:
     mapping = {key: value for key, value in mapping.items() if value is not None}
     for path, text in changes:
         _set(mapping, path, _value(text))
+    is_default = scenario.sample_every == default_sample_every(scenario)
+    if is_default and "sample_every" not in dict(changes):
+        del mapping["sample_every"]  # it follows the new duration
     return scenario_from_mapping(mapping)
 
 

@@ -239,6 +239,7 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     script: str = ""
     """Name of a Python file next to the scenario that defines `async def experiment(mesh)`."""
     sample_every: str = "1s"
+    """Interval between samples. A file that does not set it gets `default_sample_every`."""
     expect: dict[str, float] = {}
     """Expected values, keyed by metric name (`meshsim metrics` lists the names).
 

@@ -14,6 +14,7 @@ from sim.cli import app
 from sim.experiment import open_scenario
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import bundled_scenarios, find_scenario, parse_scenario, read_scenario
+from sim.scenario.overrides import with_overrides
 from sim.scenario.schedule import schedule_of
 from sim.scenario.topology import build_topology
 from sim.world import World
@@ -425,3 +426,13 @@ def test_quickstart_does_as_it_says():
     assert summary["metrics"]["shards_replaced"] >= 1
     assert summary["timeline"][0][1] == "kill"
     assert summary["lost"] == {}
+
+
+def test_long_runs_are_sampled_less_often_unless_the_scenario_says_otherwise():
+    short = parse_scenario(SMALL)
+    day = with_overrides(short, [("duration", "24h")])
+    week = parse_scenario(SMALL.replace('"8s"', '"7d"'))
+    assert [each.sample_every for each in (short, day, week)] == ["1s", "1m", "7m"]
+    assert with_overrides(day, [("sample_every", "1s")]).sample_every == "1s"
+    chosen = parse_scenario(f'sample_every = "5s"\n{SMALL}')
+    assert with_overrides(chosen, [("duration", "24h")]).sample_every == "5s"
