@@ -17,6 +17,7 @@ docs/reference/protocol.md.
 | packet port "file.list"    | ListFiles, FileChanges                                          |
 | packet port "lattice.zone" | RollCall, RollReport, PagesWanted, Pages, TalliesWanted, Tallies|
 | port "lattice.child"       | StartChild, PollChild, EndChild, ChildReport                    |
+| ports "standing.*"         | StandingOrder, StandingStop, StandingReport, ResultsCollected   |
 | packet port "report"       | Undelivered                                                     |
 | packet port "parcel"       | Parcel, which batches payloads for several ports                |
 | packet port "ping"         | Any payload, which is echoed unchanged on port "pong"           |
@@ -47,6 +48,7 @@ __all__ = [
     "LINK",
     "PARCEL",
     "REPORT",
+    "STANDING",
     "ZONE",
     "Codec",
     "LinkCodec",
@@ -66,6 +68,7 @@ if TYPE_CHECKING:
         LINK,
         PARCEL,
         REPORT,
+        STANDING,
         ZONE,
         Codec,
         LinkCodec,

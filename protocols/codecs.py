@@ -27,6 +27,7 @@ from protocols.guard import GuardMessage
 from protocols.job import JobMessage
 from protocols.letter import LetterMessage
 from protocols.link import Bye, Heartbeat, Hello, Instance
+from protocols.standing import StandingMessage
 from protocols.zones import ZoneMessage
 
 LinkMessage: TypeAlias = (
@@ -158,6 +159,9 @@ ZONE: Codec[ZoneMessage] = Codec(ZoneMessage)
 
 CHILD: Codec[ChildMessage] = Codec(ChildMessage)
 """The codec for payloads on packet port "lattice.child", which start and poll child jobs."""
+
+STANDING: Codec[StandingMessage] = Codec(StandingMessage)
+"""The codec for payloads on the packet ports "standing.order" and "standing.outcome"."""
 
 REPORT: Codec[Undelivered] = Codec(Undelivered)
 """The codec for payloads on packet port "report", which report undeliverable packets."""

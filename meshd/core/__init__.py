@@ -105,6 +105,12 @@ from meshd.core.signals import (
     TrustRevoked,
     VerdictChanged,
 )
+from meshd.core.standing import (
+    StandingJobRemoved,
+    StandingJobStopped,
+    StandingJobWanted,
+    StandingResultsReleased,
+)
 from meshd.core.zones import RollCallModelled, ZonesWanted
 from protocols.types import Instant
 
@@ -134,6 +140,10 @@ Event: TypeAlias = (
     | ServiceWanted
     | ServiceRequested
     | ServiceEnded
+    | StandingJobRemoved
+    | StandingJobStopped
+    | StandingJobWanted
+    | StandingResultsReleased
     | Draining
     | DrainChanged
     | AddressesChanged

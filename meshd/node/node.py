@@ -77,7 +77,11 @@ from meshd.core import (
     ShardFinished,
     ShardLogged,
     SkyRulesChanged,
+    StandingJobRemoved,
+    StandingJobStopped,
+    StandingJobWanted,
     StandingLinkRequested,
+    StandingResultsReleased,
     Started,
     StatementAccepted,
     StoreChanged,
@@ -112,6 +116,8 @@ from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.services import Services
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.standing.member import StandingMember
+from meshd.scheduler.standing.origin import StandingOrigin
 from meshd.scheduler.zones.layout import layout_of
 from meshd.scheduler.zones.roll_call import RollCalls
 from protocols.bounds import ADDRESSES_MAX
@@ -123,12 +129,13 @@ from protocols.forward import Accepted, Authenticator, ExtendedPacket, Packet, R
 from protocols.gossip import Ask, Digest, Have, Listing, Records
 from protocols.link import Instance
 from protocols.record import Presence, Signer, Verifier
+from protocols.standing import ORDER_PORT, OUTCOME_PORT
 from protocols.types import Duration, Instant, NodeId
 from protocols.zones import ZONE_PORT
 
 RESERVED_PORTS = (
     *("job", "guard", "blob", "letter", "parcel", "ping", "report"),
-    *(ZONE_PORT, CHILD_PORT, FILE_PORT),
+    *(ZONE_PORT, CHILD_PORT, FILE_PORT, ORDER_PORT, OUTCOME_PORT),
 )
 """The ports that the node's own machines use. Payloads for any other port go to applications."""
 
@@ -260,6 +267,10 @@ class Node:
             self.router, config.work, self.trust, receipts, rng, revision, zones, config.placement
         )
         self.services = Services(me, self.router, self.scheduler, self.trust, revision)
+        self.standing = StandingOrigin(me, self.router, self.trust)
+        self.standing_member = StandingMember(
+            me, self.router, self.scheduler, self.trust, self.files
+        )
         self._machines = self._all_machines()
         self._subscribers = self._table(Echo())
         self._deadlines: dict[Machine, Instant | None] = dict.fromkeys(self._machines)
@@ -285,6 +296,8 @@ class Node:
             self.letters,
             self.scheduler,
             self.services,
+            self.standing,
+            self.standing_member,
             *([self.roll_calls] if self.roll_calls else []),
         )
 
@@ -329,6 +342,8 @@ class Node:
             table[kind] = (*table[kind], self.listings)
         for kind in (Started, LinkReady, LinkLost, PayloadArrived, ZonesWanted, RollCallModelled):
             table[kind] = (*table.get(kind, ()), *([self.roll_calls] if self.roll_calls else []))
+        for kind, machines in self._standing_subscribers().items():
+            table[kind] = (*table.get(kind, ()), *machines)
         return table
 
     def _lifecycle_subscribers(self) -> _Subscribers:
@@ -448,6 +463,17 @@ class Node:
             **dict.fromkeys((FilePublished, FileRemoved), (self.files,)),
             FileAdded: (),
             FilesWanted: (self.listings,),
+        }
+
+    def _standing_subscribers(self) -> _Subscribers:
+        """Return the machines of standing jobs, which get each event after all other machines."""
+        origin = self.standing
+        member = self.standing_member
+        commands = (StandingJobWanted, StandingJobStopped, StandingJobRemoved)
+        return {
+            **dict.fromkeys((Started, PayloadArrived, BlobStored, BlobFailed), (origin, member)),
+            **dict.fromkeys((*commands, StandingResultsReleased, StatementAccepted), (origin,)),
+            **dict.fromkeys((FileAdded, ReportJob, LinkReady, TrustRevoked), (member,)),
         }
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:

@@ -45,6 +45,7 @@ from meshd.scheduler.jobs.states import (
 from meshd.scheduler.power.energy_model import PowerState
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import hard_states
+from meshd.scheduler.standing import member, origin
 from protocols.bounds import TEXT_MAX, Count, Nanoseconds
 from protocols.errors import UNREADABLE
 from protocols.record import Record
@@ -61,6 +62,11 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     SHARD_ROW: read_shard_row,
     RESULT_ROW: result_rows.decode,
     SERVICE_ROW: service_rows.decode,
+    member.ORDER_ROW: partial(_decode, type=member.OrderRow),
+    member.TASK_ROW: partial(_decode, type=member.TaskRow),
+    origin.STANDING_JOB_ROW: partial(_decode, type=origin.StandingRow),
+    origin.MEMBER_ROW: partial(_decode, type=origin.MemberRow),
+    origin.COLLECTED_ROW: partial(_decode, type=origin.CollectedResult),
     CRAFT_ROW: partial(_decode, type=PowerState),
     CUSTODY_ROW: protocols.LINK.decode,
     SAVED_ROW: lambda value: decode_entry(_decode(value, type=Record)),

@@ -29,6 +29,7 @@ from sim.invariants.records import RecordAuthorization, RecordMonotonicity
 from sim.invariants.replication import ReplicationSafety
 from sim.invariants.revoked_jobs import RevokedJobs
 from sim.invariants.services import ServiceContinuity
+from sim.invariants.standing import StandingResults
 
 INVARIANTS: tuple[type[Invariant], ...] = (
     ForwardingRules,
@@ -47,6 +48,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     CheckpointOwnership,
     FetchRetries,
     ServiceContinuity,
+    StandingResults,
     RevokedJobs,
     JobDurability,
     FailureIsolation,

@@ -29,7 +29,7 @@ from meshd.host.adapters.identity import Identity, verify
 from meshd.host.adapters.packet_auth import KeyAgreement, PairwiseMac
 from meshd.host.adapters.packet_cipher import PairwiseCipher
 from protocols import certificate as certificates
-from protocols import client, files, join, receipt, record, serve, stream
+from protocols import client, files, join, receipt, record, serve, standing, stream
 from protocols.certificate import Certificate, SignedCertificate, decode_certificate
 from protocols.cipher import encrypt_packet
 from protocols.forward import MAC_BYTES, Packet, covered, is_authentic
@@ -105,7 +105,12 @@ def kinds() -> dict[str, Any]:
             protocols.LetterMessage,
         ),
         *(protocols.JobStreamMessage, protocols.BlobStreamMessage),
-        *(protocols.ZoneMessage, protocols.ChildMessage, files.FileMessage),
+        *(
+            protocols.ZoneMessage,
+            protocols.ChildMessage,
+            standing.StandingMessage,
+            files.FileMessage,
+        ),
         *(stream.StreamMessage, serve.ServeMessage, join.JoinStreamMessage),
     )
     alone = (protocols.Undelivered, protocols.Parcel)

@@ -1,0 +1,49 @@
+"""Sends the messages of standing jobs, with timeouts that follow the predicted contacts."""
+
+from __future__ import annotations
+
+import protocols
+from meshd.core import PayloadOffered
+from meshd.routing.router import Router
+from protocols.forward import PacketIds
+from protocols.standing import StandingMessage
+from protocols.types import SECOND, Instant, NodeId
+
+ANSWER_MARGIN_NS = 5 * SECOND
+"""Time, beyond the predicted round trip, to wait for an answer before the first retransmission."""
+
+DOUBLINGS_MAX = 6
+"""Maximum number of times that `ANSWER_MARGIN_NS` doubles (exponential backoff)."""
+
+
+class Courier:
+    """Builds the packets that one side of standing jobs sends to the other side's `port`.
+
+    Args:
+        use: A short tag that keeps this side's packet ids distinct from those of other machines.
+    """
+
+    def __init__(self, me: NodeId, use: str, port: str, router: Router) -> None:
+        self._me = me
+        self._port = port
+        self._router = router
+        self._ids = PacketIds(me, use)
+
+    def departure(self, node: NodeId, now: Instant) -> Instant:
+        """Return when a packet for `node` could leave this node, or `now` if that is unknown."""
+        path = self._router.predict(self._me, node, now)
+        return path.hops[0].depart if path and path.hops else now
+
+    def send(
+        self, node: NodeId, message: StandingMessage, now: Instant, tries: int = 0
+    ) -> PayloadOffered:
+        """Return the effect that sends a message, which has been sent `tries` times before.
+
+        The packet lives until its answer is overdue, so it can wait for a contact. Its lifetime is
+        thus also the time after which the sender should retransmit it.
+        """
+        trip = self._router.round_trip(node, now)
+        trip_ns = trip[1].arrive - now if trip else 0
+        margin_ns = ANSWER_MARGIN_NS * self._router.pace << min(tries, DOUBLINGS_MAX)
+        payload = protocols.STANDING.encode(message)
+        return PayloadOffered(self._ids.next(now), node, self._port, payload, trip_ns + margin_ns)

@@ -1,0 +1,453 @@
+"""The side of standing jobs that a user talks to: it sends the orders and collects the results.
+
+An order is soft state. It is retransmitted until its member confirms it, and repeated when the
+member restarts, so a member that has lost its disk takes the job up again. A member announces each
+result until it is collected, so the origin stores nothing about a result before it is complete.
+Results are numbered in the order of their arrival, which gives readers a cursor.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+import msgspec
+from msgspec import msgpack
+from msgspec.structs import replace
+
+import protocols
+from meshd.core import (
+    BlobFailed,
+    BlobStored,
+    BlobUnwanted,
+    BlobWanted,
+    Effect,
+    Event,
+    Note,
+    PayloadArrived,
+    Persist,
+    StandingJobRemoved,
+    StandingJobStopped,
+    StandingJobWanted,
+    StandingResultsReleased,
+    Started,
+    StatementAccepted,
+    TimerFired,
+)
+from meshd.core.refusals import refusal
+from meshd.core.trust.trust import Trust
+from meshd.routing.router import Router
+from meshd.scheduler.jobs.identity import identity_of, untagged
+from meshd.scheduler.jobs.sink import FETCH_NS
+from meshd.scheduler.jobs.states import job_specs
+from meshd.scheduler.jobs.store import persist_first
+from meshd.scheduler.standing.courier import Courier
+from protocols.errors import ProtocolError
+from protocols.job import URGENT_PRIORITY
+from protocols.record import Presence
+from protocols.standing import (
+    ORDER_PORT,
+    OUTCOME_PORT,
+    OUTCOMES_MAX,
+    FileOutcome,
+    ResultsCollected,
+    StandingOrder,
+    StandingReport,
+    StandingStop,
+)
+from protocols.types import HOUR, Cid, Instant, JobId, NodeId
+
+STANDING_JOB_ROW = "standing-job/"
+"""Prefix of the storage key of a `StandingRow`. The job's name follows it."""
+
+MEMBER_ROW = "standing-member/"
+"""Prefix of the storage key of a `MemberRow`. The job's name and the node follow it."""
+
+COLLECTED_ROW = "standing-result/"
+"""Prefix of the storage key of a `CollectedResult`. The job's name and the number follow it."""
+
+STANDING_JOBS_MAX = 64
+"""Maximum number of standing jobs, running or stopped, of which one node is the origin."""
+
+COLLECTED_MAX = 100_000
+"""Maximum number of results that an origin keeps for one standing job.
+
+The oldest is then forgotten if it has been released. Otherwise new results wait on their members.
+"""
+
+FETCH_WINDOW = 4
+"""Number of urgent results, or else of routine results, that are fetched from a member at once."""
+
+REFRESH_NS = 6 * HOUR
+"""Interval at which an order that has been answered is repeated, to show that its origin lives."""
+
+
+class StandingRow(msgspec.Struct, frozen=True, array_like=True):
+    """The persistent record of a standing job on its origin."""
+
+    order: StandingOrder
+    begun_at: Instant
+    stopped: bool = False
+    released: int = 0
+    """The number of the last result whose blobs the user has released."""
+
+
+class MemberRow(msgspec.Struct, frozen=True, array_like=True):
+    """The persistent record of a node that is to run a standing job."""
+
+    job: str
+    node: NodeId
+    state: str = "ordered"
+    """The state in the node's latest report, or "ordered" before the first."""
+    skipped: int = 0
+
+
+class CollectedResult(msgspec.Struct, frozen=True, array_like=True):
+    """The persistent record of one file's result, or of its failure, on the job's origin."""
+
+    job: str
+    number: int
+    """The position of the result in the order of arrival, counted from 1."""
+    node: NodeId
+    arrived_at: Instant
+    outcome: FileOutcome
+
+
+@dataclass(slots=True, eq=False)
+class Member:
+    """An origin's view of one node that runs a standing job."""
+
+    row: MemberRow
+    order_at: Instant | None
+    """Time at which the order or the stop is sent next, or None if the stop is confirmed."""
+    tries: int = 0
+    heard_at: Instant | None = None
+    waiting: int = 0
+    """Number of files whose runs had not ended at the latest report."""
+    uncollected: int = 0
+    """Number of results that the node still holds, as far as its latest report tells."""
+    code: str = ""
+    """The reason why the latest result could not be collected, or "" if it was."""
+    announced: dict[JobId, FileOutcome] = field(default_factory=dict)
+    """The results that the node has announced and that are not collected yet, oldest first."""
+    fetching: dict[JobId, set[Cid]] = field(default_factory=dict)
+    """The blobs that each result which is being fetched still lacks."""
+
+    @property
+    def state(self) -> str:
+        return self.row.state
+
+
+@dataclass(slots=True)
+class StandingJob:
+    """The in-memory state of a standing job on its origin."""
+
+    name: str
+    row: StandingRow
+    members: dict[NodeId, Member] = field(default_factory=dict)
+    results: dict[int, CollectedResult] = field(default_factory=dict)
+    """The results by number, in ascending order and without gaps."""
+    numbers: dict[tuple[NodeId, JobId], int] = field(default_factory=dict)
+    """The number of each result by its node and task, which identifies a repeated announcement."""
+
+    @property
+    def last(self) -> int:
+        """The number of the latest result, or 0 if there is none."""
+        return next(reversed(self.results), 0)
+
+    @property
+    def pins(self) -> list[Cid]:
+        """The blobs of the program and of the unreleased results, once for each reference."""
+        kept = (each for each in self.results.values() if each.number > self.row.released)
+        return [*self.row.order.spec.cids, *(cid for each in kept for cid in each.outcome.cids)]
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the job is stopped on all members, so that no further result will arrive."""
+        return self.row.stopped and all(each.state == "stopped" for each in self.members.values())
+
+    @property
+    def is_full(self) -> bool:
+        return self.last - self.row.released >= COLLECTED_MAX
+
+    def add(self, result: CollectedResult) -> None:
+        self.results[result.number] = result
+        self.numbers[result.node, result.outcome.task] = result.number
+
+
+class StandingOrigin:
+    """Manages the standing jobs that were started on this node, and stores their results.
+
+    Attributes:
+        jobs: The jobs by name, including stopped ones. Callers must not modify them.
+    """
+
+    def __init__(self, me: NodeId, router: Router, trust: Trust) -> None:
+        self._me = me
+        self._trust = trust
+        self._pace = router.pace
+        self._courier = Courier(me, "q", ORDER_PORT, router)
+        self.jobs: dict[str, StandingJob] = {}
+        self._fetching: dict[Member, None] = {}
+        """The members from which results are being fetched."""
+        self._order_at: Instant | None = None
+        """A time at or before which the next order is due."""
+
+    def next_deadline(self) -> Instant | None:
+        return self._order_at
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        match event:
+            case PayloadArrived() if event.port == OUTCOME_PORT:
+                return persist_first(self._on_payload(event, now))
+            case StatementAccepted(author=node, body=Presence()):
+                for job in self.jobs.values():  # The node may have restarted with other settings.
+                    if node in job.members and job.members[node].order_at is not None:
+                        self._order_by(job.members[node], now)
+            case BlobStored() | BlobFailed():
+                members = list(self._fetching)
+                return persist_first(
+                    [e for each in members for e in self._on_blob(each, event, now)]
+                )
+            case StandingJobWanted():
+                return self._begin(event, now)
+            case StandingJobStopped(name=name) if name in self.jobs:
+                return self._stop(self.jobs[name], now)
+            case StandingResultsReleased(name=name, through=through) if name in self.jobs:
+                return self._release(self.jobs[name], through)
+            case StandingJobRemoved(name=name) if name in self.jobs:
+                return self._remove(self.jobs[name], now)
+            case Started(rows=rows):
+                return self._restore(rows, now)
+            case TimerFired():
+                return self._send_orders(now)
+        return []
+
+    # --- commands -------------------------------------------------------------------------------
+
+    def _begin(self, wanted: StandingJobWanted, now: Instant) -> list[Effect]:
+        name = wanted.name
+        if name in self.jobs or len(self.jobs) >= STANDING_JOBS_MAX:
+            return [Note("job-exists" if name in self.jobs else "standing-full", {"job": name})]
+        identity = identity_of(JobId(name), self._me, now)
+        since = 0 if wanted.takes_existing else now
+        order = StandingOrder(identity, wanted.pattern, since, job_specs.decode(wanted.spec))
+        job = self.jobs[name] = StandingJob(name, StandingRow(order, now))
+        job.members = {node: Member(MemberRow(name, node), now) for node in wanted.nodes}
+        self._order_at = now
+        rows = [_persist(job), *(_persist_member(member) for member in job.members.values())]
+        return [*rows, *self._pin(job)]
+
+    def _stop(self, job: StandingJob, now: Instant) -> list[Effect]:
+        job.row = replace(job.row, stopped=True)
+        for member in job.members.values():
+            self._order_by(member, now)
+        return [_persist(job)]
+
+    def _release(self, job: StandingJob, through: int) -> list[Effect]:
+        numbers = range(job.row.released + 1, min(through, job.last) + 1)
+        job.row = replace(job.row, released=max(numbers, default=job.row.released))
+        released = (job.results[number] for number in numbers if number in job.results)
+        cids = (cid for result in released for cid in result.outcome.cids)
+        return [_persist(job), *map(BlobUnwanted, cids)]
+
+    def _remove(self, job: StandingJob, now: Instant) -> list[Effect]:
+        """Delete a job. A member that misses the message learns it from its next report."""
+        del self.jobs[job.name]
+        keys = [STANDING_JOB_ROW + job.name, *map(_result_key, job.results.values())]
+        effects: list[Effect] = [Persist(key, None) for key in keys]
+        for node, member in job.members.items():
+            self._fetching.pop(member, None)
+            cids = (cid for task in member.fetching for cid in member.announced[task].cids)
+            effects += [Persist(_member_key(member), None), *map(BlobUnwanted, cids)]
+            effects.append(self._courier.send(node, StandingStop(job.row.order.job, True), now))
+        return persist_first([*effects, *map(BlobUnwanted, job.pins)])
+
+    def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
+        for key, value in rows:
+            if key.startswith(STANDING_JOB_ROW):
+                name = key.removeprefix(STANDING_JOB_ROW)
+                self.jobs[name] = StandingJob(name, msgpack.decode(value, type=StandingRow))
+                self._order_at = now
+        results: list[CollectedResult] = []
+        for key, value in rows if self.jobs else ():
+            if key.startswith(COLLECTED_ROW):
+                results.append(msgpack.decode(value, type=CollectedResult))
+            elif key.startswith(MEMBER_ROW):
+                row = msgpack.decode(value, type=MemberRow)
+                if row.job in self.jobs:
+                    order_at = None if row.state == "stopped" else now
+                    self.jobs[row.job].members[row.node] = Member(row, order_at)
+        for result in sorted(results, key=lambda result: result.number):
+            if result.job in self.jobs:
+                self.jobs[result.job].add(result)
+        return [effect for job in self.jobs.values() for effect in self._pin(job)]
+
+    def _pin(self, job: StandingJob) -> list[Effect]:
+        return [BlobWanted(cid, self._me, FETCH_NS) for cid in job.pins]
+
+    # --- orders ---------------------------------------------------------------------------------
+
+    def _order_by(self, member: Member, at: Instant) -> None:
+        """Set the time of a member's next order, and reset its backoff."""
+        member.order_at = at
+        member.tries = 0
+        self._order_at = min(self._order_at or at, at)
+
+    def _send_orders(self, now: Instant) -> list[Effect]:
+        """Send the orders and stops that are due. Each waits in custody for its contact."""
+        effects: list[Effect] = []
+        times: list[Instant] = []
+        for job in self.jobs.values():
+            message = StandingStop(job.row.order.job) if job.row.stopped else job.row.order
+            for node, member in job.members.items():
+                if member.order_at is not None and member.order_at <= now:
+                    sent = self._courier.send(node, message, now, member.tries)
+                    effects.append(sent)
+                    member.order_at = now + sent.lifetime_ns
+                    member.tries += 1
+                times += [] if member.order_at is None else [member.order_at]
+        self._order_at = min(times, default=None)
+        return effects
+
+    # --- reports and results --------------------------------------------------------------------
+
+    def _on_payload(self, arrived: PayloadArrived, now: Instant) -> list[Effect]:
+        node = arrived.source
+        try:
+            report = protocols.STANDING.decode(arrived.payload)
+        except ProtocolError as error:
+            return [refusal(node, error)]
+        if not isinstance(report, StandingReport) or self._trust.distrust_reason(node):
+            return []
+        job = self.jobs.get(untagged(report.job))
+        if job is None or job.row.order.job != report.job or node not in job.members:
+            return [self._courier.send(node, StandingStop(report.job, discard=True), now)]
+        member = job.members[node]
+        effects = self._on_state(job, member, report, now)
+        known: list[JobId] = []
+        for outcome in report.outcomes:
+            if number := job.numbers.get((node, outcome.task)):
+                # Rewriting the row makes the confirmation wait until the first write is on disk.
+                effects.append(_persist_result(job.results[number]))
+                known.append(outcome.task)
+            elif len(member.announced) < 2 * OUTCOMES_MAX:
+                member.announced.setdefault(outcome.task, outcome)
+        if known:
+            effects.append(
+                self._courier.send(node, ResultsCollected(report.job, tuple(known)), now)
+            )
+        return [*effects, *self._fetch(job, member, now)]
+
+    def _on_state(
+        self, job: StandingJob, member: Member, report: StandingReport, now: Instant
+    ) -> list[Effect]:
+        """Record the state that a member has reported, and decide when to repeat its order."""
+        member.heard_at = now
+        member.waiting = report.waiting
+        member.uncollected = report.uncollected
+        if job.row.stopped and report.state == "stopped":
+            member.order_at = None
+        elif job.row.stopped and member.order_at is None:  # A delayed order has revived the job.
+            self._order_by(member, now)
+        elif not job.row.stopped and report.state != "fetching":
+            self._order_by(member, now + REFRESH_NS)
+        row = replace(member.row, state=report.state, skipped=report.skipped)
+        if row == member.row:
+            return []
+        member.row = row
+        fields = {"job": job.name, "node": row.node, "state": row.state}
+        return [_persist_member(member), Note("standing-state", dict(fields))]
+
+    def _fetch(self, job: StandingJob, member: Member, now: Instant) -> list[Effect]:
+        """Start to fetch a member's announced results. Routine ones wait for the urgent ones."""
+        effects: list[Effect] = []
+        for failure in [each for each in member.announced.values() if not each.cids]:
+            effects += self._collect(job, member, failure, now)
+        urgent = [each for each in member.announced.values() if each.urgent]
+        for outcome in (urgent or list(member.announced.values()))[:FETCH_WINDOW]:
+            if job.is_full:
+                member.code = "sink-full"
+            elif outcome.task not in member.fetching:
+                member.fetching[outcome.task] = set(outcome.cids)
+                priority = URGENT_PRIORITY if outcome.urgent else job.row.order.spec.priority
+                wait_ns = FETCH_NS * self._pace
+                node = member.row.node
+                effects += [BlobWanted(cid, node, wait_ns, priority) for cid in outcome.cids]
+        if member.fetching:
+            self._fetching[member] = None
+        else:
+            self._fetching.pop(member, None)
+        return effects
+
+    def _on_blob(
+        self, member: Member, event: BlobStored | BlobFailed, now: Instant
+    ) -> list[Effect]:
+        """Collect the results that a blob completes, or give up those whose blob has failed.
+
+        The member announces a result again until it is collected, which retries a failed fetch.
+        """
+        job = self.jobs[member.row.job]
+        tasks = [task for task, missing in member.fetching.items() if event.cid in missing]
+        effects: list[Effect] = []
+        for task in tasks:
+            outcome = member.announced[task]
+            member.fetching[task].remove(event.cid)
+            if isinstance(event, BlobFailed):
+                member.code = event.code
+                del member.fetching[task], member.announced[task]
+                effects += [BlobUnwanted(cid) for cid in outcome.cids if cid != event.cid]
+            elif not member.fetching[task]:
+                del member.fetching[task]
+                effects += self._collect(job, member, outcome, now)
+        return [*effects, *self._fetch(job, member, now)] if tasks else []
+
+    def _collect(
+        self, job: StandingJob, member: Member, outcome: FileOutcome, now: Instant
+    ) -> list[Effect]:
+        """Store a result whose blobs have all arrived, and then confirm it to its member."""
+        del member.announced[outcome.task]
+        if job.is_full:
+            member.code = "sink-full"
+            return list(map(BlobUnwanted, outcome.cids))
+        member.code = ""
+        member.uncollected = max(0, member.uncollected - 1)
+        result = CollectedResult(job.name, job.last + 1, member.row.node, now, outcome)
+        job.add(result)
+        effects: list[Effect] = [_persist_result(result)]
+        if (oldest := job.results.pop(result.number - COLLECTED_MAX, None)) is not None:
+            del job.numbers[oldest.node, oldest.outcome.task]
+            effects.append(Persist(_result_key(oldest), None))
+        fields: dict[str, str | int | float] = {
+            "job": job.name,
+            "number": result.number,
+            "node": result.node,
+            "file": outcome.file,
+            "code": outcome.code,
+            "urgent": int(outcome.urgent),
+        }
+        collected = ResultsCollected(job.row.order.job, (outcome.task,))
+        return [
+            *effects,
+            Note("standing-result", fields),
+            self._courier.send(result.node, collected, now),
+        ]
+
+
+def _persist(job: StandingJob) -> Persist:
+    return Persist(STANDING_JOB_ROW + job.name, msgpack.encode(job.row))
+
+
+def _member_key(member: Member) -> str:
+    return f"{MEMBER_ROW}{member.row.job}/{member.row.node}"
+
+
+def _persist_member(member: Member) -> Persist:
+    return Persist(_member_key(member), msgpack.encode(member.row))
+
+
+def _result_key(result: CollectedResult) -> str:
+    return f"{COLLECTED_ROW}{result.job}/{result.number}"
+
+
+def _persist_result(result: CollectedResult) -> Persist:
+    return Persist(_result_key(result), msgpack.encode(result))

@@ -1,0 +1,101 @@
+"""Messages that start and stop standing jobs, and collect their results.
+
+A standing job runs one program on each file that a node publishes under a matching name. The job's
+origin sends a `StandingOrder` to each node that is to run it, called a member. A member announces
+its results with `StandingReport`, and keeps each until the origin has fetched it and has replied
+with `ResultsCollected`. All messages are idempotent, and are retransmitted until they are answered.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from protocols.bounds import Cid_, Code, Count, Job_, Nanoseconds
+from protocols.files import FileName
+from protocols.job import OutFiles
+from protocols.jobspec import JobSpec
+from protocols.types import Cid
+
+ORDER_PORT = "standing.order"
+"""The packet port on which a member receives the messages of a standing job's origin."""
+
+OUTCOME_PORT = "standing.outcome"
+"""The packet port on which the origin of a standing job receives the reports of its members."""
+
+OUTCOMES_MAX = 64
+"""Maximum number of results in one `StandingReport`, which lets it fit in one packet."""
+
+MESSAGE_CHARS_MAX = 255
+"""Maximum length of the error message in a `FileOutcome`."""
+
+
+class StandingOrder(msgspec.Struct, frozen=True, array_like=True, tag="stand"):
+    """An origin's request to run a program on each matching file that the receiver publishes."""
+
+    job: Job_
+    """The job's identity, which differs between two jobs that had the same name."""
+    pattern: FileName
+    since: Nanoseconds
+    """Mission time from which published files count, even if the order arrives later."""
+    spec: JobSpec
+    """A job of one shard, which gets a file as its input. The origin has the job's blobs."""
+
+
+class StandingStop(msgspec.Struct, frozen=True, array_like=True, tag="halt"):
+    """An origin's request to cancel the runs of a standing job, and to take no further files."""
+
+    job: Job_
+    discard: bool = False
+    """Whether results that the origin has not collected are deleted as well."""
+
+
+class FileOutcome(msgspec.Struct, frozen=True, array_like=True):
+    """The result of a standing job's program for one file, or the reason why there is none."""
+
+    task: Job_
+    """The id of the job that ran on the member. It is a hash of the standing job and the file."""
+    file: FileName
+    input: Cid_
+    """The CID of the file, which stays on the member."""
+    published_at: Nanoseconds
+    finished_at: Nanoseconds = 0
+    code: Code = ""
+    """The code "ok" or an error code. It is "" only in the member's store, before the run ends."""
+    message: Annotated[str, Meta(max_length=MESSAGE_CHARS_MAX)] = ""
+    output: Cid_ | None = None
+    out_files: OutFiles = ()
+    urgent: bool = False
+
+    @property
+    def cids(self) -> tuple[Cid, ...]:
+        """The blobs that make up the result: the output, and the archive of any other files."""
+        return tuple(dict.fromkeys(cid for cid in (self.output, *self.out_files) if cid))
+
+
+class StandingReport(msgspec.Struct, frozen=True, array_like=True, tag="outcomes"):
+    """A member's answer to an order or a stop, and its announcement of results."""
+
+    job: Job_
+    state: Code
+    """One of "fetching", "running", "stopping" and "stopped", or the code of a refusal."""
+    waiting: Count = 0
+    """Number of files whose runs have not ended."""
+    uncollected: Count = 0
+    """Number of results that the member holds for the origin, including those in `outcomes`."""
+    skipped: Count = 0
+    """Number of files that got no run, because the member's backlog was full."""
+    outcomes: Annotated[tuple[FileOutcome, ...], Meta(max_length=OUTCOMES_MAX)] = ()
+
+
+class ResultsCollected(msgspec.Struct, frozen=True, array_like=True, tag="collected"):
+    """An origin's confirmation that results are on its disk, so the member may delete them."""
+
+    job: Job_
+    tasks: Annotated[tuple[Job_, ...], Meta(max_length=OUTCOMES_MAX)]
+
+
+StandingMessage: TypeAlias = StandingOrder | StandingStop | StandingReport | ResultsCollected
+"""Any message on the packet ports "standing.order" and "standing.outcome"."""

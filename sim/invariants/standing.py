@@ -1,0 +1,102 @@
+"""Invariants of standing jobs: each matching file gets exactly one result at the job's origin."""
+
+from __future__ import annotations
+
+from msgspec import msgpack
+
+from meshd.core import Effect, Note, Persist, Started
+from meshd.network.files.names import matches
+from meshd.scheduler.standing.member import TASK_ROW, Duty, TaskRow
+from meshd.scheduler.standing.origin import COLLECTED_ROW, CollectedResult
+from protocols.types import Instant, JobId, NodeId
+from sim.engine.disk_loss import DiskLoss
+from sim.engine.host import Host
+from sim.invariants.invariant import Invariant, Step, require
+
+
+class StandingResults(Invariant):
+    """Checks that a standing job skips no file, loses no result and collects none twice.
+
+    A file is followed from its publication to its task, and from there to its origin's disk.
+    """
+
+    def __post_init__(self) -> None:
+        self._checked: dict[tuple[int, NodeId, JobId], Instant] = {}
+        """The time of the latest file that was checked, for each member and standing job."""
+        self._written: dict[JobId, tuple[Host, str]] = {}
+        """The origin and the key of the row that was last written for each task's result."""
+        self._reported: dict[tuple[int, str], set[JobId]] = {}
+        """The tasks whose results have been reported, for each origin and name of a job."""
+        self._forgetful: set[NodeId] = set()
+
+    def after_event(self, host: Host, step: Step) -> None:
+        node = host.running
+        duties = node.standing_member.view()
+        if not duties and not node.standing.jobs:
+            return
+        rows = [effect for effect in step.effects if isinstance(effect, Persist)]
+        if isinstance(step.event, Started):
+            self._check_restored(host, step.event, duties)
+        for duty in duties if rows else ():
+            self._check_new_files(host, duty)
+        is_discarded = any(
+            isinstance(effect, Note) and effect.fields.get("reason") in ("revoked", "removed")
+            for effect in step.effects
+        )
+        for row in rows:
+            if row.key.startswith(COLLECTED_ROW) and row.value is not None:
+                result = msgpack.decode(row.value, type=CollectedResult)
+                self._written[result.outcome.task] = (host, row.key)
+            elif row.key.startswith(TASK_ROW) and row.value is None and not is_discarded:
+                self._check_collected(host, JobId(row.key.removeprefix(TASK_ROW)))
+
+    def _check_restored(self, host: Host, started: Started, duties: tuple[Duty, ...]) -> None:
+        """Check that a member has taken up all tasks on its disk after a restart."""
+        known = {task.task for duty in duties for task in duty.tasks}
+        keys = {duty.key for duty in duties}
+        for key, value in started.rows:
+            if key.startswith(TASK_ROW):
+                row = msgpack.decode(value, type=TaskRow)
+                self.reached["a standing job's task survived a restart"] += 1
+                is_kept = row.outcome.task in known or (row.origin, row.job) not in keys
+                require(is_kept, "a standing job's files survive a restart", host.name, row)
+        latest = max((file.published_at for file in host.running.files.view()), default=0)
+        self._checked |= {(host.index, *key): latest for key in keys}
+
+    def _check_new_files(self, host: Host, duty: Duty) -> None:
+        order = duty.row.order
+        key = (host.index, *duty.key)
+        for file in host.running.files.after(self._checked.get(key, order.since - 1)):
+            self._checked[key] = file.published_at
+            is_due = file.published_at >= order.since and matches(order.pattern, file.name)
+            if is_due and not duty.row.stopped and not duty.row.skipped:
+                tasks = (task for task in duty.tasks if task.published_at == file.published_at)
+                require(len(list(tasks)) == 1, "a standing job skips no file", host.name, file)
+
+    def _check_collected(self, host: Host, task: JobId) -> None:
+        invariant = "a member deletes only results that are on the origin's disk"
+        require(task in self._written, invariant, host.name, task)
+        origin, key = self._written[task]
+        is_removed = origin.node is not None and key.split("/")[1] not in origin.node.standing.jobs
+        is_kept = key in origin.rows or is_removed or origin.id in self._forgetful
+        require(is_kept, invariant, host.name, task)
+
+    def on_effect(self, host: Host, effect: Effect) -> None:
+        if not isinstance(effect, Note) or effect.code != "standing-result":
+            return
+        name = str(effect.fields["job"])
+        row = host.rows.get(f"{COLLECTED_ROW}{name}/{effect.fields['number']}")
+        require(row is not None, "a reported result of a standing job is on disk", effect)
+        outcome = msgpack.decode(row or b"", type=CollectedResult).outcome
+        is_whole = all(host.blobs.size(cid) is not None for cid in outcome.cids)
+        require(is_whole, "a reported result of a standing job is on disk", effect)
+        reported = self._reported.setdefault((host.index, name), set())
+        require(outcome.task not in reported, "a file has one result of a standing job", effect)
+        reported.add(outcome.task)
+        self.reached["a standing job's result was collected"] += 1
+
+    def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
+        """Forget what a node has reported, since it may collect the same results again."""
+        self._forgetful.add(host.id)
+        self._reported = {key: each for key, each in self._reported.items() if key[0] != host.index}
+        self._checked = {key: at for key, at in self._checked.items() if key[0] != host.index}
