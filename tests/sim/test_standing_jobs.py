@@ -1,0 +1,399 @@
+"""Standing jobs under the simulator: one station, and satellites that see it for minutes."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+from random import Random
+
+import msgspec
+import pytest
+
+from meshd.core import (
+    FilePublished,
+    FileRemoved,
+    RunShard,
+    ShardFinished,
+    StandingJobRemoved,
+    StandingJobStopped,
+    StandingJobWanted,
+    StandingResultsReleased,
+)
+from meshd.orbits.contacts import plan_from_contacts
+from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.standing import member, origin
+from meshd.scheduler.standing.origin import CollectedResult, StandingJob
+from protocols.jobspec import JobSpec, ShardSpec
+from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
+from sim.engine.modelled_shards import HostWorkers
+from sim.invariants.invariant import Violation
+from sim.world import World, WorldOptions
+from tests.sim.sample_worlds import IDLE, LIGHT, START, WORKER, cabled
+
+PERIOD_MIN = 95
+PASS_MIN = 8
+GROUND = "n0"
+SATELLITE = "n1"
+
+
+@pytest.fixture(autouse=True)
+def runs(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Let a file's name decide its result, and return the names of the files that have run."""
+    names: list[str] = []
+    modelled = HostWorkers._result
+
+    def result(self: HostWorkers, shard: RunShard, took_ns: Duration, code: str) -> ShardFinished:
+        name = shard.options.env.get(member.FILE_VARIABLE, "")
+        names.append(name)
+        if "bad" in name:
+            return ShardFinished(shard.run, "command-failed", "it is blurred", wall_ns=took_ns)
+        finished = modelled(self, shard, took_ns, code)
+        return replace(finished, urgent=True) if "fire" in name else finished
+
+    monkeypatch.setattr(HostWorkers, "_result", result)
+    return names
+
+
+def passes(work: WorkPolicy = WORKER, seed: int = 1, **options: object) -> World:
+    """A station and a satellite with a pass of 8 minutes in every 95, the first at minute 10."""
+    begins = [START + minute * MINUTE for minute in range(10, 1_440, PERIOD_MIN)]
+    rows = [(0, 1, begin, begin + PASS_MIN * MINUTE) for begin in begins]
+    plan = plan_from_contacts(["ground", "satellite"], rows, LIGHT, (START, START + 24 * HOUR))
+    world = World(seed, plan, physics=WorldOptions(roster="all", **options))  # type: ignore[arg-type]
+    world.add_sites(work, IDLE)
+    world.start()
+    world.run_for(SECOND)
+    return world
+
+
+def start(world: World, at: str = GROUND, on: str = SATELLITE, *, existing: bool = False) -> None:
+    model = world.store(at, b"a filter" * 5_000)
+    spec = msgspec.msgpack.encode(JobSpec("filter", "onnx", (ShardSpec(),), model=model))
+    nodes = (world.host(on).id,)
+    world.introduce(world.host(at), nodes)
+    world.inject(world.host(at), StandingJobWanted("filter", spec, "images/*", nodes, existing))
+    world.run_for(SECOND)
+
+
+def publish(world: World, *names: str, on: str = SATELLITE) -> None:
+    for name in names:
+        data = f"{name} at {world.now}".encode()
+        world.inject(world.host(on), FilePublished(name, world.store(on, data), len(data)))
+    world.run_for(100 * MILLISECOND)
+
+
+def until(world: World, minute: float) -> None:
+    world.run_for(START + round(minute * MINUTE) - world.now)
+
+
+def job(world: World, at: str = GROUND) -> StandingJob:
+    return world.node(at).standing.jobs["filter"]
+
+
+def results(world: World, at: str = GROUND) -> list[CollectedResult]:
+    return list(job(world, at).results.values())
+
+
+def files(world: World, at: str = GROUND) -> list[str]:
+    return [result.outcome.file for result in results(world, at)]
+
+
+def state(world: World, at: str = GROUND) -> str:
+    (only,) = job(world, at).members.values()
+    return only.state
+
+
+def running() -> World:
+    """The world at minute 20, just after the pass in which the satellite got the job."""
+    world = passes()
+    start(world)
+    until(world, 20)
+    assert state(world) == "running"
+    return world
+
+
+def assert_pins_match(world: World) -> None:
+    for name in world.hosts:
+        node = world.node(name)
+        holders = (*node.standing.jobs.values(), *node.standing_member.view())
+        wanted = Counter(cid for each in holders for cid in each.pins)
+        wanted.update(file.cid for file in node.files.view())
+        assert +Counter(node.blobs.pins.counts) == wanted
+        assert not node.scheduler.view().jobs and not node.scheduler.view().results
+
+
+def test_files_run_in_the_gap_and_only_their_results_come_down(runs: list[str]) -> None:
+    world = running()
+    publish(world, "images/a", "notes/b", "images/c")
+    until(world, 21)
+    assert (runs, files(world)) == (["images/a", "images/c"], [])
+    until(world, 105.1)
+    assert files(world) == ["images/a", "images/c"]
+    stored = world.host(GROUND).blobs
+    assert all(stored.size(each.outcome.cids[0]) for each in results(world))
+    assert all(stored.size(each.outcome.input) is None for each in results(world))
+    assert_pins_match(world)
+
+
+@pytest.mark.parametrize("existing", [False, True])
+def test_a_file_counts_from_the_submission_not_from_the_arrival_of_the_order(
+    existing: bool,
+) -> None:
+    world = passes()
+    publish(world, "images/old")
+    start(world, existing=existing)
+    publish(world, "images/new")
+    assert state(world) == "ordered"
+    until(world, 11)
+    assert files(world) == ["images/old"] * existing + ["images/new"]
+
+
+def test_urgent_results_arrive_first_behind_any_backlog() -> None:
+    world = running()
+    routine = [f"images/{number:03d}" for number in range(100)]
+    publish(world, *routine, "images/fire")
+    until(world, 106)
+    assert files(world) == ["images/fire", *routine]
+    assert results(world)[0].arrived_at < START + 105 * MINUTE + SECOND
+    assert_pins_match(world)
+
+
+def test_waiting_results_hold_no_job_and_no_timer_before_the_pass() -> None:
+    world = running()
+    publish(world, "images/a", "images/b")
+    until(world, 21)
+    node = world.node(SATELLITE)
+    assert not node.scheduler.view().jobs and not node.scheduler.view().held
+    assert node.standing_member.next_deadline() == START + 105 * MINUTE
+    assert not [each for each in node.forwarder.view() if each.packet.port.startswith("standing")]
+
+
+def test_a_restart_in_the_gap_keeps_finished_running_and_queued_files(runs: list[str]) -> None:
+    world = running()
+    names = [f"images/{number}" for number in range(5)]
+    publish(world, *names)
+    world.run_for(2_500 * MILLISECOND)
+    world.kill(SATELLITE)
+    world.restart(SATELLITE)
+    until(world, 30)
+    assert runs == names
+    until(world, 106)
+    assert files(world) == names
+    assert_pins_match(world)
+
+
+def test_a_file_that_is_replaced_or_removed_before_its_run_still_gets_a_result() -> None:
+    world = running()
+    publish(world, "images/a", "images/b", "images/c")
+    publish(world, "images/b")
+    world.inject(world.host(SATELLITE), FileRemoved("images/c"))
+    until(world, 106)
+    assert files(world) == ["images/a", "images/b", "images/c", "images/b"]
+    assert {each.outcome.code for each in results(world)} == {"ok"}
+
+
+def test_a_failure_is_reported_and_the_other_files_go_on() -> None:
+    world = running()
+    publish(world, "images/bad", "images/good")
+    until(world, 106)
+    assert [(each.outcome.code, each.outcome.message) for each in results(world)] == [
+        ("command-failed", "it is blurred"),
+        ("ok", ""),
+    ]
+
+
+def test_a_stop_brings_down_what_is_finished_and_leaves_nothing_behind(runs: list[str]) -> None:
+    world = running()
+    publish(world, "images/done")
+    world.inject(world.host(GROUND), StandingJobStopped("filter"))
+    until(world, 105 - 0.5 / 60)
+    publish(world, "images/running", "images/queued")
+    until(world, 106)
+    publish(world, "images/late")
+    until(world, 107)
+    assert {each.outcome.file: each.outcome.code for each in results(world)} == {
+        "images/done": "ok",
+        "images/running": "cancelled",
+        "images/queued": "cancelled",
+    }
+    assert job(world).has_ended
+    world.inject(world.host(GROUND), StandingJobRemoved("filter"))
+    until(world, 108)
+    assert not [key for host in world.hosts.values() for key in host.rows if "standing-" in key]
+    assert_pins_match(world)
+
+
+@pytest.mark.parametrize(
+    ("work", "code"),
+    [
+        (WorkPolicy(1, kinds=("wasm",)), "kind-not-allowed"),
+        (WorkPolicy(1, remote=False), "remote-not-allowed"),
+        (IDLE, "no-slots"),
+    ],
+)
+def test_a_node_refuses_work_that_it_does_not_allow(
+    work: WorkPolicy, code: str, runs: list[str]
+) -> None:
+    world = passes(work)
+    start(world)
+    publish(world, "images/a")
+    until(world, 20)
+    assert (state(world), runs) == (code, [])
+
+
+def test_a_node_refuses_the_standing_job_of_another_operator() -> None:
+    world = passes(operators=2)
+    start(world)
+    until(world, 20)
+    assert state(world) == "foreign-share"
+
+
+def test_a_closed_mesh_goes_on_after_a_restart_in_the_gap(runs: list[str]) -> None:
+    world = passes(operators=1)
+    start(world)
+    until(world, 20)
+    world.kill(SATELLITE)
+    world.restart(SATELLITE)
+    world.run_for(SECOND)
+    publish(world, "images/a")
+    until(world, 21)
+    assert runs == ["images/a"]
+
+
+def test_a_satellite_that_has_lost_its_disk_takes_the_job_up_again() -> None:
+    world = running()
+    world.wipe(SATELLITE)
+    world.restart(SATELLITE)
+    world.run_for(SECOND)
+    publish(world, "images/a")
+    until(world, 20 + 6 * 60 + PERIOD_MIN)
+    assert files(world) == ["images/a"]
+
+
+def test_a_satellite_drops_the_job_of_an_origin_that_has_lost_its_disk() -> None:
+    world = running()
+    world.wipe(GROUND)
+    world.restart(GROUND)
+    publish(world, "images/a")
+    until(world, 106)
+    assert not world.node(SATELLITE).standing_member.view()
+    assert_pins_match(world)
+
+
+def test_a_job_whose_origin_is_gone_for_good_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(member, "ORPHANED_NS", HOUR)
+    world = running()
+    world.destroy(GROUND)
+    publish(world, "images/a")
+    until(world, 80)
+    assert not [key for key in world.host(SATELLITE).rows if "standing-" in key]
+
+
+def test_a_full_backlog_is_reported_to_the_origin(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(member, "BACKLOG_MAX", 2)
+    world = running()
+    publish(world, "images/a", "images/b", "images/c")
+    until(world, 106)
+    assert files(world) == ["images/a", "images/b"]
+    assert [each.row.skipped for each in job(world).members.values()] == [1]
+
+
+def test_limits_on_the_number_of_standing_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(member, "ORDERS_MAX", 0)
+    world = cabled("ab")
+    start(world, "a", "b")
+    world.run_for(10 * SECOND)
+    assert state(world, "a") == "standing-full"
+    monkeypatch.setattr(origin, "STANDING_JOBS_MAX", 0)
+    start(world, "b", "a")
+    assert not world.node("b").standing.jobs
+
+
+def test_results_wait_on_board_while_the_origin_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(origin, "COLLECTED_MAX", 2)
+    world = running()
+    publish(world, "images/a", "images/b", "images/c")
+    until(world, 106)
+    assert files(world) == ["images/a", "images/b"]
+    world.inject(world.host(GROUND), StandingResultsReleased("filter", 1))
+    until(world, 112)
+    assert files(world) == ["images/b", "images/c"]
+    assert_pins_match(world)
+
+
+def test_a_node_runs_a_standing_job_on_its_own_files() -> None:
+    world = cabled("ab")
+    start(world, "a", "a")
+    publish(world, "images/a", on="a")
+    world.run_for(10 * SECOND)
+    assert files(world, "a") == ["images/a"]
+    assert_pins_match(world)
+
+
+@pytest.mark.parametrize(
+    "seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 9))]
+)
+def test_each_file_gets_one_result_whatever_crashes(seed: int) -> None:
+    rng = Random(seed)
+    world = passes(seed=seed, commit_ns=20 * MILLISECOND, loss=0.02, drops_lost_frames=True)
+    start(world)
+    for minute in (9.95, 60, 104.95):
+        until(world, minute)
+        for step in range(12):
+            kinds = rng.choices(("plain", "fire", "bad"), k=2)
+            publish(world, *(f"images/{minute}-{step}-{n}-{kind}" for n, kind in enumerate(kinds)))
+            world.run_for(rng.randrange(3 * SECOND))
+            if rng.random() < 0.4:
+                name = rng.choice((GROUND, SATELLITE))
+                world.kill(name, torn=True)
+                world.restart(name)
+                world.run_for(SECOND)
+    until(world, 2 * PERIOD_MIN + 20)
+    published = [file.name for file in world.node(SATELLITE).files.view()]
+    assert len(published) > 60
+    assert sorted(files(world)) == sorted(published)
+    assert all(
+        (each.outcome.code == "ok") != ("bad" in each.outcome.file) for each in results(world)
+    )
+    assert_pins_match(world)
+
+
+def test_the_invariant_notices_a_file_that_is_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = running()
+    monkeypatch.setattr(member.StandingMember, "_enqueue", lambda *_: [])
+    with pytest.raises(Violation, match="skips no file"):
+        publish(world, "images/a")
+
+
+def test_the_invariant_notices_a_task_that_a_restart_forgets(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = running()
+    publish(world, "images/a")
+    monkeypatch.setattr(member.StandingMember, "_restore_task", lambda *_: None)
+    world.kill(SATELLITE)
+    world.restart(SATELLITE)
+    with pytest.raises(Violation, match="survive a restart"):
+        world.run_for(SECOND)
+
+
+def test_the_invariant_notices_a_result_that_is_collected_twice(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = running()
+    publish(world, "images/a")
+    monkeypatch.setattr(member.StandingMember, "_on_collected", lambda *_: [])
+    until(world, 105 + 1 / 60)
+    job(world).numbers.clear()
+    with pytest.raises(Violation, match="one result"):
+        until(world, 106)
+
+
+def test_the_invariant_notices_a_result_that_is_deleted_early() -> None:
+    world = running()
+    publish(world, "images/a")
+    until(world, 21)
+    side = world.node(SATELLITE).standing_member
+    side._wake = lambda duty, now: side._on_collected(duty, tuple(duty.routine), now)  # type: ignore[method-assign]
+    with pytest.raises(Violation, match="deletes only"):
+        until(world, 106)
