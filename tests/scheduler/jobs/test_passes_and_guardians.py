@@ -1,0 +1,164 @@
+"""Tests that predicted gaps neither block nor disturb a job's guardians."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from meshd.orbits.contacts import plan_from_contacts
+from meshd.scheduler.jobs import replicator
+from meshd.scheduler.jobs.replicator import JobReplicator
+from meshd.scheduler.jobs.states import JobStatus
+from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
+from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Instant, JobId
+from sim.world import World
+
+ALWAYS = [(0, 4 * HOUR)]
+"""The contacts of two nodes that never lose each other."""
+
+
+def passes(length_ns: int = 8 * MINUTE, period_ns: int = HOUR) -> list[tuple[int, int]]:
+    return [(begin, begin + length_ns) for begin in range(0, 4 * HOUR, period_ns)]
+
+
+def mesh(contacts: dict[str, list[tuple[int, int]]]) -> World:
+    """Return a running world of one-letter nodes. Each key of `contacts` names two of them."""
+    names = tuple(sorted(set("".join(contacts))))
+    rows = [
+        (names.index(a), names.index(b), *window)
+        for (a, b), windows in contacts.items()
+        for window in windows
+    ]
+    kinds = ("satellite",) * len(names)
+    world = World(1, plan_from_contacts(kinds, rows, 3 * MILLISECOND, (0, 4 * HOUR), names))
+    for name in names:
+        world.add(name, name)
+    world.start()
+    world.run_for(20 * SECOND)
+    return world
+
+
+def submit(world: World, node: str, estimate_s: float, deadline_s: float = 10_000) -> JobId:
+    spec = JobSpec(
+        "name",
+        "onnx",
+        sink=world.host(node).id,
+        shards=(ShardSpec(command=("1",)),),
+        estimate_s=estimate_s,
+        deadline_s=deadline_s,
+        placement=PlacementSpec(nodes=(world.host(node).id,)),
+    )
+    job = world.submit(node, spec)
+    world.run_for(2 * SECOND)
+    return job
+
+
+def guardians(world: World, node: str, job: JobId) -> str:
+    members = world.node(node).scheduler.replicator.members_of(job)
+    return "".join(sorted(map(world.name_of, members)))
+
+
+def is_completed(world: World, job: JobId) -> bool:
+    view = world.job(job)
+    return view is not None and view.row.status is JobStatus.COMPLETED
+
+
+def test_guardians_are_the_nodes_that_stay_in_contact() -> None:
+    world = mesh({"ab": ALWAYS, "bc": ALWAYS, "as": passes(), "at": passes()})
+    assert guardians(world, "a", submit(world, "a", 50)) == "abc"
+
+
+@pytest.mark.parametrize("origin", ["a", "s"])
+def test_a_job_has_no_guardians_behind_gaps_and_ends_in_one(origin: str) -> None:
+    world = mesh({"as": passes(MINUTE), "at": passes(MINUTE)})
+    job = submit(world, origin, 50)
+    view = world.job(job)
+    assert view is not None
+    assert not world.node(origin).scheduler.replicator.durability(job, view.row.spec).is_safe
+    world.run_for(2 * MINUTE)
+    assert guardians(world, origin, job) == "" and is_completed(world, job)
+
+
+def test_a_job_that_ends_within_a_pass_has_guardians_in_it() -> None:
+    world = mesh({"as": passes(), "at": passes()})
+    assert guardians(world, "a", submit(world, "a", 50, deadline_s=300)) == "ast"
+
+
+def test_a_gap_between_all_sampled_times_is_seen() -> None:
+    windows = [(0, 30 * MINUTE), (35 * MINUTE, 4 * HOUR)]
+    world = mesh({"ab": ALWAYS, "as": windows, "at": windows})
+    assert guardians(world, "a", submit(world, "a", 50)) == ""
+
+
+def test_a_late_gap_between_two_connected_groups_is_seen() -> None:
+    world = mesh({"ab": ALWAYS, "st": ALWAYS, "as": passes(30 * MINUTE, 2 * HOUR)})
+    assert guardians(world, "a", submit(world, "a", 50)) == ""
+
+
+@pytest.fixture
+def sent(monkeypatch: pytest.MonkeyPatch) -> list[tuple[Instant, str, str]]:
+    """Let any node be a guardian, as release 0.3.0 does, and record every Raft message."""
+    messages: list[tuple[Instant, str, str]] = []
+    send = JobReplicator._send
+
+    def record(self, node, message, now):
+        messages.append((now, node, type(message).__name__))
+        return send(self, node, message, now)
+
+    def anyone(router, loads, me, taken, ends_at, now):
+        return [node for node in sorted(router.directory.members) if node not in (me, *taken)]
+
+    monkeypatch.setattr(JobReplicator, "_send", record)
+    monkeypatch.setattr(replicator, "choose_replicas", anyone)
+    monkeypatch.setattr(replicator, "stays_in_contact", lambda *_: True)
+    return messages
+
+
+@pytest.mark.parametrize("end_ms", [0, 2, 5, 1_000])
+@pytest.mark.parametrize("restarted", ["", "a", "b"])
+def test_guardians_behind_a_gap_are_quiet_and_keep_their_places(
+    sent: list[tuple[Instant, str, str]], end_ms: int, restarted: str
+) -> None:
+    """The pass ends as a heartbeat leaves, while it or its reply travels, or between two."""
+    windows = [(0, 40 * SECOND + end_ms * MILLISECOND), (10 * MINUTE, 4 * HOUR)]
+    world = mesh({"ab": windows, "ac": windows, "ad": windows, "cd": ALWAYS})
+    job = submit(world, "a", 50)
+    before = guardians(world, "a", job)
+    assert len(before) == 3
+    world.run_until(2 * MINUTE)
+    if restarted:
+        world.kill(restarted)
+        world.restart(restarted)
+    world.run_until(10 * MINUTE - SECOND)
+    in_gap = Counter(node for at, node, _ in sent if at >= windows[0][1])
+    assert max(in_gap.values()) <= (2 if restarted == "a" else 1)
+    world.run_for(90 * SECOND)
+    assert "RequestVote" not in {kind for _, _, kind in sent}
+    assert guardians(world, "a", job) == before and is_completed(world, job)
+
+
+def test_a_leader_that_misses_its_pass_is_replaced_at_that_pass(
+    sent: list[tuple[Instant, str, str]],
+) -> None:
+    windows = [(0, 40 * SECOND), (10 * MINUTE, 15 * MINUTE), (HOUR, 2 * HOUR)]
+    world = mesh({"ab": windows, "bc": ALWAYS})
+    job = submit(world, "a", 50)
+    world.run_until(MINUTE)
+    world.kill("a")
+    world.run_until(10 * MINUTE)
+    assert world.recorder.jobs[job].reports["taken-over"] == 0
+    world.run_for(30 * SECOND)
+    assert world.recorder.jobs[job].reports["taken-over"] == 1
+
+
+def test_a_candidate_asks_a_voter_behind_a_gap_once(sent: list[tuple[Instant, str, str]]) -> None:
+    world = mesh({"ab": ALWAYS, "bc": [(0, 40 * SECOND), (5 * MINUTE, HOUR)]})
+    job = submit(world, "a", 50)
+    world.run_until(MINUTE)
+    world.kill("a")
+    world.run_until(5 * MINUTE - SECOND)
+    away = world.host("c").id
+    assert [kind for _, node, kind in sent if node == away].count("RequestVote") == 1
+    world.run_for(20 * SECOND)
+    assert world.recorder.jobs[job].reports["taken-over"] == 1
