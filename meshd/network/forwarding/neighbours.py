@@ -517,9 +517,15 @@ class Neighbours:
         if standby is not None:
             self._ready[gone.node] = standby.link
             return [LinkReady(standby.link, standby.node, not standby.standing, standby.delay_ns)]
-        end = self._router.contact_end(gone.node, now)
-        expected = gone.standing is False and (end is None or end - now <= EDGE_NS)
+        expected = not gone.standing and not self._contact_goes_on(gone.node, now, now)
         return [LinkLost(link, gone.node, expected, code)]
+
+    def _contact_goes_on(self, node: NodeId, since: Instant, now: Instant) -> bool:
+        """Return whether one contact with a node has been open `since`, and is not about to end."""
+        contact = self._router.contact(node, now)
+        if contact is None or contact.finish - now <= EDGE_NS * self._router.pace:
+            return False
+        return contact.begin <= since
 
     def _on_dial_failed(self, node: NodeId, code: str, message: str, now: Instant) -> list[Effect]:
         timeout_ns = dial_timeout_ns(self._router.pace) + self._light_allowance_ns(node, now)
@@ -531,7 +537,9 @@ class Neighbours:
         note = Note("link-failed", {"node": node, "code": code, "message": message})
         if node in self._ready:
             return [note]  # the peer's own dial has succeeded in the meantime
-        return [note, LinkLost(None, node, node in self._seed_dials, code)]
+        # A dial that outlasts a short pass says nothing about the peer.
+        is_due = node in self._wanted or self._contact_goes_on(node, until - timeout_ns, now)
+        return [note, LinkLost(None, node, node in self._seed_dials or not is_due, code)]
 
     def _on_request(self, event: StandingLinkRequested, now: Instant) -> list[Effect]:
         node = event.node
@@ -592,7 +600,8 @@ class Neighbours:
             if not self._we_dial(node):
                 if not self._roles.take_over(node, patience_ns + light_ns, now):
                     continue
-                effects.append(LinkLost(None, node, False, "not-dialled"))
+                is_ending = not self._contact_goes_on(node, now, now)
+                effects.append(LinkLost(None, node, is_ending, "not-dialled"))
             if not self._backoff.is_waiting(node, now):
                 self._opening[node] = now + dial_timeout_ns(self._router.pace) + light_ns
                 self._note_purpose(node, now)

@@ -6,7 +6,8 @@ which serves as SWIM's incarnation number.
 
 Unlike in SWIM, silence counts only while a link should be up, and there is no suspicion timeout: a
 suspect is declared dead ("gone") as soon as no route leads to it. A node is not suspected during an
-outage that it has announced.
+outage that it has announced. No route leads to a satellite between its passes either, so one that
+has missed a single pass stays a suspect until another station has had the chance to hear it.
 """
 
 from __future__ import annotations
@@ -76,6 +77,9 @@ WAIT_NS = SECOND
 REVIEW_NS = SECOND
 """Interval at which suspects are rechecked, because the last route to one may have closed."""
 
+AWAITED_REVIEW_NS = MINUTE
+"""Interval at which suspects are rechecked if all of them await a pass, which may take hours."""
+
 _SUPERSEDED_MAX = 64
 """Number of its own earlier epochs that a node remembers, to avoid refuting them again."""
 
@@ -105,8 +109,9 @@ class Membership:
 
     - **suspect**: at least one neighbour suspects the node at its current epoch (incarnation).
     - **gone**: the node is suspect and no route leads to it, so every neighbour that could hear it
-      has lost it. The verdict persists across gaps in the contact plan, until an accuser hears from
-      the node again or the node publishes a new presence.
+      has lost it. A single accuser suffices only if no later route avoids the link that failed. The
+      verdict persists across gaps in the contact plan, until an accuser hears from the node again
+      or the node publishes a new presence.
     - **left**: the node has reported itself as suspect, which announces a graceful shutdown.
 
     A live suspect refutes the suspicion by republishing its presence, which starts a new epoch.
@@ -126,6 +131,8 @@ class Membership:
         self._verdicts: dict[NodeId, Verdict] = {}
         self._accusers: dict[NodeId, frozenset[NodeId]] = {}
         """Map from each node that is declared dead to the nodes that suspect it."""
+        self._awaited: set[NodeId] = set()
+        """The unreachable suspects on which a later contact will give a second opinion."""
         self._presence: Presence | None = None
         self._superseded: deque[Instant] = deque(maxlen=_SUPERSEDED_MAX)
         """This node's earlier epochs. Suspicions that name one of them need no refutation."""
@@ -227,6 +234,7 @@ class Membership:
         self._missing.pop(node, None)
         self._epochs.pop(node, None)
         self._accusers.pop(node, None)
+        self._awaited.discard(node)
         return [VerdictChanged(node, "alive")] if self._verdicts.pop(node, None) else []
 
     def _dismiss_report(self, author: NodeId, now: Instant) -> list[Effect]:
@@ -290,8 +298,8 @@ class Membership:
         ended.
         """
         for node, missing in list(self._missing.items()):
-            due = missing.suspect_at <= now and missing.reprieve_ns > SPARED_NS and missing.planned
-            if due and self._router.contact_end(node, now) is None:
+            has_refuted = missing.reprieve_ns > SPARED_NS and missing.planned
+            if has_refuted and self._router.contact_end(node, now) is None:
                 del self._missing[node]
 
     def _is_confirmed(self, node: NodeId, epoch: Instant, now: Instant) -> bool:
@@ -380,9 +388,13 @@ class Membership:
         self._review_at = None
         suspects = [node for node, verdict in self._verdicts.items() if verdict == "suspect"]
         effects = [effect for node in suspects for effect in self._review(node, now)]
-        if "suspect" in self._verdicts.values():
-            self._review_at = now + REVIEW_NS
+        self._schedule_review(now)
         return effects
+
+    def _schedule_review(self, now: Instant) -> None:
+        suspects = {node for node, verdict in self._verdicts.items() if verdict == "suspect"}
+        at = now + (AWAITED_REVIEW_NS if suspects <= self._awaited else REVIEW_NS)
+        self._review_at = min(at, self._review_at or at) if suspects else None
 
     def _review_outages(self, event: Event, now: Instant) -> list[Effect]:
         """Recompute the suspicions and verdicts that a change of planned outages can affect."""
@@ -401,10 +413,7 @@ class Membership:
             del self._verdicts[node]
         else:
             self._verdicts[node] = verdict
-        if "suspect" not in self._verdicts.values():
-            self._review_at = None
-        elif self._review_at is None:
-            self._review_at = now + REVIEW_NS
+        self._schedule_review(now)
         # Routing and scheduling treat a node that has left like one that was declared dead.
         changed = VerdictChanged(node, "gone" if verdict == "left" else verdict or "alive")
         return [changed, Note(_CODES[verdict], {"node": node})]
@@ -412,6 +421,7 @@ class Membership:
     def _new_verdict(self, node: NodeId, now: Instant) -> Verdict | None:
         suspecting = self.suspecting(node, now)
         accusers = self._accusers.pop(node, frozenset())
+        self._awaited.discard(node)
         if not suspecting:
             return None
         if node in suspecting:
@@ -426,8 +436,22 @@ class Membership:
         # avoid a node during its outage, so the lack of one proves nothing then.
         if accusers or is_away or self._router.is_reachable(node, now, WAIT_NS):
             return "suspect"
+        if len(suspecting) == 1 and self._has_second_opinion(node, now):
+            self._awaited.add(node)
+            return "suspect"
         self._accusers[node] = suspecting
         return "gone"
+
+    def _has_second_opinion(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a later contact will show if a suspect or only one link has failed.
+
+        Routes avoid the failed link for as long as its contact lasts. A ground station with one
+        antenna has only one witness at a time, which is believed unless this node is itself alone.
+        """
+        router = self._router
+        if self._links and router.geometry.is_ground(router.directory.site(node)):
+            return False
+        return router.predict(self._me, node, now) is not None
 
 
 _CODES: dict[Verdict | None, str] = {

@@ -1,0 +1,134 @@
+"""Tests of the verdicts on a satellite without lasers, whose passes may fail."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.orbits.contacts import plan_from_contacts
+from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
+from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
+from sim.scenario.actions import Cut
+from sim.world import World
+
+NAMES = ("sat", "east", "west")
+"""One satellite, and two stations that a cable joins."""
+
+
+def fleet(*passes: tuple[str, int, int], seed: int = 1) -> World:
+    """Return a world in which the satellite has passes, given as (station, begin, length)."""
+    first = ("east", 0, 30 * SECOND)
+    rows = [(0, NAMES.index(name), at, at + length) for name, at, length in (first, *passes)]
+    kinds = ("satellite", "ground", "ground")
+    world = World(seed, plan_from_contacts(kinds, rows, 10 * MILLISECOND, (0, 4 * HOUR), NAMES))
+    for name in NAMES:
+        world.add(name, name)
+    world.start()
+    world.connect("east", "west")
+    world.run_until(MINUTE)
+    return world
+
+
+def verdicts(world: World, on: str = "sat") -> set[str | None]:
+    """Return the verdicts of the other running nodes on one node."""
+    nodes = (host.node for host in world.hosts.values() if host.name != on)
+    return {node.membership.verdict(world.host(on).id) for node in nodes if node is not None}
+
+
+def cut(world: World, station: str) -> None:
+    world.injector.table[Cut](Cut(between=("sat", station)))
+
+
+both_dial = pytest.mark.parametrize("seed", [1, 2, 3])
+"""The seed decides the node ids, and so which end of a link dials."""
+
+
+@both_dial
+def test_a_satellite_that_misses_its_only_station_is_gone_until_it_returns(seed: int) -> None:
+    world = fleet(("east", 5 * MINUTE, MINUTE), ("east", 10 * MINUTE, MINUTE), seed=seed)
+    world.kill("sat")
+    world.run_until(5 * MINUTE)
+    assert verdicts(world) == {None}
+    world.run_for(15 * SECOND)
+    assert verdicts(world) == {"gone"}
+    world.run_until(8 * MINUTE)
+    world.restart("sat")
+    world.run_until(10 * MINUTE + 15 * SECOND)
+    assert verdicts(world) == verdicts(world, on="east") == {None}
+
+
+@both_dial
+def test_a_satellite_is_suspect_after_one_station_and_gone_after_two(seed: int) -> None:
+    world = fleet(("east", 5 * MINUTE, MINUTE), ("west", 10 * MINUTE, MINUTE), seed=seed)
+    world.kill("sat")
+    world.run_until(5 * MINUTE + 15 * SECOND)
+    assert verdicts(world) == {"suspect"}
+    world.run_until(10 * MINUTE + 15 * SECOND)
+    assert verdicts(world) == {"gone"}
+
+
+@both_dial
+@pytest.mark.parametrize("heard_at", [5 * MINUTE - 10 * SECOND, 10 * MINUTE])
+def test_a_satellite_that_one_station_fails_to_hear_is_never_gone(seed: int, heard_at: int) -> None:
+    """The other station hears it during the first part of the failed pass, or only later."""
+    later = ("west", HOUR, MINUTE)
+    world = fleet(("east", 5 * MINUTE, 2 * MINUTE), ("west", heard_at, MINUTE), later, seed=seed)
+    cut(world, "east")
+    while world.now < 12 * MINUTE:
+        world.run_for(5 * SECOND)
+        assert "gone" not in verdicts(world) | verdicts(world, on="east")
+    assert verdicts(world) == {None}
+
+
+@both_dial
+def test_a_station_that_is_down_causes_no_suspicion_of_the_satellite(seed: int) -> None:
+    world = fleet(("east", 5 * MINUTE, MINUTE), ("west", 10 * MINUTE, MINUTE), seed=seed)
+    world.kill("east")
+    world.run_until(7 * MINUTE)
+    world.restart("east")
+    world.run_until(9 * MINUTE)
+    assert verdicts(world) == {None}
+    world.run_until(11 * MINUTE)
+    assert verdicts(world) == verdicts(world, on="east") == {None}
+
+
+@both_dial
+@pytest.mark.parametrize("length_ms", [50, 155, 175, 2_000])
+def test_a_pass_too_short_for_a_link_is_no_evidence(seed: int, length_ms: int) -> None:
+    world = fleet(("east", 5 * MINUTE, length_ms * MILLISECOND), ("east", HOUR, MINUTE), seed=seed)
+    if length_ms == 2_000:
+        cut(world, "east")  # The antenna does not acquire the satellite in time.
+    world.run_until(6 * MINUTE)
+    assert verdicts(world) == verdicts(world, on="east") == {None}
+
+
+def test_a_suspect_that_awaits_a_pass_is_not_rechecked_every_second() -> None:
+    world = fleet(("east", 5 * MINUTE, MINUTE), ("west", HOUR, MINUTE))
+    world.kill("sat")
+    world.run_until(7 * MINUTE)
+    waits = []
+    for _ in range(3):
+        world.run_for(7 * SECOND)
+        waits.append((world.node("west").membership.next_deadline() or 0) - world.now)
+    assert max(waits) > 10 * SECOND
+
+
+def test_the_shard_of_a_satellite_is_taken_back_at_the_first_pass_that_it_misses() -> None:
+    first = ("east", 2 * MINUTE, 20 * SECOND)
+    world = fleet(first, ("east", 10 * MINUTE, MINUTE), ("west", HOUR, MINUTE))
+    spec = JobSpec(
+        "name",
+        "onnx",
+        shards=(ShardSpec(command=("1",)),),
+        sink=world.host("east").id,
+        estimate_s=50,
+        deadline_s=10_000,
+        placement=PlacementSpec(nodes=(world.host("sat").id,)),
+    )
+    job = world.submit("east", spec)
+    reports = world.recorder.jobs[job].reports
+    world.run_until(3 * MINUTE)
+    world.kill("sat")
+    world.run_until(10 * MINUTE)
+    assert (reports["held"], reports["replaced"]) == (1, 0)
+    world.run_for(30 * SECOND)
+    assert reports["replaced"] == 1
