@@ -285,6 +285,7 @@ def _print_plan(answer: dict[str, Any]) -> None:
         "STARTS": lambda row: _from_now(row["starts_ms"]),
         "ENDS": lambda row: _from_now(row["ends_ms"]),
         "RESULT AFTER": lambda row: _from_now(row["arrives_ms"]),
+        **({"WAITS FOR": _next_pass} if any(map(_next_pass, rows)) else {}),
         "ENERGY": lambda row: format_energy(row["energy_j"]),
         "WHY": "why",
     }
@@ -300,6 +301,15 @@ def _print_plan(answer: dict[str, Any]) -> None:
     print_fields([start, ("done after", _from_now(answer["took_ms"])), ("energy", energy)])
     for remark in answer["remarks"]:
         print_status(remark)
+
+
+def _next_pass(shard: dict[str, Any]) -> str | None:
+    """Describe the pass that a shard waits for, or return None if it waits for none."""
+    awaited = shard.get("next_pass")
+    if awaited is None:
+        return None
+    link = f"{awaited['source_name']} -> {awaited['target_name']}"
+    return f"{awaited['carries']}: {link} at {awaited['begins_at'][:19]}Z"
 
 
 def _from_now(milliseconds: float | None) -> str:
@@ -367,12 +377,14 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
             *([("attempt", answer["attempt"])] if answer.get("attempt", 1) > 1 else []),
             ("submitted", f"{answer['submitted_at']}, deadline {answer['deadline']}"),
             ("took", "not ended yet" if took is None else format_duration(took / 1e3)),
+            *([("expected", answer["expected_at"])] if answer.get("expected_at") else []),
             ("guardians", ", ".join(answer["guardians"])),
             ("results at", f"{answer['sink_name']} ({answer['sink']})"),
         ]
     )
     ended = answer["status"] != "running"  # Unfinished shards of an ended job have stopped.
     shards = answer["shard_list"]
+    passes: Columns = {"WAITS FOR": _next_pass, "RESULT EXPECTED": "expected_at"}
     columns: Columns = {
         "SHARD": _shard_name,
         "STAGE": lambda row: row["stage"] or None,
@@ -382,6 +394,7 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
         "REASSIGNED": _reassignments,
         "FAILED": "failures",
         **({"INPUT": "input"} if any(row.get("input") for row in shards) else {}),
+        **(passes if any(map(_next_pass, shards)) else {}),
         "WHY": lambda row: f"{row['message']} [{row['code']}]" if row["code"] else None,
     }
     print_line("")

@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from meshd.orbits.contacts.access_profile import STARLINK_SLOT_NS, AccessProfile
+from meshd.orbits.contacts.terrestrial import FIBRE_INDEX
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from meshd.orbits.sky import GroundStation, format_time, great_circle_km
-from meshd.queries.query import FIBRE_INDEX
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND
 from sim.report.paper_figures import GREY, Axes, PaperFigure, add_legend, draw_series, line_style

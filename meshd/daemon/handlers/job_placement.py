@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from random import Random
 
 from meshd.daemon.api.schema.jobs import (
+    AwaitedPass,
     ConsideredNode,
     ExcludedNode,
     ExplainRequest,
@@ -18,17 +19,25 @@ from meshd.daemon.api.schema.jobs import (
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import read_spec
 from meshd.daemon.handlers.job_lookup import find_job, visible_id
+from meshd.daemon.handlers.job_passes import PassOutlook
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.gangs import gangs_of, grouped
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.verification import sample_copies
+from meshd.scheduler.placement.across_passes import schedule_of
 from meshd.scheduler.placement.candidates import NEVER_NS, Candidate, CandidateTable, table_of
 from meshd.scheduler.placement.constraints import PlacementConstraints
-from meshd.scheduler.placement.earliest_finish import PlacementRound, from_beacons, place_pipelines
-from meshd.scheduler.placement.explain import IN_TIME
+from meshd.scheduler.placement.earliest_finish import (
+    EarliestFinish,
+    PlacementRound,
+    from_beacons,
+    place_pipelines,
+)
+from meshd.scheduler.placement.explain import IN_TIME, span_of
 from meshd.scheduler.placement.node_loads import NEAREST_MAX, SchedulerDelays
 from meshd.scheduler.placement.request import Lot, PlacementRequest
 from protocols.errors import NotFound
+from protocols.features import features_of
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec, StageSpec
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, JobId, NodeId
 
@@ -158,6 +167,7 @@ class PlannedRun:
     """Time until the node can start any new work."""
     waits_for: str
     """The cause of the node's wait, as a phrase such as "has other work until 12:00"."""
+    next_pass: AwaitedPass | None
 
 
 class JobPlanner:
@@ -174,6 +184,7 @@ class JobPlanner:
         self._scheduler = context.node.scheduler
         self._names = context.names
         self._sink = spec.sink or context.me
+        self._outlook = PassOutlook(context, self._sink)
         self._has_spot_checks = spec.verify.startswith("spot")
         """Whether the job uses spot checks, whose copies are sampled only after submission."""
         count = len(spec.shards)
@@ -214,34 +225,46 @@ class JobPlanner:
 
         The rows that produce their inputs must have been placed already.
         """
-        nodes = assess_nodes(self._context, self._request(rows), self._now)
+        request = self._request(rows)
+        nodes = assess_nodes(self._context, request, self._now)
         able = [standing for _, standing in nodes if isinstance(standing, Candidate)]
-        if self._spec.placement == PlacementSpec():
+        if self._spec.placement == PlacementSpec() and not features_of(self._spec):
             able = able[:NEAREST_MAX]
         table = table_of(able)
         known = {candidate.node: candidate for candidate in able}
-        in_gangs = rows[0] in self._gangs
-        rounds = self._place_gangs(rows, table) if in_gangs else self._place_each(rows, table, able)
+        if rows[0] in self._gangs:
+            places = from_beacons(table, len(rows))
+            rounds = self._place_gangs(rows, table, places)
+        else:
+            table = self._scheduler.coordinator.broker.in_contact_time(
+                table, request, able, self._now
+            )
+            places = schedule_of(table, len(rows), self._inputs_ns(rows))
+            rounds = self._place_each(rows, table, able, places)
         for row, arrivals, at in rounds:
             if at is None:
                 continue
             node = table.nodes[at]
+            booking = places.booking
             arrives_ns = int(arrivals[at])
-            ends_ns = arrives_ns - int(table.after_ns[at])
-            others = arrivals.copy()
-            others[at] = NEVER_NS
-            second = int(others.argmin())
+            ends_ns = (
+                booking.ends_at - self._now if booking else arrives_ns - int(table.after_ns[at])
+            )
+            second, second_ns = places.runner_up(arrivals, at)
             self._runs[row] = PlannedRun(
                 node=node,
                 starts_ns=ends_ns - round(self._work_ns(row) / float(table.speed[at])),
                 ends_ns=ends_ns,
                 arrives_ns=arrives_ns,
-                why=self._why(table.nodes[second], int(others[second]) - arrives_ns),
+                why=self._why(table.nodes[second], second_ns - arrives_ns),
                 waits_ns=known[node].wait_ns,
                 waits_for=_waits_for(known[node], self._now),
+                next_pass=booking and self._outlook.of_run(node, booking, is_offered=False),
             )
 
-    def _place_gangs(self, rows: list[int], table: CandidateTable) -> Iterator[PlacementRound]:
+    def _place_gangs(
+        self, rows: list[int], table: CandidateTable, places: EarliestFinish
+    ) -> Iterator[PlacementRound]:
         """Place whole pipelines, whose shards must get their nodes together (gang scheduling).
 
         Yields:
@@ -257,18 +280,17 @@ class JobPlanner:
             for row in rows
         ]
         apart = self._scheduler.loads.delay_between(table, self._now)
-        places = from_beacons(table, len(rows))
         for lot, ends, at in place_pipelines(places, lots, range(len(lots)), lambda _: [], apart):
             yield rows[lot], ends, at
 
     def _place_each(
-        self, rows: list[int], table: CandidateTable, able: list[Candidate]
+        self, rows: list[int], table: CandidateTable, able: list[Candidate], places: EarliestFinish
     ) -> Iterator[PlacementRound]:
         """Place rows independently, longest first, yielding the same tuples as `_place_gangs`.
 
         Copies of one shard are placed in successive rounds, so that each gets a different node.
         """
-        places = from_beacons(table, len(rows), self._inputs_ns(rows))
+        broker = self._scheduler.coordinator.broker
         constraints = PlacementConstraints(self._context.node.router)
         index_of = {node: index for index, node in enumerate(table.nodes)}
         last_ns = 0
@@ -280,9 +302,9 @@ class JobPlanner:
                 ineligible = index_of.keys() - {candidate.node for candidate in allowed}
                 for row in sorted(group, key=lambda row: -self._work_ns(row)):
                     declined = ineligible.union(request.declined[row]) & index_of.keys()
-                    work_ns = self._work_ns(row)
-                    ends = places.ends_ns(work_ns, [index_of[node] for node in declined])
-                    at = places.assign(work_ns, ends, last_ns=last_ns)
+                    lot = broker.lot(self._work(row), self._shard(row))
+                    ends = places.ends_of(lot, [index_of[node] for node in declined])
+                    at = places.assign(lot.work_ns, ends, lot.size_bytes, last_ns)
                     last_ns = last_ns if at is None else max(last_ns, int(ends[at]))
                     yield row, ends, at
 
@@ -303,6 +325,7 @@ class JobPlanner:
             {row: tuple(nodes_of.get(self._shards[row], ())) for row in rows},
             tuple(run.node for run in self._runs.values()),
             {row: self._shard(row) for row in rows},
+            waiting=len(rows),
         )
 
     def _shard(self, row: int) -> ShardSpec:
@@ -340,6 +363,7 @@ class JobPlanner:
             ends_ms=run.ends_ns / MILLISECOND,
             arrives_ms=run.arrives_ns / MILLISECOND,
             energy_j=self._energy_j(run),
+            next_pass=run.next_pass,
             why=run.why,
         )
 
@@ -356,7 +380,7 @@ class JobPlanner:
             return f"spread over {spread}" if spread else "no other node takes it"
         if slower_ns < 0:
             return "the whole pipeline finishes soonest this way" if self._gangs else IN_TIME
-        return f"{self._names.name_of(second)} would be {slower_ns / MILLISECOND:.0f} ms slower"
+        return f"{self._names.name_of(second)} would be {span_of(slower_ns)} slower"
 
     def _remarks(self) -> Iterator[str]:
         """Yield remarks on runs that cannot be placed, a missed deadline, and random spot
@@ -376,6 +400,8 @@ class JobPlanner:
             why = ""
             if run.ends_ns - run.starts_ns > limit_ns:
                 why = f": the run alone takes {(run.ends_ns - run.starts_ns) / SECOND:.1f} s"
+            elif run.next_pass is not None:
+                why = f": it waits for a pass at {run.next_pass.begins_at}"
             elif run.arrives_ns - run.waits_ns <= limit_ns:
                 why = f": {self._names.name_of(run.node)} {run.waits_for}"
             yield (

@@ -51,6 +51,7 @@ from meshd.daemon.handlers.job_admission import (
 )
 from meshd.daemon.handlers.job_diagnosis import diagnose_job
 from meshd.daemon.handlers.job_lookup import find_job, find_results
+from meshd.daemon.handlers.job_passes import PassOutlook
 from meshd.daemon.handlers.job_start import check_retry_start, check_start
 from meshd.daemon.handlers.power import receipt_of
 from meshd.orbits.sky.timescale import format_time
@@ -106,8 +107,11 @@ class JobsApi:
     def get(self, job: str) -> JobDetail:
         """Return a job's summary together with the status of each shard."""
         view = self._find(job)
-        shards = [self._shard(view, shard) for shard in view.shards]
-        return JobDetail(**asdict(self._summary(view)), shard_list=shards)
+        outlook = PassOutlook(self._context, view.sink)
+        shards = [self._shard(view, shard, outlook) for shard in view.shards]
+        times = [each.expected_at or "" for each in shards if each.phase != Phase.DELIVERED]
+        last = max(times) if times and all(times) else None
+        return JobDetail(**asdict(self._summary(view)), shard_list=shards, expected_at=last)
 
     def receipt(self, job: str) -> JobReceipt:
         """Return the time, energy and traffic that a job's results have cost so far.
@@ -448,7 +452,8 @@ class JobsApi:
             running += min(count, beacon.slots if beacon else 1)
         return running
 
-    def _shard(self, view: JobView, shard: ShardView) -> ShardStatus:
+    def _shard(self, view: JobView, shard: ShardView, outlook: PassOutlook) -> ShardStatus:
+        next_pass, expected_at = outlook.of_shard(view, shard)
         spec = view.row.spec
         names = view.row.input_names or ()
         row = shard.row
@@ -470,6 +475,8 @@ class JobsApi:
             output=row.output,
             input=names[shard.shard] or None if shard.shard < len(names) else None,
             failed=view.has_failed(shard.index),
+            next_pass=next_pass,
+            expected_at=None if expected_at is None else format_time(expected_at),
         )
 
     def _report(self, view: JobView, report: ReportJob) -> JsonObject:

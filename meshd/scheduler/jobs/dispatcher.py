@@ -90,6 +90,8 @@ class ShardDispatcher:
                 own={i: job.spec_of(i) for i in shards},
                 gangs={i: job.gangs[i][0] for i in shards if i in job.gangs},
                 waiting=len(job.waiting),
+                full_nodes=frozenset(n for i in shards for n in job.watches[i].full_nodes),
+                deadline=job.deadline,
                 is_in_contact=len(job.offered_ahead) >= OFFERS_AHEAD_MAX,
             )
             try:

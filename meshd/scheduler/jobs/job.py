@@ -389,6 +389,11 @@ class ShardWatch:
         self.declined[node] = until
         self.reasons[node] = f"{outcome}: {code}"
 
+    @property
+    def full_nodes(self) -> list[NodeId]:
+        """The nodes that are avoided because their queues were full."""
+        return [node for node in self.declined if self.reasons.get(node) == "declined: queue-full"]
+
     def readmit(self, now: Instant) -> None:
         """Make the nodes whose exclusion has expired eligible for the shard again."""
         self.declined = {node: until for node, until in self.declined.items() if until > now}

@@ -32,7 +32,7 @@ from meshd.scheduler.jobs.batches import BATCH_NS
 from meshd.scheduler.jobs.held_shard import HeldShard as HeldShard
 from meshd.scheduler.jobs.held_shard import Lease as Lease
 from meshd.scheduler.jobs.held_shard import RunState as RunState
-from meshd.scheduler.jobs.held_shard import expected_run_ns
+from meshd.scheduler.jobs.held_shard import expected_run_ns as expected_run_ns
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.renewals import Renewals, renewal_ns
 from meshd.scheduler.placement.gaps import Gaps

@@ -76,7 +76,7 @@ class AcrossPasses(EarliestFinish):
         """Choose as `EarliestFinish` does, and correct the entries of `ends_ns` that matter."""
         while (row := super().choose(work_ns, ends_ns, last_ns)) is not None:
             if row in self._checked:
-                is_late = self._checked[row] is not None and ends_ns[row] > self._drained_ns()
+                is_late = self._checked[row] is not None and ends_ns[row] > self._patience_ns()
                 return None if is_late else row
             is_plain = self._lot.held_by is None
             if is_plain and self._forecast.is_connected(self._nodes[row], int(ends_ns[row])):
@@ -101,15 +101,28 @@ class AcrossPasses(EarliestFinish):
             ends_ns[row] = arrives_ns
             self._checked[row] = Booking(ready_at, ends_at, arrives_at)
 
-    def _drained_ns(self) -> Duration:
-        """Return the time in which the full nodes that are in contact could finish the whole job.
+    def _patience_ns(self) -> Duration:
+        """Return the time until a result beyond which the shard had better wait for another node.
 
-        A shard had better wait for room on them than go to a node whose result comes even later.
+        That is the time in which the nodes in contact whose queues are full could finish the whole
+        job. Rather than miss the deadline, a shard also waits to retry a node that refused it.
         """
+        forecast = self._forecast
         room = dict(zip(self._nodes, self._room.tolist(), strict=True))
-        full = [speed for node, speed in self._forecast.fillable.items() if room.get(node, 0) <= 0]
-        queued_ns = len(full) * QUEUE_MAX * self._lot.work_ns
-        return round((queued_ns + self._forecast.backlog_ns) / sum(full)) if full else NEVER_NS
+        room |= dict.fromkeys(self._lot.refused, 0)
+        full = [speed for node, speed in forecast.fillable.items() if room.get(node, 0) <= 0]
+        work_ns = len(full) * QUEUE_MAX * self._lot.work_ns + forecast.backlog_ns
+        drained_ns = round(work_ns / sum(full)) if full else NEVER_NS
+        if forecast.deadline is None or not self._lot.refused:
+            return drained_ns
+        return min(drained_ns, forecast.deadline - self._now)
+
+    def runner_up(self, ends_ns: Longs, chosen: int) -> tuple[int, Duration]:
+        while True:
+            row, arrives_ns = super().runner_up(ends_ns, chosen)
+            if arrives_ns >= NEVER_NS or row in self._checked:
+                return row, arrives_ns
+            self._correct(row, ends_ns)
 
     def reserve(self, row: int, work_ns: Duration, size_bytes: int) -> int:
         lot = self._lot

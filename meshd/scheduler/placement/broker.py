@@ -7,12 +7,18 @@ from random import Random
 
 from meshd.core import Effect
 from meshd.scheduler.placement.auction import Auction, Auctioneer
-from meshd.scheduler.placement.candidates import CandidateCache, with_energy_cost, with_forecast
+from meshd.scheduler.placement.candidates import (
+    Candidate,
+    CandidateCache,
+    CandidateTable,
+    with_energy_cost,
+    with_forecast,
+)
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.estimates import RuntimeEstimates, claimed_ns
 from meshd.scheduler.placement.explain import RankedCandidate, rank_candidates
 from meshd.scheduler.placement.forecast import Booking
-from meshd.scheduler.placement.gaps import GAP_NS
+from meshd.scheduler.placement.gaps import GAP_NS, Gaps
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement, PlacementShard
@@ -122,10 +128,7 @@ class ResourceBroker:
             if request.gangs:
                 table = table._replace(between_ns=self._loads.delay_between(table, now))
             else:
-                forecast = self._loads.forecast(part, eligible, now)
-                forecast.gaps = self._loads.gaps
-                forecast.backlog_ns = request.waiting * work_ns
-                table = with_forecast(table, forecast)
+                table = self.in_contact_time(table, part, eligible, now, self._loads.gaps)
             if self.rule is not None and not request.gangs:
                 described = [
                     PlacementShard(request.spec.name, shard, lot.work_ns, lot.size_bytes)
@@ -140,6 +143,21 @@ class ResourceBroker:
                 haul_bytes = 0 if has_inputs else None
                 effects.append(self._messenger.send(node, probe, now, haul_bytes))
         return effects
+
+    def in_contact_time(
+        self,
+        table: CandidateTable,
+        request: PlacementRequest,
+        candidates: list[Candidate],
+        now: Instant,
+        gaps: Gaps | None = None,
+    ) -> CandidateTable:
+        """Return the table with a forecast for the request. Without `gaps`, no state changes."""
+        forecast = self._loads.forecast(request, candidates, now)
+        forecast.gaps = gaps
+        forecast.deadline = request.deadline
+        forecast.backlog_ns = request.waiting * self.expect(request.work, request.heaviest)
+        return with_forecast(table, forecast)
 
     def move(
         self, request: PlacementRequest, holder: NodeId, thief: NodeId, now: Instant
@@ -239,9 +257,17 @@ class ResourceBroker:
             gang: The first shard of the shard's pipeline, or None if it is not in a pipeline.
         """
         shared_bytes = self.transfer_costs.size_bytes((work.model, *(f.cid for f in work.files)))
-        size_bytes = shared_bytes + self.transfer_costs.size_bytes([own.input])
-        work_ns = self.expect(work, own)
-        return Lot(work_ns, refused, size_bytes, gang, work.output_bytes, shared_bytes)
+        own_bytes = 0 if own.held_by else self.transfer_costs.size_bytes([own.input])
+        return Lot(
+            work_ns=self.expect(work, own),
+            refused=refused,
+            size_bytes=shared_bytes + own_bytes,
+            gang=gang,
+            output_bytes=work.output_bytes,
+            shared_bytes=shared_bytes,
+            held_by=own.held_by or None,
+            held_bytes=own.input_bytes or 0,
+        )
 
     def expect(self, work: JobSpec | StageSpec, own: ShardSpec) -> Duration:
         """Return the expected run time of shard `own` of `work` on a node of speed 1."""

@@ -153,6 +153,13 @@ class EarliestFinish:
             row = cheapest if costs[cheapest] < NEVER_NS else row
         return row
 
+    def runner_up(self, ends_ns: Longs, chosen: int) -> tuple[int, Duration]:
+        """Return the best row besides `chosen`, and the time until its result would arrive."""
+        others = ends_ns.copy()
+        others[chosen] = NEVER_NS
+        row = int(others.argmin())
+        return row, int(others[row])
+
     def reserve(self, row: int, work_ns: Duration, size_bytes: int) -> int:
         """Give `row` the shard that `ends_ns` was last asked about, and return the row."""
         run = round(work_ns / float(self.speed[row]))

@@ -76,10 +76,10 @@ def _why_not(auction: Auction, index: int, row: int, ends: Longs, chosen: int | 
     if ends[row] < NEVER_NS and chosen is not None:
         later_ns = int(ends[row]) - int(ends[chosen])
         if later_ns >= 0:
-            return f"{_span(later_ns)} slower"
+            return f"{span_of(later_ns)} slower"
         if auction.candidates.between_ns is not None:
             return "faster for this shard, but slower for the whole pipeline"
-        return f"{_span(-later_ns)} faster, but left for a more urgent shard"
+        return f"{span_of(-later_ns)} faster, but left for a more urgent shard"
     if node in auction.lots[index].refused:
         return DECLINED
     if bid is not None and bid.code != "ok":
@@ -100,7 +100,7 @@ def with_decline_reason(
     return replace(candidate, why=reasons[candidate.node]) if is_known else candidate
 
 
-def _span(duration_ns: Duration) -> str:
+def span_of(duration_ns: Duration) -> str:
     """Format a duration in ms, s or min. A node that waits for sunlight can be hours behind."""
     units = ((10 * MINUTE, MINUTE, "min"), (10 * SECOND, SECOND, "s"))
     unit, name = next((u[1:] for u in units if duration_ns >= u[0]), (MILLISECOND, "ms"))

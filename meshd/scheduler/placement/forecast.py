@@ -50,6 +50,7 @@ class Forecast:
     """The summed speed of the slots of each node in contact whose queue this request can fill."""
     backlog_ns: Duration = 0
     """The run time of all shards of the job that have no node yet."""
+    deadline: Instant | None = None
     gaps: Gaps | None = None
     """The node's own predictions, which spare the searches for short shards. Queries give None."""
     _is_near: dict[NodeId, bool] = field(default_factory=dict)
@@ -108,18 +109,18 @@ class Forecast:
             if size_bytes:
                 found = self.router.transfer_arrival(source, target, at, size_bytes)
             else:
-                found = self._message_arrival(source, target, at)
+                found = route.arrive if (route := self.route(source, target, at)) else None
             self._arrivals[key] = found or self._unplanned_arrival(source, target, at)
         return self._arrivals[key]
 
-    def _message_arrival(self, source: NodeId, target: NodeId, at: Instant) -> Instant | None:
+    def route(self, source: NodeId, target: NodeId, at: Instant) -> Prediction | None:
+        """Return the path of a message. One search serves all that wait for the same contact."""
         route = self._routes.get((source, target))
         if route is None or not route.at <= at <= route.hops[0].depart:
             route = self.router.predict(source, target, at)
-        if route is None or not route.hops:
-            return None
-        self._routes[source, target] = route
-        return route.arrive
+        if route is not None and route.hops:
+            self._routes[source, target] = route
+        return route
 
     def _unplanned_arrival(self, source: NodeId, target: NodeId, at: Instant) -> Instant:
         """Guess the arrival where the plan has none. Nodes in contact at its end remain so."""
@@ -127,7 +128,7 @@ class Forecast:
         if end is None:
             return at
         last_at = max(self.now, end - MINUTE)
-        arrives_at = self._message_arrival(source, target, last_at)
-        if arrives_at is not None and arrives_at <= last_at + GAP_NS:
+        route = self.route(source, target, last_at)
+        if route is not None and route.arrive <= last_at + GAP_NS:
             return max(at, end)
         return max(at, end) + UNPLANNED_NS

@@ -333,15 +333,17 @@ class LoadTable:
             fillable={
                 each.node: each.slots * each.speed
                 for each in candidates
-                if each.room < len(request.shards) and not each.is_away
+                if each.room < len(request.shards) or each.node in request.full_nodes
+                if not each.is_away
             },
         )
 
     def _last_said(self, node: NodeId) -> tuple[Beacon, Instant] | None:
         """Return a node's latest load and its time, however old it is."""
         load = self._loads.get(node)
-        said = [self._idle.get(node), load and (load.beacon, load.issued_at)]
-        return max(filter(None, said), key=lambda entry: entry[1], default=None)
+        idle = self._idle.get(node)
+        is_newer = load is not None and (idle is None or load.issued_at > idle[1])
+        return (load.beacon, load.issued_at) if load and is_newer else idle
 
     def _slot_times(self, node: NodeId, now: Instant) -> list[Duration]:
         """Return the time until each slot of a node that is out of contact is free, soonest first.

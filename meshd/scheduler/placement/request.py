@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from meshd.scheduler.placement.estimates import claimed_ns
 from protocols.jobspec import JobSpec, ShardSpec, StageSpec
-from protocols.types import Duration, JobId, NodeId
+from protocols.types import Duration, Instant, JobId, NodeId
 
 USUAL = ShardSpec()
 """The default shard description: no input of its own, and exactly the job's estimated run time."""
@@ -34,6 +34,9 @@ class PlacementRequest:
     """
     waiting: int = 0
     """Number of the job's shards that have no node yet, including these."""
+    full_nodes: frozenset[NodeId] = frozenset()
+    """The nodes that declined any of these shards because their queues were full."""
+    deadline: Instant | None = None
     is_in_contact: bool = False
     """Whether only nodes that are in contact may be chosen."""
 

@@ -159,6 +159,19 @@ class LogsRequest(FollowRequest, frozen=True):
     """`yes` also includes standard output, if the job has `live_output` set."""
 
 
+class AwaitedPass(msgspec.Struct, frozen=True):
+    """A contact that has not begun yet, and that a shard needs in order to make progress."""
+
+    carries: Literal["offer", "inputs", "result"]
+    """The part of the shard's life that waits for the contact."""
+    source_name: str
+    """Name of the node that sends during the contact."""
+    target_name: str
+    """Name of the node that receives during the contact."""
+    begins_at: str
+    """Time at which the contact begins."""
+
+
 class ShardStatus(msgspec.Struct):
     """The status of one shard of a job, or of a verification copy of that shard."""
 
@@ -204,6 +217,10 @@ class ShardStatus(msgspec.Struct):
     """
     failed: bool
     """Whether the shard has failed for the last time, so that only a retry runs it again."""
+    next_pass: AwaitedPass | None = None
+    """The next pass that the shard waits for; null if it needs none."""
+    expected_at: str | None = None
+    """Time at which the shard's result should reach the sink; null if that is not predicted."""
 
 
 class JobDetail(JobSummary):
@@ -211,6 +228,8 @@ class JobDetail(JobSummary):
 
     shard_list: list[ShardStatus]
     """The job's shards in order, followed by their verification copies."""
+    expected_at: str | None = None
+    """Time at which the last result should reach the sink; null unless all have a prediction."""
 
 
 class JobOutput(msgspec.Struct):
@@ -410,6 +429,8 @@ class PlannedShard(msgspec.Struct, kw_only=True):
     """Estimated energy in joules; null if the node does not advertise its power draw, as on mains
     power.
     """
+    next_pass: AwaitedPass | None = None
+    """The first pass that the shard would wait for; null if it needs none."""
     why: str
     """Human-readable reason for the choice of node."""
 

@@ -70,6 +70,40 @@ async function download(job) {
 const outcomeOf = (bar) =>
   bar.code === "ok" ? duration(bar.finished - startOf(bar)) : bar.code || "at work";
 
+const details = new AnswerCache(2);
+const REFRESH_S = 5;
+const timeOf = (text) => dateTime(Date.parse(text) / 1000);
+
+// The passes that a running job's shards wait for, or only those of one shard.
+function Passes({ job, shard }) {
+  const version = `${mesh.scene.cursors.shards} ${Math.floor(Date.now() / 1000 / REFRESH_S)}`;
+  const { value } = details.get(job, version, () => ask(`/v1/jobs/${encodeURIComponent(job)}`));
+  const rows = (value?.shard_list ?? []).filter((row) => (shard ?? row.shard) === row.shard);
+  const passes = new Map();
+  for (const { next_pass: next, shard: number, expected_at: expected } of rows) {
+    if (!next) continue;
+    const key = JSON.stringify(next);
+    if (!passes.has(key)) passes.set(key, { ...next, shards: [], expected: "" });
+    const pass = passes.get(key);
+    pass.shards.push(number);
+    if (expected > pass.expected) pass.expected = expected;
+  }
+  if (!passes.size) return null;
+  return (
+    <List
+      title="Waiting for passes"
+      items={[...passes.values()].sort((a, b) => a.begins_at.localeCompare(b.begins_at))}
+      row={(pass) => (
+        <Row title={`${pass.source_name} to ${pass.target_name}`} value={timeOf(pass.begins_at)}>
+          the {pass.carries} of{" "}
+          {pass.shards.length > 1 ? count(pass.shards.length, "shard") : `shard ${pass.shards[0]}`}
+          {pass.expected && `; result expected ${timeOf(pass.expected)}`}
+        </Row>
+      )}
+    />
+  );
+}
+
 export function JobPanel() {
   const [id] = view.ids;
   const job = jobs().find((each) => each.job === id);
@@ -96,6 +130,7 @@ export function JobPanel() {
       {job?.status === "running" && job.counts.waiting > 0 && isLive() && (
         <ExpectedStart job={id} />
       )}
+      {job?.status === "running" && isLive() && <Passes job={id} />}
       {job && isLive() && <Action task={() => logs(id)}>Logs</Action>}
       {job?.status === "completed" && isLive() && <Action task={() => download(id)}>Result</Action>}
       {job?.status === "running" && session.mayAct && (
@@ -143,6 +178,7 @@ export function ShardPanel() {
         </Go>
       </h2>
       <p class="sub">{error}</p>
+      {!elsewhere && <Passes job={job} shard={shard} />}
       {!elsewhere && <Action task={() => logs(job, shard)}>Logs</Action>}
       <List
         title="Held by"
