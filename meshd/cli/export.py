@@ -34,6 +34,7 @@ LINES_PER_WRITE = 1_000
 
 FORMATS = {
     "ion": "a contact plan for NASA's ION",
+    "hdtn": "a contact plan for NASA's HDTN",
     "hypatia": "a folder of forwarding states for Hypatia's ns-3 module",
     "czml": "moving satellites and links for Cesium",
     "graphml": "a weighted graph of the links at the start time",
@@ -116,6 +117,7 @@ def export(
 def _lines(format_: str, plan: ContactPlan, context: OfflineContext) -> Iterable[str]:
     from meshd.queries.interchange.czml import write_czml
     from meshd.queries.interchange.graph_files import write_gexf, write_graphml
+    from meshd.queries.interchange.hdtn import write_hdtn
     from meshd.queries.interchange.ion import write_ion
 
     if format_ == "czml":
@@ -124,7 +126,7 @@ def _lines(format_: str, plan: ContactPlan, context: OfflineContext) -> Iterable
         return write_czml(plan, context.loaded.sky)
     if format_ == "graphml":
         return write_graphml(plan, plan.start)
-    return write_ion(plan) if format_ == "ion" else write_gexf(plan)
+    return {"ion": write_ion, "hdtn": write_hdtn, "gexf": write_gexf}[format_](plan)
 
 
 def _write_file(lines: Iterable[str], output: str) -> dict[str, Any]:

@@ -53,8 +53,8 @@ PlanFile: TypeAlias = Annotated[
     str | None,
     typer.Option(
         "--plan",
-        help="Contact plan in the format of NASA's ION to compute with instead of orbits, "
-        "without a daemon.",
+        help="Contact plan in the format of NASA's ION or HDTN to compute with instead of "
+        "orbits, without a daemon.",
     ),
 ]
 Stations: TypeAlias = Annotated[

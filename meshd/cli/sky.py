@@ -95,7 +95,7 @@ def links(
 def _print_links(answer: dict[str, Any]) -> None:
     print_status(f"{answer['node']}, {answer['from']} to {answer['until']}")
     columns: Columns = {
-        "PEER": "peer",
+        "PEER": lambda row: row["peer"] + _direction(row),
         "BEGIN": "begin",
         "FINISH": "finish",
         "RANGE": lambda row: f"{row['range_km']:.1f} km",
@@ -103,6 +103,13 @@ def _print_links(answer: dict[str, Any]) -> None:
         "NOW": _link_state,
     }
     print_records(answer["links"], columns, "no contact is predicted in that time")
+
+
+def _direction(row: dict[str, Any]) -> str:
+    """Return the remark that follows the peer of a one-way contact, or "" for a two-way contact."""
+    if row.get("send_bps") == 0:
+        return " (incoming only)"
+    return " (outgoing only)" if row.get("receive_bps") == 0 else ""
 
 
 def _link_state(row: dict[str, Any]) -> str:

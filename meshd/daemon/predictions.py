@@ -26,6 +26,7 @@ from meshd.daemon.planner import WINDOW_SMALL_NS, PlanSource
 from meshd.host.adapters.sky_files import check_memory
 from meshd.orbits.contacts import Contact, ContactPlan, build_plan
 from meshd.orbits.contacts.interruptions import Interruption
+from meshd.orbits.geometry import PlanGeometry
 from meshd.orbits.lattice import Avoid, Lattice
 from meshd.orbits.lattice.search import NOTHING
 from meshd.orbits.sky import Sky
@@ -279,6 +280,8 @@ class PlanPredictions(Predictions):
             light_ms=round(light / MILLISECOND, 6),
             open=contact.begin <= now < contact.finish,
             up=self._is_up(plan.names[site], node),
+            send_bps=contact.rate_bps,
+            receive_bps=PlanGeometry(plan).rate_bps(contact.peer, site, contact.begin),
         )
 
     async def frame(self, request: FrameRequest) -> SceneFrame:

@@ -38,7 +38,9 @@ from meshd.orbits.sky.sources import LoadedSky, describe_rejections, sky_from_co
 from meshd.orbits.sky.staleness import ages
 from meshd.orbits.sky.timescale import DAY
 from meshd.queries.answer import LinkAnswer, link_json, links_span, plan_links, predict_links
-from meshd.queries.interchange.ion import ImportedPlan, read_ion
+from meshd.queries.interchange.hdtn import is_hdtn, read_hdtn
+from meshd.queries.interchange.imported import ImportedPlan
+from meshd.queries.interchange.ion import read_ion
 from meshd.queries.lattice_predictor import LatticePredictor, check_lattice_query
 from meshd.queries.plan_predictor import PlanPredictor
 from meshd.queries.predictor import FoundRoute, Predictor
@@ -66,7 +68,7 @@ class OfflineSource:
     catalog: list[str] | None = None
     """Paths of files or folders with orbital elements or ephemerides."""
     plan: str | None = None
-    """The path of a contact plan in ION format."""
+    """The path of a contact plan in the format of ION or HDTN."""
     link: Sequence[str] | None = None
     """Link rules that override the defaults, each as KEY=VALUE."""
 
@@ -94,7 +96,8 @@ class OfflineSource:
             if unused := sorted(rules.keys() - {"routing"}):
                 print_warning(f"link rule {unused[0]} changes nothing: --plan has fixed contacts")
             with working("reading the plan"):
-                imported = read_ion(read_user_text(Path(self.plan)), now)
+                text = read_user_text(Path(self.plan))
+                imported = (read_hdtn if is_hdtn(text) else read_ion)(text, now)
             routing = routing_of(with_user_functions(rules).get("routing"))
             plan = check_rule(replace(imported.plan, routing=routing))
             imported = replace(imported, plan=plan)

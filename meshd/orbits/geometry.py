@@ -110,6 +110,10 @@ class Geometry(ABC):
         """Return at least those contacts of a site that are known in [start, end), by start."""
 
     @abstractmethod
+    def rate_bps(self, sender: int, receiver: int, at: Instant) -> float:
+        """Return the data rate in one direction between two sites that are in contact at `at`."""
+
+    @abstractmethod
     def peers_of(self, site: int, at: Instant) -> Sequence[int]:
         """Return the sites with which a site has an open contact."""
 
@@ -209,6 +213,11 @@ class PlanGeometry(Geometry):
     def contacts_of(self, site: int, start: Instant, end: Instant) -> Sequence[Contact]:
         return self._plan.contacts_of(site)
 
+    def rate_bps(self, sender: int, receiver: int, at: Instant) -> float:
+        contact = self._plan.open_contact(sender, receiver, at)
+        assert contact is not None
+        return contact.rate_bps
+
     def peers_of(self, site: int, at: Instant) -> Sequence[int]:
         return [c.peer for c in self._plan.contacts_of(site) if c.begin <= at < c.finish]
 
@@ -277,6 +286,9 @@ class LatticeGeometry(Geometry):
 
     def contacts_of(self, site: int, start: Instant, end: Instant) -> Sequence[Contact]:
         return _contacts_of(self.lattice, site, start, end)
+
+    def rate_bps(self, sender: int, receiver: int, at: Instant) -> float:
+        return self.lattice.rate_bps(sender, receiver)
 
     def peers_of(self, site: int, at: Instant) -> Sequence[int]:
         return self.lattice.peers_of(site, at)

@@ -23,6 +23,7 @@ from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM
 from meshd.orbits.sky.timescale import DAY, FloatArray, format_time, parse_duration
 from meshd.queries.timeline import positions_of, valid_until
 from meshd.routing.earliest_arrival import ArrivalHop, earliest_arrival
+from meshd.routing.fewest_hops import fewest_hops
 from meshd.routing.shortest_path import DELAY, Objective, snapshot_route
 from protocols.errors import InputError
 from protocols.types import (
@@ -121,12 +122,13 @@ def route_answer(
     if route is None:
         return None
     until = valid_until(plan, (source, target), at, at + horizon, objective)
+    back = snapshot_route(plan, target, source, at, objective) if plan.has_one_way else route
     return RouteAnswer(
         from_=plan.names[source],
         to=plan.names[target],
         at=format_time(at),
         one_way_ms=route.one_way_ns / MILLISECOND,
-        rtt_ms=route.rtt_ns / MILLISECOND,
+        rtt_ms=(route.one_way_ns + back.one_way_ns) / MILLISECOND if back else math.nan,
         hops=len(route.path) - 1,
         path=tuple(plan.names[site] for site in route.path),
         legs=tuple(_leg(plan, a, b, at) for a, b in pairwise(route.path)),
@@ -140,7 +142,7 @@ def waiting_route(plan: ContactPlan, source: int, target: int, at: Instant) -> R
 
     The route is valid only for a departure at `at`.
     """
-    hops = earliest_arrival(plan, source, at, target=target).path(target)
+    hops = fewest_hops(plan, (source, target), at)
     if not hops:
         return None
     back = None
@@ -253,6 +255,9 @@ class LinkAnswer:
     range_begin_km: float
     range_finish_km: float
     rate_bps: float
+    """The rate from `a` to `b`, which is 0 if only `b` can send."""
+    back_bps: float | None = None
+    """The rate from `b` to `a`, or None if it is the same."""
 
 
 def link_json(row: LinkAnswer, name: str, now: str) -> Json:
@@ -260,6 +265,8 @@ def link_json(row: LinkAnswer, name: str, now: str) -> Json:
 
     The keys "node" and "up" are None, because only a daemon knows their values.
     """
+    rates = row.rate_bps, row.rate_bps if row.back_bps is None else row.back_bps
+    send_bps, receive_bps = rates if row.a == name else rates[::-1]
     return {
         "peer": row.b if row.a == name else row.a,
         "node": None,
@@ -270,6 +277,8 @@ def link_json(row: LinkAnswer, name: str, now: str) -> Json:
         "light_ms": light_time(row.range_begin_km) / MILLISECOND,
         "open": row.begin <= now < row.finish,
         "up": None,
+        "send_bps": send_bps,
+        "receive_bps": receive_bps,
     }
 
 
@@ -303,6 +312,7 @@ def plan_links(
         NotFound: "unknown-site" if no site has this name.
     """
     site = None if node_name is None else plan.index_of(node_name)
+    contacts = zip(plan.all_contacts(), plan.back_bps.tolist(), strict=True)
     return [
         LinkAnswer(
             a=plan.names[a],
@@ -313,8 +323,9 @@ def plan_links(
             range_begin_km=_range_km(plan, a, b, begin),
             range_finish_km=_range_km(plan, a, b, finish),
             rate_bps=rate,
+            back_bps=None if back == rate else back,
         )
-        for a, b, begin, finish, rate in plan.all_contacts()
+        for (a, b, begin, finish, rate), back in contacts
         if begin < end and finish > start and (site is None or site in (a, b))
     ]
 

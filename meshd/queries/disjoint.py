@@ -74,13 +74,12 @@ def _add_links(
     for site, relays in enumerate(plan.relays):
         if relays and site not in ends:
             flow.add(2 * site, 2 * site + 1, 0, 1 if apart == "nodes" else ALTERNATIVES_MAX)
-    for row in plan.open_rows(at).tolist():
-        a = int(plan.a[row])
-        b = int(plan.b[row])
+    for a, b in dict.fromkeys((int(plan.a[row]), int(plan.b[row])) for row in plan.open_rows(at)):
         if all(plan.relays[site] or site in ends for site in (a, b)):
             cost = objective.whole_cost(plan.light_time_ns(a, b, at))
-            flow.add(2 * a + 1, 2 * b, cost, 1)
-            flow.add(2 * b + 1, 2 * a, cost, 1)
+            for tail, head in ((a, b), (b, a)):
+                if plan.is_symmetric or plan.open_contact(tail, head, at):
+                    flow.add(2 * tail + 1, 2 * head, cost, 1)
 
 
 class _Flow:

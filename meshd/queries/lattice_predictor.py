@@ -116,7 +116,8 @@ class LatticePredictor(Predictor):
                 duration_s=(contact.finish - contact.begin) / SECOND,
                 range_begin_km=begin_km,
                 range_finish_km=finish_km,
-                rate_bps=contact.rate_bps,
+                rate_bps=lattice.rate_bps(min(site, contact.peer), max(site, contact.peer)),
+                back_bps=lattice.rate_bps(max(site, contact.peer), min(site, contact.peer)),
             )
             for contact, (begin_km, finish_km) in zip(contacts, ranges_km, strict=True)
         ]

@@ -18,6 +18,7 @@ from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.timescale import format_time
 from meshd.queries.answer import Json, rounded, route_answer, route_json, seconds, waiting_route
 from meshd.queries.disjoint import Apart, disjoint_routes
+from meshd.queries.interchange.imported import two_way
 from meshd.queries.predictor import (
     STRAIGHT_NS,
     Basis,
@@ -39,10 +40,10 @@ from meshd.queries.timeline import (
     Span,
     check_step,
     timeline_of,
-    usable_links,
     window_of,
 )
-from meshd.routing.earliest_arrival import earliest_arrival
+from meshd.queries.usable_links import usable_links
+from meshd.routing.fewest_hops import fewest_hops
 from meshd.routing.own_rule import rule_of
 from meshd.routing.shortest_path import (
     DELAY,
@@ -158,6 +159,11 @@ class PlanPredictor(Predictor):
         range_km = sum(light_ns) / SECOND * SPEED_OF_LIGHT_KM_S
         return FoundPath(cost, route.path, route.rtt_ns, range_km)
 
+    def _path_json(self, path: FoundPath, at: Instant) -> Json:
+        """Describe a path, without a round-trip time if one of its links is one-way."""
+        returns = all(self._is_open(link, at) for link in pairwise(path.sites[::-1]))
+        return super()._path_json(path, at) | ({} if returns else {"rtt_ms": None})
+
     def _light_time_ns(self, a: int, b: int, at: Instant) -> Duration:
         return self.plan.light_time_ns(a, b, at)
 
@@ -175,7 +181,7 @@ class PlanPredictor(Predictor):
     def _delivery(self, ends: Pair, path: Path, at: Instant, by: str) -> Json:
         """List the hops of the earliest-arrival route, which may wait for contacts."""
         rides = []
-        for hop in earliest_arrival(self.plan, ends[0], at, target=ends[1]).path(ends[1]):
+        for hop in fewest_hops(self.plan, ends, at) or ():
             rides.append(self._ride_json(hop.node, hop.depart - at, hop.arrive - hop.depart))
             at = hop.arrive
         return {"rides": rides}
@@ -221,7 +227,9 @@ class PlanPredictor(Predictor):
         self, ends: Pair, window: Span, query: RouteQuery, progress: Progress
     ) -> tuple[PathHistory, PathHistory | None, PathHistory]:
         objective = DELAY if query.by == STICKY else objective_of(query.by)
-        best = timeline_of(self.plan, ends, window, objective, progress)
+        # A stable path is judged by its round trips, so it needs links in both directions.
+        plan = two_way(self.plan) if query.by == STICKY and self.plan.has_one_way else self.plan
+        best = timeline_of(plan, ends, window, objective, progress)
         stable = sticky_timeline(best, query.stay_percent / 100) if query.by == STICKY else None
         exact = stable or best
         step = query.step_ns()
@@ -252,7 +260,7 @@ class PlanPredictor(Predictor):
         return super().why_no_route(ends, at)
 
     def _why_dark(self, site: int, at: Instant) -> str | None:
-        contacts = self.plan.contacts_of(site)
+        contacts = self.plan.contacts_of(site) + self.plan.contacts_to(site)
         first = min((contact.begin for contact in contacts if contact.finish > at), default=None)
         satellites = "satellite" if self.plan.kinds[site] == "ground" else None
         horizon = f"the plan ends at {format_time(self.plan.end)}"
@@ -292,18 +300,16 @@ def transfer_json(plan: ContactPlan, ends: Pair, at: Instant, size_bytes: int) -
     The transfer is store and forward: each site receives the whole file, then sends it on within a
     single contact that lasts long enough.
     """
-    source, target = ends
-    tree = earliest_arrival(plan, source, at, target=target, size_bytes=size_bytes)
-    arrive = tree.arrival(target)
+    hops = fewest_hops(plan, ends, at, size_bytes)
     answer: Json = {"size_bytes": size_bytes, "hops": []}
-    if arrive is None:
+    if hops is None:
         return {**answer, "arrive": None, "why": _why_no_transfer(plan, ends, at, size_bytes)}
-    here = source
+    here = ends[0]
     ready = at
-    for hop in tree.path(target):
-        contact = plan.open_contact(here, hop.node, hop.depart)
-        assert contact is not None
+    for hop in hops:
         light = plan.light_time_ns(here, hop.node, hop.depart)
+        contacts = plan.contacts_between(here, hop.node)  # those of an imported plan may overlap
+        usable = (c for c in contacts if c.begin <= hop.depart and hop.arrive - light <= c.finish)
         answer["hops"].append(
             {
                 "from": plan.names[here],
@@ -311,21 +317,22 @@ def transfer_json(plan: ContactPlan, ends: Pair, at: Instant, size_bytes: int) -
                 "wait_s": seconds(hop.depart - ready),
                 "sending_s": seconds(hop.arrive - hop.depart - light),
                 "light_ms": rounded(light / MILLISECOND),
-                "rate_bps": contact.rate_bps,
+                "rate_bps": max(contact.rate_bps for contact in usable),
             }
         )
         here = hop.node
         ready = hop.arrive
-    return {**answer, "arrive": format_time(arrive), "takes_s": seconds(arrive - at)}
+    return {**answer, "arrive": format_time(ready), "takes_s": seconds(ready - at)}
 
 
 def _why_no_transfer(plan: ContactPlan, ends: Pair, at: Instant, size_bytes: int) -> str:
     """Explain why a file cannot arrive, naming an end whose contacts are all too small, if any."""
-    for site in ends:
+    sides = plan.contacts_of(ends[0]), plan.contacts_to(ends[1])
+    for site, contacts in zip(ends, sides, strict=True):
         most = max(
             (
                 (contact.finish - max(at, contact.begin)) / SECOND * contact.rate_bps / 8
-                for contact in plan.contacts_of(site)
+                for contact in contacts
                 if contact.finish > at
             ),
             default=0.0,

@@ -25,14 +25,15 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import pairwise
-from typing import NamedTuple, TypeAlias
+from typing import TypeAlias
 
 import numpy as np
 
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray, Trajectory
-from meshd.orbits.kernels.link_lengths import KnotStates, LengthBounds, link_length_bounds
+from meshd.orbits.kernels.link_lengths import KnotStates, LengthBounds
 from meshd.orbits.kernels.near_shortest_paths import TOO_MANY, Arcs, costs_to, near_shortest_paths
+from meshd.queries.usable_links import UsableLinks, usable_links
 from meshd.routing.shortest_path import DELAY, NS_PER_KM, Objective, snapshot_route
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
@@ -149,7 +150,11 @@ class Timeline(PathHistory):
         return self.plan.names
 
     def light_ns(self, path: Path, instants: IntArray) -> FloatArray:
-        return path_light_ns(self.plan, path, instants)
+        """Return a path's light time at each instant, or NaN while it is open one way only."""
+        light_ns = path_light_ns(self.plan, path, instants)
+        for link in pairwise(path[::-1]) if self.plan.has_one_way else ():
+            light_ns[[not self.plan.open_contact(*link, at) for at in instants.tolist()]] = math.nan
+        return light_ns
 
     def end_positions(self) -> FloatArray | None:
         return positions_of(self.plan, (self.source, self.target), self.start)
@@ -524,39 +529,6 @@ class _Search:
 
 
 # --- a window as a graph --------------------------------------------------------------------------
-
-
-class UsableLinks(NamedTuple):
-    """The contacts that paths between two given sites may use, as parallel arrays."""
-
-    a: IntArray
-    b: IntArray
-    begin: IntArray
-    finish: IntArray
-    fibre_ns: IntArray
-    """The constant delay of a terrestrial link, or -1 for any other link."""
-
-    def lengths(
-        self, motion: KnotStates, rows: IntArray, parts: tuple[float, float]
-    ) -> LengthBounds:
-        """Bound the lengths of some links as `link_length_bounds` does, with fibre as a vacuum."""
-        bounds = link_length_bounds(motion, self.a[rows], self.b[rows], parts)
-        if (is_fibre := self.fibre_ns[rows] >= 0).any():
-            length_km = self.fibre_ns[rows][is_fibre] / NS_PER_KM
-            for column, value in zip(bounds, (*[length_km] * 4, 0.0, 0.0), strict=True):
-                column[is_fibre] = value
-        return bounds
-
-
-def usable_links(plan: ContactPlan, source: int, target: int) -> UsableLinks:
-    """Return the plan's contacts, except those of sites that neither relay nor are an end."""
-    ground = ~np.array(plan.relays)
-    ground[[source, target]] = False
-    rows = np.flatnonzero(~(ground[plan.a] | ground[plan.b]))
-    a = plan.a[rows].astype(np.int64)
-    b = plan.b[rows].astype(np.int64)
-    fibre_ns = plan.fibre.delays_ns(a, b) if plan.fibre else np.full(rows.size, -1)
-    return UsableLinks(a, b, plan.begin[rows], plan.finish[rows], fibre_ns)
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -13,6 +13,7 @@ from typing import TypeAlias
 import numpy as np
 
 from meshd.base.names import fold
+from meshd.host.adapters.terminal import print_warning
 from meshd.host.offline import OfflineContext, OfflineSource
 from meshd.orbits.contacts import ContactPlan, LinkPolicy
 from meshd.orbits.contacts.trajectory import FloatArray
@@ -22,6 +23,7 @@ from meshd.orbits.sky.frames import latitudes_deg
 from meshd.orbits.sky.places import place_in
 from meshd.orbits.sky.stations import to_fixed
 from meshd.queries.answer import links_span
+from meshd.queries.interchange.imported import two_way
 from meshd.routing.graph import graph_of
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
@@ -83,8 +85,12 @@ class Study:
         return self.plan_over(self.start, self.end + 5 * SECOND)
 
     def plan_over(self, start: Instant, end: Instant) -> ContactPlan:
-        """Return the contact plan of the same constellation for a different time span."""
-        return self.context.plan(start, end)
+        """Return the contact plan of the same constellation for a different time span.
+
+        Of an imported plan, only the links that work in both directions are kept.
+        """
+        plan = self.context.plan(start, end)
+        return plan if self.has_orbits else two_way(plan)
 
     def site_of(self, place: str) -> int:
         """Return the site index of a place, given by name, alternative city name or coordinates.
@@ -160,11 +166,25 @@ def open_study(
     """
     length = links_span(duration)
     context = source.open(places, allow_lattice=allow_lattice)
+    _check_modelled(context)
     start = _first_instant(context)
     start = parse_time(at, start) if at else start
     start += -start % MILLISECOND  # the recorded command has millisecond precision
     context.report_source(start, length)
     return Study(context, start, context.end_of(start, length))
+
+
+def _check_modelled(context: OfflineContext) -> None:
+    """Refuse a policy, or warn of a plan, with links that the models of the studies lack."""
+    policy = context.policy
+    if policy and (policy.terrestrial_rate_bps or policy.up_bps != policy.down_bps):
+        message = (
+            "studies model neither terrestrial links nor different rates up and down: "
+            "set only ground_rate_bps, or run a scenario"
+        )
+        raise InputError("bad-policy", message)
+    if context.imported and not context.imported.plan.is_symmetric:
+        print_warning("a study uses only two-way links, each at the lower of its two rates")
 
 
 def _first_instant(context: OfflineContext) -> Instant:

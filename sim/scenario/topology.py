@@ -25,7 +25,7 @@ from meshd.orbits.sky.sources import LoadedSky, sky_from_documents
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.own_rule import check_rule
 from protocols.errors import MeshError
-from protocols.types import MINUTE, Duration
+from protocols.types import HOUR, MINUTE, Duration, Instant
 from sim.scenario.errors import ScenarioError, at_key
 from sim.scenario.lattice_plan import has_lattice, is_lazy, plan_of_lattice
 from sim.scenario.node_selection import select_nodes
@@ -34,6 +34,9 @@ from sim.scenario.schema import LinkRules, RosterKind, Scenario, Subset
 
 PLAN_MARGIN_NS = 10 * MINUTE
 """Time by which the contact plan outlasts the run, so that late routes see future contacts."""
+
+PASSES_MARGIN_NS = 4 * HOUR
+"""The same margin for a fleet without lasers, whose next contact may be hours away."""
 
 CABLED_MAX = 2_000
 """Maximum number of members that have cables.
@@ -114,7 +117,7 @@ def _topology(scenario: Scenario, folder: Path) -> Topology:
     if scenario.members:
         _check_size(scenario, len(scenario.members))
         return _with_routing(_topology_of_members(scenario), scenario.link, folder)
-    span = scenario.start, scenario.end + PLAN_MARGIN_NS
+    span = _span(scenario)
     loaded, policy = sky_and_policy(scenario, folder)
     sky = loaded.sky
     lattice = LatticeSpec.of(sky, policy)
@@ -146,9 +149,15 @@ def _topology(scenario: Scenario, folder: Path) -> Topology:
     )
 
 
+def _span(scenario: Scenario) -> tuple[Instant, Instant]:
+    """Return the window of the contact plan of a scenario with orbits."""
+    margin_ns = PASSES_MARGIN_NS if scenario.link.isl == "none" else PLAN_MARGIN_NS
+    return scenario.start, scenario.end + margin_ns
+
+
 def sky_and_policy(scenario: Scenario, folder: Path) -> tuple[LoadedSky, LinkPolicy]:
     """Load the constellation of a scenario without `members`, and its link policy."""
-    loaded = _sky(scenario, folder).during(scenario.start, scenario.end + PLAN_MARGIN_NS)
+    loaded = _sky(scenario, folder).during(*_span(scenario))
     return loaded, _checked_policy(scenario.link, loaded.sky, folder)
 
 

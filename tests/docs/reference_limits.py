@@ -434,6 +434,18 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "plan-too-large",
         ),
         Limit(
+            "stations that terrestrial links join",
+            "meshd.orbits.contacts:TERRESTRIAL_STATIONS_MAX",
+            "",
+            "bad-policy",
+        ),
+        Limit(
+            "contacts in an HDTN contact plan",
+            "meshd.queries.interchange:CONTACTS_MAX",
+            "",
+            "plan-too-large",
+        ),
+        Limit(
             "lines in an ION contact plan",
             "meshd.queries.interchange:LINES_MAX",
             "",

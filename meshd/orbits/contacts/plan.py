@@ -117,6 +117,11 @@ class ContactPlan:
         return self._back_bps is None
 
     @property
+    def has_one_way(self) -> bool:
+        """Whether some contact carries data in one direction only."""
+        return not (self.is_symmetric or (self.rate_bps.all() and self.back_bps.all()))
+
+    @property
     def fibre(self) -> FibreLightTimes | None:
         """The delays of the terrestrial links between stations, or None if there are none."""
         return self.light_time_ns if isinstance(self.light_time_ns, FibreLightTimes) else None
@@ -132,6 +137,10 @@ class ContactPlan:
             self.cache["relays"] = tuple(is_joined or kind != "ground" for kind in self.kinds)
         relays: tuple[bool, ...] = self.cache["relays"]
         return relays
+
+    @property
+    def header(self) -> PlanHeader:
+        return PlanHeader._make(getattr(self, name) for name in PlanHeader._fields)
 
     @property
     def n_sites(self) -> int:
@@ -160,19 +169,36 @@ class ContactPlan:
         """Return the contacts in which a site can send, sorted by start time and then by peer."""
         contacts = self._by_site.get(site)
         if contacts is None:
-            rows = self._rows.of(site)
-            is_low = self.a[rows] == site
-            peer = np.where(is_low, self.b[rows], self.a[rows])
-            rate = np.where(is_low, self.rate_bps[rows], self.back_bps[rows])
-            columns = (peer, self.begin[rows], self.finish[rows], rate)
-            values = zip(*(column[rate > 0].tolist() for column in columns), strict=True)
-            contacts = self._by_site[site] = tuple(Contact(*row) for row in values)
+            contacts = self._by_site[site] = self._contacts(site, self.rate_bps, self.back_bps)
         return contacts
+
+    def contacts_to(self, site: int) -> tuple[Contact, ...]:
+        """Return the contacts in which a site can receive, each with the rate from its peer."""
+        return self._contacts(site, self.back_bps, self.rate_bps)
+
+    def _contacts(self, site: int, as_a: FloatArray, as_b: FloatArray) -> tuple[Contact, ...]:
+        """List a site's contacts, with rates from `as_a` where it is `a`, and else from `as_b`."""
+        rows = self._rows.of(site)
+        is_a = self.a[rows] == site
+        peer = np.where(is_a, self.b[rows], self.a[rows])
+        rate = np.where(is_a, as_a[rows], as_b[rows])
+        columns = (peer, self.begin[rows], self.finish[rows], rate)
+        values = zip(*(column[rate > 0].tolist() for column in columns), strict=True)
+        return tuple(Contact(*row) for row in values)
 
     def all_contacts(self) -> Iterator[tuple[int, int, Instant, Instant, float]]:
         """Iterate over all contacts as (a, b, begin, finish, rate_bps), sorted by (begin, a, b)."""
         columns = (self.a, self.b, self.begin, self.finish, self.rate_bps)
         return zip(*(column.tolist() for column in columns), strict=True)
+
+    def directed_contacts(self) -> Iterator[tuple[int, int, Instant, Instant, float]]:
+        """Yield each direction of each contact as (sender, receiver, begin, finish, rate)."""
+        contacts = zip(self.all_contacts(), self.back_bps.tolist(), strict=True)
+        for (a, b, begin, finish, rate_bps), back_bps in contacts:
+            if rate_bps:
+                yield a, b, begin, finish, rate_bps
+            if back_bps:
+                yield b, a, begin, finish, back_bps
 
     def intervals_by_pair(self) -> dict[tuple[int, int], list[tuple[Instant, Instant]]]:
         """Return the (begin, finish) times of all contacts, grouped by their pair of sites.
@@ -332,15 +358,12 @@ def plan_with_rows(
     The copy keeps the sites, window, routing function and digest, but starts with an empty cache.
     If `times` is given, it replaces the (begin, finish) of those contacts.
     """
-    header = PlanHeader(
-        plan.sky_digest, plan.policy_code, plan.digest, plan.names, plan.kinds, plan.start, plan.end
-    )
     a = plan.a[rows].astype(np.int64)
     b = plan.b[rows].astype(np.int64)
     begin, finish = times or (plan.begin[rows], plan.finish[rows])
     columns = ContactColumns(a, b, begin, finish, plan.rate_bps[rows])
     light = plan.trajectory, plan.light_time_ns
-    rest = assemble(header, columns, *light, plan.sites_failed, plan, plan.back_bps[rows])
+    rest = assemble(plan.header, columns, *light, plan.sites_failed, plan, plan.back_bps[rows])
     return replace(rest, routing=plan.routing)
 
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from meshd.base.escaping import for_xml
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky.timescale import format_time
+from meshd.queries.interchange.imported import without_overlaps
 from protocols.types import MILLISECOND, SECOND, Instant
 
 _KEYS = (
@@ -17,6 +18,7 @@ _KEYS = (
     ("kind", "node", "string"),
     ("delay_ms", "edge", "double"),
     ("rate_bps", "edge", "double"),
+    ("back_bps", "edge", "double"),
 )
 """The GraphML attributes, each as (name, the element it belongs to, type)."""
 
@@ -24,8 +26,10 @@ _KEYS = (
 def write_graphml(plan: ContactPlan, at: Instant) -> Iterator[str]:
     """Yield the lines of a GraphML document of the links that are open at `at`.
 
-    Site 7 becomes the node `n7`. Each edge has the attributes `delay_ms` and `rate_bps`.
+    Site 7 becomes the node `n7`. Each edge has the attributes `delay_ms` and `rate_bps`. If its
+    two directions differ, `rate_bps` is that from the lower node, and `back_bps` the other.
     """
+    plan = without_overlaps(plan)
     yield '<?xml version="1.0" encoding="UTF-8"?>'
     yield '<graphml xmlns="http://graphml.graphdrawing.org/xmlns">'
     for key, of, kind in _KEYS:
@@ -40,6 +44,8 @@ def write_graphml(plan: ContactPlan, at: Instant) -> Iterator[str]:
         delay_ms = plan.light_time_ns(a, b, at) / MILLISECOND
         data = f"<data key='delay_ms'>{delay_ms!r}</data>"
         data += f"<data key='rate_bps'>{float(plan.rate_bps[row])!r}</data>"
+        if plan.back_bps[row] != plan.rate_bps[row]:
+            data += f"<data key='back_bps'>{float(plan.back_bps[row])!r}</data>"
         yield f'    <edge source="n{a}" target="n{b}">{data}</edge>'
     yield "  </graph>"
     yield "</graphml>"

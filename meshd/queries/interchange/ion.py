@@ -5,42 +5,41 @@ STOP N1 N2 SECONDS` gives the light time, for both directions if N1 < N2 and for
 is a time, not a duration. Times are `yyyy/mm/dd-hh:mm:ss`, or `+s` seconds after the reference time
 that an `@` line sets.
 
-meshd's links are bidirectional, so a contact exists only while both directions and a range are
-given, and it has the lower of the two rates. Only scheduled contacts are read. ION's other kinds,
-which start at -1 or stop at 0, are ignored (see ionrc(5)). meshd's plans have no probabilities, so
-a contact with a confidence of 0 is left out, and one below 1 is taken as certain, with a warning.
+A contact is usable while a range is given for its two nodes. Only scheduled contacts are read.
+ION's other kinds, which start at -1 or stop at 0, are ignored (see ionrc(5)). meshd's plans have no
+probabilities, so a contact with a confidence of 0 is left out, and one below 1 is taken as certain,
+with a warning.
 """
 
 from __future__ import annotations
 
-import hashlib
 import re
 from bisect import bisect_right
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import NamedTuple, TypeAlias
 
-import numpy as np
-
 from meshd.base.escaping import for_plan, from_plan
 from meshd.base.intake.text import describe, plain_blanks, plain_exponents
 from meshd.base.names import nearest
-from meshd.orbits.contacts.plan import ContactColumns, ContactPlan, PlanHeader, assemble
+from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky.elements import RejectedEntry
-from meshd.orbits.sky.sky import Kind
 from meshd.orbits.sky.timescale import format_time, parse_ccsds_time
+from meshd.queries.interchange.imported import (
+    LIGHT_MAX_S,
+    DirectedContact,
+    ImportedPlan,
+    first_few,
+    one_way_cautions,
+    plan_of_directed,
+    without_overlaps,
+)
 from protocols.errors import InputError
-from protocols.types import SECOND, Duration, Instant
+from protocols.types import SECOND, Instant
 
 LINES_MAX = 2_000_000
 """Maximum number of lines in an imported contact plan."""
-
-LIGHT_MAX_S = 10_000_000
-"""Largest range that an imported plan may have, in light seconds."""
-
-LINES_NAMED = 5
-"""Maximum number of line numbers that one warning lists."""
 
 RANGE_STEP_NS = 60 * SECOND
 """Time that one exported range line covers. A light time changes by at most 3 ms in it."""
@@ -87,17 +86,6 @@ class IonLine(NamedTuple):
 _Table: TypeAlias = dict[tuple[int, int], list[IonLine]]
 
 
-@dataclass(frozen=True, slots=True)
-class ImportedPlan:
-    """An imported contact plan, with the rejected lines and their reasons, and one-line
-    warnings.
-    """
-
-    plan: ContactPlan
-    refused: tuple[RejectedEntry, ...]
-    cautions: tuple[str, ...] = ()
-
-
 def read_ion(text: str, reference: Instant) -> ImportedPlan:
     """Parse ION commands into a contact plan. Unusable lines are reported and skipped.
 
@@ -120,21 +108,27 @@ def read_ion(text: str, reference: Instant) -> ImportedPlan:
     refused = read.refused
     contacts, ranges = (_disjoint(table, refused) for table in (read.contacts, read.ranges))
     turned = {(b, a): rows for (a, b), rows in ranges.items() if a > b and (b, a) not in ranges}
-    pieces = list(_usable(contacts, ranges | turned, refused))
+    ranges |= turned
+    pieces = list(_usable(contacts, ranges, refused))
     refused.sort(key=lambda item: item.line)
     if not pieces:
         first = next((item for item in refused if item.reason != _NO_COMMAND), None)
         why = f"line {first.line}: {first.reason}" if first else describe(text)
-        raise InputError("empty-plan", f"no contact has both directions and a range; {why}")
-    warnings = _uneven(contacts)
-    warnings += tuple(f"{note}: lines {_some(lines)}" for note, lines in read.notes.items())
+        raise InputError("empty-plan", f"no contact has a range; {why}")
+    light = {
+        pair: [(row.begin, round(row.value * SECOND)) for row in rows]
+        for pair, rows in ranges.items()
+    }
+    plan = plan_of_directed(pieces, light, read.names)
+    warnings = one_way_cautions(plan)
+    warnings += tuple(f"{note}: lines {first_few(lines)}" for note, lines in read.notes.items())
     if turned:
-        lines = _some([str(row.line) for rows in turned.values() for row in rows])
+        lines = first_few([str(row.line) for rows in turned.values() for row in rows])
         warnings += (
             "ION applies a range with the higher node first to one direction, "
             f"but meshd applies it to both: lines {lines}",
         )
-    return ImportedPlan(_plan(pieces, ranges | turned, read.names), tuple(refused), warnings)
+    return ImportedPlan(plan, tuple(refused), warnings)
 
 
 @dataclass(slots=True)
@@ -290,53 +284,21 @@ def _disjoint(table: _Table, refused: list[RejectedEntry]) -> _Table:
     return by_time
 
 
-def _usable(contacts: _Table, ranges: _Table, refused: list[RejectedEntry]) -> Iterator[IonLine]:
-    """Yield the intervals in which a pair of nodes has a contact in both directions and a range.
-
-    Each interval gets the lower of the two rates. Contact lines that contribute to no interval are
-    added to `refused`.
-    """
-    for a, b in sorted({(min(pair), max(pair)) for pair in contacts if pair[0] != pair[1]}):
-        there = contacts.get((a, b), [])
-        back = contacts.get((b, a), [])
-        both_ways = [
-            _common(*two, min(two[0].value, two[1].value)) for two in _overlaps(there, back)
-        ]
-        usable = [
-            _common(*two, two[0].value) for two in _overlaps(both_ways, ranges.get((a, b), []))
-        ]
-        yield from usable
-        for rows in (there, back):
-            unused = set(rows).difference(row for row, _ in _overlaps(rows, usable))
-            paired = {row for row, _ in _overlaps(rows, both_ways)} if unused else set()
-            for row in unused:
-                lacks = (
-                    f"a range {a} {b}" if row in paired else f"a contact from {row.b} to {row.a}"
-                )
-                reason = f"links need both directions and a range, but this never overlaps {lacks}"
-                refused.append(
-                    RejectedEntry(row.line, f"contacts of {a} and {b}", "one-way", reason)
-                )
-
-
-def _uneven(contacts: _Table) -> tuple[str, ...]:
-    """Return one warning that lists the links whose directions differ in rate, or () if none."""
-    lines = [
-        f"{row.line} and {back.line}"
-        for (a, b), rows in contacts.items()
-        if a < b
-        for row, back in _overlaps(rows, contacts.get((b, a), []))
-        if row.value != back.value
-    ]
-    if not lines:
-        return ()
-    return (f"a link's two directions differ in rate, so the lower is used: lines {_some(lines)}",)
-
-
-def _some(lines: list[str]) -> str:
-    """Join the first `LINES_NAMED` line numbers for a warning, and count the remaining ones."""
-    more = f" and {len(lines) - LINES_NAMED} more" if len(lines) > LINES_NAMED else ""
-    return ", ".join(lines[:LINES_NAMED]) + more
+def _usable(
+    contacts: _Table, ranges: _Table, refused: list[RejectedEntry]
+) -> Iterator[DirectedContact]:
+    """Yield the parts of contacts that have a range, and add the other contacts to `refused`."""
+    for (a, b), rows in sorted(contacts.items()):
+        if a == b:
+            continue
+        low, high = sorted((a, b))
+        usable = list(_overlaps(rows, ranges.get((low, high), [])))
+        for row, light in usable:
+            span = max(row.begin, light.begin), min(row.finish, light.finish)
+            yield DirectedContact(a, b, *span, 8 * row.value)
+        for row in set(rows).difference(row for row, _ in usable):
+            reason = f"a contact needs a range, but this never overlaps a range {low} {high}"
+            refused.append(RejectedEntry(row.line, f"contacts of {a} and {b}", "one-way", reason))
 
 
 def _overlaps(left: list[IonLine], right: list[IonLine]) -> Iterator[tuple[IonLine, IonLine]]:
@@ -348,50 +310,6 @@ def _overlaps(left: list[IonLine], right: list[IonLine]) -> Iterator[tuple[IonLi
         if row.begin < other.finish and other.begin < row.finish:
             yield row, other
         i, j = (i + 1, j) if row.finish <= other.finish else (i, j + 1)
-
-
-def _common(row: IonLine, other: IonLine, value: float) -> IonLine:
-    """Return the time that two rows have in common, as a row with the given value."""
-    begin = max(row.begin, other.begin)
-    finish = min(row.finish, other.finish)
-    return IonLine(begin, finish, row.a, row.b, value, row.line)
-
-
-def _plan(pieces: Sequence[IonLine], ranges: _Table, names: Mapping[int, str]) -> ContactPlan:
-    nodes = sorted({node for row in pieces for node in (row.a, row.b)})
-    site = {node: number for number, node in enumerate(nodes)}
-    light = {
-        (site[a], site[b]): (
-            [row.begin for row in rows],
-            [round(row.value * SECOND) for row in rows],
-        )
-        for (a, b), rows in sorted((pair, sorted(rows)) for pair, rows in ranges.items())
-        if a in site and b in site
-    }
-
-    def light_time_ns(a: int, b: int, at: Instant) -> Duration:
-        """Return the light time from the last range line that begins at or before `at`.
-
-        A range for this direction takes precedence over one that applies to both.
-        """
-        begins, values = light.get((a, b)) or light[min(a, b), max(a, b)]
-        return values[max(0, bisect_right(begins, at) - 1)]
-
-    columns = ContactColumns(
-        a=np.array([site[row.a] for row in pieces], dtype=np.int64),
-        b=np.array([site[row.b] for row in pieces], dtype=np.int64),
-        begin=np.array([row.begin for row in pieces], dtype=np.int64),
-        finish=np.array([row.finish for row in pieces], dtype=np.int64),
-        rate_bps=np.array([8 * row.value for row in pieces]),
-    )
-    content = [row[:-1] for row in pieces], sorted(light.items())
-    digest = hashlib.sha256(repr(content).encode()).hexdigest()
-    kinds: tuple[Kind, ...] = tuple("satellite" for _ in nodes)
-    window = int(columns.begin.min()), int(columns.finish.max())
-    named = tuple(names.get(node, str(node)) for node in nodes)
-    unique = named if len(set(named)) == len(named) else tuple(map(str, nodes))
-    header = PlanHeader("given", "given", digest, unique, kinds, *window)
-    return assemble(header, columns, None, light_time_ns)
 
 
 def write_ion(plan: ContactPlan) -> Iterator[str]:
@@ -407,17 +325,20 @@ def write_ion(plan: ContactPlan) -> Iterator[str]:
     yield from (f"# node {site + 1}: {for_plan(name)}" for site, name in enumerate(plan.names))
     yield f"@ {_written(reference)}"
     true_rate = RATE_MAX
-    for a, b, begin, finish, rate_bps in plan.all_contacts():
+    plan = without_overlaps(plan)
+    contacts = zip(plan.all_contacts(), plan.back_bps.tolist(), strict=True)
+    for (a, b, begin, finish, there_bps), back_bps in contacts:
         first = -(-(begin - reference) // SECOND)
         last = (finish - reference) // SECOND
         if first >= last:
             continue
-        rate = max(1, round(rate_bps / 8))
-        if rate >= RATE_MAX and rate != true_rate:
-            true_rate = rate
-            yield f"# true rate {rate} bytes/s where {RATE_MAX} stands below"
-        for sender, receiver in ((a + 1, b + 1), (b + 1, a + 1)):
-            yield f"a contact +{first} +{last} {sender} {receiver} {min(rate, RATE_MAX)}"
+        for sender, receiver, rate_bps in ((a + 1, b + 1, there_bps), (b + 1, a + 1, back_bps)):
+            rate = max(1, round(rate_bps / 8))
+            if rate >= RATE_MAX and rate != true_rate:
+                true_rate = rate
+                yield f"# true rate {rate} bytes/s where {RATE_MAX} stands below"
+            if rate_bps:
+                yield f"a contact +{first} +{last} {sender} {receiver} {min(rate, RATE_MAX)}"
         step = RANGE_STEP_NS // SECOND if plan.trajectory else last - first
         edges = [*range(first, last, step), last]
         for start, stop in pairwise(edges):

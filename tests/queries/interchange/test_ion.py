@@ -23,7 +23,7 @@ T0 = parse_time("2026-06-28T12:00:00Z")
 CHAIN = """\
 1 1 ''
 a contact +0 +3600 1 2 100000
-a contact +0 +3600 2 1 50000     # the slower way counts
+a contact +0 +3600 2 1 50000     # the way back is slower
 a range +0 +3600 1 2 0.013
 a contact +60 +120 2 3 100000
 a contact +60 +120 3 2 100000
@@ -37,9 +37,8 @@ def test_a_plan_without_orbits_is_routed() -> None:
     loaded = read_ion(CHAIN, T0)
     plan = loaded.plan
     assert loaded.refused == ()
-    assert loaded.cautions == (
-        "a link's two directions differ in rate, so the lower is used: lines 2 and 3",
-    )
+    assert loaded.cautions == ()
+    assert plan.contacts_between(1, 0)[0].rate_bps == 400_000.0
     assert plan.names == ("1", "2", "3")
     assert (plan.start, plan.end) == (T0, T0 + 3600 * SECOND)
     contacts = plan.all_contacts()
@@ -47,7 +46,7 @@ def test_a_plan_without_orbits_is_routed() -> None:
         (a, b, (begin - T0) // SECOND, (finish - T0) // SECOND, rate)
         for a, b, begin, finish, rate in contacts
     ] == [
-        (0, 1, 0, 3600, 400_000.0),
+        (0, 1, 0, 3600, 800_000.0),
         (1, 2, 60, 90, 800_000.0),
         (1, 2, 90, 120, 800_000.0),
     ]
@@ -133,10 +132,10 @@ def test_unscheduled_contacts_are_skipped() -> None:
     assert loaded.refused == () and loaded.plan.n_contacts == 3
 
 
-def test_one_way_contacts_are_reported() -> None:
+def test_one_way_contacts_are_used_with_a_warning() -> None:
     loaded = read_ion(CHAIN + "a range +0 +60 1 9 1\na contact +0 +60 1 9 100\n", T0)
-    assert "never overlaps a contact from 9 to 1" in loaded.refused[0].reason
-    assert loaded.refused[0].line == 10
+    assert loaded.refused == () and loaded.cautions[0].endswith("for a link: 1 to 9")
+    assert loaded.plan.contacts_between(0, 3) and not loaded.plan.contacts_between(3, 0)
     for text in ("", "m horizon +0", "a contact +0 +60 1 1 100"):
         with pytest.raises(InputError):
             read_ion(text, T0)
@@ -243,8 +242,8 @@ def test_confidence_below_1_is_never_ignored_in_silence() -> None:
 
     contacts = lines(0, "1") + lines(20, "0.5") + lines(40, "0") + lines(60, "80")
     imported = read_ion(f"{contacts}a range +0 +99 1 2 1\n", 0)
-    assert imported.plan.n_contacts == 2
-    assert imported.cautions == (
+    assert len(imported.plan.contacts_between(0, 1)) == 2
+    assert imported.cautions[1:] == (
         "contacts with a confidence below 1 are taken as certain: lines 3",
     )
     assert [item.line for item in imported.refused if "confidence" in item.reason] == [5, 7]

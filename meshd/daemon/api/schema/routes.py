@@ -46,6 +46,10 @@ class PredictedContact(msgspec.Struct):
     """Whether the link is actually up; null for the contacts of other sites and for long
     windows.
     """
+    send_bps: float | None = None
+    """Planned data rate from the site to the peer."""
+    receive_bps: float | None = None
+    """Planned data rate from the peer to the site."""
 
 
 class PredictedContacts(msgspec.Struct):

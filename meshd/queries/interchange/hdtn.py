@@ -1,0 +1,197 @@
+"""Reads and writes the JSON contact plans of HDTN, NASA's high-rate DTN implementation.
+
+A plan is an object whose list `contacts` holds one-way contacts. Each has the node numbers `source`
+and `dest`, the times `startTime` and `endTime` in seconds, `rateBitsPerSec`, and the one-way light
+time `owlt` in whole seconds. Contacts of one pair may overlap.
+
+HDTN ignores keys that it does not know. meshd adds three, so that it can read back what the format
+lacks: the plan's `epoch`, the `names` of its nodes, and each contact's exact `lightTime`.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Annotated, Any, TypeAlias
+
+import msgspec
+
+from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.sky.elements import RejectedEntry
+from meshd.orbits.sky.timescale import format_time, parse_ccsds_time
+from meshd.queries.interchange.imported import (
+    LIGHT_MAX_S,
+    DirectedContact,
+    ImportedPlan,
+    first_few,
+    one_way_cautions,
+    plan_of_directed,
+)
+from protocols.errors import InputError
+from protocols.types import SECOND, Duration, Instant
+
+CONTACTS_MAX = 1_000_000
+"""Maximum number of contacts in an imported plan."""
+
+UNLIMITED_BPS = 1e9
+"""The rate with which HDTN's router plans a contact whose rate is 0 (unlimited) or missing."""
+
+UNIX_FROM_S = 1_000_000_000
+"""Start time from which a plan counts as written in Unix time. This one is in the year 2001."""
+
+_END_MAX_NS = 1 << 62
+"""The instant, in 2116, at which contacts that last even longer are taken to end."""
+
+_Node: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
+_Amount: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=1e18)]
+_Light: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=LIGHT_MAX_S)]
+
+
+class _Contact(msgspec.Struct, frozen=True, rename="camel"):
+    """One entry of `contacts`. HDTN also accepts numbers that are written as strings."""
+
+    source: _Node
+    dest: _Node
+    start_time: _Amount
+    end_time: _Amount
+    rate_bits_per_sec: _Amount | None = None
+    rate: _Amount = 0.0
+    """The rate in Mb/s, which HDTN has deprecated, and reads if `rateBitsPerSec` is missing."""
+    owlt: _Light = 0.0
+    light_time: _Light | None = None
+
+    @property
+    def rate_bps(self) -> float:
+        return self.rate * 1e6 if self.rate_bits_per_sec is None else self.rate_bits_per_sec
+
+    @property
+    def light_ns(self) -> Duration:
+        """The exact light time, unless `owlt` has been edited and contradicts it."""
+        exact = self.light_time
+        return _ns(exact if exact is not None and round(exact) == self.owlt else self.owlt)
+
+
+class _File(msgspec.Struct, frozen=True):
+    """The top level of a plan."""
+
+    contacts: list[Any]
+    epoch: str | None = None
+    names: dict[int, Annotated[str, msgspec.Meta(min_length=1, max_length=768)]] = {}
+
+
+def is_hdtn(text: str) -> bool:
+    """Return whether the text of a contact plan is JSON, as opposed to ION's commands."""
+    return text.lstrip()[:1] in ("{", "[")
+
+
+def read_hdtn(text: str, reference: Instant) -> ImportedPlan:
+    """Parse HDTN's JSON into a contact plan. Unusable contacts are reported and skipped.
+
+    Args:
+        reference: The instant from which times count, unless the plan has an `epoch` or is written
+            in Unix time.
+
+    Raises:
+        InputError: "bad-plan" if the text is no such plan, "empty-plan" if no contact is usable, or
+            "plan-too-large" if it has more than `CONTACTS_MAX` contacts.
+    """
+    try:
+        file = msgspec.json.decode(text, type=_File)
+    except (msgspec.MsgspecError, RecursionError) as error:
+        raise InputError("bad-plan", f"this is not a contact plan of HDTN: {error}") from None
+    if len(file.contacts) > CONTACTS_MAX:
+        message = f"the plan has more than {CONTACTS_MAX:,} contacts: trim it to a shorter period"
+        raise InputError("plan-too-large", message)
+    reasons: dict[int, str] = {}
+    entries = _consistent(dict(_entries(file.contacts, reasons)), reasons)
+    refused = [
+        RejectedEntry(0, f"entry {number} of the contacts", "bad-line", reason)
+        for number, reason in sorted(reasons.items())
+    ]
+    if not entries:
+        why = f"{refused[0].name}: {refused[0].reason}" if refused else "its list is empty"
+        raise InputError("empty-plan", f"the plan has no usable contact; {why}")
+    is_unix = min(each.start_time for each in entries.values()) >= UNIX_FROM_S
+    zero = 0 if is_unix else parse_ccsds_time(file.epoch) if file.epoch else reference
+    contacts = []
+    ranges: dict[tuple[int, int], list[tuple[Instant, Duration]]] = {}
+    for each in entries.values():
+        begin = min(zero + _ns(each.start_time), _END_MAX_NS - 1)
+        finish = min(zero + _ns(each.end_time), _END_MAX_NS)
+        rate_bps = each.rate_bps or UNLIMITED_BPS
+        contacts.append(DirectedContact(each.source, each.dest, begin, finish, rate_bps))
+        ranges.setdefault((each.source, each.dest), []).append((begin, each.light_ns))
+    plan = plan_of_directed(contacts, ranges, file.names)
+    cautions = one_way_cautions(plan)
+    if unlimited := [str(number) for number, each in entries.items() if not each.rate_bps]:
+        cautions += (f"contacts without a rate get 1 Gb/s: entries {first_few(unlimited)}",)
+    return ImportedPlan(plan if is_unix else replace(plan, start=zero), tuple(refused), cautions)
+
+
+def _ns(seconds: float) -> Duration:
+    """Convert seconds to nanoseconds, without the rounding of a product above 2^53."""
+    return int(seconds) * SECOND + round(seconds % 1 * SECOND)
+
+
+def _entries(items: list[Any], reasons: dict[int, str]) -> Iterator[tuple[int, _Contact]]:
+    """Yield the valid contacts with their positions, from 1, and note why others are not."""
+    for number, item in enumerate(items, start=1):
+        try:
+            contact = msgspec.convert(item, _Contact, strict=False)
+        except msgspec.ValidationError as error:
+            reasons[number] = str(error)
+            continue
+        if _ns(contact.start_time) >= _ns(contact.end_time):
+            reasons[number] = "endTime must be after startTime"
+        elif contact.source == contact.dest:
+            reasons[number] = "source and dest are the same node"
+        else:
+            yield number, contact
+
+
+def _consistent(entries: dict[int, _Contact], reasons: dict[int, str]) -> dict[int, _Contact]:
+    """Refuse each contact that overlaps an earlier one of its pair with another light time."""
+    longest: dict[tuple[int, int], _Contact] = {}
+    kept = dict(entries)
+    for number, each in sorted(entries.items(), key=lambda item: item[1].start_time):
+        last = longest.setdefault((each.source, each.dest), each)
+        if each.start_time < last.end_time and each.light_ns != last.light_ns:
+            reasons[number] = "it overlaps a contact of the same nodes with another light time"
+            del kept[number]
+        elif each.end_time > last.end_time:
+            longest[each.source, each.dest] = each
+    return kept
+
+
+def write_hdtn(plan: ContactPlan) -> Iterator[str]:
+    """Yield the lines of a contact plan as HDTN's JSON. Site `s` becomes node `s + 1`.
+
+    HDTN counts whole seconds, so each contact is shortened by up to a second at both ends. Its
+    light time is that of its midpoint.
+    """
+    zero = plan.start // SECOND * SECOND
+    names = {site + 1: name for site, name in enumerate(plan.names)}
+    yield f'{{"epoch": "{format_time(zero)}",'
+    yield f' "names": {json.dumps(names)},'
+    yield ' "contacts": ['
+    count = 0
+    for sender, receiver, begin, finish, rate_bps in plan.directed_contacts():
+        first = -(-(begin - zero) // SECOND)
+        last = (finish - zero) // SECOND
+        if first >= last:
+            continue
+        light_s = plan.light_time_ns(sender, receiver, (begin + finish) // 2) / SECOND
+        contact = {
+            "contact": count,
+            "source": sender + 1,
+            "dest": receiver + 1,
+            "startTime": first,
+            "endTime": last,
+            "rateBitsPerSec": max(1, round(rate_bps)),
+            "owlt": round(light_s),
+            "lightTime": light_s,
+        }
+        yield f" {',' if count else ' '}{json.dumps(contact)}"
+        count += 1
+    yield "]}"

@@ -1,0 +1,153 @@
+"""Contact plans that other DTN tools wrote, as lists of one-way contacts between numbered nodes.
+
+`plan_of_directed` turns such a list into a `ContactPlan`. Unlike a predicted plan, it may have
+contacts that work in one direction only, and contacts of one pair that overlap. `without_overlaps`
+and `two_way` remove these for the users of a plan that cannot represent them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from bisect import bisect_right
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import NamedTuple, TypeAlias
+
+import numpy as np
+
+from meshd.orbits.contacts.plan import ContactColumns, ContactPlan, LightTime, PlanHeader, assemble
+from meshd.orbits.sky.elements import RejectedEntry
+from meshd.orbits.sky.sky import Kind
+from protocols.types import Duration, Instant
+
+LIGHT_MAX_S = 10_000_000
+"""Longest light time that an imported plan may have, in seconds."""
+
+LINES_NAMED = 5
+"""Maximum number of line numbers that one warning lists."""
+
+Ranges: TypeAlias = Mapping[tuple[int, int], Iterable[tuple[Instant, Duration]]]
+"""The light times from one node to another, each with the instant from which it applies."""
+
+_Rates: TypeAlias = dict[tuple[int, int, Instant, Instant], list[float]]
+"""The rates from a to b and from b to a of each contact (a, b, begin, finish), where a < b."""
+
+
+class DirectedContact(NamedTuple):
+    """An interval [begin, finish) in which one numbered node can send to another."""
+
+    sender: int
+    receiver: int
+    begin: Instant
+    finish: Instant
+    rate_bps: float
+
+
+@dataclass(frozen=True, slots=True)
+class ImportedPlan:
+    """An imported contact plan, with its rejected entries and one-line warnings."""
+
+    plan: ContactPlan
+    refused: tuple[RejectedEntry, ...]
+    cautions: tuple[str, ...] = ()
+
+
+def plan_of_directed(
+    contacts: Sequence[DirectedContact], ranges: Ranges, names: Mapping[int, str]
+) -> ContactPlan:
+    """Build a plan in which every node relays. Its window is the time that the contacts span.
+
+    Args:
+        contacts: At least one contact. Opposite contacts with equal times become one of the plan.
+        ranges: The light times. Those of one direction apply to both, unless both have their own.
+        names: The names of some nodes. Others are named by their numbers, and so are all nodes if
+            two would have the same name.
+    """
+    nodes = sorted({node for contact in contacts for node in contact[:2]})
+    site = {node: number for number, node in enumerate(nodes)}
+    rates: _Rates = {}
+    for sender, receiver, begin, finish, rate_bps in contacts:
+        a, b = sorted((site[sender], site[receiver]))
+        both = rates.setdefault((a, b, begin, finish), [0.0, 0.0])
+        both[sender > receiver] = max(both[sender > receiver], rate_bps)
+    light = {
+        (site[a], site[b]): tuple(zip(*sorted(steps), strict=True))
+        for (a, b), steps in sorted(ranges.items())
+        if a in site and b in site
+    }
+
+    def light_time_ns(a: int, b: int, at: Instant) -> Duration:
+        begins, values = light.get((a, b)) or light[b, a]
+        return int(values[max(0, bisect_right(begins, at) - 1)])
+
+    digest = hashlib.sha256(repr((nodes, sorted(rates.items()), light)).encode()).hexdigest()
+    kinds: tuple[Kind, ...] = tuple("satellite" for _ in nodes)
+    window = min(c.begin for c in contacts), max(c.finish for c in contacts)
+    named = tuple(names.get(node, str(node)) for node in nodes)
+    unique = named if len(set(named)) == len(named) else tuple(map(str, nodes))
+    header = PlanHeader("given", "given", digest, unique, kinds, *window)
+    return _assembled(header, rates, light_time_ns)
+
+
+def one_way_cautions(plan: ContactPlan) -> tuple[str, ...]:
+    """Return a warning that names the pairs of sites with one-way contacts, or () if none have."""
+    if not plan.has_one_way:
+        return ()
+    pieces = without_overlaps(plan)
+    pairs = dict.fromkeys(
+        f"{plan.names[a]} to {plan.names[b]}"
+        for a, b, begin, _, _ in pieces.directed_contacts()
+        if pieces.open_contact(b, a, begin) is None
+    )
+    warning = "queries use one-way contacts, but daemons need both directions for a link"
+    return (f"{warning}: {first_few(list(pairs))}",) if pairs else ()
+
+
+def first_few(items: list[str]) -> str:
+    """Join the first `LINES_NAMED` items for a warning, and count the remaining ones."""
+    more = f" and {len(items) - LINES_NAMED} more" if len(items) > LINES_NAMED else ""
+    return ", ".join(items[:LINES_NAMED]) + more
+
+
+def without_overlaps(plan: ContactPlan) -> ContactPlan:
+    """Return a plan in which two sites have at most one contact at a time.
+
+    Overlapping contacts are cut at each other's ends, and each piece has the highest rate of each
+    direction. A predicted plan has no overlaps, and is returned as it is.
+    """
+    return plan if plan.trajectory is not None else _with_rates(plan, _pieces(plan))
+
+
+def two_way(plan: ContactPlan) -> ContactPlan:
+    """Reduce an imported plan to the times at which links work in both directions.
+
+    Each link gets the lower of its two rates, and no two contacts of a pair overlap.
+    """
+    rates = {key: [min(both)] * 2 for key, both in _pieces(plan).items() if all(both)}
+    return _with_rates(plan, rates)
+
+
+def _pieces(plan: ContactPlan) -> _Rates:
+    edges = {
+        pair: sorted({edge for interval in intervals for edge in interval})
+        for pair, intervals in plan.intervals_by_pair().items()
+    }
+    rates: _Rates = {}
+    for sender, receiver, begin, finish, rate_bps in plan.directed_contacts():
+        a, b = sorted((sender, receiver))
+        cuts = edges[a, b]
+        for k in range(bisect_right(cuts, begin), bisect_right(cuts, finish)):
+            both = rates.setdefault((a, b, cuts[k - 1], cuts[k]), [0.0, 0.0])
+            both[sender > receiver] = max(both[sender > receiver], rate_bps)
+    return rates
+
+
+def _with_rates(plan: ContactPlan, rates: _Rates) -> ContactPlan:
+    return replace(_assembled(plan.header, rates, plan.light_time_ns), routing=plan.routing)
+
+
+def _assembled(header: PlanHeader, rates: _Rates, light_time_ns: LightTime) -> ContactPlan:
+    a, b, begin, finish = np.array(list(rates), dtype=np.int64).reshape(-1, 4).T
+    rate_bps, back_bps = np.array(list(rates.values()), dtype=np.float64).reshape(-1, 2).T
+    columns = ContactColumns(a, b, begin, finish, rate_bps)
+    return assemble(header, columns, None, light_time_ns, back_bps=back_bps)
