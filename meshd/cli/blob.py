@@ -66,7 +66,7 @@ def put(
     """
     client = Client(home)
     blobs = BlobSet()
-    with _content(file) as content:
+    with content_of(file) as content:
         is_large = content.size >= ASKED_FIRST_BYTES
         if is_large and content.size > (most := client.get("/v1/status")["blob_bytes_max"]):
             raise blob_too_large(most)
@@ -87,7 +87,7 @@ def put(
 
 
 @contextmanager
-def _content(path: Path) -> Iterator[Content]:
+def content_of(path: Path) -> Iterator[Content]:
     """Yield the contents of a file, or of stdin for "-". A pipe is copied to a temporary file.
 
     Raises:

@@ -10,6 +10,7 @@ from meshd.network.forwarding.forwarder import REPORT_PORT
 from meshd.node.node import Node
 from meshd.routing.peer_lookups import LOOKUP_PORT
 from protocols.features import STREAM_PORT
+from protocols.files import FILE_PORT
 from protocols.forward import Packet
 from protocols.types import SECOND, JobId, NodeId
 from protocols.zones import ZONE_PORT
@@ -62,6 +63,8 @@ class Leftovers:
             return True
         if self._simulator.now > packet.expires_at + EXPIRY_SLACK_NS:
             return False
+        if packet.port == FILE_PORT:  # A follower polls for as long as it runs.
+            return True
         is_periodic = host.config.lattice is not None and packet.port in LATTICE_PORTS
         return is_periodic or packet.destination in self._gone
 
@@ -111,6 +114,7 @@ class Leftovers:
     def _check_pins(self, host: Host, node: Node) -> None:
         scheduler = node.scheduler
         wanted = Counter(cid for row in scheduler.sink.rows.values() for cid in row.cids)
+        wanted.update(file.cid for file in node.files.view())
         for service in node.services.view():
             wanted.update(() if service.row.stopped else service.row.spec.cids)
         for cid, count in sorted(node.blobs.pins.counts.items()):

@@ -7,6 +7,7 @@ deadline.
 from __future__ import annotations
 
 from collections import Counter
+from functools import cache, partial
 
 import msgspec
 from msgspec.structs import replace
@@ -15,7 +16,6 @@ from meshd.core.trust.policy import TrustPolicy
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.nodes import drained_nodes
-from meshd.daemon.node_names import NodeNames
 from meshd.host.adapters.address import in_base58
 from meshd.host.jobfiles import validate
 from meshd.scheduler.jobs.split import SPLIT_BYTES_MAX, is_divisible
@@ -63,7 +63,7 @@ def read_spec(context: DaemonContext, raw: JsonObject) -> JobSpec:
         NotFound: If the job names an unknown node or operator.
     """
     try:
-        spec = msgspec.convert(_resolve_nodes(raw, context.names), JobSpec)
+        spec = msgspec.convert(_resolve_nodes(raw, context), JobSpec)
     except msgspec.ValidationError as error:
         raise InputError("bad-job", f"the job cannot be accepted: {error}") from None
     if faults := validate.spec_faults(spec) or _size_faults(context, spec):
@@ -79,7 +79,9 @@ def _size_faults(context: DaemonContext, spec: JobSpec) -> list[str]:
     if context.node.scheduler.host is None:  # Only child jobs can have more.
         return [f"{limit} in a lattice, such as --constellation spacex-odc; submit several jobs"]
     if not is_divisible(spec):
-        settings = "stages, verify, live output, placement.nodes or placement.spread"
+        settings = (
+            "stages, verify, live output, published inputs, placement.nodes or placement.spread"
+        )
         return [f"{limit} without {settings}; submit several jobs"]
     if (size := len(msgspec.msgpack.encode(spec))) > SPLIT_BYTES_MAX:
         most = f"at most {SPLIT_BYTES_MAX:,} can be replicated"
@@ -245,12 +247,13 @@ def release_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
     ]
 
 
-def _resolve_nodes(raw: JsonObject, names: NodeNames) -> JsonObject:
-    """Return a copy of a raw job in which the sink and the placement's nodes are node ids.
+def _resolve_nodes(raw: JsonObject, context: DaemonContext) -> JsonObject:
+    """Return a copy of a raw job in which every node is given by its id.
 
     Raises:
         MeshError: "unknown-node" or "ambiguous-node", as in `NodeNames.find`.
     """
+    names = context.names
     resolved = dict(raw)
     placement = raw.get("placement")
     if isinstance(raw.get("sink"), str):
@@ -258,6 +261,15 @@ def _resolve_nodes(raw: JsonObject, names: NodeNames) -> JsonObject:
     if isinstance(placement, dict) and isinstance(placement.get("nodes"), list):
         nodes = [names.find(node) for node in map(str, placement["nodes"])]
         resolved["placement"] = {**placement, "nodes": nodes}
+    if isinstance(shards := raw.get("shards"), list):
+        # A node whose files are listed need not have been heard from since this daemon started.
+        find = cache(partial(names.find, more=context.node.listings.view()))
+        resolved["shards"] = [
+            {**shard, "held_by": find(shard["held_by"])}
+            if isinstance(shard, dict) and isinstance(shard.get("held_by"), str)
+            else shard
+            for shard in shards
+        ]
     return resolved
 
 

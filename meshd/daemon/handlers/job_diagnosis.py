@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.identity import given_id
+from meshd.scheduler.jobs.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 
 
@@ -35,6 +37,27 @@ def diagnose_job(view: JobView, gone: str = "") -> str:
         explain = f"meshd job explain {given_id(view)} --shard {first}"
         return f"{shards} cannot be placed now; `{explain}` says why"
     return f"{shards} had not been placed on any node when the job ended"
+
+
+def diagnose_inputs(view: JobView, directory: Directory) -> str:
+    """Return why a job cannot get one of its published inputs, or "" if that is not its trouble."""
+    if view.row.status in (JobStatus.COMPLETED, JobStatus.CANCELLED):
+        return ""
+    names = view.row.input_names
+    for index, (shard, row) in enumerate(zip(view.row.spec.shards, view.rows, strict=False)):
+        if not shard.held_by or row.phase in (Phase.FINISHED, Phase.DELIVERED):
+            continue
+        if view.row.code not in ("", "deadline", row.code):
+            continue
+        node = directory.name_of(shard.held_by)
+        file = f"the input of shard {index} ({names[index] if names else shard.input})"
+        if row.code == "blob-missing" and shard.input and shard.input in row.message:
+            return f"{file} is no longer on {node}: it was removed or replaced"
+        if directory.is_gone(shard.held_by) and row.code in ("", *INPUT_ERRORS):
+            return f"{file} is only on {node}, which is gone"
+        if row.code in INPUT_ERRORS and shard.input and shard.input in row.message:
+            return f"{file} could not be fetched from {node}"
+    return ""
 
 
 def _differing(view: JobView) -> tuple[int, int] | None:

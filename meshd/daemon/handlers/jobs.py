@@ -49,7 +49,7 @@ from meshd.daemon.handlers.job_admission import (
     read_spec,
     release_warnings,
 )
-from meshd.daemon.handlers.job_diagnosis import diagnose_job
+from meshd.daemon.handlers.job_diagnosis import diagnose_inputs, diagnose_job
 from meshd.daemon.handlers.job_lookup import find_job, find_results
 from meshd.daemon.handlers.job_passes import PassOutlook
 from meshd.daemon.handlers.job_start import check_retry_start, check_start
@@ -406,7 +406,8 @@ class JobsApi:
         name = self._names.name_of
         ends_at = row.submitted_at + round(row.spec.deadline_s * SECOND)
         sink = name(view.sink)
-        gone = sink if view.sink in self._context.node.router.directory.suspects else ""
+        directory = self._context.node.router.directory
+        gone = sink if view.sink in directory.suspects else ""
         # A job that is not replicated has this daemon as its only guardian.
         guardians = self._scheduler.replicator.members_of(view.job) or (self._context.me,)
         return JobSummary(
@@ -416,7 +417,7 @@ class JobsApi:
             kind=row.spec.kind,
             status=row.status.value,
             code=row.code,
-            message=diagnose_job(view, gone),
+            message=diagnose_inputs(view, directory) or diagnose_job(view, gone),
             submitted_at=format_time(row.submitted_at),
             deadline=format_time(ends_at),
             ended_at=format_time(row.ended_at) if row.ended_at else None,

@@ -338,11 +338,22 @@ class BlobStore:
             missing = [cid for cid in sizes if not self.has(cid)]
             size = sum(sizes[cid] for cid in missing if cid not in self._partials)
             with self.using(*here):
-                if size and (code := self._make_room(size)):
-                    raise self._refusal(code, size)
+                if size:
+                    self.make_room(size)
             for cid in here:
                 self._unrelease(cid)
             return missing
+
+    def make_room(self, size: int) -> None:
+        """Evict cached blobs until a blob of `size` bytes fits.
+
+        Raises:
+            MeshError: "blob-too-large" or "store-full" if it cannot.
+        """
+        with self._lock:
+            self.open()
+            if code := self._make_room(size):
+                raise self._refusal(code, size)
 
     def fresh_path(self) -> Path:
         """Return an unused path in the store's folder, where a file for `adopt` can be written."""

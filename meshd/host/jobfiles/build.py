@@ -12,6 +12,7 @@ import msgspec
 from meshd.host.jobfiles.content import BlobSet, Content
 from meshd.host.jobfiles.named_files import ARCHIVE_FILE, archive_of, collect_files, needs_archive
 from meshd.host.jobfiles.onnx_weights import WEIGHTS_FILE, PackedModel, pack_model_file
+from meshd.host.jobfiles.published import HeldFile, HeldFileFinder, find_published
 from meshd.host.jobfiles.read import ParsedJob, shard_counts
 from meshd.host.jobfiles.region import placement_spec
 from meshd.host.jobfiles.schema import Job, Stage, WorkSpec
@@ -43,21 +44,25 @@ class BuiltJob(NamedTuple):
     """The name of each shard's input file, or "" if it has none. Empty if no shard has one."""
 
 
-def build(parsed: ParsedJob, stages: int = 1) -> BuiltJob:
+def build(parsed: ParsedJob, stages: int = 1, find: HeldFileFinder | None = None) -> BuiltJob:
     """Build the specification and blobs of a parsed job.
 
     Args:
         parsed: The validated job file.
         stages: Number of pipeline stages to split the job's ONNX model into; 1 leaves it whole.
+        find: Looks up the files that a `published` pattern matches.
 
     Raises:
         InputError: If an input or the model cannot be split, or "bad-job" if a daemon would reject
             the specification.
     """
-    job = parsed.job
+    job, held = find_published(parsed.job, find)
     folder = parsed.folder
     blobs = BlobSet()
-    spec = _pipeline(job, folder, blobs, stages) if stages > 1 else _stages(job, folder, blobs)
+    if stages > 1:
+        spec = _pipeline(job, folder, blobs, stages)
+    else:
+        spec = _stages(job, folder, blobs, held)
     if blobs.parts:
         spec["parts"] = blobs.parts
     if (accelerator := job.accelerator.lower().removesuffix("executionprovider")) != CPU:
@@ -72,15 +77,18 @@ def build(parsed: ParsedJob, stages: int = 1) -> BuiltJob:
         faults = [str(error)]
     if faults:
         raise InputError("bad-job", f"the job cannot be accepted: {'; '.join(faults)}")
-    return BuiltJob(spec, blobs, _input_names(job, spec["shards"]))
+    return BuiltJob(spec, blobs, _input_names(job, spec["shards"], held))
 
 
-def _input_names(job: Job, shards: list[dict[str, Any]]) -> tuple[str, ...]:
+def _input_names(
+    job: Job, shards: list[dict[str, Any]], held: dict[str, list[HeldFile]]
+) -> tuple[str, ...]:
     """Return the name of each shard's input file as printable text, or () if no shard has one."""
     names: list[str] = []
     for stage, count in shard_counts(job).items():
         work = job.works[stage]
-        names += work.inputs or [work.input] * count
+        labels = [file.label for file in held.get(stage, ())]
+        names += labels or work.inputs or [work.input] * count
     length_max = min(255, INPUT_NAMES_CHARS_MAX // len(shards))
     shown = []
     for name, shard in zip(cycle(names), shards):  # Each stage of a split model repeats the names.
@@ -89,7 +97,9 @@ def _input_names(job: Job, shards: list[dict[str, Any]]) -> tuple[str, ...]:
     return tuple(shown) if any(shown) else ()
 
 
-def _stages(job: Job, folder: Path, blobs: BlobSet) -> dict[str, Any]:
+def _stages(
+    job: Job, folder: Path, blobs: BlobSet, held: dict[str, list[HeldFile]]
+) -> dict[str, Any]:
     counts = shard_counts(job)
     first: dict[str, int] = {}
     shards: list[dict[str, Any]] = []
@@ -98,12 +108,12 @@ def _stages(job: Job, folder: Path, blobs: BlobSet) -> dict[str, Any]:
         work = job.stages[name] if name else job
         first[name] = len(shards)
         works.append({"name": name, **_work(work, folder, blobs, _model_of(work, folder))})
-        inputs = split_inputs(work, count, folder)
+        inputs = held.get(name) or split_inputs(work, count, folder)
         weights = work.weights([data.size if data else 0 for data in inputs])
         for shard, data in enumerate(inputs):
             shards.append(
                 {
-                    "input": None if data is None else blobs.add(data),
+                    **_input(data, blobs),
                     "command": list(shard_command(work, shard, count)),
                     "stage": number,
                     "takes": _takes(work, shard, first, counts),
@@ -111,6 +121,13 @@ def _stages(job: Job, folder: Path, blobs: BlobSet) -> dict[str, Any]:
                 }
             )
     return _specification(job, folder, works, shards)
+
+
+def _input(data: Content | HeldFile | None, blobs: BlobSet) -> dict[str, Any]:
+    """Return the keys of a `ShardSpec` that describe the shard's own input."""
+    if isinstance(data, HeldFile):
+        return {"input": data.cid, "held_by": data.node, "input_bytes": data.size}
+    return {"input": None if data is None else blobs.add(data)}
 
 
 def _specification(
@@ -141,6 +158,8 @@ def _pipeline(job: Job, folder: Path, blobs: BlobSet, count: int) -> dict[str, A
     if job.stages or job.kind != "onnx":
         message = "a model can be split into stages only in an onnx job that defines no stages"
         raise InputError("usage", message)
+    if job.published:
+        raise InputError("usage", "a model is split by the shape of a local input, not 'published'")
     width = job.shards or len(job.inputs) or 1
     pieces = [data for data in split_inputs(job, width, folder) if data is not None]
     parts = split_model(folder / job.model, count, _shapes(job, folder, width))

@@ -30,6 +30,7 @@ from meshd.host.jobfiles.programs import placeholder_warnings, program_faults, p
 from meshd.host.jobfiles.region import region_faults
 from meshd.host.jobfiles.schema import Job, Stage, WorkSpec
 from meshd.host.jobfiles.validate import content_faults
+from meshd.network.files.names import name_fault
 from protocols.bounds import (
     FILE_BYTES_MAX,
     FILES_MAX,
@@ -289,7 +290,7 @@ def _python_faults(data: dict[str, Any]) -> Iterator[DocumentFault]:
 
 def _work_faults(work: WorkSpec, label: str) -> Iterator[tuple[str, str]]:
     """Yield (key, message) for each missing or conflicting setting of one job or stage."""
-    sources = [key for key in ("input", "inputs", "range") if getattr(work, key)]
+    sources = [key for key in ("input", "inputs", "published", "range") if getattr(work, key)]
     if len(sources) > 1:
         names = " and ".join(map(repr, sources))
         yield sources[1], f"{names} cannot be combined: give only one of them"
@@ -304,7 +305,7 @@ def _work_faults(work: WorkSpec, label: str) -> Iterator[tuple[str, str]]:
         waits = isinstance(work, Stage) and work.after
         if work.command:
             yield "command", 'kind onnx takes no \'command\'; write kind = "command" or "wasm"'
-        if not work.input and not work.inputs and not waits:
+        if not (work.input or work.inputs or work.published or waits):
             yield "input", f"{label} needs 'input'"
     splits = ("rows", "whole") if work.kind == "onnx" else ("lines", "bytes", "whole")
     if work.split and work.split not in splits:
@@ -314,6 +315,20 @@ def _work_faults(work: WorkSpec, label: str) -> Iterator[tuple[str, str]]:
         yield "work_flop", "'estimate_s' and 'work_flop' give the run time twice: keep only one"
     yield from _kind_faults(work)
     yield from _count_faults(work)
+    yield from _published_faults(work)
+
+
+def _published_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
+    if not work.published:
+        if work.published_on:
+            yield "published_on", "'published_on' needs a pattern in 'published'"
+        return
+    if fault := name_fault(work.published.rstrip("/")):
+        yield "published", f"published: {work.published!r} is not a valid pattern: {fault}"
+    if work.shards is not None:
+        yield "shards", "'shards' cannot be set: each file that 'published' matches is one shard"
+    if isinstance(work.estimate_s, tuple):
+        yield "estimate_s", "give one estimate for all shards: the number of matches may change"
 
 
 def _kind_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
@@ -479,7 +494,9 @@ def _file_faults(work: WorkSpec, folder: Path) -> Iterator[tuple[str, str]]:
         if part > FILE_BYTES_MAX:
             what = "a shard of it would be" if cut else "it is"
             yield key, f"{path}: {what} {part} bytes; a file has at most {FILE_BYTES_MAX}"
-    if work.input_bytes is not None and input_bytes != work.input_bytes:
+    if work.input_bytes is not None and work.published:
+        yield "input_bytes", "'input_bytes' applies only to local files, not to 'published'"
+    elif work.input_bytes is not None and input_bytes != work.input_bytes:
         yield (
             "input_bytes",
             f"the input has {input_bytes} bytes, not {work.input_bytes} as declared",

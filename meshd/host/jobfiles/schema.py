@@ -83,6 +83,10 @@ class WorkSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """Path of a single input file, which is divided into `shards` pieces as set by `split`."""
     inputs: tuple[Path_, ...] = ()
     """One input file per shard, instead of `input`. Wildcards and folders are expanded."""
+    published: str = ""
+    """A pattern of published files, instead of `input`. Each match is the input of one shard."""
+    published_on: tuple[Annotated[str, Meta(min_length=1, max_length=128)], ...] = ()
+    """Names or ids of the only nodes whose files `published` matches. If empty, any node's do."""
     range: tuple[int, int] | None = None
     """A half-open range of integers to divide among the shards, instead of an input file.
 
@@ -130,13 +134,13 @@ class WorkSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     def weights(self, sizes: Sequence[int]) -> list[float]:
         """Return each shard's estimated run time as a multiple of the mean.
 
-        Per-shard values of `estimate_s` are used if given. Otherwise the run times of `inputs` are
-        taken to be proportional to their file `sizes`.
+        Per-shard values of `estimate_s` are used if given. Otherwise the run times of `inputs` and
+        of `published` files are taken to be proportional to their `sizes`.
         """
         weights = [1.0] * len(sizes)
         if isinstance(self.estimate_s, tuple):
             weights = [estimate / self.seconds for estimate in self.estimate_s]
-        elif self.inputs and any(sizes):
+        elif (self.inputs or self.published) and any(sizes):
             mean = sum(sizes) / len(sizes)
             weights = [max(size / mean, LIGHTEST) for size in sizes]
         return [min(max(round(weight, 3), 1e-3), HEAVIEST) for weight in weights]

@@ -12,6 +12,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from msgspec import UNSET
+
 from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.onnx_weights import inspect_model_file
 from meshd.host.jobfiles.schema import Stage, WorkSpec
@@ -100,6 +102,10 @@ def _shard_faults(spec: JobSpec, index: int, shard: ShardSpec) -> Iterator[str]:
         yield "takes the same output twice"
     if work.kind == "onnx" and shard.input is None and not shard.takes:
         yield "is of kind onnx and needs an input"
+    if (shard.held_by is UNSET) != (shard.input_bytes is UNSET):
+        yield "needs both of 'held_by' and 'input_bytes', or neither"
+    if shard.held_by and shard.input is None:
+        yield "has 'held_by', but no input"
     if work.kind == "command" and not shard.command:
         yield "is of kind command and needs a command"
 

@@ -69,10 +69,10 @@ def can_split(spec: JobSpec) -> bool:
     """Return whether a job's shards may run in child jobs.
 
     They may not if one coordinator must see all of them, as for votes and `spread`, or must talk to
-    them, or if the job names the nodes on which they are to run.
+    them, or if the job names the nodes on which they are to run or that hold their inputs.
     """
     placement = spec.placement
-    is_pinned = placement.nodes or placement.spread
+    is_pinned = placement.nodes or placement.spread or any(shard.held_by for shard in spec.shards)
     return spec.verify == "none" and not (is_pinned or spec.piped or spec.live_output)
 
 

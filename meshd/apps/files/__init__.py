@@ -1,0 +1,1 @@
+"""The API of published files, and the watcher that publishes the new files of a folder."""

@@ -1,0 +1,223 @@
+"""API handlers that publish, list and remove files, and that watch folders for new ones."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from meshd.apps.files.publisher import check_name, publish
+from meshd.apps.files.schema import (
+    FileHolder,
+    FileInfo,
+    FileList,
+    FolderRequest,
+    ListFilesRequest,
+    PatternRequest,
+    PublishRequest,
+    WatchedFolder,
+    WatchFolderRequest,
+)
+from meshd.core import FileRemoved, FilesWanted
+from meshd.daemon.api.routes import Operation
+from meshd.daemon.applications.loader import Application
+from meshd.network.files.names import matches
+from meshd.orbits.sky.timescale import format_time
+from protocols.errors import NotFound
+from protocols.files import PublishedFile
+from protocols.types import SECOND, Instant, NodeId
+
+if TYPE_CHECKING:
+    from meshd.apps.files.watcher import FolderWatches
+
+WATCHES_FILE = "watches.json"
+"""Name of the file in the daemon's home that stores the watched folders."""
+
+REFRESH_S = 5.0
+"""Time for which a query waits for the lists of the nodes that are in contact."""
+
+NAMED_MAX = 3
+"""Maximum number of nodes that one warning names."""
+
+
+class FilesApi(Application):
+    """The handlers for `/v1/files` and `/v1/watches`.
+
+    Watches are available only on the control socket, because they read files with the rights of the
+    daemon's user.
+    """
+
+    owner_paths = ("/v1/watches",)
+
+    async def start(self) -> None:
+        self._applications.nursery.start_soon(self._follow)
+        if (self._context.home / WATCHES_FILE).exists():
+            _ = self._watches
+
+    async def _follow(self) -> None:
+        """Keep the lists of other nodes' files up to date, unless this node is a satellite.
+
+        A satellite spends its uplink on them only when a user asks for them.
+        """
+        context = self._context
+        router = context.node.router
+        if context.plan_source is not None and context.lattice is None:
+            await context.driver.wait_until(lambda: router.plan is not None)
+        if not router.geometry.is_satellite(router.geometry.site_of(context.site)):
+            context.driver.post(FilesWanted())
+
+    @cached_property
+    def _watches(self) -> FolderWatches:
+        from meshd.apps.files.watcher import FolderWatches
+
+        path = self._context.home / WATCHES_FILE
+        watches = FolderWatches(self._context, path, self._applications.nursery)
+        watches.restore()
+        return watches
+
+    async def put(self, chunks: AsyncIterator[bytes], request: PublishRequest) -> FileInfo:
+        """Publish the request body under a name, and return once it is on disk.
+
+        Raises:
+            MeshError: "bad-file-name", "blob-too-large", "files-full", "store-full" or "disk-full".
+        """
+        return self._info(self._context.me, await publish(self._context, request.name, chunks))
+
+    async def remove(self, request: PatternRequest) -> list[FileInfo]:
+        """Remove the file of this name, or else all that match it as a pattern, and list them.
+
+        Raises:
+            MeshError: "bad-file-name", or "no-such-files" if nothing matches on this node.
+        """
+        context = self._context
+        pattern = _pattern(request.pattern)
+        own = context.node.files
+        named = own.get(pattern)
+        files = [named] if named else [file for file in own.view() if matches(pattern, file.name)]
+        if not files:
+            message = f"no file of this node matches {pattern!r}; remove a file on its own node"
+            raise NotFound("no-such-files", message)
+        for file in files[:-1]:
+            context.driver.post(FileRemoved(file.name))
+        await context.driver.submit(FileRemoved(files[-1].name))
+        return [self._info(context.me, file) for file in files]
+
+    async def all(self, request: ListFilesRequest) -> FileList:
+        """List the matching files of all nodes, after asking those that are in contact.
+
+        Raises:
+            MeshError: "bad-file-name" for an invalid pattern, "unknown-node" or "ambiguous-node".
+        """
+        context = self._context
+        pattern = _pattern(request.pattern)
+        listings = context.node.listings.view()
+        texts = filter(None, map(str.strip, request.nodes.split(",")))
+        named = tuple(dict.fromkeys(context.names.find(text, listings) for text in texts))
+        await context.driver.submit(FilesWanted(named, follow=False))
+        asked = [listings[node] for node in named or listings if node in listings]
+        await context.driver.wait_until(lambda: not any(a.is_awaited for a in asked), REFRESH_S)
+        now = context.clock.now()
+        known = {context.me: (now, context.node.files.view())} | {
+            node: (each.as_of, tuple(each.table.files.values())) for node, each in listings.items()
+        }
+        nodes = [node for node in named or sorted(known) if node in known]
+        files = [
+            self._info(node, file)
+            for node in nodes
+            for file in known[node][1]
+            if matches(pattern, file.name)
+        ]
+        holders = [self._holder(node, known[node][0], now) for node in nodes]
+        return FileList(
+            files=sorted(files, key=lambda file: (file.name, file.node_name)),
+            nodes=holders,
+            nearby_only=not named and context.node.router.gossip_hops is not None,
+            warnings=_warnings(holders, (REFRESH_S + 1) * context.node.router.pace),
+        )
+
+    def _info(self, node: NodeId, file: PublishedFile) -> FileInfo:
+        at = format_time(file.published_at)
+        return FileInfo(file.name, file.cid, file.size, at, node, self._context.names.name_of(node))
+
+    def _holder(self, node: NodeId, as_of: Instant, now: Instant) -> FileHolder:
+        return FileHolder(
+            node=node,
+            name=self._context.names.name_of(node),
+            as_of=format_time(as_of) if as_of else None,
+            age_s=round(max(0, now - as_of) / SECOND, 1) if as_of else None,
+            gone=self._context.node.router.directory.is_gone(node),
+        )
+
+    def watched(self) -> list[WatchedFolder]:
+        """List the watched folders, each with the entries that are not published."""
+        return self._watches.view()
+
+    def watch(self, request: WatchFolderRequest) -> list[WatchedFolder]:
+        """Watch a folder, or change the settings of its watch, and return the new list.
+
+        Raises:
+            MeshError: "bad-folder", "bad-file-name" or "watches-full".
+        """
+        self._watches.add(request)
+        return self.watched()
+
+    def unwatch(self, request: FolderRequest) -> list[WatchedFolder]:
+        """Stop watching a folder, whose files stay published, and return the new list.
+
+        Raises:
+            NotFound: "not-watched".
+        """
+        self._watches.remove(request.folder)
+        return self.watched()
+
+
+def _pattern(text: str) -> str:
+    """Return a valid pattern without the slash that may end the name of a folder."""
+    pattern = text.rstrip("/") or text
+    check_name(pattern, "pattern")
+    return pattern
+
+
+def _warnings(holders: list[FileHolder], fresh_s: float) -> list[str]:
+    """Warn of the nodes whose lists are missing, or older than `fresh_s`."""
+    warnings = []
+    if unlisted := [holder for holder in holders if holder.as_of is None]:
+        warnings.append(f"no complete list of files has arrived yet from {_names(unlisted)}")
+    if old := [holder for holder in holders if (holder.age_s or 0) > fresh_s]:
+        old.sort(key=lambda holder: holder.as_of or "")
+        warnings.append(
+            f"files may have changed on {_names(old)}: no contact now, and the oldest list is "
+            f"from {old[0].as_of}"
+        )
+    return warnings
+
+
+def _names(holders: list[FileHolder]) -> str:
+    names = ", ".join(holder.name for holder in holders[:NAMED_MAX])
+    return f"{names} and {len(holders) - NAMED_MAX} more" if holders[NAMED_MAX:] else names
+
+
+APPLICATIONS = {"files": FilesApi}
+"""The handlers that the daemon creates, by the name under which its API object has them."""
+
+OPERATIONS = (
+    Operation("GET", "/v1/files", "List the published files of all nodes", FilesApi.all),
+    Operation("POST", "/v1/files", "Publish the request body as a file", FilesApi.put, status=201),
+    Operation("POST", "/v1/files/remove", "Remove published files of this node", FilesApi.remove),
+    Operation(
+        "GET",
+        "/v1/watches",
+        "List the watched folders and their pending files (control socket only)",
+        FilesApi.watched,
+    ),
+    Operation(
+        "POST",
+        "/v1/watches",
+        "Publish every file that appears in a folder (control socket only)",
+        FilesApi.watch,
+    ),
+    Operation(
+        "POST", "/v1/watches/stop", "Stop watching a folder (control socket only)", FilesApi.unwatch
+    ),
+)
+"""The HTTP operations of this application."""

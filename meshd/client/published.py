@@ -1,0 +1,75 @@
+"""Publishes files on a daemon, lists those of the mesh, and finds the ones that a job names."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+from urllib.parse import urlencode
+
+import msgspec
+
+from meshd.client.connection import Client
+from meshd.host.jobfiles.content import Content
+from meshd.host.jobfiles.published import HeldFile, HeldFileFinder
+from protocols.bounds import BLOB_BYTES_MAX
+from protocols.errors import InputError, MeshError, NotFound
+
+
+def publish_file(client: Client, name: str, content: Content) -> dict[str, Any]:
+    """Publish content under a name, and return its `FileInfo` record."""
+    if content.size > BLOB_BYTES_MAX:
+        message = f"{name} has more than {BLOB_BYTES_MAX:,} bytes; publish it in several pieces"
+        raise InputError("blob-too-large", message)
+    path = f"/v1/files?{_query(name=name)}"
+    return dict(msgspec.json.decode(client.request("POST", path, filter(None, content.chunks()))))
+
+
+def list_files(client: Client, pattern: str, nodes: Iterable[str]) -> dict[str, Any]:
+    """Return the `FileList` record of the files that match a pattern on some nodes, or on all."""
+    return dict(client.get(f"/v1/files?{_query(pattern=pattern, nodes=','.join(nodes))}"))
+
+
+def remove_files(client: Client, pattern: str) -> list[dict[str, Any]]:
+    """Remove the matching files of the daemon's node, and return their `FileInfo` records."""
+    _query(pattern=pattern)
+    return list(client.post("/v1/files/remove", pattern=pattern))
+
+
+def _query(**values: str) -> str:
+    try:
+        return urlencode(values)
+    except UnicodeEncodeError as error:
+        raise InputError("bad-file-name", f"{error.object!r} is not valid UTF-8") from None
+
+
+def held_file_finder(client: Client, warn: Callable[[str], None]) -> HeldFileFinder:
+    """Return the function with which a job's `published` patterns are looked up on a daemon.
+
+    It calls `warn` if a node's list is old, or if files are left out because their node is gone.
+    """
+
+    def find(pattern: str, nodes: Sequence[str]) -> list[HeldFile]:
+        found = list_files(client, pattern, nodes)
+        if found["nearby_only"]:
+            message = "a node in a lattice knows only its neighbourhood, so name the nodes that"
+            raise InputError("bad-job", f"{message} hold the files: published_on or --published-on")
+        gone = {node["node"] for node in found["nodes"] if node["gone"]}
+        files = [file for file in found["files"] if file["node"] not in gone]
+        if lost := sorted({file["node_name"] for file in found["files"] if file["node"] in gone}):
+            message = f"files that match {pattern!r} are on nodes that are gone: {', '.join(lost)}"
+            if nodes or not files:
+                raise MeshError("holder-gone", message)
+            warn(f"{message}; the job leaves them out")
+        if not files:
+            reasons = "; ".join(found["warnings"]) or "see `meshd file ls`"
+            raise NotFound("no-such-files", f"no published file matches {pattern!r}; {reasons}")
+        for warning in found["warnings"]:
+            warn(warning)
+        return [
+            HeldFile(
+                f"{file['node_name']}:{file['name']}", file["cid"], file["bytes"], file["node"]
+            )
+            for file in files
+        ]
+
+    return find

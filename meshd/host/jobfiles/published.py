@@ -1,0 +1,54 @@
+"""Turns the `published` patterns of a job into the files that they match, one for each shard."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple, TypeAlias
+
+from msgspec.structs import replace
+
+from meshd.host.jobfiles.read import stage_faults
+from meshd.host.jobfiles.schema import Job
+from protocols.bounds import SHARDS_MAX
+from protocols.errors import InputError
+
+
+class HeldFile(NamedTuple):
+    """A published file that is the input of a shard."""
+
+    label: str
+    """The names of the node and of the file, for display."""
+    cid: str
+    size: int
+    node: str
+
+
+HeldFileFinder: TypeAlias = Callable[[str, Sequence[str]], list[HeldFile]]
+"""A function that returns the files that match a pattern on some nodes, or raises if none does."""
+
+
+def find_published(job: Job, find: HeldFileFinder | None) -> tuple[Job, dict[str, list[HeldFile]]]:
+    """Look up the published inputs of a job.
+
+    Returns:
+        The job with one shard for each match, and the files of each stage that has a pattern.
+
+    Raises:
+        InputError: "bad-job" if too many files match, or if the stages then do not fit together.
+    """
+    works = {name: work for name, work in job.works.items() if work.published}
+    if not works:
+        return job, {}
+    if find is None:
+        raise InputError("bad-job", "this kind of job cannot have 'published' inputs")
+    held = {name: find(work.published, work.published_on) for name, work in works.items()}
+    for name, files in held.items():
+        if len(files) > SHARDS_MAX:
+            message = f"{len(files):,} files match {works[name].published!r}, and a job can take"
+            raise InputError("bad-job", f"{message} {SHARDS_MAX:,}; use a narrower pattern")
+    if not job.stages:
+        return replace(job, shards=len(held[""])), held
+    stages = job.stages | {name: replace(job.stages[name], shards=len(held[name])) for name in held}
+    if faults := [fault.message for fault in stage_faults(stages)]:
+        raise InputError("bad-job", f"with the files that match now, {'; '.join(faults)}")
+    return replace(job, stages=stages), held
