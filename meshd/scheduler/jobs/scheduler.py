@@ -155,21 +155,7 @@ class Scheduler:
             placement,
             self._trust.is_revoked,
         )
-        supply = supply_of(policy.craft, policy.slots, me, router)
-        self.runner = ShardRunner(
-            me,
-            policy,
-            trust,
-            supply,
-            receipts,
-            router.pace,
-            router.local_health,
-            revision,
-            lambda node: revision >= 2 and accepts_batches(router, node),
-            self._own_platform,
-            router.outages,
-            self.gaps,
-        )
+        self.runner = self._new_runner(policy, revision)
         self.sink = Sink(me, receipts.take_byte_hops, router.pace, revision, self._has_ended)
         self.stealing = WorkStealing(me, self.loads, self.runner, router.pace, router.outages)
         self.host = zones and ChildHost(
@@ -178,6 +164,23 @@ class Scheduler:
         """The part that hosts child jobs, or None outside a lattice."""
         self._messenger = JobMessenger(me, "y", router.pace)
         self._handlers = self._message_handlers()
+
+    def _new_runner(self, policy: WorkPolicy, revision: int) -> ShardRunner:
+        router = self._router
+        return ShardRunner(
+            self._me,
+            policy,
+            self._trust,
+            supply_of(policy.craft, policy.slots, self._me, router),
+            self._receipts,
+            router.pace,
+            router.local_health,
+            revision,
+            lambda node: revision >= 2 and accepts_batches(router, node),
+            self._own_platform,
+            router.outages,
+            self.gaps,
+        )
 
     def _own_platform(self) -> str:
         """Return the platform that this node has announced."""

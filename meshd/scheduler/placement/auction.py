@@ -230,6 +230,26 @@ class Auction:
         kind = EarliestFinish if table.forecast is None else AcrossPasses
         return kind(table, wait, free, speed, begin, since_ns, known)
 
+    def rest(
+        self, candidates: CandidateTable, earlier: list[tuple[int, Instant]], last_at: Instant
+    ) -> Auction | None:
+        """Return the auction of the lots that this round has left, or None if there are none."""
+        left = [index for index in self.left if index not in self.assigned]
+        if not left:
+            return None
+        return replace(
+            self,
+            candidates=candidates,
+            bids=dict(self.bids),
+            silent=set(self.silent),
+            left=left,
+            assigned={},
+            ends_at={},
+            bookings={},
+            earlier=earlier,
+            last_at=last_at,
+        )
+
     def awaits(self, row: int | None) -> bool:
         """Return whether the node in `row` was probed and still has time to answer."""
         return self.decided_at < self.until and row in self.silent
@@ -436,21 +456,7 @@ class Auctioneer:
         if not auction.assigned:
             return auction
         self._decided.append(auction)
-        left = [index for index in auction.left if index not in auction.assigned]
-        if not left:
-            return None
-        return replace(
-            auction,
-            candidates=table._replace(queue_ns=queue, room=room),
-            bids=dict(auction.bids),
-            silent=set(auction.silent),
-            left=left,
-            assigned={},
-            ends_at={},
-            bookings={},
-            earlier=earlier,
-            last_at=last_at,
-        )
+        return auction.rest(table._replace(queue_ns=queue, room=room), earlier, last_at)
 
 
 def worth_asking(table: CandidateTable, lots: Sequence[Lot]) -> bool:

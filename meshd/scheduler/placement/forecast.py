@@ -12,8 +12,10 @@ from typing import NamedTuple
 
 from meshd.routing.router import Prediction, Router
 from meshd.scheduler.placement.gaps import GAP_NS, REUSE_NS, Gaps
+from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import PUSHED_BYTES_MAX
+from protocols.features import V4
 from protocols.types import HOUR, MINUTE, Duration, Instant, NodeId
 
 UNPLANNED_NS = 24 * HOUR
@@ -89,12 +91,19 @@ class Forecast:
         self, node: NodeId, lot: Lot, booked: Sequence[Booking], ends_at: Instant
     ) -> Instant:
         """Return when the sink has the result of a shard that ends on a node at `ends_at`."""
-        announced_at = self.arrival(self.me, self.sink, self.arrival(node, self.me, ends_at))
+        reported_at = self.arrival(node, self.me, ends_at)
+        if reported_at > ends_at + MESSAGE_LIFETIME_NS and self._runs_earlier_release(node):
+            return reported_at + UNPLANNED_NS  # Its report is lost, and repeated ever more rarely.
+        announced_at = self.arrival(self.me, self.sink, reported_at)
         if lot.output_bytes <= PUSHED_BYTES_MAX:
             return max(announced_at, self.arrival(node, self.sink, ends_at))
         waiting = (b for b in booked if b.ends_at <= ends_at and b.arrives_at > announced_at)
         ahead_bytes = sum(b.output_bytes for b in waiting if b.priority >= self.priority)
         return self._fetched_at(self.sink, node, announced_at, lot.output_bytes + ahead_bytes)
+
+    def _runs_earlier_release(self, node: NodeId) -> bool:
+        member = self.router.directory.members.get(node)
+        return member is not None and V4 not in member.presence.features
 
     def _fetched_at(self, node: NodeId, source: NodeId, at: Instant, size_bytes: int) -> Instant:
         """Return when a node has a blob that it requests from `source` at `at`."""

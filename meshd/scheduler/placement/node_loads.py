@@ -468,14 +468,8 @@ class LoadTable:
             beacon, since = self._last_said(node) or (None, 0)
         if beacon is None:
             return "it has not reported its load recently"
-        if beacon.slots == 0:
-            return "it takes no work"
-        if delays.kind not in (self._own_kinds if node == self._me else beacon.kinds):
-            return f"it does not run work of kind {delays.kind!r}"
-        if not checked and not self.reputation.trusts(node, now):
-            return "its results were recently outvoted"
-        if self._is_suspended(node, now):
-            return "it did not answer, and has not reported its load since"
+        if reason := self._refusal(node, beacon, delays.kind, now, checked=checked):
+            return reason
         busy = beacon.running + beacon.queued
         wait_ns = beacon.wait_ns
         if to_ns > GAP_NS:
@@ -503,6 +497,20 @@ class LoadTable:
             power=power,
             light=light,
         )
+
+    def _refusal(
+        self, node: NodeId, beacon: Beacon, kind: str, now: Instant, *, checked: bool
+    ) -> str:
+        """Return why a node with this load gets no work of `kind`, or "" if it may."""
+        if beacon.slots == 0:
+            return "it takes no work"
+        if kind not in (self._own_kinds if node == self._me else beacon.kinds):
+            return f"it does not run work of kind {kind!r}"
+        if not checked and not self.reputation.trusts(node, now):
+            return "its results were recently outvoted"
+        if self._is_suspended(node, now):
+            return "it did not answer, and has not reported its load since"
+        return ""
 
     def _count(self, now: Instant) -> int:
         """Return how many of the nearest candidates to consider.

@@ -17,6 +17,7 @@ from meshd.orbits.contacts import plan_from_contacts
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.held_shard import LOG_DROPPED, WITHHELD_MAX
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from protocols.features import NODE_FEATURES, V4
 from protocols.jobspec import JobSpec, Limits, ShardSpec
 from protocols.types import HOUR, MILLISECOND, SECOND
 from sim.world import World, WorldOptions
@@ -39,6 +40,7 @@ def fleet(slots: dict[str, int], **first_pass_s: int) -> World:
     plan = replace(plan, rate_bps=np.full(len(rows), 8.0 * RATE_BYTES))
     world = World(1, plan, physics=WorldOptions(roster="all"))
     for name in names:
+        world.features = tuple(f for f in NODE_FEATURES if name != "old" or f != V4)
         world.add(name, name, WorkPolicy(slots.get(name, 1)))
     world.start()
     world.run_for(5 * SECOND)
@@ -105,6 +107,13 @@ def test_satellites_out_of_contact_get_what_they_can_bring_down_in_time() -> Non
     assert predicted == [255, 505, 700, 700, 755, 800, 800]
     assert [second for second, _ in steps(world, job, "delivered")] == predicted
     assert ended_s(world, job) == 800
+
+
+def test_a_satellite_of_an_earlier_release_gets_no_shard_that_ends_in_a_gap() -> None:
+    world = fleet({"ground": 0}, old=100, new=200)
+    job = submit(world, 1, 250)
+    run_to(world, 6)
+    assert steps(world, job, "offered") == [(5, "new")]
 
 
 def test_a_later_job_counts_the_shards_that_wait_for_a_satellite() -> None:
