@@ -7,7 +7,7 @@ from typing import NamedTuple
 from meshd.core import Effect, SendFrame
 from meshd.network.forwarding.custody import FLIGHT_BYTES_MAX
 from meshd.orbits.contacts.link_policy import function_digests
-from meshd.orbits.contacts.plan import Contact
+from meshd.routing.router import Router
 from protocols import LINK
 from protocols.bounds import TEXT_MAX
 from protocols.errors import ProtocolError
@@ -102,11 +102,14 @@ class LinkRefusals:
         self._refusals.pop(node, None)
 
 
-def full_queue_ns(contact: Contact | None) -> Duration:
-    """Return the time to drain a full send window in each direction at a contact's data rate.
+def full_queue_ns(router: Router, me: NodeId, peer: NodeId, now: Instant) -> Duration:
+    """Return the time to drain a full send window in each direction of a link, at its own rate.
 
-    The result is 0 if `contact` is None, because the rate of an unplanned link is unknown.
+    The result is 0 if no contact is open, because the rate of an unplanned link is unknown.
     """
-    if contact is None:
+    contact = router.contact(peer, now)
+    site = router.directory.site(me)
+    if contact is None or site is None:
         return 0
-    return round(2 * FLIGHT_BYTES_MAX * 8 * SECOND / contact.rate_bps)
+    rates_bps = contact.rate_bps, router.geometry.rate_bps(contact.peer, site, now)
+    return round(sum(FLIGHT_BYTES_MAX * 8 * SECOND / rate_bps for rate_bps in rates_bps))

@@ -432,7 +432,7 @@ class Neighbours:
         ahead = now - delay - hello.sent_at
         ready = replace(neighbour, ready=True, delay_ns=delay, standing=standing, ahead_ns=ahead)
         self._links[ready.link] = ready
-        queue_ns = full_queue_ns(self._router.contact(ready.node, now))
+        queue_ns = full_queue_ns(self._router, self._me, ready.node, now)
         self._detector.begin(ready.link, now, HandshakeResult(ready.dialled, delay, queue_ns))
         self._backoff.forget(ready.node)
         self.refusals.forget(ready.node)
