@@ -58,7 +58,7 @@ SECTIONS = {
         "status.nodes",
     ),
     "Run work": ("script.run", "job", "service", "model", "region", "usage.usage"),
-    "Move data": ("letter", "blob", "tunnel"),
+    "Move data": ("letter", "blob", "file", "tunnel"),
     "Routes and orbits": (
         "route.route",
         "route.table",
@@ -80,6 +80,7 @@ SECTIONS = {
 MAIN_COMMANDS = frozenset(
     {"demo", "up", "down", "config", "status", "dashboard", "doctor", "connect", "nodes"}
     | {"run", "job", "service", "model", "region", "letter", "blob", "tunnel", "route", "ping"}
+    | {"file"}
 )
 """The commands that `meshd --help` describes. It only names the others, to fit on 50 lines."""
 
@@ -210,6 +211,13 @@ GROUPS = {
         "blob.get",
         "blob.keep",
         "blob.ls",
+    ),
+    "file": (
+        "Publish files on the node where they are made, as inputs of jobs.",
+        "file.publish",
+        "file.ls",
+        "file.rm",
+        "file.watch",
     ),
     "service": (
         "Run stateful programs that stay over a place.",

@@ -40,6 +40,7 @@ from meshd.cli.output import (
 )
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client, job_path
+from meshd.client.published import held_file_finder
 from meshd.client.upload import STRICT_TIMEOUT_S, submit_job
 from meshd.host.adapters.terminal import (
     live_progress,
@@ -50,6 +51,8 @@ from meshd.host.adapters.terminal import (
     working,
 )
 from meshd.host.jobfiles import build, read
+from meshd.host.jobfiles.published import HeldFile, HeldFileFinder
+from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
 
@@ -192,15 +195,18 @@ def send_job(client: Client, job: build.BuiltJob, submission: Submission) -> dic
     return accepted
 
 
-def build_job(parsed: read.ParsedJob, split: int = 1) -> build.BuiltJob:
+def build_job(
+    parsed: read.ParsedJob, split: int = 1, find: HeldFileFinder | None = None
+) -> build.BuiltJob:
     """Print a job file's warnings, read its input files, and return the job ready to submit.
 
-    `split` is the number of pipeline stages into which the job's model is divided.
+    `split` is the number of pipeline stages into which the job's model is divided, and `find`
+    looks up its published inputs.
     """
     for warning in parsed.warnings:
         print_warning(warning)
     with working("reading the job's files"):
-        return build.build(parsed, split)
+        return build.build(parsed, split, find)
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,7 +222,7 @@ class JobOverrides:
         """Read a job file, apply the overrides, and return the job ready to submit."""
         parsed = read.read_job(file, self.shards)
         client.get("/v1/id")  # Fail before splitting any files if no daemon is running.
-        job = build_job(parsed, self.split)
+        job = build_job(parsed, self.split, held_file_finder(client, print_warning))
         spec = job.spec
         spec["sink"] = self.sink or spec["sink"]
         if self.deadline is not None:
@@ -232,7 +238,10 @@ def validate(file: File, split: Split = 1, json: Json = False) -> None:
     Example: meshd job validate digits.job.toml
     """
     parsed = read.read_job(file)
-    spec = msgspec.convert(build_job(parsed, split).spec, JobSpec)
+    example = HeldFile("", cid_of(b""), 0, "node")
+    spec = msgspec.convert(build_job(parsed, split, lambda *_: [example]).spec, JobSpec)
+    if any(shard.held_by for shard in spec.shards):
+        print_status("the shards are counted as if each 'published' pattern matched one file")
     stages = Counter(spec.stage_name(shard) for shard in spec.shards)
     if json:
         print_json(

@@ -27,6 +27,7 @@ from meshd.cli.job_result import mention_out_files
 from meshd.cli.job_stdin import STDIN_NAME, note_unread_stdin, spooled_stdin
 from meshd.cli.output import Home, Json, format_count, parse_mebibytes, parse_seconds
 from meshd.client.connection import Client, job_path
+from meshd.client.published import held_file_finder
 from meshd.host.adapters.terminal import print_bytes, print_status, print_warning, working
 from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.content import Content
@@ -92,6 +93,24 @@ Stdin = Annotated[
         "shards. Without this option, nothing is read.",
     ),
 ]
+Published = Annotated[
+    str | None,
+    typer.Option(
+        "--published",
+        metavar="PATTERN",
+        help="Run one shard for each published file that matches, with the file as its standard "
+        "input. See meshd file ls.",
+    ),
+]
+PublishedOn = Annotated[
+    Texts,
+    typer.Option(
+        "--published-on",
+        metavar="NODE",
+        help="Match only the files of this node. Can be repeated. Default: all nodes.",
+        autocompletion=complete_node,
+    ),
+]
 KeepGoing = Annotated[
     bool,
     typer.Option("--keep-going", help="Let the other shards finish after a shard has failed."),
@@ -147,6 +166,8 @@ def run(
     file: Files = None,
     env: Variables = None,
     stdin: Stdin = False,
+    published: Published = None,
+    published_on: PublishedOn = None,
     shards: Shards = 1,
     keep_going: KeepGoing = False,
     retries: Retries = None,
@@ -176,6 +197,11 @@ def run(
     keys["command"] = command
     keys["files"] = [*(file or ()), *command[:is_own]]
     keys["placement"] = placement_keys(node, label, region, radius_km)
+    keys |= {"published": published or "", "published_on": published_on or []}
+    if published is not None and (stdin or shards != 1 or not published):
+        raise InputError("usage", "--published needs a pattern, and replaces --stdin and --shards")
+    if published:
+        del keys["shards"]
     submission = Submission.from_options(name, strict, strict_timeout)
     run_job(Client(home), keys, submission, stdin=stdin, json=json)
 
@@ -291,14 +317,14 @@ def _submit(
     title = Path(keys["command"][0]).name[:128]
     parsed = check_job(JobDocument(keys, {}), Path(), "the job", title)
     if complete is None:
-        built = build_job(parsed)
+        built = build_job(parsed, find=held_file_finder(client, print_warning))
     else:  # Warnings about the program would not hold for the completed job.
         with working("reading the job's files"):
             built = build(parsed)
         complete(built)
     if "input" in keys:
         built = built._replace(input_names=(STDIN_NAME,) * keys["shards"])
-    if keys["shards"] == 1 and all(
+    if len(built.spec["shards"]) == 1 and all(
         "job.live_output" in n.get("features", ()) for n in client.get("/v1/nodes")
     ):
         built.spec["live_output"] = True

@@ -167,6 +167,41 @@ class AsyncMesh:
         """
         return await self._run(partial(self._mesh.retry, id))
 
+    async def publish(self, name: str, content: bytes | Path) -> dict[str, Any]:
+        """Publish a file on the daemon's node, and return its `FileInfo` record once it is on disk.
+
+        Args:
+            name: A relative path. A published file of this name is replaced.
+            content: The file's bytes, or the path of a regular file to copy.
+
+        Raises:
+            MeshError: "files-full" if the node has no room, or another error of `Mesh.publish`.
+        """
+        return await self._run(partial(self._mesh.publish, name, content))
+
+    async def files(self, pattern: str = "*", nodes: Iterable[str] = ()) -> dict[str, Any]:
+        """List published files as a `FileList` record.
+
+        Args:
+            pattern: A name, a folder or a glob pattern.
+            nodes: Names, sites or ids of the nodes to search; all nodes by default.
+
+        Raises:
+            MeshError: "bad-file-name" for an invalid pattern, or "unknown-node".
+        """
+        return await self._run(partial(self._mesh.files, pattern, nodes))
+
+    async def unpublish(self, pattern: str) -> list[dict[str, Any]]:
+        """Remove published files of the daemon's node, and return their `FileInfo` records.
+
+        Args:
+            pattern: A name, a folder or a glob pattern.
+
+        Raises:
+            NotFound: "no-such-files" if no file of this node matches.
+        """
+        return await self._run(partial(self._mesh.unpublish, pattern))
+
     async def send(self, node: str, body: bytes, **options: Any) -> str:
         """Send a letter (a durable message) and return its id, by default once it is delivered.
 

@@ -20,8 +20,10 @@ from meshd.base.python_version import python_version
 from meshd.client.connection import Client, job_path
 from meshd.client.executor_options import WorkerOptions, open_executor
 from meshd.client.out_files import save_out_files, unreported_error
+from meshd.client.published import held_file_finder, list_files, publish_file, remove_files
 from meshd.client.upload import STRICT_TIMEOUT_S, send_files, submit_job
 from meshd.host.jobfiles.build import BuiltJob, build
+from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.parser import JobDocument
 from meshd.host.jobfiles.read import check_job, read_job
 from meshd.host.jobfiles.schema import Job
@@ -391,6 +393,50 @@ class Mesh:
         """
         return dict(self._client.post(job_path(id, "/retry")))
 
+    # --- published files ------------------------------------------------------------------------
+
+    def publish(self, name: str, content: bytes | Path) -> dict[str, Any]:
+        """Publish a file on the daemon's node, and return its `FileInfo` record once it is on disk.
+
+        Args:
+            name: A relative path, by which `Job(published=...)` can match the file. A published
+                file of this name is replaced.
+            content: The file's bytes, or the path of a regular file to copy.
+
+        Raises:
+            InputError: "bad-file-name", "missing-file", or "blob-too-large" above 1 GiB.
+            MeshError: "files-full", "store-full" or "disk-full" if the node has no room.
+        """
+        if not isinstance(content, bytes) and not (content := Path(content)).is_file():
+            raise InputError("missing-file", f"cannot read {content}: it is not a regular file")
+        return publish_file(self._client, name, Content.of(content))
+
+    def files(self, pattern: str = "*", nodes: Iterable[str] = ()) -> dict[str, Any]:
+        """List published files. Those of a node that is out of contact are as it last listed them.
+
+        Args:
+            pattern: A name, a folder or a glob pattern.
+            nodes: Names, sites or ids of the nodes to search; all nodes by default.
+
+        Returns:
+            A `FileList` record, with the "files", and in "nodes" the age of each node's list.
+
+        Raises:
+            MeshError: "bad-file-name" for an invalid pattern, or "unknown-node".
+        """
+        return list_files(self._client, pattern, [nodes] if isinstance(nodes, str) else nodes)
+
+    def unpublish(self, pattern: str) -> list[dict[str, Any]]:
+        """Remove published files of the daemon's node, and return their `FileInfo` records.
+
+        Args:
+            pattern: A name, a folder or a glob pattern.
+
+        Raises:
+            NotFound: "no-such-files" if no file of this node matches.
+        """
+        return remove_files(self._client, pattern)
+
     # --- Python calls ---------------------------------------------------------------------------
 
     def executor(
@@ -627,7 +673,8 @@ def _built_python(client: Client, job: Job, folder: Path, split: int) -> BuiltJo
         built = build_function_job(job, folder)
     elif all(tuple(work.command[:1]) == ("python",) for work in job.works.values()):
         document = JobDocument(replace(job, requirements=()).to_document(), {})
-        built = build(check_job(document, folder, "the job", "job"))
+        parsed = check_job(document, folder, "the job", "job")
+        built = build(parsed, find=held_file_finder(client, _log.warning))
     else:
         message = "'requirements' needs a 'function', or a command that starts with \"python\""
         raise InputError("bad-job-file", message)
@@ -647,7 +694,7 @@ def _built(client: Client, job: Job | Path, folder: Path | None, split: int) -> 
         written = read_job(Path(job))
     for warning in written.warnings:
         _log.warning(warning)
-    return build(written, split)
+    return build(written, split, held_file_finder(client, _log.warning))
 
 
 def _letter(row: dict[str, Any]) -> Letter:

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
 INSTALLED = (
     "meshd.apps.executor.routes",
+    "meshd.apps.files.routes",
     "meshd.apps.serving.routes",
     "meshd.apps.tunnels.routes",
     "meshd.dashboard.routes",
