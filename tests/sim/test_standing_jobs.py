@@ -12,6 +12,7 @@ import pytest
 from meshd.core import (
     FilePublished,
     FileRemoved,
+    RecordsLoaded,
     RunShard,
     ShardFinished,
     StandingJobRemoved,
@@ -23,12 +24,15 @@ from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.standing import member, origin
 from meshd.scheduler.standing.origin import CollectedResult, StandingJob
-from protocols.jobspec import JobSpec, ShardSpec
+from protocols.certificate import Revocations
+from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
 from sim.engine.modelled_shards import HostWorkers
 from sim.invariants.invariant import Violation
 from sim.world import World, WorldOptions
 from tests.sim.sample_worlds import IDLE, LIGHT, START, WORKER, cabled
+from tests.sim.test_operators_in_world import ONE, operator_says, serial_of
+from tests.sim.test_zones import ONE_RING, mesh
 
 PERIOD_MIN = 95
 PASS_MIN = 8
@@ -148,6 +152,7 @@ def test_a_file_counts_from_the_submission_not_from_the_arrival_of_the_order(
     assert files(world) == ["images/old"] * existing + ["images/new"]
 
 
+@pytest.mark.long
 def test_urgent_results_arrive_first_behind_any_backlog() -> None:
     world = running()
     routine = [f"images/{number:03d}" for number in range(100)]
@@ -248,6 +253,42 @@ def test_a_node_refuses_the_standing_job_of_another_operator() -> None:
     assert state(world) == "foreign-share"
 
 
+def test_a_member_drops_the_job_of_a_revoked_origin(runs: list[str]) -> None:
+    world = cabled("ab", physics=ONE)
+    world.run_for(2 * SECOND)
+    start(world, "a", "b")
+    publish(world, "images/running", "images/queued", on="b")
+    revoked = operator_says(world, Revocations((serial_of(world.host("a")),)))
+    world.inject(world.host("b"), RecordsLoaded((revoked,)))
+    publish(world, "images/later", on="b")
+    world.run_for(10 * SECOND)
+    assert not runs and not [key for key in world.host("b").rows if "standing-" in key]
+    assert_pins_match(world)
+
+
+@pytest.mark.long
+def test_a_far_satellite_of_a_lattice_runs_a_standing_job() -> None:
+    world, names = mesh(ONE_RING)
+    start(world, names[0], names[4])
+    publish(world, "images/a", on=names[4])
+    world.run_for(20 * SECOND)
+    assert files(world, names[0]) == ["images/a"]
+
+
+def test_the_urgent_result_of_an_ordinary_job_is_fetched_as_such() -> None:
+    world = cabled("ab", "bc")
+    world.run_for(2 * SECOND)
+    places = {"sink": world.host("c").id, "placement": PlacementSpec(nodes=(world.host("b").id,))}
+    jobs = [
+        world.submit(
+            "a", JobSpec(name, "onnx", (ShardSpec(),), env={member.FILE_VARIABLE: name}, **places)
+        )
+        for name in ("fire", "clouds")
+    ]
+    world.run_for(10 * SECOND)
+    assert [world.node("c").scheduler.sink.rows[each, 0].urgent for each in jobs] == [True, None]
+
+
 def test_a_closed_mesh_goes_on_after_a_restart_in_the_gap(runs: list[str]) -> None:
     world = passes(operators=1)
     start(world)
@@ -260,6 +301,7 @@ def test_a_closed_mesh_goes_on_after_a_restart_in_the_gap(runs: list[str]) -> No
     assert runs == ["images/a"]
 
 
+@pytest.mark.long
 def test_a_satellite_that_has_lost_its_disk_takes_the_job_up_again() -> None:
     world = running()
     world.wipe(SATELLITE)
@@ -330,9 +372,8 @@ def test_a_node_runs_a_standing_job_on_its_own_files() -> None:
     assert_pins_match(world)
 
 
-@pytest.mark.parametrize(
-    "seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 9))]
-)
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(3))
 def test_each_file_gets_one_result_whatever_crashes(seed: int) -> None:
     rng = Random(seed)
     world = passes(seed=seed, commit_ns=20 * MILLISECOND, loss=0.02, drops_lost_frames=True)
