@@ -21,6 +21,7 @@ from meshd.client.connection import Client, job_path
 from meshd.client.executor_options import WorkerOptions, open_executor
 from meshd.client.out_files import save_out_files, unreported_error
 from meshd.client.published import held_file_finder, list_files, publish_file, remove_files
+from meshd.client.standing import build_standing, follow_results, standing_path, start_standing
 from meshd.client.upload import STRICT_TIMEOUT_S, send_files, submit_job
 from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.content import Content
@@ -436,6 +437,71 @@ class Mesh:
             NotFound: "no-such-files" if no file of this node matches.
         """
         return remove_files(self._client, pattern)
+
+    # --- standing jobs --------------------------------------------------------------------------
+
+    def start_standing(
+        self, name: str, job: Job, pattern: str, nodes: Iterable[str], *, existing: bool = False
+    ) -> dict[str, Any]:
+        """Run a job's program on each file that some nodes publish, even out of contact.
+
+        Args:
+            name: Name of the standing job: 1 to 24 of a-z, 0-9 and "-".
+            job: A `Job` of one shard without an input.
+            pattern: Pattern of the names of the files, such as "images/*.png".
+            nodes: Names or ids of the nodes, or patterns of names such as "sat-*".
+            existing: Whether the program also runs on the files that are already published.
+
+        Returns:
+            A `StandingSummary` record.
+
+        Raises:
+            InputError: "bad-job-file" or "bad-job" if the job, the name or the pattern is invalid.
+            MeshError: "job-exists" if the name is in use, "unknown-node", or "no-candidates" if a
+                node's release is too old.
+        """
+        if job.kind == "onnx":
+            built = build_standing(job.to_document(), name, _log.warning)
+        else:
+            built = _built(self._client, job, None, 1)
+        return start_standing(self._client, name, built, pattern, nodes, existing)
+
+    def follow(
+        self, name: str, folder: Path | str | None = None, *, after: int | None = None
+    ) -> Iterator[dict[str, Any]]:
+        """Iterate over the results of a standing job as they arrive, until it has stopped.
+
+        Args:
+            name: Name of the standing job.
+            folder: A folder to move the results to, which frees the daemon's disk.
+            after: The number of the last result to skip. By default, the last that was moved.
+
+        Yields:
+            `StandingResult` records, with keys such as "number", "file", "code" and "urgent". The
+                key "path" is added if there is a folder, and otherwise "data", which is the output
+                or None.
+
+        Raises:
+            NotFound: "unknown-job" if the daemon has no such standing job.
+        """
+        for row in follow_results(self._client, name, after, Path(folder) if folder else None):
+            if not folder:
+                row["data"] = None if row["bytes"] is None else self._client.blob(row["cid"])
+            yield row
+
+    def stop_standing(self, name: str) -> dict[str, Any]:
+        """Stop a standing job on each node at its next contact. Finished results still arrive.
+
+        Args:
+            name: Name of the standing job.
+
+        Returns:
+            A `StandingSummary` record.
+
+        Raises:
+            NotFound: "unknown-job" if the daemon has no such standing job.
+        """
+        return dict(self._client.post(standing_path(name, "/stop")))
 
     # --- Python calls ---------------------------------------------------------------------------
 

@@ -30,7 +30,7 @@ def save_out_files(client: Client, rows: list[dict[str, Any]], folder: Path) -> 
         folder.mkdir(parents=True, exist_ok=True)
         for number, row in enumerate(rows):
             if row.get("files_cid"):
-                paths += _save(client, row["files_cid"], folder / f"shard-{number:04d}")
+                paths += save_archive(client, row["files_cid"], folder / f"shard-{number:04d}")
     except OSError as error:
         raise unwritable_error(Path(error.filename2 or error.filename or folder), error) from None
     return paths
@@ -51,7 +51,7 @@ def unreported_error(rows: list[dict[str, Any]]) -> MeshError | None:
     )
 
 
-def _save(client: Client, cid: str, target: Path) -> list[Path]:
+def save_archive(client: Client, cid: str, target: Path) -> list[Path]:
     """Unpack an archive beside `target`, and move its files there once all of them are whole."""
     with (
         tempfile.TemporaryDirectory(prefix=".meshd-", dir=target.parent) as unpacked,

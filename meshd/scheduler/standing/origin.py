@@ -113,7 +113,7 @@ class CollectedResult(msgspec.Struct, frozen=True, array_like=True):
 
 
 @dataclass(slots=True, eq=False)
-class Member:
+class MemberProgress:
     """An origin's view of one node that runs a standing job."""
 
     row: MemberRow
@@ -143,7 +143,7 @@ class StandingJob:
 
     name: str
     row: StandingRow
-    members: dict[NodeId, Member] = field(default_factory=dict)
+    members: dict[NodeId, MemberProgress] = field(default_factory=dict)
     results: dict[int, CollectedResult] = field(default_factory=dict)
     """The results by number, in ascending order and without gaps."""
     numbers: dict[tuple[NodeId, JobId], int] = field(default_factory=dict)
@@ -187,7 +187,7 @@ class StandingOrigin:
         self._pace = router.pace
         self._courier = Courier(me, "q", ORDER_PORT, router)
         self.jobs: dict[str, StandingJob] = {}
-        self._fetching: dict[Member, None] = {}
+        self._fetching: dict[MemberProgress, None] = {}
         """The members from which results are being fetched."""
         self._order_at: Instant | None = None
         """A time at or before which the next order is due."""
@@ -232,7 +232,7 @@ class StandingOrigin:
         since = 0 if wanted.takes_existing else now
         order = StandingOrder(identity, wanted.pattern, since, job_specs.decode(wanted.spec))
         job = self.jobs[name] = StandingJob(name, StandingRow(order, now))
-        job.members = {node: Member(MemberRow(name, node), now) for node in wanted.nodes}
+        job.members = {node: MemberProgress(MemberRow(name, node), now) for node in wanted.nodes}
         self._order_at = now
         rows = [_persist(job), *(_persist_member(member) for member in job.members.values())]
         return [*rows, *self._pin(job)]
@@ -276,7 +276,7 @@ class StandingOrigin:
                 row = msgpack.decode(value, type=MemberRow)
                 if row.job in self.jobs:
                     order_at = None if row.state == "stopped" else now
-                    self.jobs[row.job].members[row.node] = Member(row, order_at)
+                    self.jobs[row.job].members[row.node] = MemberProgress(row, order_at)
         for result in sorted(results, key=lambda result: result.number):
             if result.job in self.jobs:
                 self.jobs[result.job].add(result)
@@ -287,7 +287,7 @@ class StandingOrigin:
 
     # --- orders ---------------------------------------------------------------------------------
 
-    def _order_by(self, member: Member, at: Instant) -> None:
+    def _order_by(self, member: MemberProgress, at: Instant) -> None:
         """Set the time of a member's next order, and reset its backoff."""
         member.order_at = at
         member.tries = 0
@@ -339,7 +339,7 @@ class StandingOrigin:
         return [*effects, *self._fetch(job, member, now)]
 
     def _on_state(
-        self, job: StandingJob, member: Member, report: StandingReport, now: Instant
+        self, job: StandingJob, member: MemberProgress, report: StandingReport, now: Instant
     ) -> list[Effect]:
         """Record the state that a member has reported, and decide when to repeat its order."""
         member.heard_at = now
@@ -358,7 +358,7 @@ class StandingOrigin:
         fields = {"job": job.name, "node": row.node, "state": row.state}
         return [_persist_member(member), Note("standing-state", dict(fields))]
 
-    def _fetch(self, job: StandingJob, member: Member, now: Instant) -> list[Effect]:
+    def _fetch(self, job: StandingJob, member: MemberProgress, now: Instant) -> list[Effect]:
         """Start to fetch a member's announced results. Routine ones wait for the urgent ones."""
         effects: list[Effect] = []
         for failure in [each for each in member.announced.values() if not each.cids]:
@@ -380,7 +380,7 @@ class StandingOrigin:
         return effects
 
     def _on_blob(
-        self, member: Member, event: BlobStored | BlobFailed, now: Instant
+        self, member: MemberProgress, event: BlobStored | BlobFailed, now: Instant
     ) -> list[Effect]:
         """Collect the results that a blob completes, or give up those whose blob has failed.
 
@@ -402,7 +402,7 @@ class StandingOrigin:
         return [*effects, *self._fetch(job, member, now)] if tasks else []
 
     def _collect(
-        self, job: StandingJob, member: Member, outcome: FileOutcome, now: Instant
+        self, job: StandingJob, member: MemberProgress, outcome: FileOutcome, now: Instant
     ) -> list[Effect]:
         """Store a result whose blobs have all arrived, and then confirm it to its member."""
         del member.announced[outcome.task]
@@ -437,11 +437,11 @@ def _persist(job: StandingJob) -> Persist:
     return Persist(STANDING_JOB_ROW + job.name, msgpack.encode(job.row))
 
 
-def _member_key(member: Member) -> str:
+def _member_key(member: MemberProgress) -> str:
     return f"{MEMBER_ROW}{member.row.job}/{member.row.node}"
 
 
-def _persist_member(member: Member) -> Persist:
+def _persist_member(member: MemberProgress) -> Persist:
     return Persist(_member_key(member), msgpack.encode(member.row))
 
 

@@ -1,0 +1,208 @@
+"""The `meshd standing` commands, which run a program on each new file of some nodes."""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import islice
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from meshd.cli.completion import complete_node
+from meshd.cli.job_run import Files, Memory, OutputSize, Retries, Variables, job_keys
+from meshd.cli.output import (
+    Columns,
+    Home,
+    Json,
+    format_bytes,
+    format_count,
+    print_outcome,
+    print_records,
+    print_result,
+    print_table,
+    tabulate,
+)
+from meshd.client.connection import Client
+from meshd.client.standing import build_standing, follow_results, standing_path, start_standing
+from meshd.host.adapters.terminal import print_json, print_warning
+from protocols.errors import InputError
+
+Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the standing job.")]
+Command = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="[-- CMD...]", help="Program to run and its arguments, after a double dash."
+    ),
+]
+Pattern = Annotated[
+    str,
+    typer.Option(
+        "--published", metavar="PATTERN", help="Names of the files to run on, such as 'images/*'."
+    ),
+]
+Nodes = Annotated[
+    list[str],
+    typer.Option(
+        "--on",
+        help="Node that runs the job, or a pattern of names such as 'sat-*'. Can be repeated.",
+        autocompletion=complete_node,
+    ),
+]
+Existing = Annotated[
+    bool, typer.Option("--existing", help="Also run on the files that are already published.")
+]
+Model = Annotated[
+    Path | None,
+    typer.Option("--model", help="ONNX model (.onnx) or WebAssembly module to run on each file."),
+]
+TimeLimit = Annotated[
+    str, typer.Option("--time-limit", help="Time limit for one run, such as 90s or 5m.")
+]
+Folder = Annotated[
+    Path | None,
+    typer.Option("--out", help="Folder to move the results to. This frees the daemon's disk."),
+]
+After = Annotated[
+    int | None,
+    typer.Option(
+        "--after",
+        min=0,
+        help="Number of the last result to skip. Default: the last that was moved to a folder.",
+    ),
+]
+Count = Annotated[int | None, typer.Option("--count", min=1, help="Exit after this many results.")]
+
+
+def run(
+    name: Name,
+    pattern: Pattern,
+    nodes: Nodes,
+    command: Command = None,
+    existing: Existing = False,
+    model: Model = None,
+    file: Files = None,
+    env: Variables = None,
+    retries: Retries = None,
+    memory: Memory = None,
+    output_size: OutputSize = None,
+    time_limit: TimeLimit = "10m",
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Run a program on each new file that some nodes publish.
+
+    Each node gets the program at its next contact, and then needs no contact to run it. The program
+    reads the file from stdin, and its name from $MESHD_FILE. If it creates out/.urgent, its result
+    travels before the others.
+
+    Example: meshd standing run sizes --published 'images/*' --on 'sat-*' -- wc -c
+    """
+    if not command and model is None:
+        raise InputError("usage", "give a command after a double dash, or a --model")
+    keys = job_keys(env, 1, False, retries, time_limit, memory, output_size)
+    del keys["shards"], keys["keep_going"]
+    keys["files"] = list(file or ())
+    if command:
+        keys["command"] = command
+    if model is not None:
+        keys |= {"kind": "onnx" if model.suffix == ".onnx" else "wasm", "model": str(model)}
+    elif command and command[0].startswith("./") and Path(command[0]).is_file():
+        keys["files"].append(command[0])
+    client = Client(home)
+    client.get("/v1/id")  # Fail before reading any files if no daemon is running.
+    job = build_standing(keys, name, print_warning)
+    answer = start_standing(client, name, job, pattern, nodes, existing)
+    count = format_count(len(answer["nodes"]), "node")
+    text = f"{name} is on its way to {count}; its results: meshd standing follow {name}"
+    print_outcome(answer, text, json)
+
+
+def ls(home: Home = None, json: Json = False) -> None:
+    """List the standing jobs that were started on this daemon.
+
+    Example: meshd standing ls
+    """
+    rows = Client(home).get("/v1/standing")
+    columns: Columns = {
+        "NAME": "name",
+        "STATUS": "status",
+        "FILES": "pattern",
+        "RESULTS": "results",
+        "FAILED": "failed",
+        "NODES": _states,
+    }
+    print_records(rows, columns, "no standing jobs; start one with: meshd standing run", json=json)
+
+
+def _states(row: dict[str, Any]) -> str:
+    """Count a job's nodes by state, as in "205 running, 2 ordered", and any skipped files."""
+    counts = Counter(node["state"] for node in row["nodes"])
+    counts["files skipped"] = sum(node["skipped"] for node in row["nodes"])
+    return ", ".join(f"{count} {state}" for state, count in counts.most_common() if count)
+
+
+def show(name: Name, home: Home = None, json: Json = False) -> None:
+    """Show what each node has last reported about a standing job.
+
+    Example: meshd standing show sizes
+    """
+    answer = Client(home).get(standing_path(name))
+    if json:
+        return print_json(answer)
+    columns: Columns = {
+        "NODE": "node_name",
+        "STATE": "state",
+        "AS OF": "heard_at",
+        "FILES WAITING": "waiting",
+        "RESULTS WAITING": "uncollected",
+        "SKIPPED": "skipped",
+        "PROBLEM": lambda node: node["code"] or None,
+    }
+    print_table(*tabulate(answer["nodes"], columns), "no nodes")
+
+
+def follow(
+    name: Name,
+    folder: Folder = None,
+    after: After = None,
+    count: Count = None,
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """List the results and failures of a standing job as they arrive.
+
+    The command runs until the job has stopped on all nodes. With --out, it resumes at the first
+    result that has not been saved, even after a restart.
+
+    Example: meshd standing follow sizes --out results
+    """
+    for row in islice(follow_results(Client(home), name, after, folder), count):
+        print_result(row, _line(row), json)
+
+
+def _line(row: dict[str, Any]) -> str:
+    what = format_bytes(row["bytes"]) + ", urgent" * row["urgent"]
+    if row["code"] != "ok":
+        what = f"failed [{row['code']}] {' '.join(row['message'].split())}".rstrip()
+    return f"{row['number']}  {row['arrived_at']}  {row['node_name']}  {row['file']}  {what}"
+
+
+def stop(name: Name, home: Home = None, json: Json = False) -> None:
+    """Stop a standing job on each node at its next contact.
+
+    Finished results still arrive. Files that have no result yet are reported as cancelled.
+
+    Example: meshd standing stop sizes
+    """
+    answer = Client(home).post(standing_path(name, "/stop"))
+    print_outcome(answer, f"{name} stops on each node at its next contact", json)
+
+
+def rm(name: Name, home: Home = None, json: Json = False) -> None:
+    """Delete a stopped standing job and all of its results.
+
+    Example: meshd standing rm sizes
+    """
+    answer = Client(home).post(standing_path(name, "/remove"))
+    print_outcome(answer, f"{name} is deleted", json)

@@ -1,0 +1,103 @@
+"""Starts standing jobs, and follows and saves their results."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+from meshd.client.connection import Client
+from meshd.client.out_files import save_archive
+from meshd.client.upload import upload
+from meshd.host.adapters.atomic_file import fsync_path, replacing_file, unwritable_error
+from meshd.host.jobfiles.build import BuiltJob, build
+from meshd.host.jobfiles.parser import JobDocument
+from meshd.host.jobfiles.published import HeldFile
+from meshd.host.jobfiles.read import check_job
+from protocols.cid import cid_of
+from protocols.errors import InputError
+
+POLL_S = 60.0
+"""Duration of one long poll for results, after which the client sends another."""
+
+
+def standing_path(name: str, more: str = "") -> str:
+    """Return the API path of a standing job, with `more` appended."""
+    return f"/v1/standing/{quote(name, safe='') or '-'}{more}"
+
+
+def build_standing(keys: dict[str, Any], name: str, warn: Callable[[str], None]) -> BuiltJob:
+    """Build a standing job's program from the keys of a job file that names no input.
+
+    The keys are checked as those of a job with one published file, because a model needs an input.
+    """
+    parsed = check_job(JobDocument(keys | {"published": "*"}, {}), Path.cwd(), "the job", name)
+    for warning in parsed.warnings:
+        warn(warning)
+    job = build(parsed, find=lambda *_: [HeldFile("", cid_of(b""), 0, "any")])
+    job.spec["shards"] = [{"command": shard["command"]} for shard in job.spec["shards"]]
+    return job
+
+
+def start_standing(
+    client: Client, name: str, job: BuiltJob, pattern: str, nodes: Iterable[str], existing: bool
+) -> dict[str, Any]:
+    """Upload a program's files, start a standing job, and return its `StandingSummary` record."""
+    upload(client, job.blobs)
+    body = {"name": name, "pattern": pattern, "nodes": list(nodes), "existing": existing}
+    return dict(client.post("/v1/standing", spec=job.spec, **body))
+
+
+def follow_results(
+    client: Client, name: str, after: int | None = None, folder: Path | None = None
+) -> Iterator[dict[str, Any]]:
+    """Yield the `StandingResult` records of a job as they arrive, until it has stopped everywhere.
+
+    With a folder, each result is saved there and then released on the daemon, and its record gets
+    the key "path". A follower that is interrupted therefore resumes with the first unsaved result.
+
+    Args:
+        after: The number of the last result to skip. By default, the last that was released.
+
+    Raises:
+        InputError: "usage" if both `after` and `folder` are given.
+    """
+    if folder is not None and after is not None:
+        raise InputError("usage", "results cannot be skipped while they are moved to a folder")
+    while True:
+        query = {"after": None if after is None else str(after), "wait_s": str(POLL_S)}
+        page = client.get(standing_path(name, "/results"), query)
+        for row in page["results"]:
+            after = row["number"]
+            if folder is not None:
+                row["path"] = str(_save(client, row, folder))
+                client.post(standing_path(name, "/release"), through=after)
+            yield row
+        if page["ended"]:
+            return
+
+
+def _save(client: Client, row: dict[str, Any], folder: Path) -> Path:
+    """Write a result to disk as `NUMBER-NODE-FILE.out`, or a failure as `.error`; return the path.
+
+    The program's other files go to a folder that ends in `.files`. The names come from another
+    node, so only harmless characters are kept.
+    """
+    label = re.sub(r"[^\w.-]", "_", f"{row['node_name'][:64]}-{row['file'][-128:]}", flags=re.ASCII)
+    stem = f"{row['number']:06d}-{label}"
+    path = folder / f"{stem}.{'out' if row['cid'] else 'error'}"
+    failure = f"{row['code']}: {row['message']}\n".encode()
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+        others = []
+        if row["files_cid"]:
+            others = save_archive(client, row["files_cid"], folder / f"{stem}.files")
+        with replacing_file(path) as file:
+            file.writelines(client.blob_chunks(row["cid"]) if row["cid"] else [failure])
+        for written in (*others, *{each.parent for each in others}, path, folder):
+            fsync_path(written)
+    except OSError as error:
+        raise unwritable_error(path, error) from None
+    return path

@@ -1,0 +1,127 @@
+"""Records of the control API for standing jobs, which run on each new file of some nodes."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec import Meta
+
+from meshd.daemon.api.schema.base import JsonObject, NonEmpty, Request
+
+
+class StartStandingRequest(Request, frozen=True):
+    """A program to run on each file that some nodes publish under a matching name."""
+
+    name: str
+    """Name of the standing job: 1 to 24 of a-z, 0-9 and `-`."""
+    pattern: NonEmpty
+    """Pattern of the names of the published files, such as `images/*.png`."""
+    nodes: Annotated[list[NonEmpty], Meta(min_length=1)]
+    """Names, sites or ids of the nodes that run it. A `*` matches any part of a known name."""
+    spec: JsonObject
+    """A `JobSpec` of one shard without an input, whose blobs are stored on this daemon."""
+    existing: bool = False
+    """Whether the program also runs on the files that were published before this request."""
+
+
+class StandingNode(msgspec.Struct):
+    """The state of a standing job on one node, as of that node's latest report."""
+
+    node: str
+    """The node's id."""
+    node_name: str
+    """The node's name."""
+    state: str
+    """`ordered` until the node has answered, then `fetching` (the program), `running`, `stopping`
+    or `stopped`, or the error code with which the node refuses the job.
+    """
+    heard_at: str | None
+    """Time of the node's latest report; null if none has arrived since this daemon started."""
+    waiting: int
+    """Number of files whose runs had not ended."""
+    uncollected: int
+    """Number of results that the node still holds."""
+    skipped: int
+    """Number of files that got no run, because the node's backlog was full."""
+    code: str
+    """The reason why the node's latest result could not be collected; empty if it was."""
+
+
+class StandingSummary(msgspec.Struct):
+    """The state of a standing job that was started on this daemon."""
+
+    name: str
+    """The job's name."""
+    status: Literal["running", "stopping", "stopped"]
+    """`stopping` until every node has stopped the job and has delivered its last result."""
+    pattern: str
+    """Pattern of the names of the files on which the job runs."""
+    begun_at: str
+    """Time at which the job was started."""
+    results: int
+    """Number of results that have arrived, including failures."""
+    failed: int
+    """Number of failures among the results that this daemon remembers."""
+    released: int
+    """Number of the last result whose blobs have been released."""
+    nodes: list[StandingNode]
+    """The nodes that are to run the job, sorted by name."""
+
+
+class StandingResultsRequest(Request, frozen=True):
+    """Query for long polling the results of a standing job."""
+
+    after: Annotated[int, Meta(ge=0)] | None = None
+    """Number of the last result that the client has. By default, the last that was released."""
+    wait_s: Annotated[float, Meta(ge=0, le=170)] = 0.0
+    """Maximum time to wait for a result, from 0 to 170 seconds."""
+
+
+class StandingResult(msgspec.Struct):
+    """The result of a standing job for one file, or the reason why there is none."""
+
+    number: int
+    """Position of the result in the order of arrival, counted from 1."""
+    node: str
+    """Id of the node that published the file and ran the program."""
+    node_name: str
+    """Name of that node."""
+    file: str
+    """The name under which the file was published."""
+    file_cid: str
+    """CID of the file, which has stayed on its node."""
+    code: str
+    """`ok`, or the error code with which the run failed."""
+    message: str
+    """The end of the run's error message; empty if it succeeded."""
+    urgent: bool
+    """Whether the program marked the result as urgent."""
+    cid: str | None
+    """CID of the output; null if the run failed."""
+    bytes: int | None
+    """Size of the output; null if this daemon does not store it."""
+    files_cid: str | None
+    """CID of the tar archive of the program's other files in `out/`; null if it left none."""
+    published_at: str
+    """Time at which the file was published."""
+    finished_at: str
+    """Time at which the run ended."""
+    arrived_at: str
+    """Time at which the result was complete on this daemon."""
+
+
+class StandingResults(msgspec.Struct):
+    """A page of the results of a standing job, all of which are on this daemon's disk."""
+
+    results: list[StandingResult]
+    """Up to 256 results in the order of arrival; empty if none arrived in time."""
+    ended: bool
+    """Whether the job has stopped on all nodes and these are its last results."""
+
+
+class ReleaseResultsRequest(Request, frozen=True):
+    """A request to free the disk space of results that the client has saved."""
+
+    through: Annotated[int, Meta(ge=0)]
+    """Number of the last result to release. All earlier ones are released too."""

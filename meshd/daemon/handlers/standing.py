@@ -1,0 +1,231 @@
+"""API handlers for standing jobs, which run a program on each new file of some nodes."""
+
+from __future__ import annotations
+
+import re
+from fnmatch import fnmatchcase
+
+import msgspec
+from msgspec.structs import replace
+
+from meshd.core import (
+    StandingJobRemoved,
+    StandingJobStopped,
+    StandingJobWanted,
+    StandingResultsReleased,
+)
+from meshd.daemon.api.schema import JsonObject
+from meshd.daemon.api.schema.standing import (
+    ReleaseResultsRequest,
+    StandingNode,
+    StandingResult,
+    StandingResults,
+    StandingResultsRequest,
+    StandingSummary,
+    StartStandingRequest,
+)
+from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.job_admission import admit
+from meshd.network.files.names import name_fault
+from meshd.orbits.sky.timescale import format_time
+from meshd.scheduler.placement.constraints import missing_features
+from meshd.scheduler.standing.member import is_standing_spec
+from meshd.scheduler.standing.origin import (
+    STANDING_JOBS_MAX,
+    CollectedResult,
+    MemberProgress,
+    StandingJob,
+)
+from protocols.bounds import LETTER_BYTES_MAX
+from protocols.cid import cid_of
+from protocols.errors import InputError, MeshError, NotFound
+from protocols.features import V4, features_of
+from protocols.jobspec import JobSpec, ShardSpec
+from protocols.types import NodeId
+
+PAGE_RESULTS = 256
+"""Largest number of results in one response."""
+
+_NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,23}", re.ASCII)
+"""Pattern of a valid name of a standing job."""
+
+
+class StandingApi:
+    """The handlers for `/v1/standing`."""
+
+    def __init__(self, context: DaemonContext) -> None:
+        self._context = context
+        self._driver = context.driver
+        self._names = context.names
+        self._jobs = context.node.standing.jobs
+
+    def all(self) -> list[StandingSummary]:
+        """List the standing jobs that were started on this daemon, sorted by name."""
+        return [self.get(name) for name in sorted(self._jobs)]
+
+    def get(self, name: str) -> StandingSummary:
+        """Return the state of a standing job, and what each of its nodes has last reported."""
+        job = self._find(name)
+        nodes = sorted(map(self._node, job.members.values()), key=lambda each: each.node_name)
+        return StandingSummary(
+            name=name,
+            status="stopped" if job.has_ended else "stopping" if job.row.stopped else "running",
+            pattern=job.row.order.pattern,
+            begun_at=format_time(job.row.begun_at),
+            results=job.last,
+            failed=sum(each.outcome.code != "ok" for each in job.results.values()),
+            released=job.row.released,
+            nodes=nodes,
+        )
+
+    async def start(self, request: StartStandingRequest) -> StandingSummary:
+        """Start a standing job. Each node gets the order and the program at its next contact.
+
+        Raises:
+            InputError: "bad-job" if the name, the pattern or the shape of the job is invalid.
+            MeshError: "job-exists" if the name is in use, "standing-full" at the limit of standing
+                jobs, "no-candidates" if a node's release is too old, or an error of job admission.
+        """
+        name = request.name
+        self._context.check_store()
+        spec = self._admit(request.spec)
+        data = msgspec.msgpack.encode(spec)
+        if fault := _fault(request, spec, len(data)):
+            raise InputError("bad-job", fault)
+        nodes = tuple(dict.fromkeys(node for text in request.nodes for node in self._nodes(text)))
+        self._check_releases(nodes, spec)
+        if name in self._jobs:
+            advice = "stop it and remove it with meshd standing rm, or choose another name"
+            raise MeshError("job-exists", f"a standing job {name} exists; {advice}")
+        if len(self._jobs) >= STANDING_JOBS_MAX:
+            message = f"this daemon has {STANDING_JOBS_MAX} standing jobs already"
+            raise MeshError("standing-full", f"{message}; remove one with: meshd standing rm NAME")
+        pattern = request.pattern.rstrip("/")
+        await self._driver.submit(StandingJobWanted(name, data, pattern, nodes, request.existing))
+        return self.get(name)
+
+    async def results(self, name: str, request: StandingResultsRequest) -> StandingResults:
+        """Return the results that follow a cursor, and wait for one if there is none yet."""
+        job = self._find(name)
+        after = job.row.released if request.after is None else request.after
+        if after > job.last:
+            raise InputError("bad-request", f"{name} has only {job.last} results, not {after}")
+
+        def has_news() -> bool:
+            return job.last > after or job.has_ended or self._jobs.get(name) is not job
+
+        await self._driver.wait_until(has_news, request.wait_s)
+        first = max(after + 1, next(iter(job.results), 1))
+        numbers = range(first, first + PAGE_RESULTS)
+        page = [self._result(job.results[each]) for each in numbers if each in job.results]
+        ended = self._jobs.get(name) is not job or (job.has_ended and job.last < numbers.stop)
+        # After a crash, the number of a result that was not on disk would go to another result.
+        await self._driver.wait_for_commits()
+        return StandingResults(page, ended)
+
+    async def release(self, name: str, request: ReleaseResultsRequest) -> StandingSummary:
+        """Free the disk space of results that the client has saved. Their records remain."""
+        await self._driver.submit(StandingResultsReleased(self._find(name).name, request.through))
+        return self.get(name)
+
+    async def stop(self, name: str) -> StandingSummary:
+        """Stop a standing job on each node at its next contact. Finished results still arrive."""
+        await self._driver.submit(StandingJobStopped(self._find(name).name))
+        return self.get(name)
+
+    async def remove(self, name: str) -> StandingSummary:
+        """Delete a stopped standing job with all its results, and return its last state.
+
+        Raises:
+            MeshError: "not-finished" if the job has not been told to stop.
+        """
+        summary = self.get(name)
+        if summary.status == "running":
+            message = f"{name} is running; stop it first with: meshd standing stop {name}"
+            raise MeshError("not-finished", message)
+        await self._driver.submit(StandingJobRemoved(name))
+        return summary
+
+    def _find(self, name: str) -> StandingJob:
+        if name not in self._jobs:
+            known = ", ".join(sorted(self._jobs)) or "none"
+            message = f"this daemon has no standing job {name!r}; its standing jobs: {known}"
+            raise NotFound("unknown-job", message)
+        return self._jobs[name]
+
+    def _admit(self, raw: JsonObject) -> JobSpec:
+        """Validate a job as it will run, with a published file as the input of its only shard."""
+        match raw.get("shards"):
+            case [dict() as shard] if shard.get("input") is None:
+                file = {"input": cid_of(b""), "held_by": self._context.me, "input_bytes": 0}
+                spec = admit(self._context, raw | {"shards": [shard | file]})
+                return replace(spec, shards=(ShardSpec(command=spec.shards[0].command),))
+        return admit(self._context, raw)
+
+    def _nodes(self, text: str) -> list[NodeId]:
+        """Return the node that a text names, or all known nodes whose names match its `*`."""
+        if "*" not in text:
+            return [self._names.find(text)]
+        known = sorted(self._context.node.router.directory.members)
+        nodes = [node for node in known if fnmatchcase(self._names.name_of(node), text)]
+        if not nodes:
+            raise NotFound("unknown-node", f"no known node has a name that matches {text!r}")
+        return nodes
+
+    def _check_releases(self, nodes: tuple[NodeId, ...], spec: JobSpec) -> None:
+        """Raise "no-candidates" if a node would ignore the order, or could not run the program."""
+        for node in nodes:
+            lacking = missing_features(self._context.node.router, node, features_of(spec) | {V4})
+            if lacking:
+                why = f"it lacks {', '.join(sorted(lacking))}"
+                why = "its release is older than 0.4.0" if V4 in lacking else why
+                message = f"{self._names.name_of(node)} cannot run this standing job: {why}"
+                raise MeshError("no-candidates", message)
+
+    def _node(self, member: MemberProgress) -> StandingNode:
+        return StandingNode(
+            node=member.row.node,
+            node_name=self._names.name_of(member.row.node),
+            state=member.state,
+            heard_at=None if member.heard_at is None else format_time(member.heard_at),
+            waiting=member.waiting,
+            uncollected=member.uncollected,
+            skipped=member.row.skipped,
+            code=member.code,
+        )
+
+    def _result(self, result: CollectedResult) -> StandingResult:
+        outcome = result.outcome
+        return StandingResult(
+            number=result.number,
+            node=result.node,
+            node_name=self._names.name_of(result.node),
+            file=outcome.file,
+            file_cid=outcome.input,
+            code=outcome.code,
+            message=outcome.message,
+            urgent=outcome.urgent,
+            cid=outcome.output,
+            bytes=None if outcome.output is None else self._context.blobs.size(outcome.output),
+            files_cid=next(iter(outcome.out_files), None),
+            published_at=format_time(outcome.published_at),
+            finished_at=format_time(outcome.finished_at),
+            arrived_at=format_time(result.arrived_at),
+        )
+
+
+def _fault(request: StartStandingRequest, spec: JobSpec, spec_bytes: int) -> str:
+    """Return why a request does not describe a standing job, or "" if it does."""
+    if not _NAME.fullmatch(request.name):
+        return (
+            f"{request.name!r} is not a valid name for a standing job (1 to 24 of a-z, 0-9 and -)"
+        )
+    if spec_bytes > LETTER_BYTES_MAX - 1_024:
+        return f"the job takes {spec_bytes:,} bytes to describe, which does not fit in one packet"
+    if not is_standing_spec(spec):
+        return (
+            "a standing job must be one shard with no input, stages, verify or placement, and with "
+            "at most 63 environment variables: each node runs it alone, on its own files"
+        )
+    fault = name_fault(request.pattern.rstrip("/"))
+    return fault and f"{request.pattern!r} is not a valid pattern: {fault}"
