@@ -57,7 +57,7 @@ SECTIONS = {
         "status.peers",
         "status.nodes",
     ),
-    "Run work": ("script.run", "job", "service", "model", "region", "usage.usage"),
+    "Run work": ("script.run", "job", "standing", "service", "model", "region", "usage.usage"),
     "Move data": ("letter", "blob", "file", "tunnel"),
     "Routes and orbits": (
         "route.route",
@@ -80,7 +80,7 @@ SECTIONS = {
 MAIN_COMMANDS = frozenset(
     {"demo", "up", "down", "config", "status", "dashboard", "doctor", "connect", "nodes"}
     | {"run", "job", "service", "model", "region", "letter", "blob", "tunnel", "route", "ping"}
-    | {"file"}
+    | {"file", "standing"}
 )
 """The commands that `meshd --help` describes. It only names the others, to fit on 50 lines."""
 
@@ -218,6 +218,15 @@ GROUPS = {
         "file.ls",
         "file.rm",
         "file.watch",
+    ),
+    "standing": (
+        "Run a program on each new file of a satellite.",
+        "standing.run",
+        "standing.ls",
+        "standing.show",
+        "standing.follow",
+        "standing.stop",
+        "standing.rm",
     ),
     "service": (
         "Run stateful programs that stay over a place.",

@@ -227,6 +227,10 @@ class Driver:
         self.post(event)
         number = self._posted
         await self.wait_until(lambda: self._taken >= number)
+        await self.wait_for_commits()
+
+    async def wait_for_commits(self) -> None:
+        """Wait until the node's present state is on disk. This can fail as `submit` does."""
         commits = self._commits_begun
         while not await self.wait_until(lambda: self._commits_done >= commits, STORE_TIMEOUT_S):
             if self.store_blocked is not None:

@@ -29,6 +29,7 @@ from meshd.daemon.handlers.regions import RegionsApi
 from meshd.daemon.handlers.routes import ForwardingTableCache, RoutesApi
 from meshd.daemon.handlers.scene import SceneApi
 from meshd.daemon.handlers.services import ServicesApi
+from meshd.daemon.handlers.standing import StandingApi
 from meshd.daemon.handlers.usage import UsageApi
 from meshd.daemon.handlers.zones import ZonesApi
 from meshd.daemon.restart import Restarter
@@ -75,6 +76,7 @@ class DaemonApi:
         self.paths = [(each.method, each.path) for each in OPERATIONS]
         """The method and path template of every route."""
         self.services = ServicesApi(context, self.applications)
+        self.standing = StandingApi(context)
         self.blobs = BlobsApi(context)
         self.shutdown = Shutdown(context, self.applications, restarter)
         self.scene = SceneApi(context, self.routes, self.events)
@@ -349,6 +351,35 @@ OPERATIONS: tuple[Operation, ...] = (
         "/v1/services/{service}/stop",
         "Stop a service, keeping its last state",
         ServicesApi.stop,
+    ),
+    Operation("GET", "/v1/standing", "List this daemon's standing jobs", StandingApi.all),
+    Operation(
+        "POST",
+        "/v1/standing",
+        "Start a standing job, which runs on each new file of some nodes",
+        StandingApi.start,
+        status=202,
+    ),
+    Operation("GET", "/v1/standing/{name}", "Get a standing job's state", StandingApi.get),
+    Operation(
+        "GET",
+        "/v1/standing/{name}/results",
+        "Get or await the next results of a standing job",
+        StandingApi.results,
+        waits=Waits("wait_s"),
+    ),
+    Operation(
+        "POST",
+        "/v1/standing/{name}/release",
+        "Free the disk space of a standing job's results",
+        StandingApi.release,
+    ),
+    Operation("POST", "/v1/standing/{name}/stop", "Stop a standing job", StandingApi.stop),
+    Operation(
+        "POST",
+        "/v1/standing/{name}/remove",
+        "Delete a stopped standing job and its results",
+        StandingApi.remove,
     ),
     Operation("GET", "/v1/blobs", "List the blobs in this daemon's store", BlobsApi.all),
     Operation("PUT", "/v1/blobs", "Store the request body as a blob", BlobsApi.put, status=201),
