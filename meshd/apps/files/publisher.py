@@ -77,6 +77,7 @@ async def publish(
         raise MeshError("name-taken", message)
     with context.blobs.using(cid := Cid(blob.cid)):
         await context.driver.submit(FilePublished(name, cid, blob.bytes))
+        context.blobs.retain(cid)  # A job with the same blob may have released it meanwhile.
     file = context.node.files.get(name)
     if file is None or file.cid != cid:
         raise MeshError("name-taken", f"another request has just changed {name}; try again")

@@ -77,6 +77,8 @@ class FileListing:
     """Whether a node that is in contact has been asked, and has not replied in full yet."""
     unconfirmed: set[str] = field(default_factory=set)
     """The names that have not been listed again since the whole list was asked for."""
+    is_wrong: bool = False
+    """Whether the latest checksum differed from that of the copy."""
 
 
 class FileListings:
@@ -138,16 +140,22 @@ class FileListings:
         return self._listings[node]
 
     def _on_presence(self, node: NodeId, presence: Presence) -> list[Effect]:
-        if FILES not in presence.features:
+        """Follow a node that has files. Only a reply empties a list, as a presence may be old."""
+        if V4 not in presence.features:
             return self._forget(node)
-        if self._is_following and node != self._me:
+        if self._is_following and FILES in presence.features and node != self._me:
             self._listing(node)
         return []
+
+    def _says_it_has_files(self, node: NodeId) -> bool:
+        member = self._router.directory.members.get(node)
+        return member is not None and FILES in member.presence.features
 
     def _forget(self, node: NodeId) -> list[Effect]:
         listing = self._listings.pop(node, None)
         if listing is None:
             return []
+        listing.is_awaited = False
         removals = map(listing.table.remove, list(listing.table.files))
         return [*removals, Persist(LISTING_ROW + node, None)]
 
@@ -161,15 +169,15 @@ class FileListings:
         """
         self._is_following |= wanted.follow
         members = self._router.directory.members
-        feature = V4 if wanted.nodes else FILES
+        if wanted.nodes:
+            nodes = {n for n in wanted.nodes if n in members and V4 in members[n].presence.features}
+        else:
+            nodes = {*filter(self._says_it_has_files, members), *self._listings}
         effects: list[Effect] = []
-        for node in sorted(wanted.nodes or members):
-            if node == self._me or node not in members:
-                continue
-            if feature in members[node].presence.features:
-                is_due = self._listing(node).ask_at <= now
-                if is_due or self._router.is_reachable(node, now, PROMPT_NS):
-                    effects += self._ask(node, now)
+        for node in sorted(nodes - {self._me}):
+            is_due = self._listing(node).ask_at <= now
+            if is_due or self._router.is_reachable(node, now, PROMPT_NS):
+                effects += self._ask(node, now)
         return effects
 
     def _ask(self, node: NodeId, now: Instant) -> list[Effect]:
@@ -230,14 +238,19 @@ class FileListings:
             listing.unconfirmed.clear()
         effects: list[Effect] = [table.remove(name) for name in removed if name in table.files]
         effects += [table.put(file) for file in changes.added if table.files.get(file.name) != file]
-        if changes.checksum == table.checksum:
-            listing.as_of = changes.until
-            listing.is_awaited = False
-            if effects or changes.added:  # A reply without news is not worth a commit.
-                effects.append(Persist(LISTING_ROW + node, b"%d" % listing.as_of))
-            return effects
-        if changes.checksum is not None:
+        if changes.checksum is None:
+            return [*self._ask(node, now), *effects] if changes.until > changes.after else effects
+        was_wrong = listing.is_wrong
+        listing.is_wrong = changes.checksum != table.checksum
+        listing.is_awaited = False
+        if listing.is_wrong:
             listing.cursor = 0
             listing.unconfirmed = set(table.files)
-        # A node that makes no progress, or whose whole list is wrong, waits for the next poll.
-        return [*self._ask(node, now), *effects] if listing.cursor != changes.after else effects
+            # If even the whole list was wrong, the next attempt waits for the next poll.
+            return effects if was_wrong else [*self._ask(node, now), *effects]
+        listing.as_of = changes.until
+        if not table.files and not self._says_it_has_files(node):
+            return [*effects, *self._forget(node)]
+        if effects or changes.added:  # A reply without news is not worth a commit.
+            effects.append(Persist(LISTING_ROW + node, b"%d" % listing.as_of))
+        return effects

@@ -13,7 +13,6 @@ from meshd.core import (
     FilePublished,
     FileRemoved,
     Note,
-    OpenBlob,
     Started,
 )
 from meshd.network.blobs.pins import PinSet
@@ -124,7 +123,6 @@ class PublishedFiles:
         self._removals.pop(file.name, None)
         return [
             BlobWanted(file.cid, self._me, 0),
-            OpenBlob(file.cid),  # This undoes an earlier release, which lets the store evict it.
             self._table.put(file),
             *([] if earlier is None else [BlobUnwanted(earlier.cid)]),
             FileAdded(file),
