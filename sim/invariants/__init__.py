@@ -12,6 +12,7 @@ from sim.invariants.bounds import ResourceBounds
 from sim.invariants.children import ChildResults
 from sim.invariants.encryption import PayloadSecrecy
 from sim.invariants.energy import EnergyConservation
+from sim.invariants.files import FileKeeping
 from sim.invariants.invariant import Invariant
 from sim.invariants.jobs import (
     CheckpointOwnership,
@@ -47,6 +48,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     StageInputs,
     CheckpointOwnership,
     FetchRetries,
+    FileKeeping,
     ServiceContinuity,
     StandingResults,
     RevokedJobs,
