@@ -278,6 +278,9 @@ def _print_answer(answer: dict[str, Any], k: int) -> None:
     _print_path(answer)
     if "transfer" in answer:
         _print_transfer(answer["transfer"])
+    if pieces := answer.get("transfer", {}).get("in_pieces"):
+        when = f"at {pieces['arrive']}, after {pieces['takes_s']:.3f} s"
+        print_line(f"In {len(pieces['legs'])} pieces, as daemons send it, the file arrives {when}.")
     if "alternatives" in answer:
         print_alternatives(answer, k)
     if "explain" in answer:

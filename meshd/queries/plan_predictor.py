@@ -6,6 +6,7 @@ paths are disjoint, and where a user's own routing rule leads.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from itertools import pairwise
 
@@ -43,6 +44,7 @@ from meshd.queries.timeline import (
     window_of,
 )
 from meshd.queries.usable_links import usable_links
+from meshd.routing.earliest_arrival import ArrivalHop, earliest_arrival
 from meshd.routing.fewest_hops import fewest_hops
 from meshd.routing.own_rule import rule_of
 from meshd.routing.shortest_path import (
@@ -54,6 +56,7 @@ from meshd.routing.shortest_path import (
     objective_of,
     snapshot_route,
 )
+from meshd.routing.volume import transfer_legs
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant
 
@@ -111,7 +114,11 @@ class PlanPredictor(Predictor):
             rows = [self._path_json(self._found(each, objective), at) for each in routes]
             answer |= {"disjoint": apart, "alternatives": rows}
         if query.size:
-            answer["transfer"] = transfer_json(plan, ends, at, parse_bytes(query.size))
+            size_bytes = parse_bytes(query.size)
+            whole = transfer_json(plan, ends, at, size_bytes)
+            pieces = _pieces_json(plan, ends, at, size_bytes)
+            is_earlier = pieces and pieces["takes_s"] < whole.get("takes_s", math.inf)
+            answer["transfer"] = whole | ({"in_pieces": pieces} if is_earlier else {})
         return answer
 
     def _why_closed_ahead(self, path: Path, at: Instant) -> str | None:
@@ -323,6 +330,31 @@ def transfer_json(plan: ContactPlan, ends: Pair, at: Instant, size_bytes: int) -
         here = hop.node
         ready = hop.arrive
     return {**answer, "arrive": format_time(ready), "takes_s": seconds(ready - at)}
+
+
+def _pieces_json(plan: ContactPlan, ends: Pair, at: Instant, size_bytes: int) -> Json | None:
+    """Return, as JSON, how a file arrives if it continues over several contacts, as in daemons.
+
+    The result is None if the earliest path carries all of it, or if the plan ends too soon.
+    """
+    source, target = ends
+
+    def search(ready: Instant) -> tuple[ArrivalHop, ...] | None:
+        return earliest_arrival(plan, source, ready, target=target).path(target) or None
+
+    legs = transfer_legs(plan, search, source, at, size_bytes) or ()
+    if len(legs) < 2:
+        return None
+    arrive = max(leg.arrive for leg in legs)
+    rows = [
+        {
+            "path": [plan.names[site] for site in (source, *(hop.node for hop in leg.hops))],
+            "size_bytes": leg.size_bytes,
+            "arrive": format_time(leg.arrive),
+        }
+        for leg in legs
+    ]
+    return {"arrive": format_time(arrive), "takes_s": seconds(arrive - at), "legs": rows}
 
 
 def _why_no_transfer(plan: ContactPlan, ends: Pair, at: Instant, size_bytes: int) -> str:

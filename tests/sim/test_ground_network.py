@@ -65,3 +65,10 @@ def test_the_mesh_recovers_when_one_station_restarts_and_another_is_lost() -> No
     recovery = {"liveness": {"at": "40s", "within": "60s"}, "duration": "110s"}
     outcome = _run("full", JOINED, timeline=timeline, **recovery)
     assert outcome.packets[0].path == (SATELLITE, "Below", "North") and not outcome.broken
+
+
+def test_a_full_uplink_is_not_taken_for_a_silent_link() -> None:
+    link = {"isl": "none", "uplink_rate_bps": 1e5, "downlink_rate_bps": 1e9}
+    timeline = [_send("Below", SATELLITE, size_bytes=60_000) | {"lifetime": "60s"}] * 4
+    outcome = _run("full", link, timeline=timeline, node={"beats": "frames"})
+    assert all(_latencies_s(outcome)) and not outcome.counters.get("note.node-suspected")

@@ -11,6 +11,7 @@ lacks: the plan's `epoch`, the `names` of its nodes, and each contact's exact `l
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Annotated, Any, TypeAlias
@@ -42,6 +43,9 @@ UNIX_FROM_S = 1_000_000_000
 
 _END_MAX_NS = 1 << 62
 """The instant, in 2116, at which contacts that last even longer are taken to end."""
+
+_NUMBER = re.compile(r"0|[1-9][0-9]{0,8}")
+"""Pattern of a name that can serve as a node number, which HDTN's router reads into 32 bits."""
 
 _Node: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 _Amount: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=1e18)]
@@ -114,6 +118,7 @@ def read_hdtn(text: str, reference: Instant) -> ImportedPlan:
         raise InputError("empty-plan", f"the plan has no usable contact; {why}")
     is_unix = min(each.start_time for each in entries.values()) >= UNIX_FROM_S
     zero = 0 if is_unix else parse_ccsds_time(file.epoch) if file.epoch else reference
+    zero -= zero % SECOND
     contacts = []
     ranges: dict[tuple[int, int], list[tuple[Instant, Duration]]] = {}
     for each in entries.values():
@@ -165,13 +170,16 @@ def _consistent(entries: dict[int, _Contact], reasons: dict[int, str]) -> dict[i
 
 
 def write_hdtn(plan: ContactPlan) -> Iterator[str]:
-    """Yield the lines of a contact plan as HDTN's JSON. Site `s` becomes node `s + 1`.
+    """Yield the lines of a contact plan as HDTN's JSON.
 
-    HDTN counts whole seconds, so each contact is shortened by up to a second at both ends. Its
-    light time is that of its midpoint.
+    Site `s` becomes node `s + 1`, unless all sites are named by node numbers. HDTN counts whole
+    seconds, so each contact is shortened by up to a second at both ends. Its light time is that of
+    its midpoint.
     """
     zero = plan.start // SECOND * SECOND
-    names = {site + 1: name for site, name in enumerate(plan.names)}
+    is_numbered = all(_NUMBER.fullmatch(name) for name in plan.names)
+    nodes = [int(name) if is_numbered else site + 1 for site, name in enumerate(plan.names)]
+    names = dict(zip(nodes, plan.names, strict=True))
     yield f'{{"epoch": "{format_time(zero)}",'
     yield f' "names": {json.dumps(names)},'
     yield ' "contacts": ['
@@ -184,8 +192,8 @@ def write_hdtn(plan: ContactPlan) -> Iterator[str]:
         light_s = plan.light_time_ns(sender, receiver, (begin + finish) // 2) / SECOND
         contact = {
             "contact": count,
-            "source": sender + 1,
-            "dest": receiver + 1,
+            "source": nodes[sender],
+            "dest": nodes[receiver],
             "startTime": first,
             "endTime": last,
             "rateBitsPerSec": max(1, round(rate_bps)),

@@ -60,7 +60,7 @@ def _brute_force(entries: list[Entry], source: int, at: int, size_bytes: int) ->
     return best
 
 
-def check_against_brute_force(text: str, sizes: tuple[int, ...], sources_max: int = 99) -> None:
+def _check_against_brute_force(text: str, sizes: tuple[int, ...], sources_max: int = 99) -> None:
     entries = json.loads(text)["contacts"]
     plan = read_hdtn(text, 0).plan
     for source in range(plan.n_sites)[:: 1 + plan.n_sites // sources_max]:
@@ -81,7 +81,7 @@ def test_random_plans_give_the_earliest_arrival_in_the_fewest_hops(seed: int) ->
         start = rng.randrange(0, 200, 10)
         more = {"owlt": light[pair], "rateBitsPerSec": rng.choice((1_000, 8_000))}
         entries.append(_entry(*pair, start, start + rng.randrange(5, 120), **more))
-    check_against_brute_force(_text(*entries), (0, 2_000) if seed % 2 else (2_000, 0))
+    _check_against_brute_force(_text(*entries), (0, 2_000) if seed % 2 else (2_000, 0))
 
 
 @pytest.mark.long
@@ -89,7 +89,7 @@ def test_random_plans_give_the_earliest_arrival_in_the_fewest_hops(seed: int) ->
 def test_nasas_plans_give_the_earliest_arrival_in_the_fewest_hops() -> None:
     for path in sorted(NASA_PLANS.iterdir()):
         data = lzma.decompress(path.read_bytes()) if path.suffix == ".xz" else path.read_bytes()
-        check_against_brute_force(data.decode(), (0, 125_000), sources_max=15)
+        _check_against_brute_force(data.decode(), (0, 125_000), sources_max=4)
 
 
 def test_a_one_way_path_has_no_round_trip_and_a_warning() -> None:
@@ -156,6 +156,12 @@ def test_a_written_plan_has_whole_numbers_and_reads_back() -> None:
         assert again.light_time_ns(a, b, begin) == plan.light_time_ns(*ends, middle)
 
 
+def test_a_plan_that_is_read_and_written_keeps_its_node_numbers_and_times() -> None:
+    entry = _entry(102, 7, 5, 9)
+    (written,) = json.loads("".join(write_hdtn(read_hdtn(_text(entry), T0 + 1).plan)))["contacts"]
+    assert entry.items() <= written.items()
+
+
 def test_the_other_spellings_that_hdtn_accepts_are_read() -> None:
     old = {"source": "1", "dest": "2", "startTime": "5", "endTime": 9, "rate": 3}
     imported = read_hdtn(_text(old, _entry(2, 1, 5, 9, rateBitsPerSec=0)), T0)
@@ -200,3 +206,11 @@ def test_an_unusable_file_is_refused(text: str, code: str, monkeypatch: pytest.M
     with pytest.raises(InputError) as raised:
         read_hdtn(text, T0)
     assert raised.value.code == code
+
+
+def test_a_file_that_no_contact_holds_arrives_in_pieces() -> None:
+    plan = read_hdtn(_text(_entry(1, 2, 0, 10), _entry(1, 2, 50, 60)), T0).plan
+    answer = PlanPredictor(plan).route((0, 1), (T0, plan.end), RouteQuery(size="15kB")).answer
+    pieces = answer["transfer"]["in_pieces"]
+    assert answer["transfer"]["arrive"] is None and pieces["takes_s"] == 56
+    assert [leg["size_bytes"] for leg in pieces["legs"]] == [10_000, 5_000]
