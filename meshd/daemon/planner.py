@@ -2,7 +2,8 @@
 
 A contact plan covers a window of time that starts at a tick, a multiple of `TICK_NS` (ten minutes).
 `ContactPlanner` builds the next plan halfway through the window, and replaces the current plan
-whenever new orbital elements take effect.
+whenever new orbital elements take effect. On demand (`plan_horizon.py`), a window grows to a week.
+Contacts do not depend on the window, so nodes with different windows agree on their links.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import TypeAlias
 
 import trio
 
@@ -26,16 +28,21 @@ from meshd.orbits.contacts import (
     policy_with,
     rules_of,
 )
+from meshd.orbits.contacts.coverage import coverage_of
 from meshd.orbits.contacts.plan_builder import sky_of, update_plan
+from meshd.orbits.contacts.trajectory import STEP_NS
 from meshd.orbits.sky import Sky
 from meshd.orbits.sky.element_schedule import TICK_NS, ElementSchedule, ElementUpdate
 from meshd.orbits.sky.elements import Elements
 from meshd.orbits.sky.propagate import Sgp4
 from meshd.orbits.sky.rules import SKY_RULES
 from meshd.orbits.sky.sources import LoadedSky, sky_from_constellation
+from meshd.orbits.sky.timescale import DAY
+from meshd.orbits.sunlight import sunlight
+from meshd.routing.graph import graph_of
 from meshd.routing.own_rule import check_rule
 from protocols.errors import InputError
-from protocols.types import HOUR, MINUTE, Instant
+from protocols.types import HOUR, MINUTE, Duration, Instant
 
 WINDOW_NS = 40 * MINUTE
 """Length of the time window that a contact plan covers for a large constellation.
@@ -54,6 +61,18 @@ SMALL = 2_000
 Such a plan takes half a second to build and does not slow down route searches. A user-defined link
 function always gets the short window, because it is called at every time step.
 """
+
+HORIZON_MAX_NS = 7 * DAY
+"""Longest time ahead for which a longer plan can be requested."""
+
+STATES_MAX = 5_000_000
+"""Maximum number of orbit states in an extended plan, which take 48 bytes each.
+
+That is seven days for 240 sites, one day for 1,700, and four hours for 10,000.
+"""
+
+ROLL_MAX_NS = DAY
+"""Age at which an extended plan is replaced, because its past contacts slow searches down."""
 
 PLANS_MAX = 4
 """Maximum number of contact plans that the planner caches."""
@@ -79,6 +98,10 @@ LINK_RULES = (
 """Names of the configuration fields that override the constellation's default link policy."""
 
 
+_PlanKey: TypeAlias = tuple[str, str, Instant, Instant]
+"""The constellation digest, link policy code, start and end of a plan."""
+
+
 class PendingUpdates:
     """The accepted updates to a constellation's orbital elements, with a change signal."""
 
@@ -92,6 +115,16 @@ class PendingUpdates:
         None means that the mesh stays on an earlier version for now. See `sky_rules.py`.
         """
         self._skies: dict[tuple[str, Instant | None, Instant], Sky] = {}
+        self.wanted_until: Instant | None = None
+        """The instant that plans have to reach, or None as long as no planner follows this object.
+
+        The planner lowers it if it cannot build so long a plan.
+        """
+
+    def extend(self, until: Instant) -> None:
+        """Ask the planner for a plan that reaches an instant."""
+        self.wanted_until = max(self.wanted_until or 0, until)
+        self.wake()
 
     def take(self, updates: tuple[ElementUpdate, ...]) -> None:
         """Replace the accepted updates and wake the planner."""
@@ -121,8 +154,7 @@ def _of_tick(sky: Sky, at: Instant) -> Sky:
 
     Rounding down to a tick makes all nodes switch element sets at the same instant.
     """
-    tick = at - at % TICK_NS
-    return sky.during(tick, tick + 1)
+    return sky.during(_tick_of(at), _tick_of(at) + 1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -260,7 +292,9 @@ class ContactPlanner:
     """
 
     def __init__(self) -> None:
-        self._plans: dict[tuple[str, str, Instant], ContactPlan] = {}
+        self._plans: dict[_PlanKey, ContactPlan] = {}
+        self._span_max: dict[tuple[str, str], Duration] = {}
+        """The longest window that may be tried for each source of which a plan has failed."""
         self._building = trio.Lock()
 
     async def ahead(
@@ -269,16 +303,20 @@ class ContactPlanner:
         """Yield contact plans indefinitely, each halfway through the previous one's window.
 
         If new elements take effect within a window, an updated plan for the same window is yielded
-        at that instant. Nothing is yielded if `source` is None.
+        at that instant. A longer plan is yielded as soon as one is wanted and built. Nothing is
+        yielded if `source` is None.
         """
+        plan = None
         while source is not None:
             since = clock.now()
-            plan = await self.at(source, since)
+            plan = await self._next(source, plan, since)
             yield plan
-            end = plan.start + (plan.end - plan.start) // 2
+            end = min(plan.end - _window_ns(source) // 2, plan.start + ROLL_MAX_NS)
             while clock.now() < end:
                 news = source.updates.news
                 now = clock.now()
+                if self._wanted_end(source, now) > plan.end:
+                    break
                 if await self._is_old(plan, source, now):  # an update arrived after its time
                     plan = await self.changed(plan, source, now)
                     since = now
@@ -295,6 +333,35 @@ class ContactPlanner:
                     since = change
                     yield plan
 
+    async def _next(
+        self, source: PlanSource, last: ContactPlan | None, now: Instant
+    ) -> ContactPlan:
+        """Return the plan that follows `last`, which is extended if that is wanted and possible."""
+        while (end := self._wanted_end(source, now)) > _tick_of(now) + _window_ns(source):
+            # Plan one window further than is wanted, so that the next job needs no new plan.
+            end = min(_tick_of(end) + _window_ns(source), self._latest_end(source, now))
+            current = await trio.to_thread.run_sync(source.at, now)
+            window = (_tick_of(now), end)
+            try:
+                build = partial(_extended_plan, current, window, last)
+                return await self._built((*current.ids, *window), build)
+            except InputError:  # too many contacts, or a user's function fails at a later time
+                self._span_max[source.ids] = (end - window[0]) // 2
+        return await self.at(source, now)
+
+    def _wanted_end(self, source: PlanSource, now: Instant) -> Instant:
+        """Return the instant that a source's plan has to reach, and lower that to what it can."""
+        updates = source.updates
+        latest = self._latest_end(source, now) - _window_ns(source) // 2
+        updates.wanted_until = min(updates.wanted_until or 0, latest)
+        return updates.wanted_until
+
+    def _latest_end(self, source: PlanSource, now: Instant) -> Instant:
+        """Return the end of the longest plan that may be built now."""
+        fitting_ns = STATES_MAX // source.sky.n_sites * STEP_NS
+        span_ns = min(HORIZON_MAX_NS + _window_ns(source), fitting_ns)
+        return _tick_of(now + min(span_ns, self._span_max.get(source.ids, span_ns)))
+
     async def _is_old(self, plan: ContactPlan, source: PlanSource, now: Instant) -> bool:
         """Return whether a plan was built from elements or rules that are no longer in effect."""
         if not (source.updates.updates or source.earlier_rules or source.sky.history):
@@ -307,29 +374,27 @@ class ContactPlanner:
     async def changed(self, plan: ContactPlan, source: PlanSource, at: Instant) -> ContactPlan:
         """Return a plan for the same window as `plan`, using the elements in effect at `at`."""
         source = await trio.to_thread.run_sync(source.at, at)
-        key = (source.sky.digest, source.policy.code, plan.start)
-        return await self._built(key, partial(_updated_plan, plan, source.sky, source.policy))
+        key = (*source.ids, plan.start, plan.end)
+        return await self._built(key, partial(_updated_plan, plan, source))
 
     async def at(self, source: PlanSource, now: Instant) -> ContactPlan:
         """Return the plan whose window starts at the last tick up to `now`, building it
         if needed.
         """
         source = await trio.to_thread.run_sync(source.at, now)
-        start = now - now % TICK_NS
-        key = (source.sky.digest, source.policy.code, start)
+        window = (_tick_of(now), _tick_of(now) + _window_ns(source))
+        key = (*source.ids, *window)
         # Reuse the satellite states already propagated for the newest plan of this constellation.
         last = next((p for k, p in reversed(self._plans.items()) if k[:2] == key[:2]), None)
-        small = len(source.sky.names) <= SMALL and source.policy.links is None
-        window = (start, start + (WINDOW_SMALL_NS if small else WINDOW_NS))
         return await self._built(key, partial(build_plan, source.sky, source.policy, *window, last))
 
-    async def _built(
-        self, key: tuple[str, str, Instant], build: Callable[[], ContactPlan]
-    ) -> ContactPlan:
+    async def _built(self, key: _PlanKey, build: Callable[[], ContactPlan]) -> ContactPlan:
         """Return the cached plan for `key`, or build it in a thread and evict older plans."""
         async with self._building:
             if key not in self._plans:
-                built = await trio.to_thread.run_sync(lambda: check_rule(build()))
+                built = await trio.to_thread.run_sync(
+                    lambda: check_rule(build()), abandon_on_cancel=True
+                )
                 past = [k for k in self._plans if k[:2] == key[:2] and k[2] < key[2]]
                 for each in past:  # past plans can be large, and are never requested again
                     del self._plans[each]
@@ -339,7 +404,41 @@ class ContactPlanner:
             return self._plans[key]
 
 
-def _updated_plan(plan: ContactPlan, sky: Sky, policy: LinkPolicy) -> ContactPlan:
+def _tick_of(at: Instant) -> Instant:
+    return at - at % TICK_NS
+
+
+def _window_ns(source: PlanSource) -> Duration:
+    """Return the length of a plan that has not been extended."""
+    is_small = source.sky.n_sites <= SMALL and source.policy.links is None
+    return WINDOW_SMALL_NS if is_small else WINDOW_NS
+
+
+def _extended_plan(
+    source: PlanSource, window: tuple[Instant, Instant], last: ContactPlan | None
+) -> ContactPlan:
+    return _prepared(build_plan(source.sky, source.policy, *window, last), last)
+
+
+def _prepared(plan: ContactPlan, last: ContactPlan | None) -> ContactPlan:
+    """Fill the caches of a long plan, which would stall the event loop for seconds on first use.
+
+    These are its graph, its eclipses, and its passes over the regions that `last` was asked for.
+    """
+    graph_of(plan)
+    for site in range(plan.n_sites):
+        sunlight(plan, site)
+    for region, policy in list(last.cache.get("coverage", ())) if last else ():
+        coverage_of(plan, region, policy)
+    return plan
+
+
+def _updated_plan(plan: ContactPlan, source: PlanSource) -> ContactPlan:
+    updated = _with_elements(plan, source.sky, source.policy)
+    return _prepared(updated, plan) if plan.end - plan.start > _window_ns(source) else updated
+
+
+def _with_elements(plan: ContactPlan, sky: Sky, policy: LinkPolicy) -> ContactPlan:
     """Return a plan for the same window as `plan`, with a new constellation and link policy.
 
     The plan is patched if only a few satellites changed, and rebuilt otherwise. Both methods give

@@ -45,6 +45,9 @@ A shorter eclipse, as occurs at the start or end of an eclipse season, may be mi
 HALVINGS = 16
 """Number of bisection steps that locate the start or end of an eclipse to within a millisecond."""
 
+SAMPLES_AT_ONCE = 200_000
+"""Maximum number of positions in one batch, which bounds the memory that a long plan needs."""
+
 SITES_AT_ONCE = 256
 """Number of sites whose sunlight is computed in one vectorized batch, which takes about 10 ms."""
 
@@ -185,8 +188,10 @@ def sunlight(plan: ContactPlan, site: int, shadow: Shadow = "cylinder") -> Sunli
         return ALWAYS_SUNLIT
     by_site: dict[int, SunlightProfile] = plan.cache.setdefault(f"sunlight by {shadow}", {})
     if site not in by_site:
-        first = site - site % SITES_AT_ONCE
-        sites = np.arange(first, min(first + SITES_AT_ONCE, plan.n_sites))
+        steps = (plan.end - plan.start + AHEAD_NS) // STEP_NS
+        count = max(1, min(SITES_AT_ONCE, SAMPLES_AT_ONCE // steps))
+        first = site - site % count
+        sites = np.arange(first, min(first + count, plan.n_sites))
         orbits = _Orbits(plan.trajectory, np.array([kind == "ground" for kind in plan.kinds]))
         start = max(plan.start, plan.trajectory.start)
         profiles = sunlight_profiles(orbits.positions_km, sites, start, plan.end, shadow)

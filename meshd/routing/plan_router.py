@@ -41,6 +41,15 @@ from protocols.errors import InputError
 from protocols.forward import Packet, RoutedPacket, path_of
 from protocols.types import Duration, Instant, NodeId
 
+PLAIN_SITES_MAX = 500
+"""Size of the largest plan in which predictions use Dijkstra's algorithm instead of A*."""
+
+UNROUTED_MAX = 64
+"""Maximum number of destinations without a route that a router remembers."""
+
+GAP_SAMPLES = 8
+"""Number of instants of a plan at which `has_gaps` searches for nodes that are out of contact."""
+
 
 class PlanRouter(Router):
     """A router that finds earliest-arrival routes in the contact plan, hop by hop.
@@ -48,6 +57,14 @@ class PlanRouter(Router):
     A user's routing rule replaces the search where one applies. Without a plan, routes use only
     standing links.
     """
+
+    def __init__(self, me: NodeId, pace: int = 1) -> None:
+        super().__init__(me, pace)
+        self.unrouted: set[NodeId] = set()
+        """Destinations for which packets have found no route. No decision depends on them.
+
+        A daemon empties the set, and extends the plan if that may help.
+        """
 
     def contact(self, node: NodeId, now: Instant) -> Contact | None:
         a = self.directory.site(self._me)
@@ -118,6 +135,8 @@ class PlanRouter(Router):
             hop = tree.first_hop(vertex)
         arrive = tree.arrival(vertex)
         if hop is None or arrive is None:
+            if not dead and len(self.unrouted) < UNROUTED_MAX:
+                self.unrouted.add(destination)
             return None
         late = max(0, now - hop.depart)
         return NextHop(
@@ -215,7 +234,10 @@ class PlanRouter(Router):
             return None
         if self.is_ruled(source, destination):
             return ruled_path(self.plan, (a, b), at, self._without(dead), size_bytes)
-        tree = earliest_arrival_at(self.plan, a, at, self._without(dead), b, size_bytes)
+        # A* first prepares the bounds of the departure's tick, which pays only in a large graph.
+        is_small = self.plan is not None and self.plan.n_sites <= PLAIN_SITES_MAX
+        search = earliest_arrival if is_small else earliest_arrival_at
+        tree = search(self.plan, a, at, self._without(dead), b, size_bytes)
         return None if tree.arrival(b) is None else tree.path(b)
 
     def transfer_arrival(
@@ -262,6 +284,29 @@ class PlanRouter(Router):
             return ExchangeWindow(now)
         peers, until = self.planned_peers(now)
         return ExchangeWindow(now if peers or until is None else until, until)
+
+    def needs_longer_plan(self, node: NodeId, now: Instant) -> bool:
+        """Return whether the plan has no round trip to a live node, even if no link had failed."""
+        vertex = self.node_index.vertex
+        if node in self.directory.verdicts or node not in vertex:
+            return False
+        intact = Overlay(self.overlay.absent, frozenset(), self.overlay.standing)
+        here = vertex[self._me]
+        far = vertex[node]
+        there = earliest_arrival(self.plan, here, now, intact, far).arrival(far)
+        return there is None or earliest_arrival(self.plan, far, there, intact).hops(here) is None
+
+    def has_gaps(self, now: Instant) -> bool:
+        """Return whether any live node is out of contact at one of a few times in the plan."""
+        if self.plan is None:
+            return False
+        live = self.directory.members.keys() - self.directory.verdicts.keys()
+        for sample in range(GAP_SAMPLES):
+            at = now + (self.plan.end - now) * sample // GAP_SAMPLES
+            delays = self.peek_delays_from(self._me, at)
+            if any(delays.get(node, math.inf) > GAP_MIN_NS for node in live):
+                return True
+        return False
 
     def is_reachable(self, node: NodeId, now: Instant, wait_ns: Duration) -> bool:
         path = None if self._is_cut_off(node) else self.predict(self._me, node, now)

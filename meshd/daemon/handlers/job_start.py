@@ -12,6 +12,8 @@ import trio
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import check_candidates, read_spec
+from meshd.daemon.plan_horizon import plan_until
+from meshd.daemon.planner import HORIZON_MAX_NS
 from meshd.orbits.sky.regions import SUNLIT
 from meshd.orbits.sky.timescale import format_time
 from meshd.queries.region_windows import Need, Window, first_window
@@ -115,10 +117,15 @@ async def forecast_start(
 async def check_start(context: DaemonContext, raw: JsonObject) -> list[str]:
     """Check that a submitted job's longest shard can start in time, and warn if it must wait.
 
+    In a mesh with gaps, this first extends the plan, so that placement sees every pass in time.
+
     Raises:
         MeshError: "starts-too-late" if no pass comes before the deadline, "pass-too-short" if the
             shard is longer than any pass, or an error of `read_spec` or `check_candidates`.
     """
+    deadline_s = raw.get("deadline_s")
+    if isinstance(deadline_s, int | float) and 0 < deadline_s <= HORIZON_MAX_NS / SECOND:
+        await plan_until(context, context.clock.now() + round(deadline_s * SECOND))
     placement = raw.get("placement")
     is_bound = isinstance(placement, dict) and (placement.get("region") or placement.get("sunlit"))
     if not (is_bound or _has_outage_now(context)):
@@ -128,6 +135,7 @@ async def check_start(context: DaemonContext, raw: JsonObject) -> list[str]:
 
 async def check_retry_start(context: DaemonContext, view: JobView) -> list[str]:
     """Do what `check_start` does for a retry, which runs only the shards without a result."""
+    await plan_until(context, context.clock.now() + round(view.row.spec.deadline_s * SECOND))
     return await _check(context, view.row.spec, view)
 
 

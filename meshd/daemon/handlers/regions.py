@@ -17,6 +17,7 @@ from meshd.daemon.handlers.job_admission import read_spec
 from meshd.daemon.handlers.job_lookup import find_job
 from meshd.daemon.handlers.job_placement import PlacementApi
 from meshd.daemon.handlers.job_start import forecast_start, longest_shard, next_shard
+from meshd.daemon.plan_horizon import plan_until
 from meshd.daemon.predictions import predictions_of
 from meshd.orbits.sky.timescale import format_time, parse_time
 from meshd.queries.region import RegionQuery
@@ -30,7 +31,7 @@ from meshd.queries.region_capacity import (
 )
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.errors import MeshError, NotFound
-from protocols.types import MILLISECOND, Instant
+from protocols.types import MILLISECOND, SECOND, Instant
 
 T = TypeVar("T")
 
@@ -99,6 +100,7 @@ class RegionsApi:
         """
         context = self._context
         spec = read_spec(context, request.spec)
+        await plan_until(context, context.clock.now() + round(spec.deadline_s * SECOND))
         plan = PlacementApi(context).plan(request)
         starts = [row.starts_ms for row in plan.shards if row.starts_ms is not None]
         if starts:
