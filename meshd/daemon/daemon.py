@@ -40,6 +40,7 @@ from meshd.daemon.listeners import Listeners
 from meshd.daemon.machine_watch import watch_addresses, watch_clock
 from meshd.daemon.node_names import NodeNames
 from meshd.daemon.operations import OPERATIONS, DaemonApi
+from meshd.daemon.plan_horizon import follow_plan_demand
 from meshd.daemon.planner import ContactPlanner, PendingUpdates, PlanSource, plan_source_of
 from meshd.daemon.restart import Restarter
 from meshd.daemon.sandbox import hidden_from_jobs, runnable_kinds
@@ -431,6 +432,7 @@ class Daemon:
             nursery.start_soon(follow_sky_rules, self.context)
             if self.lattice is None:
                 await nursery.start(self._load_plans)
+                nursery.start_soon(follow_plan_demand, self.context)
             await nursery.start(api.applications.run)
             app = control_app(OPERATIONS, api.bind)
             if self.config.metrics:
