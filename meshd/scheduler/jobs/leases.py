@@ -176,7 +176,7 @@ class Leases:
         lease_ns = LEASE_NS if row.phase is Phase.FINISHED else watch.lease_ns
         due_at = self._deadlines.renewal_due_at(row.holder, lease_ns, now)
         if row.holder == self._me and row.phase is Phase.FINISHED:  # It renews at the next pass.
-            due_at += (self._loads.gaps.exact_arrival(job.sink, now) or now) - now
+            due_at += (self._loads.gaps.arrival(job.sink, now) or now) - now
         watch.expires_at = min(due_at, at_most or due_at)
         review_at = self._deadlines.review_at(due_at, now) if self._revision >= 3 else due_at
         job.expect(shard, min(watch.expires_at, review_at))

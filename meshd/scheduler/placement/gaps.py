@@ -45,15 +45,18 @@ class Gaps:
             self._since = now
             self._bounds.clear()
         if node not in self._bounds:
-            self._bounds[node] = self.exact_arrival(node, self._since + LOOKAHEAD_NS)
+            soon = self._since + LOOKAHEAD_NS
+            bound = self._late_arrival(node, soon)
+            if bound is None and (ending_at := self._late_arrival(node, self._since)):
+                bound = max(soon, ending_at)
+            self._bounds[node] = bound
         return self._bounds[node]
 
     def arrival(self, node: NodeId, now: Instant) -> Instant | None:
         """Return when a message that is sent now arrives, or None if it meets no long gap."""
-        return self.latest_arrival(node, now) and self.exact_arrival(node, now)
+        return self.latest_arrival(node, now) and self._late_arrival(node, now)
 
-    def exact_arrival(self, node: NodeId, at: Instant) -> Instant | None:
-        """Like `arrival`, but uncached, so that it also sees the last `LOOKAHEAD_NS` of a gap."""
+    def _late_arrival(self, node: NodeId, at: Instant) -> Instant | None:
         route = self._router.predict(self._me, node, at)
         return route.arrive if route is not None and route.arrive > at + GAP_NS else None
 

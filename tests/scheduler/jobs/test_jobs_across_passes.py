@@ -157,10 +157,11 @@ def test_a_failed_pass_is_noticed_at_that_pass() -> None:
     assert steps(world, job, "delivered") == [(1_500, "b")]
 
 
-def test_a_coordinator_that_restarts_in_a_gap_waits_for_the_holder() -> None:
+@pytest.mark.parametrize("restart_s", [200, 590])
+def test_a_coordinator_that_restarts_in_a_gap_waits_for_the_holder(restart_s: int) -> None:
     world = fleet({"ground": 0}, a=0, b=300)
     job = submit(world, 1, 100)
-    run_to(world, 200)
+    run_to(world, restart_s)
     world.kill("ground")
     world.restart("ground")
     run_to(world, 610)
