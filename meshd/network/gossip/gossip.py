@@ -73,10 +73,16 @@ from protocols.record import (
     verify,
 )
 from protocols.tag import tag_of
-from protocols.types import SECOND, Duration, Instant, NodeId
+from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
 
 ANTI_ENTROPY_NS = 10 * SECOND
 """Interval at which a node sends an anti-entropy digest to one randomly chosen neighbour."""
+
+CALM_NS = 5 * MINUTE
+"""Time without any change or mismatch after which digests are sent only at this interval.
+
+As in Trickle (RFC 6206), any inconsistency restores the short interval.
+"""
 
 FUTURE_MAX_NS = 60 * SECOND
 """Tolerated clock skew: a statement issued further than this in the future is rejected."""
@@ -158,6 +164,12 @@ class Gossip:
         self._compare_at: Instant | None = None
         self._is_alone = False
         """Whether this node has had no neighbour since its last anti-entropy round."""
+        self._stirred_at: Instant = 0
+        """The last time at which the digested statements changed or differed from a neighbour's."""
+        self._digest_at: Instant = 0
+        """Time before which a calm node sends no periodic digest; 0 while it is not calm."""
+        self._renew_at: Instant | None = None
+        """A lower bound on the time at which one of this node's statements must be renewed."""
         self._schedules: dict[NodeId, int] = {}
         """The tag of the outage schedule that was last stored about each node."""
 
@@ -196,7 +208,7 @@ class Gossip:
             case Started(rows=rows):
                 self._sequence = max((int(v) for k, v in rows if k == SEQUENCE_ROW), default=0)
                 self._first_sequence = self._sequence
-                self._duplicate_after = now
+                self._duplicate_after = self._stirred_at = now
                 self._compare_at = now + self._rng.randrange(ANTI_ENTROPY_NS)
                 records, outdated = self._saved.restore(rows, now)
                 self._rows += outdated
@@ -236,8 +248,12 @@ class Gossip:
             case Ask(tags=tags):
                 return self._on_ask(node, peer, tags, now)
             case Digest():
-                return self._anti_entropy.answer(node, peer, message, now)
+                answer = self._anti_entropy.answer(node, peer, message, now)
+                if answer:
+                    self._stir(now)
+                return answer
             case Listing(held=held):
+                self._stir(now)
                 for tag in self._anti_entropy.missing_there(message):
                     peer.queue(tag, now)
                 effects = peer.flush(self._table, now) if peer.to_announce else []
@@ -253,15 +269,26 @@ class Gossip:
     def _round_at(self) -> Instant | None:
         """Return the time of the next anti-entropy round that has something to do.
 
-        Without a neighbour, a round only renews and expires statements. A satellite between passes
-        therefore sleeps through the rounds before that is due.
+        A round sends a digest, and renews and expires statements. A node that is calm, or that has
+        no neighbour, sleeps through the rounds in which none of that is due.
         """
-        if not self._is_alone:
+        if not self._is_alone and not self._digest_at:
             return self._compare_at
-        times = [_half_life_at(entry) for entry in self._renewable()]
-        if self._table.earliest_expiry is not None:
-            times.append(self._table.earliest_expiry)
-        return self._first_round_from(min(times)) if times else None
+        times = [self._renew_at, self._table.earliest_expiry]
+        times.append(None if self._is_alone else self._digest_at)
+        due = min((at for at in times if at is not None), default=None)
+        return None if due is None else self._first_round_from(due)
+
+    def _stir(self, now: Instant) -> None:
+        """Send a digest in every round again, because tables have changed or differ."""
+        self._stirred_at = now
+        self._resume_rounds(now)
+
+    def _resume_rounds(self, now: Instant) -> None:
+        if self._is_alone or self._digest_at:
+            self._compare_at = self._first_round_from(now)
+            self._is_alone = self._is_alone and not self._peers
+            self._digest_at = 0
 
     def _first_round_from(self, at: Instant) -> Instant | None:
         """Return the first time on this node's schedule of rounds that is not before `at`."""
@@ -281,8 +308,9 @@ class Gossip:
             effects += self._renew(now)  # before expiry: a long suspend can outlast our own TTLs
             self._forget_expired(now)
             idle = [node for node, peer in sorted(self._peers.items()) if not peer.busy]
-            if idle:
+            if idle and self._digest_at <= now:
                 effects += self._anti_entropy.digest(self._peers[self._rng.choice(idle)])
+                self._digest_at = now + CALM_NS if now >= self._stirred_at + CALM_NS else 0
         return [*effects, *self._ask(now)]
 
     def _forget_expired(self, now: Instant) -> None:
@@ -338,7 +366,9 @@ class Gossip:
     def _renew(self, now: Instant) -> list[Effect]:
         """Republish this node's statements that have passed half their time to live."""
         due = [entry for entry in self._renewable() if _half_life_at(entry) <= now]
-        return [effect for entry in due for effect in self._publish_again(entry, now)]
+        effects = [effect for entry in due for effect in self._publish_again(entry, now)]
+        self._renew_at = min(map(_half_life_at, self._renewable()), default=None)
+        return effects
 
     def _renewable(self) -> list[StatementEntry]:
         """Return this node's statements that gossip keeps alive.
@@ -536,6 +566,10 @@ class Gossip:
         wait_ns = self._pacing.delay_for(author, body)
         is_beacon = isinstance(body, Beacon)
         self._table.put(entry)
+        if not is_beacon:
+            self._stir(now)
+            if author == self._me:
+                self._renew_at = min(_half_life_at(entry), self._renew_at or _half_life_at(entry))
         if isinstance(body, OutageSchedule):
             self._schedules[body.node] = entry.tag
         if give := isinstance(body, self._scope.kinds) or author == self._me:
@@ -557,6 +591,10 @@ class Gossip:
         """
         if not self._scope.is_transit and entry.hops != HOPS_EVERYWHERE:
             return entry.statement.author == self._me or not self._peers[node].planned
+        author = entry.statement.author
+        if isinstance(entry.statement.body, Beacon) and author != self._me:
+            is_planned = self._peers[node].planned
+            return not is_planned or self._scope.relays_beacon(author, node, author in self._peers)
         if not isinstance(entry.statement.body, UnknownBody | OutageSchedule):
             return True
         known = self._table.get(tag_of(node, KINDS[Presence]))
@@ -568,9 +606,7 @@ class Gossip:
     def _connect(self, ready: LinkReady, now: Instant) -> list[Effect]:
         node = ready.node
         peer = self._peers[node] = GossipPeer(ready.link, ready.delay_ns, planned=ready.planned)
-        if self._is_alone:
-            self._compare_at = self._first_round_from(now)
-            self._is_alone = False
+        self._resume_rounds(now)
         self._wants.remove_peer(node)
         self._wants.add_peer(node, ready.delay_ns)
         self._anti_entropy.disconnect(node)

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from meshd.routing.router import Router
 from protocols.bounds import HOPS_EVERYWHERE
 from protocols.outage import OutageSchedule
 from protocols.record import Beacon, Body, LinkState, Presence, SuspicionReport
-from protocols.types import MINUTE, Duration
+from protocols.types import MINUTE, Duration, NodeId
 
 BEACON_HOPS = 8
 """Hop limit of beacons (load reports), which matter only to nodes near enough to send work.
@@ -35,6 +37,11 @@ class GossipScope:
     """Longest time to live of those kinds, or None if their publishers decide."""
     is_transit: bool = True
     """Whether this node passes on other nodes' statements of those kinds over planned links."""
+    relays_beacon: Callable[[NodeId, NodeId, bool], bool] = lambda author, peer, is_near: True
+    """Tells whether another node's beacon may cross the planned link to `peer`.
+
+    `is_near` says whether its author is a neighbour of this node.
+    """
 
     @property
     def is_local(self) -> bool:
@@ -61,7 +68,21 @@ WHOLE_MESH = GossipScope()
 def scope_of(router: Router) -> GossipScope:
     """Return the scope of gossip that gives a router what it needs to know."""
     if router.gossip_hops is None:
-        return WHOLE_MESH
+        return GossipScope(relays_beacon=partial(_relays_beacon, router))
     kinds = (Beacon, Presence, LinkState, SuspicionReport, OutageSchedule)
     ttl_ns = NEIGHBOURHOOD_TTL_NS * router.pace
     return GossipScope(kinds, router.gossip_hops, ttl_ns, router.is_transit)
+
+
+def _relays_beacon(router: Router, author: NodeId, peer: NodeId, is_near: bool) -> bool:
+    """Apply split horizon to the beacons of a fleet without lasers.
+
+    Its stations are all linked to each other, or not at all, so flooding would send each beacon
+    over every link in vain. A station passes the beacons of its own satellites to the other
+    stations, and spends no uplink on any beacon but its own.
+    """
+    if router.plan is None or not router.plan.policy_code.startswith("none;"):
+        return True
+    is_ground = router.geometry.is_ground
+    site_of = router.directory.site
+    return is_near and is_ground(site_of(peer)) and not is_ground(site_of(author))
