@@ -45,6 +45,7 @@ from sim.outcomes.parity import ParityResult, compare_outcomes
 from sim.outcomes.result import (
     RunResult,
     lateness_warning,
+    measurement_table,
     result_rows,
     summarize_failed_run,
     summarize_run,
@@ -63,7 +64,7 @@ from sim.report.run_folder import (
     rescue_run,
     write_run,
 )
-from sim.report.trace_file import TraceFile
+from sim.report.trace_file import LONG_RUN_NS, LONG_TRACE_BYTES_MAX, TraceFile
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import ScenarioFile
 from sim.scenario.modes import mode_of
@@ -267,7 +268,10 @@ def _run_driver(
         mode = mode_of(scenario, document.folder, driver)
     except ScenarioError as error:
         raise document.with_location(error) from None
-    trace = TraceFile(folder.parent) if folder and driver != "real" and mode == "full" else None
+    has_trace = driver != "real" and mode == "full"
+    is_long = driver == "heap" and scenario.duration_ns > LONG_RUN_NS
+    bytes_max = LONG_TRACE_BYTES_MAX if is_long else None
+    trace = TraceFile(folder.parent, bytes_max) if folder and has_trace else None
     began = time.perf_counter()
     failure = None
     try:
@@ -346,28 +350,14 @@ def _show_run(scenario: Scenario, result: RunResult, outcome: Outcome, json: boo
         f"Expected: {' '.join(scenario.expectation.split())}",
     )
     print_fields(result_rows(result, outcome))
-    if any("." in name for name in outcome.measured):
-        _show_measurements(outcome.measured)
+    header, rows = measurement_table(outcome.measured)
+    if rows:
+        print_table(header, rows, "")
     for item in result.expectations:
         detail = f"{item.name} = {item.measured:g} (expected {item.expected:g})"
         print_verdict("met" if item.met else "not met", detail, good=item.met)
     for claim in result.broken:
         print_verdict("broken", claim, good=False)
-
-
-def _show_measurements(measured: dict[str, float]) -> None:
-    """Print, as a table, the values that a script recorded under names like `row.column`."""
-    rows: dict[str, dict[str, float]] = {}
-    for name, value in measured.items():
-        row, dot, column = name.partition(".")
-        if dot:
-            rows.setdefault(row, {})[column] = value
-    columns = dict.fromkeys(column for row in rows.values() for column in row)
-    table = [
-        (name, *(f"{cells[column]:.3g}" if column in cells else "-" for column in columns))
-        for name, cells in rows.items()
-    ]
-    print_table(("", *columns), table, "")
 
 
 # --- all drivers --------------------------------------------------------------------------------

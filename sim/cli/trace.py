@@ -17,7 +17,7 @@ from sim.cli.progress import run_progress
 from sim.experiment import run_experiment
 from sim.report.atomic import check_writable
 from sim.report.run_folder import RESULT_FILE, read_outcome, read_run, topology_of
-from sim.report.trace_file import TRACE_FILE, TraceFile, format_entry, read_trace
+from sim.report.trace_file import LONG_RUN_NS, TRACE_FILE, TraceFile, format_entry, read_trace
 from sim.scenario.files import ScenarioFile
 from sim.scenario.node_selection import select_nodes
 from sim.sweep.signals import undisturbed
@@ -49,8 +49,8 @@ def trace(
     """Print every input and output of the nodes in a run.
 
     Each line is an event that a node received (<) or an effect that it produced (>). Runs under the
-    heap and full drivers can be traced. A run in the mode `packets` or `paths` has no trace, so it
-    is first repeated in the mode `full`.
+    heap and full drivers can be traced. A run in the mode `packets` or `paths` has no trace, and a
+    long run may have none. Such a run is first repeated in the mode `full`.
 
     Example: meshsim trace runs/quickstart-heap-1 --node London --since 10s --until 10.2s
     """
@@ -58,7 +58,8 @@ def trace(
     wanted = set(select_nodes(outcome.nodes, node, "--node"))
     first = outcome.start + parse_duration(begin)
     last = outcome.start + parse_duration(end) if end else outcome.finish + 1
-    if outcome.mode != "full" and not (folder / TRACE_FILE).exists():
+    is_long = outcome.driver == "heap" and outcome.finish - outcome.start > LONG_RUN_NS
+    if (outcome.mode != "full" or is_long) and not (folder / TRACE_FILE).exists():
         _record_trace(folder, run_code)
     for entry in read_trace(folder / TRACE_FILE):
         if entry.at >= last:

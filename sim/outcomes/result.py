@@ -138,6 +138,20 @@ def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
     return [*rows, (hashed, result.trace_hash)] if result.trace_hash else rows
 
 
+def measurement_table(measured: dict[str, float]) -> tuple[tuple[str, ...], list[tuple[str, ...]]]:
+    """Return the header and rows of the values that a script recorded as `row.column`."""
+    rows: dict[str, dict[str, float]] = {}
+    for name, value in measured.items():
+        row, dot, column = name.partition(".")
+        if dot:
+            rows.setdefault(row, {})[column] = value
+    columns = dict.fromkeys(column for row in rows.values() for column in row)
+    return ("", *columns), [
+        (name, *(f"{cells[column]:.3g}" if column in cells else "-" for column in columns))
+        for name, cells in rows.items()
+    ]
+
+
 def _application_rows(metrics: dict[str, float]) -> list[tuple[str, str]]:
     """Format the rows about streams and requests to served models, if the run had any."""
     rows = []

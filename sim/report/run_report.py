@@ -15,7 +15,7 @@ from protocols.errors import NotFound
 from protocols.types import SECOND, Instant
 from sim.outcomes.metrics import METRICS
 from sim.outcomes.outcome import WHOLE_PEAK_COUNTER, JobOutcome, Outcome
-from sim.outcomes.result import whole_share
+from sim.outcomes.result import measurement_table, whole_share
 from sim.report import html
 from sim.report.html import Markup
 from sim.report.job_plots import job_plots
@@ -74,6 +74,7 @@ def report_of(run: SavedRun) -> str:
         html.question_block(scenario.question, scenario.method, scenario.expectation),
         html.key_figures(_key_metrics(record)),
         html.section("Expectations", _expectations(record), _failed_claims(record)),
+        html.section("Measurements", html.table(*measurement_table(outcome.measured))),
         html.section("The run", _player(run)),
         html.section("Figures", html.figures(run_plots(outcome, run.chart))),
         html.section("Beyond prediction", _excess(record)),

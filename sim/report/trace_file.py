@@ -15,11 +15,20 @@ import msgspec
 
 import protocols
 from protocols.errors import InputError, ProtocolError
-from protocols.types import SECOND, Instant
+from protocols.types import HOUR, SECOND, Instant
 from sim.engine.trace import ENTRY_FORMAT, NAME_ENTRY, SUMMARY
 
 TRACE_FILE = "trace.gz"
 """Name of the compressed trace in a run's folder."""
+
+LONG_RUN_NS = HOUR
+"""Simulated time above which a run counts as long."""
+
+LONG_TRACE_BYTES_MAX = 16_000_000
+"""Compressed size above which the trace of a long run under the heap driver is not saved.
+
+The driver is deterministic, so `meshsim trace` can repeat such a run to get its trace.
+"""
 
 BODY_CHARS_MAX = 300
 """Maximum number of characters printed for the body of one trace entry."""
@@ -39,11 +48,13 @@ class TraceFile:
     Args:
         near: A path on the disk that should hold the temporary file. By default the system's
             temporary directory is used.
+        bytes_max: The compressed size above which the trace is dropped; None for no limit.
     """
 
-    def __init__(self, near: Path | None = None) -> None:
+    def __init__(self, near: Path | None = None, bytes_max: int | None = None) -> None:
+        self._bytes_max = bytes_max
         self.trouble = ""
-        """The write error because of which the trace was dropped, or "" if there was none."""
+        """The reason why the trace was dropped, or "" if it was not."""
         places = (near, *near.absolute().parents) if near else ()
         folder = next((place for place in places if place.is_dir()), None)
         self._file = tempfile.TemporaryFile(dir=folder, buffering=0)  # noqa: SIM115 - closed later
@@ -53,6 +64,9 @@ class TraceFile:
         """Append trace bytes, which are the same bytes that go into the run's trace hash."""
         if not self.trouble:
             self._write(self._packer.compress(data))
+        if not self.trouble and self._bytes_max and self._file.tell() > self._bytes_max:
+            size = f"it exceeds {self._bytes_max / 1e6:g} MB"
+            self._give_up(OSError(f"{size}; `meshsim trace` repeats the run to record it"))
 
     def _write(self, packed: bytes) -> None:
         try:

@@ -80,3 +80,19 @@ def test_a_damaged_trace_is_refused_wherever_it_is_cut(run_folder: Path):
     result = cli.invoke(app, ["trace", str(run_folder)])
     assert (result.exit_code, result.stdout) == (2, "")
     assert "no-trace" in result.stderr
+
+
+@pytest.mark.long
+def test_a_long_run_drops_a_large_trace_and_is_repeated_for_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr("sim.cli.run.LONG_TRACE_BYTES_MAX", 1)
+    path = tmp_path / "two.toml"
+    folder = tmp_path / "out"
+    path.write_text(TWO.replace('"8s"', '"2h"').replace("= 3", "= 400"), encoding="utf-8")
+    result = cli.invoke(app, ["run", str(path), "--out", str(folder), "--json"])
+    assert "repeats the run" in result.stderr and not (folder / TRACE_FILE).exists()
+    assert cli.invoke(app, ["trace", str(folder), "--until", "1s"]).stdout
+    data = gzip.decompress((folder / TRACE_FILE).read_bytes())
+    digest = hashlib.blake2b(data, digest_size=16).hexdigest()
+    assert digest == json.loads(result.stdout)["trace_hash"]
