@@ -103,7 +103,7 @@ def run_experiment(
         document = drawn_for(document, seed)
         setting = None
     scenario = document.scenario
-    setting = setting or prepare(document)
+    setting = replace(setting or prepare(document), folder=document.folder)
     try:
         check_supported(scenario, driver)
         if setting.is_lazy and driver != "heap":

@@ -59,7 +59,7 @@ from meshd.routing.path_cache import search_path
 from meshd.scheduler.jobs.identity import identity_of
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import JobView
-from protocols.features import NODE_FEATURES
+from protocols.features import FILES, NODE_FEATURES
 from protocols.forward import PacketIds
 from protocols.jobspec import JobSpec
 from protocols.letter import INBOX
@@ -157,6 +157,8 @@ class WorldOptions:
     """The user's placement rule that all nodes follow, or None for the built-in one."""
     parameters: Mapping[str, float] = field(default_factory=dict)
     """The scenario's `parameters`, which only its script reads."""
+    has_files: bool = False
+    """Whether nodes say from the start that they publish files, and not with their first file."""
 
 
 class World(Simulator):
@@ -258,7 +260,7 @@ class World(Simulator):
             work or WorkPolicy(1),
             self.authorities.trust_policy(index, me, site),
             beat_ns=self.options.heartbeat_ns,
-            features=self.features,
+            features=(*self.features, FILES) if self.options.has_files else self.features,
             lattice=self.options.lattice,
             placement=self.options.placement,
         )
@@ -565,6 +567,10 @@ class World(Simulator):
                 if durability and durability.is_safe
                 else 0
             )
+        if log is not None and effect.what == "offered" and effect.shard is not None:
+            job = scheduler.coordinator.store.jobs.get(effect.job)
+            if job is not None and job.running and (booking := job.watches[effect.shard].booking):
+                log.expected[len(log.steps)] = booking.arrives_at
         recorder.record_report(log, effect, self.now)
 
     def serve(self, name: str, service: str, turn: JobSpec, program: bytes, *rhythm: int) -> None:

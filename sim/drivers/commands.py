@@ -10,7 +10,7 @@ from meshd.scheduler.jobs.states import JobView
 from protocols.record import Record
 from protocols.types import Duration, Instant, JobId, NodeId, PacketId
 from sim.outcomes.samples import NodeSnapshot
-from sim.scenario.actions import Disturb, Submit
+from sim.scenario.actions import Disturb, Publish, Standing, Submit
 
 A = TypeVar("A")
 
@@ -88,6 +88,12 @@ class SubmitJob(Command[Instant | None], frozen=True):
     job: JobId
     number: int
     action: Submit
+
+
+class StoreAndRequest(Command[bool], frozen=True):
+    """Publishes a file or starts a standing job. The reply is False if the daemon is down."""
+
+    action: Publish | Standing
 
 
 class KillDaemon(Command[tuple[PacketId, ...]], frozen=True):
@@ -170,6 +176,7 @@ AnyCommand: TypeAlias = (
     | SendPacket
     | SendLetter
     | SubmitJob
+    | StoreAndRequest
     | KillDaemon
     | SetPartitions
     | AnnounceOutage

@@ -48,6 +48,7 @@ from sim.drivers.commands import (
     SetPaused,
     StartClock,
     StartDaemons,
+    StoreAndRequest,
     SubmitJob,
 )
 from sim.drivers.environment import ExperimentEnvironment
@@ -56,7 +57,7 @@ from sim.outcomes.recorder import letter_payload, packets_held_by, predicted_arr
 from sim.outcomes.samples import NodeSnapshot, snapshot_nodes
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
-from sim.scenario.workload import each_job_file, modelled_job
+from sim.scenario.workload import each_job_file, modelled_job, request_with_blob
 
 NotificationCallback: TypeAlias = Callable[[Notification, Instant], None]
 
@@ -93,6 +94,7 @@ class LocalDaemonGroup:
             SendPacket: self._send_packet,
             SendLetter: self._send_letter,
             SubmitJob: self._submit_job,
+            StoreAndRequest: self._store_and_request,
             KillDaemon: self._kill,
             SetPartitions: environment.set_partitions,
             SetImpairment: environment.set_impairment,
@@ -250,6 +252,16 @@ class LocalDaemonGroup:
         spec = modelled_job(action, self._ids[action.sink], cids[:-1], cids[-1])
         daemon.driver.post(JobSubmitted(command.job, msgspec.msgpack.encode(spec)))
         return self.now
+
+    def _store_and_request(self, command: StoreAndRequest) -> bool:
+        seed = self._environment.run_seed
+        data, event = request_with_blob(seed, command.action, self._ids.__getitem__, self.now)
+        daemon = self._daemon(command.action.source)
+        if daemon is None:
+            return False
+        daemon.driver.post(BlobStored(daemon.blobs.put(data), len(data)))
+        daemon.driver.post(event)
+        return True
 
     # --- queries --------------------------------------------------------------------------------
 

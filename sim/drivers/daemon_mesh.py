@@ -36,6 +36,7 @@ from sim.drivers.commands import (
     SetPartitions,
     SetPaused,
     StartDaemons,
+    StoreAndRequest,
     SubmitJob,
 )
 from sim.engine.identity import node_id
@@ -57,12 +58,14 @@ from sim.scenario.actions import (
     Pause,
     Ping,
     Post,
+    Publish,
     Recover,
     Restart,
     Restore,
     Resume,
     Send,
     Skew,
+    Standing,
     Start,
     Submit,
 )
@@ -110,6 +113,8 @@ class DaemonMesh(ABC):
             Ping: self._send,
             Post: self._post,
             Submit: self._submit,
+            Publish: self._store_and_request,
+            Standing: self._store_and_request,
             Start: lambda action: self._start_and_connect(as_names(action.nodes)),
             Kill: self._kill,
             Restart: self._restart,
@@ -317,6 +322,10 @@ class DaemonMesh(ABC):
         taken = await self._group_of(action.source).execute(SubmitJob(job, number, action))
         log.at = taken or log.at
         return job
+
+    async def _store_and_request(self, action: Publish | Standing) -> str:
+        is_taken = await self._group_of(action.source).execute(StoreAndRequest(action))
+        return action.name if is_taken else ""
 
     # --- faults ---------------------------------------------------------------------------------
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
+from meshd.core import StandingJobWanted
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.node.node import work_at
 from meshd.orbits.sky import parse_duration
@@ -49,12 +50,14 @@ from sim.scenario.actions import (
     Partition,
     Ping,
     Post,
+    Publish,
     Recover,
     Restart,
     Restore,
     Send,
     Serve,
     Settled,
+    Standing,
     Start,
     Wipe,
 )
@@ -66,8 +69,9 @@ from sim.scenario.modes import TRAFFIC, can_fail
 from sim.scenario.node_selection import as_names, select_nodes
 from sim.scenario.schedule import schedule_of
 from sim.scenario.schema import Mode, Scenario
+from sim.scenario.script_source import script_use_of
 from sim.scenario.topology import PLAN_MARGIN_NS, Topology, roster_of
-from sim.scenario.workload import busiest_holder, modelled_service_turn
+from sim.scenario.workload import busiest_holder, modelled_service_turn, request_with_blob
 from sim.world import World, WorldOptions, post_letter
 
 if TYPE_CHECKING:
@@ -115,6 +119,8 @@ class NodeMesh:
             **self._job_client.table,
             **self._operator.table,
             Serve: self._serve,
+            Publish: self._store_and_request,
+            Standing: self._store_and_request,
             Start: lambda action: self.world.start(*as_names(action.nodes)),
             Kill: self._kill,
             Restart: lambda action: self._each(action.nodes, self._restart),
@@ -226,6 +232,17 @@ class NodeMesh:
         self.world.serve(action.source, action.name, turn, program, *rhythm)
         self._service_nodes.add(action.source)
 
+    def _store_and_request(self, action: Publish | Standing) -> str:
+        world = self.world
+        host = world.host(action.source)
+        data, event = request_with_blob(self.seed, action, lambda n: world.host(n).id, self.now)
+        if host.node is None or host.blobs.full:
+            return ""
+        world.introduce(host, event.nodes if isinstance(event, StandingJobWanted) else ())
+        world.store(host.name, data)
+        world.inject(host, event)
+        return action.name
+
     def _service_turns(self) -> int:
         nodes = (self.world.hosts[name].node for name in self._service_nodes)
         return sum(service.row.turn for node in nodes if node for service in node.services.view())
@@ -286,6 +303,11 @@ class NodeMesh:
 
 def _has_applications(scenario: Scenario) -> bool:
     return any(isinstance(action, ApplicationAction) for action in scenario.timeline)
+
+
+def _publishes(scenario: Scenario, setting: Topology) -> bool:
+    in_script = "publish" in script_use_of(scenario, setting.folder).members
+    return in_script or any(isinstance(action, Publish) for action in scenario.timeline)
 
 
 def _users_of(
@@ -378,6 +400,7 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
         lattice=setting.lattice,
         placement=setting.placement,
         parameters=scenario.parameters or {},
+        has_files=_publishes(scenario, setting),
     )
     flying = WorkPolicy(node.slots, craft=spacecraft_named(node.craft))
     known = setting.selectable

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from copy import copy
 from typing import Any, TypeAlias, TypeVar, get_args
 
@@ -22,10 +23,12 @@ from sim.scenario.actions import (
     Partition,
     Ping,
     Post,
+    Publish,
     Restart,
     Restore,
     Send,
     Skew,
+    Standing,
     Start,
     Submit,
     TemporaryAction,
@@ -60,6 +63,8 @@ class ExperimentMesh:
         """Names of the ground stations, or of all nodes if the mesh has no ground station."""
         self.plan = runner.setting.plan
         """The contact plan; None with `whole = "reached"`, or if only cables join the nodes."""
+        self.duration_s = runner.scenario.duration_ns / SECOND
+        """The length of the scenario, in seconds."""
 
     @property
     def now(self) -> Instant:
@@ -306,11 +311,48 @@ class ExperimentMesh:
         Raises:
             ScenarioError: If a name matches no node, or `spec` has an unknown key.
         """
-        for word in spec:
-            if word not in Submit.__struct_fields__:
-                hint = did_you_mean(word, Submit.__struct_fields__)
-                raise ScenarioError(f"a job has no {word!r}{hint}")
+        _check_keys(spec, Submit, "a job")
         return await self.do(Submit(source=source, sink=sink, **spec))
+
+    async def publish(
+        self, node: str, name: str, size_bytes: int = 100_000, *, urgent: bool = False
+    ) -> bool:
+        """Create a file on a node and publish it, as a camera does with a picture.
+
+        Args:
+            node: Name of the node.
+            name: Name under which the file is published, such as `images/1.png`.
+            size_bytes: Size of the file.
+            urgent: Make the result of a standing job with `urgent_bytes` urgent for this file.
+
+        Returns:
+            False if the file does not exist, because the node is down or its disk is full.
+
+        Raises:
+            ScenarioError: If `node` matches no node, or the name or size is invalid.
+        """
+        action = _action(Publish, source=node, name=name, size_bytes=size_bytes, urgent=urgent)
+        return bool(await self.do(action))
+
+    async def standing(
+        self, source: str, pattern: str, on: str | Sequence[str], **spec: Any
+    ) -> str:
+        """Start a standing job, which runs on each file that some nodes publish from now on.
+
+        Args:
+            source: Name of the node that submits the job and receives its results.
+            pattern: Selects files by their names, such as `images/*`.
+            on: Names or patterns of the nodes that run the job on their own files.
+            spec: Other keys of the action `standing`, such as `estimate_s` and `urgent_bytes`.
+
+        Returns:
+            The job's name, which its arrivals carry, or "" if `source` is down or its disk is full.
+
+        Raises:
+            ScenarioError: If a name matches no node, or `spec` has an unknown key or a bad value.
+        """
+        _check_keys(spec, Standing, "a standing job")
+        return await self.do(_action(Standing, source=source, pattern=pattern, on=on, **spec))
 
     async def packet(self, name: str) -> PacketOutcome:
         """Return the outcome of a packet so far: its arrival time and path, or why it was lost.
@@ -367,6 +409,14 @@ class ExperimentMesh:
         """
         if not holds:
             self._runner.failed_claims.append(what)
+
+
+def _check_keys(spec: dict[str, Any], kind: type[Action], what: str) -> None:
+    for word in spec:
+        if word not in kind.__struct_fields__:
+            raise ScenarioError(
+                f"{what} has no {word!r}{did_you_mean(word, kind.__struct_fields__)}"
+            )
 
 
 def _action(kind: type[A], **fields: Any) -> A:

@@ -18,17 +18,20 @@ from sim.scenario.actions import (
     Kill,
     NodeSelector,
     Ping,
+    Publish,
     Restart,
     Send,
+    Standing,
     Submit,
 )
+from sim.scenario.errors import ScenarioError
 from sim.scenario.node_selection import as_names
 from sim.scenario.schedule import HOLDER, ScheduledAction, schedule_of
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
 
-UNLOGGED_ACTIONS = (Send, Ping, Submit)
-"""The actions left out of a run's timeline, because packet and job outcomes record them."""
+UNLOGGED_ACTIONS = (Send, Ping, Submit, Publish)
+"""The actions left out of a run's timeline, because they are numerous and have outcomes."""
 
 TimeCallback = Callable[[Instant], None]
 
@@ -99,13 +102,17 @@ class ScenarioRunner:
         return self.mesh.now + max(REPORT_NS, (self.mesh.now - self.mesh.start) // REPORTS)
 
     async def act(self, action: Action) -> str:
-        """Perform an action now, and record it in the timeline unless it is a send, ping or submit.
+        """Perform an action now, and record it in the timeline unless it is an unlogged one.
 
         Returns:
             The id of the packet or job that the action created, or "".
         """
         if isinstance(action, Kill | Restart) and action.nodes == HOLDER:
             action = msgspec.structs.replace(action, nodes=await self._holder(action))
+        if isinstance(action, Standing):
+            origin = self.mesh.recorder.standing.setdefault(action.name, action.source)
+            if origin != action.source:
+                raise ScenarioError(f"two standing jobs are called {action.name!r}: set `name`")
         name = await self.mesh.act(action) if getattr(action, "nodes", True) else ""
         if not isinstance(action, UNLOGGED_ACTIONS):
             nodes: NodeSelector = getattr(action, "nodes", getattr(action, "between", ()))
@@ -133,6 +140,7 @@ class ScenarioRunner:
             outcome,
             happened=tuple(self.timeline),
             measured=self.measured,
+            results=tuple(self.mesh.recorder.results),
             broken=(*outcome.broken, *self.failed_claims),
         )
 

@@ -17,12 +17,14 @@ import msgspec
 from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished
 from meshd.orbits.geometry import Geometry
 from meshd.scheduler.power.radiation import upset_probability, upset_rate_factor
+from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import JobSpec
 from protocols.types import Cid, Duration, JobId
 from sim.engine.host import Host, MemoryBlobStore
 from sim.engine.random_streams import random_fraction
+from sim.engine.repeated_bytes import PATTERN_BYTES, RepeatedBytes
 from sim.engine.simulator import Simulator
 
 CHECKPOINT_BYTES_MAX = 1_024
@@ -30,6 +32,15 @@ CHECKPOINT_BYTES_MAX = 1_024
 
 VARYING = ("varying",)
 """The command of a modelled shard whose output is different in every run."""
+
+FILTER = "filter"
+"""The first word of the command of a modelled standing job; see `filter_command`."""
+
+URGENT_MARK = b"!"
+"""The first byte of a published file in which a modelled filter finds something urgent."""
+
+ROUTINE_MARK = b"."
+"""The first byte of every other published file."""
 
 PostEvent = Callable[[Event], None]
 
@@ -162,12 +173,25 @@ class ModelledWorkers:
             return ShardFinished(
                 shard.run, code, "the shard exceeded its time limit", wall_ns=took_ns
             )
-        output = self.output_of(shard, took_ns)
+        output, is_urgent = self._filtered(shard, self.output_of(shard, took_ns))
         try:
             cid = self.store(output)
         except MeshError as error:
             return ShardFinished(shard.run, error.code, error.message, wall_ns=took_ns)
-        return ShardFinished(shard.run, "ok", "", cid, len(output), took_ns, data=output)
+        data = output if len(output) <= PUSHED_BYTES_MAX else None
+        urgent = is_urgent or msgspec.UNSET
+        return ShardFinished(
+            shard.run, "ok", "", cid, len(output), took_ns, data=data, urgent=urgent
+        )
+
+    def _filtered(self, shard: RunShard, output: bytes) -> tuple[bytes, bool]:
+        """Return an output in the size that a filter's command sets, and whether it is urgent."""
+        if shard.command[:1] != (FILTER,):
+            return output, False
+        routine_bytes, urgent_bytes = map(int, shard.command[1:])
+        is_urgent = urgent_bytes > 0 and self._blobs.read(shard.inputs[0], 0, 1) == URGENT_MARK
+        size = urgent_bytes if is_urgent else routine_bytes
+        return RepeatedBytes(output[:PATTERN_BYTES], size)[:], is_urgent
 
 
 class HostWorkers(ModelledWorkers):
@@ -267,6 +291,14 @@ def modelled_output(run: RunShard | ShardInputs) -> bytes:
     """Return the output of a modelled shard: a hash of its inputs, so that reruns agree."""
     given = msgspec.msgpack.encode((run.kind, run.model, run.inputs, run.command))
     return hashlib.blake2b(given).digest()
+
+
+def filter_command(routine_bytes: int, urgent_bytes: int) -> tuple[str, ...]:
+    """Return the command of a modelled filter, whose result has one of two sizes.
+
+    The result is urgent if the input begins with `URGENT_MARK` and `urgent_bytes` is not 0.
+    """
+    return FILTER, str(routine_bytes), str(urgent_bytes)
 
 
 def expected_outputs(spec: JobSpec) -> list[Cid]:

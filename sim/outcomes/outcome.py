@@ -88,13 +88,19 @@ class Arrival(msgspec.Struct, frozen=True):
     at: Instant
     kind: Literal["packet", "letter", "result"]
     name: str
-    """The id of the packet, letter or job."""
+    """The id of the packet, letter or job, or the name of the standing job."""
     source: str
     """Name of the node that sent the packet or letter, or that computed the result."""
     destination: str
     """Name of the node at which it arrived. For a ping, that is the node that sent it."""
     shard: int | None = None
     """Index of the shard whose result this is; None for anything but the result of a job."""
+    file: str = ""
+    """Name of the published file that a standing job's result is about; empty for all else."""
+    urgent: bool = False
+    """Whether this is a standing job's result that its program has marked as urgent."""
+    code: str = "ok"
+    """The error code of a standing job's run that has failed; "ok" for all else."""
 
 
 class StreamOutcome(msgspec.Struct):
@@ -146,6 +152,8 @@ class JobEvent(msgspec.Struct, frozen=True):
     shard: int | None = None
     node: str = ""
     code: str = ""
+    expected_at: Instant | None = None
+    """For "offered" under the heap driver, the predicted arrival of the result at the sink."""
 
 
 class JobOutcome(msgspec.Struct, frozen=True):
@@ -215,3 +223,5 @@ class Outcome(msgspec.Struct, frozen=True):
     requests: tuple[RequestOutcome, ...] = ()
     history: tuple[Entry, ...] = ()
     """The clients' requests and answers. Only the heap driver records them, with `liveness`."""
+    results: tuple[Arrival, ...] = ()
+    """The results of standing jobs, in the order of their arrival."""

@@ -72,6 +72,10 @@ class OutcomeRecorder:
         """The arrivals that no script has taken yet, oldest first."""
         self.on_arrival: Callable[[], None] = lambda: None
         """A callback with which a driver learns that `arrivals` has grown."""
+        self.standing: dict[str, str] = {}
+        """The name of the node that collects the results of each standing job, by job name."""
+        self.results: list[Arrival] = []
+        """The results of standing jobs, in the order of their arrival."""
         self.kept_letters: set[PacketId] = set()
         """Letters that their senders have stored on disk, and which must now arrive or expire."""
         self.lives: list[tuple[Instant, str, str]] = []
@@ -105,6 +109,8 @@ class OutcomeRecorder:
                 self.notes[code] += 1
                 if code == BAD_FUNCTION:
                     self.failures = self.failures or (str(fields["message"]),)
+                if code == "standing-result":
+                    self._result_arrived(fields, now)
                 if code == "packet-dropped":
                     self._lost(PacketId(str(fields["packet"])), str(fields["code"]))
             case ReportJob():
@@ -149,6 +155,14 @@ class OutcomeRecorder:
         if letter.arrived_at is None:
             letter.arrived_at = now
             self._add(Arrival(now, "letter", letter.letter, letter.source, letter.destination))
+
+    def _result_arrived(self, fields: Mapping[str, str | float], now: Instant) -> None:
+        job, node, file, code = (str(fields[key]) for key in ("job", "node", "file", "code"))
+        ends = self._name_of(NodeId(node)), self.standing.get(job, "")
+        self.results.append(
+            Arrival(now, "result", job, *ends, None, file, bool(fields["urgent"]), code)
+        )
+        self._add(self.results[-1])
 
     def _add(self, arrival: Arrival) -> None:
         self.arrivals.append(arrival)
@@ -218,6 +232,8 @@ class JobLog:
     """Whether a client has asked the job's coordinator to cancel it."""
     sink: str = ""
     """Name of the node to which the job's results were to go when it was submitted."""
+    expected: dict[int, Instant] = field(default_factory=dict)
+    """The predicted arrival of the result, for each offer, by the offer's index in `steps`."""
 
 
 def letter_payload(node: Node, arrived: LetterArrived) -> PayloadArrived | None:
@@ -234,8 +250,10 @@ def letter_payload(node: Node, arrived: LetterArrived) -> PayloadArrived | None:
 def job_outcome(log: JobLog, view: JobView | None, name_of: NameOf) -> JobOutcome:
     """Build a job's outcome from its log and its daemon's `view`, which is None if that is down."""
     steps = tuple(
-        JobEvent(at, r.what, r.shard, name_of(r.node) if r.node else "", r.code)
-        for at, r in log.steps
+        JobEvent(
+            at, r.what, r.shard, name_of(r.node) if r.node else "", r.code, log.expected.get(n)
+        )
+        for n, (at, r) in enumerate(log.steps)
     )
     outcome = JobOutcome(log.job, log.name, name_of(log.node), log.at, "unknown", steps=steps)
     return outcome if view is None else with_job_view(outcome, view, name_of)

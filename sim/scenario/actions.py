@@ -150,6 +150,36 @@ class Serve(_Action, frozen=True, kw_only=True, tag="serve"):
     program_bytes: FileSize = 1_000
 
 
+class Publish(_Action, frozen=True, kw_only=True, tag="publish"):
+    """An action that creates a file on the node `from`, and publishes it there under a name."""
+
+    source: str = msgspec.field(name="from")
+    name: str
+    size_bytes: Annotated[int, Meta(ge=8, le=1 << 26)] = 100_000
+    urgent: bool = False
+    """Whether the file has the content that a standing job with `urgent_bytes` looks for."""
+
+
+class Standing(_Action, frozen=True, kw_only=True, tag="standing"):
+    """An action that starts a standing job, whose results go to the node `from`.
+
+    Each node in `on` runs the job on every file that it publishes from then on under a name that
+    matches `pattern`.
+    """
+
+    source: str = msgspec.field(name="from")
+    pattern: Annotated[str, Meta(min_length=1, max_length=200)] = "**"
+    on: NodeSelector
+    name: Annotated[str, Meta(min_length=1, pattern=JOB_ID)] = "standing"
+    estimate_s: Positive = 1.0
+    """Run time for one file on a node of speed 1, in seconds."""
+    model_bytes: FileSize = 100_000
+    output_bytes: FileSize = 64
+    """Size of a routine result."""
+    urgent_bytes: Annotated[int, Meta(ge=0, le=1 << 26)] = 0
+    """Size of the urgent result of a file that is `urgent`. With 0, all results are routine."""
+
+
 class OpenStream(_Action, frozen=True, kw_only=True, tag="stream"):
     """An action that opens a reliable stream, sends `size_bytes` through it and closes it."""
 
@@ -510,6 +540,8 @@ Action: TypeAlias = (
     | Cancel
     | Retry
     | Serve
+    | Publish
+    | Standing
     | OpenStream
     | ServeModel
     | StopModel

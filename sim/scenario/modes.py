@@ -39,7 +39,9 @@ QUICK_ACTIONS = (
 All other actions involve jobs, letters, disks or Byzantine faults, or check invariants.
 """
 
-_WORK_CALLS = frozenset(("submit", "job", "post", "letter", "next_arrival", "do"))
+_WORK_CALLS = frozenset(
+    ("submit", "job", "post", "letter", "publish", "standing", "next_arrival", "do")
+)
 """The `ExperimentMesh` methods that may involve more than packets, and so need mode `full`."""
 
 

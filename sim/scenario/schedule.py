@@ -24,6 +24,7 @@ from sim.scenario.actions import (
     Send,
     ServeModel,
     Settled,
+    Standing,
     StopModel,
     TemporaryAction,
 )
@@ -114,7 +115,7 @@ def resolve_nodes(action: Action, known: Sequence[str] | Sky, where: str = "") -
         changes["between"] = tuple(
             select_nodes(known, name, f"{where}.between")[0] for name in action.between
         )
-    if isinstance(action, ServeModel) and action.on:
+    if isinstance(action, ServeModel | Standing) and action.on:
         matches = (select_nodes(known, each, f"{where}.on") for each in as_names(action.on))
         changes["on"] = tuple(dict.fromkeys(name for names in matches for name in names))
     nodes: NodeSelector | None = getattr(action, "nodes", None)

@@ -15,7 +15,7 @@ import msgspec
 
 from meshd.orbits.contacts import LinkPolicy
 from meshd.orbits.sky import Sky
-from sim.scenario.actions import Disturb, Serve, ServeModel, Submit
+from sim.scenario.actions import Disturb, Serve, ServeModel, Standing, Submit
 from sim.scenario.errors import ScenarioError
 from sim.scenario.modes import mode_of
 from sim.scenario.schema import Mode, Scenario
@@ -151,7 +151,7 @@ RULES = (
     Rule(
         "node.slots node.ground_slots node.speed node.blobs node.upsets_per_h node.placement"
         " slow.speed",
-        lambda use: use.mode != "full" or not use.may_do(Submit, Serve, ServeModel),
+        lambda use: use.mode != "full" or not use.may_do(Submit, Serve, ServeModel, Standing),
         "the scenario runs no jobs, services or models",
     ),
     Rule("packets.durable", lambda use: use.table.ping, "a ping is never written to disk"),

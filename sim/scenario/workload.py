@@ -5,14 +5,20 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 
+import msgspec
+
+from meshd.core import FilePublished, StandingJobWanted
+from meshd.network.files.names import name_fault
 from meshd.scheduler.jobs.states import JobView, Phase
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, Limits, ShardSpec, StageSpec
-from protocols.types import Cid, NodeId
-from sim.engine.modelled_shards import VARYING
+from protocols.types import Cid, Instant, NodeId
+from sim.engine.modelled_shards import ROUTINE_MARK, URGENT_MARK, VARYING, filter_command
 from sim.engine.random_streams import random_stream
 from sim.engine.repeated_bytes import PATTERN_BYTES, RepeatedBytes
-from sim.scenario.actions import Serve, Submit
+from sim.scenario.actions import Publish, Serve, Standing, Submit
+from sim.scenario.errors import ScenarioError
+from sim.scenario.node_selection import as_names
 
 UNFINISHED = (Phase.OFFERED, Phase.HELD)
 """The phases in which a shard is assigned to a node but has no result yet."""
@@ -74,6 +80,35 @@ def modelled_service_turn(seed: int, serve: Serve) -> tuple[JobSpec, bytes]:
         estimate_s=serve.estimate_s,
     )
     return turn, program
+
+
+def request_with_blob(
+    seed: int, action: Publish | Standing, id_of: Callable[[str], NodeId], now: Instant
+) -> tuple[bytes, FilePublished | StandingJobWanted]:
+    """Return the blob that an action stores on its node, and the event that it then passes to it.
+
+    Raises:
+        ScenarioError: If no file can be published under the action's name.
+    """
+    if isinstance(action, Publish):
+        if fault := name_fault(action.name):
+            raise ScenarioError(f"cannot publish {action.name!r}: {fault}")
+        rest = random_stream(seed, action.source, action.name, now).randbytes(PATTERN_BYTES - 1)
+        mark = URGENT_MARK if action.urgent else ROUTINE_MARK
+        data = RepeatedBytes(mark + rest, action.size_bytes)[:]
+        return data, FilePublished(action.name, cid_of(data), len(data))
+    model = _file(seed, action.model_bytes, "standing", action.name)
+    spec = JobSpec(
+        action.name,
+        "onnx",
+        (ShardSpec(command=filter_command(action.output_bytes, action.urgent_bytes)),),
+        model=cid_of(model),
+        estimate_s=action.estimate_s,
+        limits=Limits(wall_s=max(60.0, 10 * action.estimate_s)),
+    )
+    nodes = tuple(map(id_of, as_names(action.on)))
+    encoded = msgspec.msgpack.encode(spec)
+    return model, StandingJobWanted(action.name, encoded, action.pattern, nodes)
 
 
 def _limits(submit: Submit) -> Limits:

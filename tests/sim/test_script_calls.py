@@ -110,9 +110,48 @@ def test_only_the_newest_arrivals_wait_for_a_script(
         ('await mesh.send("a", "b", lifetime=-1)', "cannot be negative"),
         ('await mesh.post("a", "b", 10**9)', "cannot post: .*size_bytes"),
         ('await mesh.letter("x")', "no letter has the id 'x'"),
+        ('await mesh.publish("a", "../x")', "cannot publish '../x'"),
+        ('await mesh.standing("a", "*", "b", estimate=1)', "no 'estimate'.*estimate_s"),
+        ('for at in "ab": await mesh.standing(at, "*", "b")', "two standing jobs"),
         ("(await mesh.next_arrival()).sorce", "an arrival has no 'sorce'.*source"),
     ],
 )
 def test_a_bad_call_is_refused_with_its_line(tmp_path: Path, body: str, says: str):
     with pytest.raises(ScenarioError, match=f"script.py:4: .*{says}"):
         run(tmp_path, body)
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_a_standing_job_sends_the_urgent_result_first(tmp_path: Path, driver: DriverName):
+    contacts = [{"between": ["a", "b"], "to": "6s"}, {"between": ["a", "b"], "from": "16s"}]
+    body = """
+        await mesh.run_for(1)
+        await mesh.standing("a", "images/*", "b", name="f", estimate_s=0.5, urgent_bytes=20_000)
+        await mesh.run_until(7)
+        for name in ("images/1", "notes", "images/2", "images/3"):
+            mesh.claim(await mesh.publish("b", name, urgent=name == "images/3"), "it is published")
+        first = await mesh.next_arrival()
+        mesh.claim(mesh.now_s >= 16, "it waits for the contact")
+        seen = (first.kind, first.name, first.source, first.destination, first.file)
+        mesh.claim(seen == ("result", "f", "b", "a", "images/3"), str(seen))
+    """
+    results = run(tmp_path, body, driver, contacts=contacts).results
+    assert sorted((each.file, each.urgent) for each in results) == [
+        ("images/1", False),
+        ("images/2", False),
+        ("images/3", True),
+    ]
+
+
+def test_a_timeline_publishes_unless_the_node_is_down_or_full(tmp_path: Path):
+    timeline = [
+        {"do": "standing", "at": "1s", "from": "a", "on": "b", "output_bytes": 30_000},
+        {"do": "publish", "at": "2s", "from": "b", "name": "kept"},
+        {"do": "fill-disk", "at": "20s", "nodes": "b"},
+        {"do": "kill", "at": "20s", "nodes": "a"},
+    ]
+    body = """
+        await mesh.run_until(21)
+        mesh.claim(not await mesh.publish("b", "x") and not await mesh.publish("a", "x"), "refused")
+    """
+    assert [each.file for each in run(tmp_path, body, timeline=timeline).results] == ["kept"]
