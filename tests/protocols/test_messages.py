@@ -177,7 +177,8 @@ def test_message_is_an_array_with_its_tag_first(name: str, kind: Any) -> None:
 def test_every_field_is_bounded(name: str, kind: type, field: inspect.Field) -> None:
     beyond = too_much(field.type)
     unbounded = (inspect.BoolType, inspect.StructType)
-    if beyond is None and (isinstance(field.type, unbounded) or field.name == "version"):
+    required = getattr(field.type, "types", [field.type])[0]  # The type itself, if it may be nil.
+    if beyond is None and (isinstance(required, unbounded) or field.name == "version"):
         return
     message = msgspec.structs.replace(example(kind), **{field.name: beyond})
     assert code_of(CODECS[name][0], CODECS[name][0].encode(message)) == "bad-message"

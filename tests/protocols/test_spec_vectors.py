@@ -57,7 +57,7 @@ CODECS = (
         protocols.PARCEL,
     ),
     *(protocols.JOB_STREAM, protocols.BLOB_STREAM, stream.STREAM, serve.SERVE),
-    *(join.JOIN_STREAM, protocols.ZONE, protocols.CHILD, protocols.FILE),
+    *(join.JOIN_STREAM, protocols.ZONE, protocols.CHILD, protocols.FILE, protocols.STANDING),
 )
 """The codecs of all channels that the specification describes."""
 

@@ -1,0 +1,112 @@
+"""The `meshd standing` commands, their API and the Python client, on real daemons."""
+
+from __future__ import annotations
+
+import io
+import json
+from itertools import islice
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from meshd.client import Job, Mesh
+from meshd.client.connection import Client
+from meshd.examples import DIGITS
+from protocols.errors import MeshError
+from tests.cli.conftest import WITHIN_S, CommandRun, Homes, meshd
+from tests.patience import until
+
+pytestmark = pytest.mark.long
+
+FILTER = """
+read word
+case $word in
+    fire) touch out/.urgent; echo map >out/map.txt;;
+    blurred) echo cannot focus >&2; exit 3;;
+esac
+echo "$MESHD_FILE: $word"
+"""
+
+
+def standing(mesh: Homes, verb: str, *arguments: str) -> CommandRun:
+    return meshd("standing", verb, "--home", str(mesh["alice"]), *arguments)
+
+
+def test_results_and_failures_are_moved_to_a_folder_once(mesh: Homes, tmp_path: Path) -> None:
+    flags = ("--published", "photos/", "--on", "car*", "--retries", "0")
+    assert standing(mesh, "run", "photos", *flags, "--", "sh", "-c", FILTER).code == 0
+    for word in ("clouds", "fire", "blurred"):
+        Mesh(mesh["carol"]).publish(f"photos/{word}", f"{word}\n".encode())
+    follow = ("photos", "--out", str(tmp_path), "--json")
+    lines = [standing(mesh, "follow", *follow, "--count", count).out for count in "12"]
+    rows = {row["file"]: row for row in map(json.loads, "".join(lines).splitlines())}
+    assert [row["number"] for row in rows.values()] == [1, 2, 3]
+    assert {name: (row["code"], row["urgent"]) for name, row in rows.items()} == {
+        "photos/clouds": ("ok", False),
+        "photos/fire": ("ok", True),
+        "photos/blurred": ("command-failed", False),
+    }
+    fire = Path(rows["photos/fire"]["path"])
+    assert fire.read_text() == "photos/fire: fire\n"
+    assert [path.name for path in fire.with_suffix(".files").iterdir()] == ["map.txt"]
+    assert "cannot focus" in Path(rows["photos/blurred"]["path"]).read_text()
+
+    assert "[not-finished]" in standing(mesh, "rm", "photos").err
+    assert standing(mesh, "stop", "photos").code == 0
+    assert standing(mesh, "follow", *follow) == CommandRun(0, "", "")
+    assert "failed [command-failed]" in standing(mesh, "follow", "photos", "--after", "0").out
+    assert "carol  stopped" in standing(mesh, "show", "photos").out
+    (row,) = (row for row in standing(mesh, "ls", "--json").json if row["name"] == "photos")
+    assert (row["status"], row["results"], row["failed"], row["released"]) == ("stopped", 3, 1, 3)
+    assert standing(mesh, "rm", "photos").code == 0
+    assert "[unknown-job]" in standing(mesh, "show", "photos").err
+    Mesh(mesh["carol"]).unpublish("photos")
+
+
+def test_a_model_runs_on_existing_files_from_python(mesh: Homes) -> None:
+    alice = Mesh(mesh["alice"])
+    image = io.BytesIO()
+    np.save(image, np.load(DIGITS / "images.npy")[:1])
+    Mesh(mesh["bob"]).publish("digits/0.npy", image.getvalue())
+    job = Job(kind="onnx", model=str(DIGITS / "digits.onnx"))
+    alice.start_standing("digits", job, "digits/*.npy", ["bob"], existing=True)
+    (result,) = islice(alice.follow("digits"), 1)
+    assert (result["code"], result["node_name"]) == ("ok", "bob")
+    assert np.load(io.BytesIO(result["data"])).files
+    alice.stop_standing("digits")
+    assert list(alice.follow("digits", after=1)) == []
+    assert standing(mesh, "rm", "digits").code == 0
+    Mesh(mesh["bob"]).unpublish("digits")
+
+
+def test_the_refusal_of_a_node_is_shown(mesh: Homes) -> None:
+    assert standing(mesh, "run", "no", "--published", "*", "--on", "bob", "--", "true").code == 0
+    until(lambda: "1 kind-not-allowed" in standing(mesh, "ls").out, WITHIN_S)
+    again = standing(mesh, "run", "no", "--published", "*", "--on", "bob", "--", "true")
+    assert "[job-exists]" in again.err
+    assert [standing(mesh, verb, "no").code for verb in ("stop", "rm")] == [0, 0]
+
+
+@pytest.mark.parametrize(
+    ("change", "code"),
+    [
+        ({"name": "Capital"}, "bad-job"),
+        ({"pattern": "../x"}, "bad-job"),
+        ({"nodes": []}, "bad-request"),
+        ({"nodes": ["nobody-*"]}, "unknown-node"),
+        ({"spec": {"verify": "dup"}}, "bad-job"),
+        ({"spec": {"shards": [{"command": ["true"]}] * 2}}, "bad-job"),
+        ({"spec": {"shards": [{"command": ["x" * 1_000] * 250}]}}, "bad-job"),
+        ({"spec": {"shards": 3}}, "bad-job"),
+        ({"spec": {"env": {f"V{number}": "" for number in range(64)}}}, "bad-job"),
+    ],
+)
+def test_a_bad_request_starts_nothing(mesh: Homes, change: dict, code: str) -> None:
+    client = Client(mesh["alice"])
+    spec = {"name": "x", "kind": "command", "shards": [{"command": ["true"]}]}
+    body = {"name": "bad", "pattern": "*", "nodes": ["carol"], **change}
+    with pytest.raises(MeshError) as refused:
+        client.post("/v1/standing", **body | {"spec": spec | change.get("spec", {})})
+    assert refused.value.code == code
+    assert body["name"] not in [row["name"] for row in client.get("/v1/standing")]
