@@ -16,7 +16,10 @@ from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.features import V4
-from protocols.types import HOUR, MINUTE, Duration, Instant, NodeId
+from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
+
+ASSUMED_RATE_BPS = 1e9
+"""Rate at which a published input is taken to cross a lattice or links without a planned rate."""
 
 UNPLANNED_NS = 24 * HOUR
 """Wait that is assumed after the end of the contact plan, if the plan has no further contact."""
@@ -84,7 +87,11 @@ class Forecast:
             ready_at = self._fetched_at(node, self.me, offered_at, size_bytes)
         if lot.held_by is not None:
             size_bytes = lot.held_bytes + queued_bytes
-            ready_at = max(ready_at, self._fetched_at(node, lot.held_by, offered_at, size_bytes))
+            fetched_at = self._fetched_at(node, lot.held_by, offered_at, size_bytes)
+            has_rate = fetched_at > self._fetched_at(node, lot.held_by, offered_at, 0)
+            if node != lot.held_by and not has_rate:
+                fetched_at += round(8 * size_bytes * SECOND / ASSUMED_RATE_BPS)
+            ready_at = max(ready_at, fetched_at)
         return ready_at
 
     def arrives_at(
