@@ -238,9 +238,16 @@ def test_a_reply_that_is_malformed_or_was_not_asked_for_changes_nothing():
 PICTURE = bytes(range(256)) * 400
 
 
-def submit_held(world: World, at: str, holder: str, *nodes: str, deadline_s: float = 600) -> JobId:
+def submit_held(
+    world: World,
+    at: str,
+    holder: str,
+    *nodes: str,
+    deadline_s: float = 600,
+    size: int = len(PICTURE),
+) -> JobId:
     """Submit a job whose one shard takes `PICTURE` from `holder`, and runs on one of `nodes`."""
-    shard = ShardSpec(cid_of(PICTURE), held_by=world.host(holder).id, input_bytes=len(PICTURE))
+    shard = ShardSpec(cid_of(PICTURE), held_by=world.host(holder).id, input_bytes=size)
     placement = PlacementSpec(nodes=tuple(world.host(name).id for name in nodes))
     spec = JobSpec("filter", "onnx", (shard,), placement=placement, deadline_s=deadline_s)
     return world.submit(at, spec)
@@ -270,6 +277,17 @@ def test_only_the_node_of_the_shard_fetches_a_published_input(runner):
     assert world.job(job).row.status is JobStatus.COMPLETED
     assert having_picture == {runner, "c"}
     assert world.node("c").blobs.pins.counts[cid_of(PICTURE)] == 1
+
+
+@pytest.mark.parametrize(("size", "stays"), [(len(PICTURE), False), (10**9, True)])
+def test_only_a_small_input_leaves_a_busy_holder_over_links_of_unknown_rate(size, stays):
+    world = line()
+    publish(world, "c", "picture", PICTURE)
+    submit_held(world, "a", "c", "c")
+    world.run_for(SECOND // 4)
+    job = submit_held(world, "a", "c", size=size)
+    world.run_for(10 * SECOND)
+    assert (world.job(job).rows[0].holder == world.host("c").id) == stays
 
 
 def test_a_job_on_a_removed_file_fails_and_says_so():
@@ -323,7 +341,7 @@ def test_a_far_node_of_a_lattice_lists_its_files_and_gives_them_to_a_job(runners
     world.inject(home, FilesWanted((holder.id,), follow=False))
     world.run_for(SECOND)
     assert list(listed(world, home.name, holder.name)) == ["picture"]
-    job = submit_held(world, home.name, holder.name, *(names[site] for site in runners))
+    job = submit_held(world, home.name, holder.name, *(names[s] for s in runners), size=10**9)
     world.run_for(10 * SECOND)
     (row,) = world.job(job).rows
     assert world.job(job).row.status is JobStatus.COMPLETED
