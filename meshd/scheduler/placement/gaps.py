@@ -58,7 +58,17 @@ class Gaps:
 
     def _late_arrival(self, node: NodeId, at: Instant) -> Instant | None:
         route = self._router.predict(self._me, node, at)
-        return route.arrive if route is not None and route.arrive > at + GAP_NS else None
+        arrives_at = self.isolated_until(at) if route is None else route.arrive
+        return arrives_at if arrives_at is not None and arrives_at > at + GAP_NS else None
+
+    def isolated_until(self, at: Instant) -> Instant | None:
+        """Return when this node's next contact begins, or None if it has a link or no contact left.
+
+        No message leaves before then, even to a node that has no route because it is unknown after
+        a restart, or was declared gone at a pass that failed.
+        """
+        router = self._router
+        return None if router.peers_of(self._me, at) else router.planned_peers(at).until
 
     def outlast(self, effect: Effect, now: Instant) -> Effect:
         """Extend the lifetime of a job's packet, so that it waits in custody for its contact.
