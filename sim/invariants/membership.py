@@ -41,6 +41,8 @@ class DetectorAccuracy(Invariant):
         self._trouble: dict[NodeId, Instant] = {}
         self._ends: dict[NodeId, dict[LinkId, tuple[NodeId, Instant]]] = {}
         """The open links of each node, each with its peer and the time at which it came up."""
+        self._alone: dict[NodeId, tuple[Instant, Instant]] = {}
+        """The first and last event of each node's latest period without any link."""
         self._stations: set[NodeId] = set()
         """The nodes that are ground stations in the contact plan, and so do not relay packets."""
         self._liars: set[NodeId] = set()
@@ -48,6 +50,9 @@ class DetectorAccuracy(Invariant):
 
     def after_event(self, host: Host, step: Step) -> None:
         links = self._ends.setdefault(host.id, {})
+        if not links:
+            since, _ = self._alone.get(host.id, (step.local_time, 0))
+            self._alone[host.id] = (since, step.local_time)
         if "links" in host.waived:
             self._liars.add(host.id)
         match step.event:
@@ -76,6 +81,8 @@ class DetectorAccuracy(Invariant):
 
     def _ended(self, host: Host, link: LinkId, code: str, local_time: Instant) -> None:
         ended = self._ends[host.id].pop(link, None)
+        if ended is not None and not self._ends[host.id]:
+            self._alone[host.id] = (local_time, local_time)
         if ended is not None and code not in PLANNED:
             self.on_link_failed(host.id, ended[0], local_time)
 
@@ -96,7 +103,10 @@ class DetectorAccuracy(Invariant):
         self.reached["a node was held for gone"] += 1
         if node in self._down:
             return
-        lately = local_time - self._trouble.get(node, -LATELY_NS) < LATELY_NS
+        stale_at = self._trouble.get(node, -LATELY_NS) + LATELY_NS
+        lately = local_time < stale_at or any(
+            self._was_alone(end, stale_at, local_time - LATELY_NS) for end in (host.id, node)
+        )
         reachable = node in self._reachable_from(host, local_time, self._ends)
         if (lately and not reachable) or self._is_excused(host, node):
             return
@@ -108,6 +118,11 @@ class DetectorAccuracy(Invariant):
         )
         is_fair = waive(self.reached, Waiver.DORMANT_SITES, is_hidden)
         require(is_fair, "no reachable node is declared dead", host.name, node)
+
+    def _was_alone(self, node: NodeId, begin: Instant, finish: Instant) -> bool:
+        """Return whether a node had no link in a period, so that no refutation could pass it."""
+        since, until = self._alone.get(node, (begin, 0))
+        return since < begin and (not self._ends.get(node) or until > finish)
 
     def _is_excused(self, host: Host, node: NodeId) -> bool:
         """Return whether a host's verdict on a node rests on a wrong clock or on a liar's word."""
