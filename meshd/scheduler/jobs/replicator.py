@@ -522,13 +522,12 @@ class JobReplicator:
     def _gap_ns(self, node: NodeId, at: Instant) -> Duration:
         """Return how long a message sent to `node` at `at` and its reply wait for contacts, or 0.
 
-        The lack of a route is a gap only while the plan gives this node no contact at all. After a
-        restart in a gap, it may know nothing of the other node until its next pass.
+        The lack of a route is a gap only while the plan gives this node no contact at all.
         """
         router = self._router
         there = router.predict(self._me, node, at)
         if there is None:
-            until = None if router.peers_of(self._me, at) else router.planned_peers(at).until
+            until = self._loads.gaps.isolated_until(at)
         elif there.arrive - at > _travel_ns(there):
             until = (router.predict(node, self._me, there.arrive) or there).arrive
         else:
@@ -656,9 +655,8 @@ class JobReplicator:
     def _next_attempt(self, job: ActiveJob, now: Instant) -> Instant:
         """Return when to look again for the guardians of a job that has none."""
         age_ns = now - job.row.submitted_at
-        is_isolated = not self._router.peers_of(self._me, now)
-        until = self._router.planned_peers(now).until if is_isolated else None
-        return max(now + ALONE_NS, min(until or now, now + min(age_ns, ALONE_MAX_NS)))
+        until = self._loads.gaps.isolated_until(now) or now
+        return max(now + ALONE_NS, min(until, now + min(age_ns, ALONE_MAX_NS)))
 
     def _lapse(self, name: JobId, replica: ReplicatedJob) -> list[Effect]:
         """Stop replicating a job that is `LAPSE_NS` past its deadline, and release its blobs.
