@@ -26,6 +26,7 @@ from sim.faults.registry import (
 )
 from sim.fuzz.applications import application_actions
 from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
+from sim.fuzz.passes import PassScenario
 from sim.fuzz.topologies import (
     RandomTopology,
     generate_lattice_topology,
@@ -43,6 +44,9 @@ FAULTS_END_S = 60
 
 LATTICE_SHARE = 1 / 16
 """Probability that the mesh of a seed is a lattice."""
+
+PASSES_SHARE = 1 / 16
+"""Probability that a seed is a fleet without lasers, with gaps of hours (passes.py)."""
 
 RECOVERY_S = 120
 """Time in seconds that the mesh has to recover after all faults have ended."""
@@ -62,6 +66,15 @@ class GeneratedScenario:
 
 def generate_scenario(seed: int) -> GeneratedScenario:
     """Generate the random scenario of a seed. The same seed always gives the same scenario."""
+    rng = random_stream(seed, "passes")
+    if rng.random() < PASSES_SHARE:
+        fleet = PassScenario(rng)
+        return GeneratedScenario(seed, fleet.draw(f"swarm-{seed}"), "passes", fleet.faults)
+    return _generate_mesh_scenario(seed)
+
+
+def _generate_mesh_scenario(seed: int) -> GeneratedScenario:
+    """Generate a scenario of a few minutes, in a mesh whose gaps last seconds at most."""
     rng = random_stream(seed, "swarm")
     mesh = _mesh(seed, rng, FAULTS_END_S + RECOVERY_S)
     scope = FaultScope(mesh.members, mesh.edges, FAULTS_BEGIN_S, FAULTS_END_S - 1)

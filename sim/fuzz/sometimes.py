@@ -33,7 +33,9 @@ SOMETIMES = (
     # membership
     "a node was held for gone",
     "a node was doubted and cleared",
+    "a satellite missed a pass",
     # jobs
+    "a shard was held across a long gap",
     "a lease was replaced",
     "a holder was silent and its lease ended",
     "a job was taken up again after a restart",

@@ -13,6 +13,7 @@ from sim.invariants.children import ChildResults
 from sim.invariants.encryption import PayloadSecrecy
 from sim.invariants.energy import EnergyConservation
 from sim.invariants.files import FileKeeping
+from sim.invariants.gaps import QuietGaps
 from sim.invariants.invariant import Invariant
 from sim.invariants.jobs import (
     CheckpointOwnership,
@@ -42,6 +43,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     RecordAuthorization,
     DetectorAccuracy,
     OutagePlanning,
+    QuietGaps,
     LeaseSafety,
     ChildResults,
     ReplicationSafety,

@@ -208,6 +208,8 @@ class InvariantChecker:
 
     def check_liveness(self, simulator: Simulator, recorder: OutcomeRecorder) -> None:
         """Check that the mesh has recovered from all faults, and raise `Violation` otherwise."""
+        for invariant in self._invariants:
+            invariant.on_settled()
         check_liveness(simulator, recorder, self.reached)
         self.checks += 1
 

@@ -75,3 +75,6 @@ class Invariant:
 
     def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
         """Update the invariant's records after the disk of a crashed node has lost rows."""
+
+    def on_settled(self) -> None:
+        """Judge the invariant's records, when the liveness properties of a run are checked."""

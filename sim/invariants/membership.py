@@ -50,9 +50,7 @@ class DetectorAccuracy(Invariant):
 
     def after_event(self, host: Host, step: Step) -> None:
         links = self._ends.setdefault(host.id, {})
-        if not links:
-            since, _ = self._alone.get(host.id, (step.local_time, 0))
-            self._alone[host.id] = (since, step.local_time)
+        self._note_solitude(host, step.local_time)
         if "links" in host.waived:
             self._liars.add(host.id)
         match step.event:
@@ -78,6 +76,11 @@ class DetectorAccuracy(Invariant):
                 self._ended(host, effect.link, effect.code, step.local_time)
             elif isinstance(effect, Note):
                 self._check_verdict(host, effect, step.local_time)
+
+    def _note_solitude(self, host: Host, local_time: Instant) -> None:
+        if not self._ends[host.id]:
+            since, _ = self._alone.get(host.id, (local_time, 0))
+            self._alone[host.id] = (since, local_time)
 
     def _ended(self, host: Host, link: LinkId, code: str, local_time: Instant) -> None:
         ended = self._ends[host.id].pop(link, None)

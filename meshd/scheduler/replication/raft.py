@@ -145,6 +145,10 @@ class RaftNode:
         return self._leader is not None
 
     @property
+    def is_candidate(self) -> bool:
+        return self._candidacy is not None
+
+    @property
     def is_committed(self) -> bool:
         """Whether this node knows that a quorum has stored the state that it holds."""
         return self.hard_state.settled == self.hard_state.held.version > 0

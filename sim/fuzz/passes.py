@@ -1,0 +1,135 @@
+"""Random scenarios with gaps of hours: satellites without lasers, which pass over a few stations.
+
+They have a generator of their own, because their work and faults must be timed by the passes.
+Heartbeats are modelled and most fleets have one station, so that idle hours cost little CPU time.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from random import Random
+
+from sim.faults.registry import format_seconds
+from sim.scenario.actions import Action, Cut, Destroy, Kill, Submit
+from sim.scenario.schema import Cable, ContactWindow, Liveness, NodeRules, Scenario
+
+PASS_LENGTHS_S = (2, 40, 240, 240, 480, 480)
+"""The lengths from which that of each pass is drawn. Two seconds barely suffice for a link."""
+
+HANDOVER_EVERY_S = 290
+"""Interval at which the link of a third station has a short gap."""
+
+HANDOVER_S = 20
+"""Length of that gap, which exceeds an election timeout."""
+
+BUSY_ORBITS = 2
+"""Number of orbits during which faults occur. Jobs are submitted in the first."""
+
+SPARE_ORBITS = 4
+"""Number of orbits that a job may spend waiting for passes, after the faults have ended.
+
+Its offer, its result, the report to the sink and the sink's receipt may each wait for one.
+"""
+
+
+class PassScenario:
+    """Draws a fleet, its jobs and its faults. Half of all fleets suffer no fault at all."""
+
+    def __init__(self, rng: Random) -> None:
+        self._rng = rng
+        self._stations = tuple(f"g{k}" for k in range(rng.choice((1, 1, 1, 2, 2, 3))))
+        # Stations that are linked gossip all the time, so their runs are kept shorter.
+        self._orbit_s = 60 * rng.choice((95, 130, 240) if len(self._stations) == 1 else (35, 65))
+        self._satellites = tuple(f"s{k}" for k in range(rng.randint(1, 3)))
+        self._passes: dict[str, list[tuple[str, float, float]]] = {}
+        """The (station, begin, finish) of each satellite's passes, in seconds after the start."""
+        self.faults: Counter[str] = Counter()
+
+    def draw(self, name: str) -> Scenario:
+        """Return the scenario, whose jobs fail at their deadlines if they take too long."""
+        rng = self._rng
+        busy_s = BUSY_ORBITS * self._orbit_s
+        sizes = [
+            (rng.randint(2, 10), rng.choice((60, 300, 600))) for _ in range(rng.choice((1, 1, 2)))
+        ]
+        due_s = busy_s + sum(n * each_s for n, each_s in sizes) + SPARE_ORBITS * self._orbit_s
+        end_s = due_s + self._orbit_s  # The last holder learns of the end at its next pass.
+        self._passes = {sat: self._draw_passes(end_s + self._orbit_s) for sat in self._satellites}
+        jobs = tuple(self._job(number, *size, due_s) for number, size in enumerate(sizes))
+        timeline = tuple(self._fault(jobs) for _ in range(rng.choice((0, 0, 1, 2))))
+        return Scenario(
+            name=name,
+            question="Does every invariant hold across gaps of hours?",
+            method=f"{len(self._satellites)} x satellite, {len(self._stations)} x station.",
+            expectation="No invariant breaks, and every job is completed by its deadline.",
+            duration=f"{end_s}s",
+            members=(*self._stations, *self._satellites),
+            cables=(Cable(("g0", "g1"), "20ms"),) if len(self._stations) > 1 else (),
+            contacts=self._contacts(end_s + self._orbit_s),
+            node=NodeRules(commit=f"{rng.choice((0, 10))}ms", roster="all"),
+            jobs=jobs,
+            timeline=timeline,
+            liveness=Liveness(f"{busy_s}s", f"{end_s - busy_s}s"),
+            sample_every=f"{end_s}s",
+        )
+
+    def _contacts(self, until_s: int) -> tuple[ContactWindow, ...]:
+        """Return the passes, and the link of a third station, whose gaps a guardian may have."""
+        windows = [
+            ((station, sat), begin, finish)
+            for sat, passes in self._passes.items()
+            for station, begin, finish in passes
+        ]
+        starts = range(0, until_s, HANDOVER_EVERY_S) if "g2" in self._stations else ()
+        windows += [(("g1", "g2"), at, at + HANDOVER_EVERY_S - HANDOVER_S) for at in starts]
+        return tuple(ContactWindow(ends, *map(format_seconds, span)) for ends, *span in windows)
+
+    def _draw_passes(self, until_s: int) -> list[tuple[str, float, float]]:
+        """Return one pass in each orbit. One that is very short is followed by another."""
+        rng = self._rng
+        passes = []
+        first_s = rng.choice((0, rng.randrange(self._orbit_s - 1_200)))
+        for begin in range(first_s, until_s, self._orbit_s):
+            length_s = rng.choice(PASS_LENGTHS_S) * rng.uniform(0.02, 1.0)
+            passes.append((rng.choice(self._stations), float(begin), begin + length_s))
+            if length_s < 30:
+                passes.append((rng.choice(self._stations), begin + 700.0, begin + 800.0))
+        return passes
+
+    def _job(self, number: int, shards: int, estimate_s: int, due_s: int) -> Submit:
+        """Return a job that is submitted at any time, or just before a pass ends."""
+        rng = self._rng
+        finish = self._passes[rng.choice(self._satellites)][0][2]
+        at_s = max(10.0, rng.choice((rng.uniform(0, self._orbit_s), finish - rng.uniform(0, 0.2))))
+        source, sink = (
+            rng.choice(self._satellites if rng.random() < 0.2 else self._stations) for _ in range(2)
+        )
+        return Submit(
+            source=source,
+            sink=sink,
+            name=f"job {number}",
+            shards=shards,
+            estimate_s=float(estimate_s),
+            deadline_s=float(round(due_s - at_s)),
+            at=format_seconds(at_s),
+        )
+
+    def _fault(self, jobs: tuple[Submit, ...]) -> Action:
+        """Return a fault that spoils one pass, a restart in a gap, or the loss of a satellite."""
+        rng = self._rng
+        sat = rng.choice(self._satellites)
+        latest_s = BUSY_ORBITS * self._orbit_s - 30
+        station, begin, finish = rng.choice([p for p in self._passes[sat] if p[2] < latest_s])
+        at = format_seconds(max(1.0, begin - 10))
+        lasting = format_seconds(finish - begin + 20)
+        in_gap = format_seconds(rng.uniform(finish, latest_s))
+        faults: list[tuple[str, Action]] = [
+            ("crash", Kill(nodes=(sat,), at=in_gap, lasting="10s")),
+            ("crash", Kill(nodes=(rng.choice((sat, station)),), at=at, lasting=lasting)),
+            ("pointing loss", Cut(between=(station, sat), at=at, lasting=lasting)),
+        ]
+        if not self.faults and all(sat not in (job.source, job.sink) for job in jobs):
+            faults.append(("permanent loss", Destroy(nodes=(sat,), at=in_gap)))
+        name, action = rng.choice(faults)
+        self.faults[name] += 1
+        return action
