@@ -125,9 +125,12 @@ class BeaconPolicy(PlacementPolicy):
     def __init__(self, run: PlacementRun) -> None:
         self._run = run
         self._slots = np.array([host.slots for host in run.hosts])
+        self._delays = run.mesh.delay_ns[0]
+        """Delay to each node from the submitter whose shards are being placed."""
 
     def place(self, home: int, shards: Sequence[BenchmarkShard], now: Instant) -> None:
         waits, busy = self._run.load_view(home, now)
+        self._delays = self._run.mesh.delays_from(home, now)
         for shard in shards:
             node = self.choose(home, waits, busy)
             busy[node] += 1
@@ -158,14 +161,14 @@ class Nearest(BeaconPolicy):
     """
 
     def choose(self, home: int, waits: np.ndarray, busy: np.ndarray) -> int:
-        return int((self._run.mesh.delay_ns[home] + (busy >= self._slots) * 10**9).argmin())
+        return int((self._delays + (busy >= self._slots) * NEVER_NS).argmin())
 
 
 class LeastLoaded(BeaconPolicy):
     """A policy that picks the satellite with the fewest shards per slot, breaking ties by delay."""
 
     def choose(self, home: int, waits: np.ndarray, busy: np.ndarray) -> int:
-        return int((busy / self._slots + self._run.mesh.delay_ns[home] / 10**12).argmin())
+        return int((busy / self._slots + self._delays / 10**15).argmin())
 
 
 class SunFirst(LeastLoaded):
@@ -185,7 +188,7 @@ class RayStyle(BeaconPolicy):
 
     def choose(self, home: int, waits: np.ndarray, busy: np.ndarray) -> int:
         used = busy / self._slots
-        node = int((self._run.mesh.delay_ns[home] + (used >= PACKED_SHARE) * 10**9).argmin())
+        node = int((self._delays + (used >= PACKED_SHARE) * NEVER_NS).argmin())
         if used[node] < PACKED_SHARE:
             return node
         least = np.argsort(used, kind="stable")[: max(1, int(LEAST_USED_SHARE * len(used)))]
@@ -198,7 +201,8 @@ class RayStyle(BeaconPolicy):
 class ProbingPolicy(PlacementPolicy):
     """Base class for policies that probe the queues of some satellites before placing a job.
 
-    Each shard goes to the probed satellite that is expected to finish it first.
+    Each shard goes to the probed satellite that is expected to finish it first. Only nodes in
+    contact are probed.
     """
 
     def __init__(self, run: PlacementRun) -> None:
@@ -254,7 +258,8 @@ class PowerOfTwoChoices(ProbingPolicy):
     """A policy that probes two random satellites for each shard (Mitzenmacher, 2001)."""
 
     def probe_targets(self, home: int, shards: int) -> list[list[int]]:
-        return [self._run.rng.sample(range(len(self._run.hosts)), 2) for _ in range(shards)]
+        nodes = self._run.mesh.in_contact(self._run.now)
+        return [self._run.rng.sample(nodes, 2) for _ in range(shards)]
 
 
 class Sparrow(ProbingPolicy):
@@ -265,13 +270,14 @@ class Sparrow(ProbingPolicy):
     """
 
     def probe_targets(self, home: int, shards: int) -> list[list[int]]:
-        satellites = len(self._run.hosts)
-        return [self._run.rng.sample(range(satellites), min(2 * shards, satellites))] * shards
+        nodes = self._run.mesh.in_contact(self._run.now)
+        return [self._run.rng.sample(nodes, min(2 * shards, len(nodes)))] * shards
 
 
 class ProbeAll(ProbingPolicy):
     """A policy that probes every satellite within eight hops of the job's submitter."""
 
     def probe_targets(self, home: int, shards: int) -> list[list[int]]:
-        near = np.flatnonzero(self._run.mesh.hops[home] <= PROBE_HOPS).tolist()
+        hops = self._run.mesh.hops[home].tolist()
+        near = [n for n in self._run.mesh.in_contact(self._run.now) if hops[n] <= PROBE_HOPS]
         return [near] * shards

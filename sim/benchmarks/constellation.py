@@ -6,6 +6,7 @@ models queueing on links.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import pairwise
@@ -85,6 +86,19 @@ class ConstellationSnapshot:
         """Number of directed links."""
         self._paths: dict[tuple[int, int], list[tuple[int, int]]] = {}
         self._trees: dict[int, tuple[list[tuple[int, int, int, int]], NDArray[np.int64]]] = {}
+
+    def arrival(self, a: int, b: int, at: Instant) -> Instant:
+        """Return when `b` receives a message that `a` sends at `at`."""
+        return at + self.delays[a][b]
+
+    def delays_from(self, home: int, now: Instant) -> NDArray[np.int64]:
+        """Return the time that a message sent now from `home` takes to reach each node."""
+        delays: NDArray[np.int64] = self.delay_ns[home]
+        return delays
+
+    def in_contact(self, now: Instant) -> Sequence[int]:
+        """Return the nodes that can exchange messages without waiting for a pass."""
+        return range(self.satellites)
 
     def links_between(self, a: int, b: int) -> list[tuple[int, int]]:
         """Return the shortest path from `a` to `b` as (link index, delay in ns) pairs."""

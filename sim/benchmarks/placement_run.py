@@ -10,7 +10,7 @@ import heapq
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import count
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol, Self, TypeAlias
 
 import numpy as np
 
@@ -126,12 +126,12 @@ class PlacementRun:
         self,
         world: PlacementWorkload,
         seed: int,
-        policy: Callable[[PlacementRun], PlacementPolicy],
+        policy: Callable[[Self], PlacementPolicy],
         layout: Layout | None = None,
     ) -> None:
         self.world = world
         self.seed = seed
-        self.mesh = snapshot_of(seed, layout)
+        self.mesh = self._network(layout)
         self.hosts = hosts_of(seed, self.mesh.satellites)
         self.link_queues = LinkQueues(self.mesh)
         self.schedules: list[SlotSchedule[ShardAttempt]] = [
@@ -158,6 +158,9 @@ class PlacementRun:
         self.period_ns: Duration = round(world.gossip_s * SECOND)
         self._age_ns = age_ns
         self._policy = policy(self)
+
+    def _network(self, layout: Layout | None) -> ConstellationSnapshot:
+        return snapshot_of(self.seed, layout)
 
     def call_at(self, instant: Instant, call: Call, *arguments: Any) -> None:
         """Schedule `call(*arguments, now)` to run at the simulated time `instant`."""
@@ -213,7 +216,7 @@ class PlacementRun:
         shard.node = node
         shard.expected_ns = self.expect(shard)
         self.messages += 3  # Offer, Accept and Finished
-        self.call_at(now + self.mesh.delays[home][node], self._offered, shard, shard.attempt, node)
+        self.call_at(self.mesh.arrival(home, node, now), self._offered, shard, shard.attempt, node)
 
     def _offered(self, shard: BenchmarkShard, attempt: int, node: int, now: Instant) -> None:
         home = shard.job.home
@@ -229,12 +232,12 @@ class PlacementRun:
             self._ready(shard, attempt, node, now)
         else:
             self.call_at(
-                now + self.mesh.delays[node][home], self._send_inputs, shard, attempt, node
+                self.mesh.arrival(node, home, now), self._send_inputs, shard, attempt, node
             )
 
     def _send_inputs(self, shard: BenchmarkShard, attempt: int, node: int, now: Instant) -> None:
-        path = self.mesh.links_between(shard.job.home, node)
-        self.transfer(path, self.world.input_bytes, now, self._ready, shard, attempt, node)
+        ends = (shard.job.home, node)
+        self._send_file(ends, self.world.input_bytes, now, self._ready, shard, attempt, node)
 
     def _ready(self, shard: BenchmarkShard, attempt: int, node: int, now: Instant) -> None:
         self.schedules[node].ready((shard, attempt), now)
@@ -294,24 +297,33 @@ class PlacementRun:
         if attempt != shard.attempt:
             return
         self._end(key, node, now)
-        self.estimates[shard.job.home].learn(PROGRAM, shard.estimate_ns, shard.work_ns)
+        self._learn(shard, node, now)
         shard.attempt = 0
         home = shard.job.home
         self.call_at(
-            now + self.mesh.delays[node][home], self._policy.on_finished, home, node, shard
+            self.mesh.arrival(node, home, now), self._policy.on_finished, home, node, shard
         )
-        path = self.mesh.links_between(node, home)
-        self.transfer(path, self.world.output_bytes, now, self._delivered, shard.job)
+        self._send_file((node, home), self.world.output_bytes, now, self._delivered, shard.job)
         self._start(node, now)
         self._policy.on_load_changed(node, now)
         if not self.schedules[node].waiting:
             self._policy.on_idle(node, now)
+
+    def _learn(self, shard: BenchmarkShard, node: int, now: Instant) -> None:
+        """Tell the submitter's estimator how long a shard took."""
+        self.estimates[shard.job.home].learn(PROGRAM, shard.estimate_ns, shard.work_ns)
 
     def release(self, key: ShardAttempt, node: int, now: Instant) -> None:
         """Remove a shard from `node` after another satellite has stolen it."""
         self._end(key, node, now)
         self._start(node, now)
         self._policy.on_load_changed(node, now)
+
+    def _send_file(
+        self, ends: tuple[int, int], size_bytes: int, now: Instant, call: Call, *arguments: Any
+    ) -> None:
+        """Transfer a file from the first of two nodes to the second."""
+        self.transfer(self.mesh.links_between(*ends), size_bytes, now, call, *arguments)
 
     def transfer(
         self,

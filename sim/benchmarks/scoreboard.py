@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import as_completed
 from functools import partial
+from typing import Any
 
 import msgspec
 
@@ -12,7 +13,9 @@ from meshd.base.intake.functions import UserFunction
 from sim.benchmarks import baseline_policies
 from sim.benchmarks.baseline_policies import EstimateOracle, Oracle
 from sim.benchmarks.constellation import Layout
-from sim.benchmarks.meshd_policy import MeshdPolicy, MeshdWithoutPower, OwnRulePolicy
+from sim.benchmarks.meshd_policy import MeshdPolicy, MeshdWithoutPower
+from sim.benchmarks.pass_policies import MeshdAcrossPasses, PassEstimateOracle, PassOracle
+from sim.benchmarks.passes import PassesRun
 from sim.benchmarks.placement_run import PlacementPolicy, PlacementRun, PolicyScore
 from sim.benchmarks.workloads import WORKLOADS
 from sim.sweep.bootstrap import ConfidenceInterval, median_interval
@@ -42,6 +45,14 @@ POLICIES: dict[str, Callable[[PlacementRun], PlacementPolicy]] = {
     "random": baseline_policies.RandomPolicy,
 }
 """Constructor of each placement policy, keyed by name, in the order of the results table."""
+
+PASS_POLICIES: dict[str, Callable[[Any], PlacementPolicy]] = {
+    **{name: make for name, make in POLICIES.items() if name != "sun first"},
+    ORACLE: PassOracle,
+    "estimates alone": PassEstimateOracle,
+    OURS: MeshdAcrossPasses,
+}
+"""The policies for the workload with passes, which does not model sunlight."""
 
 FIRST_HELD_OUT_SEED = 100
 """Lowest seed that was not used to tune placement. Reported results use seeds from here on."""
@@ -92,7 +103,7 @@ def run_all(
         worlds: Names of workloads in `WORKLOADS`.
         policies: Names in `POLICIES`, and users' placement rules.
         jobs: The number of worker processes. With 1, everything runs in this process.
-        layout: The network, if it is not the benchmark's own.
+        layout: The network, if it is not the benchmark's own. `passes` always has its own fleet.
 
     Yields:
         The results of all policies for one workload and seed, in order of completion.
@@ -146,11 +157,15 @@ def _run_policies(
     name: str, policies: tuple[str | UserFunction, ...], seed: int, layout: Layout | None
 ) -> list[PolicyRun]:
     workload = next(workload for workload in WORKLOADS if workload.name == name)
+    simulation = PassesRun if workload.passes else PlacementRun
+    known = PASS_POLICIES if workload.passes else POLICIES
     runs = []
     for policy in policies:
         if policy == WITHOUT_POWER and not workload.crafts:
             continue  # It equals meshd if power is unlimited.
-        make = POLICIES[policy] if isinstance(policy, str) else partial(OwnRulePolicy, policy)
-        score = PlacementRun(workload, seed, make, layout).run()
-        runs.append(PolicyRun(name, str(policy), seed, score))
+        ours = MeshdAcrossPasses if workload.passes else MeshdPolicy
+        make = known.get(policy) if isinstance(policy, str) else partial(ours, rule=policy)
+        if make is not None:
+            score = simulation(workload, seed, make, layout).run()
+            runs.append(PolicyRun(name, str(policy), seed, score))
     return runs

@@ -6,7 +6,7 @@ import math
 from dataclasses import dataclass, field
 from random import Random
 
-from protocols.types import SECOND, Duration, Instant
+from protocols.types import HOUR, SECOND, Duration, Instant
 from sim.benchmarks.constellation import CITIES, SATELLITES
 from sim.engine.random_streams import random_stream
 
@@ -53,18 +53,25 @@ class PlacementWorkload:
     """Whether satellites are limited by solar power and heat. If not, power is unlimited."""
     night: bool = False
     """Whether satellites pass through eclipse, with a third of them in shadow at any time."""
+    passes: bool = False
+    """Whether jobs arrive at ground stations and satellites have no lasers. See `passes.py`."""
+
+    @property
+    def _scale_s(self) -> float:
+        """Typical time that a shard takes, including any wait for a pass."""
+        return HOUR / SECOND if self.passes else self.work_s
 
     @property
     def warm_ns(self) -> Duration:
         """End of the warm-up, in which gossip spreads and queues fill. Earlier jobs are
         unscored.
         """
-        return round(max(2 * self.work_s, 1.5) * SECOND)
+        return round(max(2 * self._scale_s, 1.5) * SECOND)
 
     @property
     def judged_ns(self) -> Duration:
         """End of the measurement window. Jobs submitted from `warm_ns` until then are scored."""
-        return self.warm_ns + round(3.5 * self.work_s * SECOND)
+        return self.warm_ns + round(3.5 * self._scale_s * SECOND)
 
     @property
     def span_ns(self) -> Duration:
@@ -73,7 +80,7 @@ class PlacementWorkload:
         Jobs submitted after `judged_ns` are not scored, but keep the load up while scored jobs
         finish.
         """
-        return self.judged_ns + round(0.5 * self.work_s * SECOND)
+        return self.judged_ns + round(0.5 * self._scale_s * SECOND)
 
 
 LOADS = tuple(PlacementWorkload(f"{load}%", load / 100) for load in (60, 80, 90, 95))
@@ -94,7 +101,12 @@ HARDER = (
 )
 """The stress workloads, each with one difficulty such as a hot spot, failures or limited power."""
 
-WORKLOADS = (*LOADS, *HARDER)
+PASSES = PlacementWorkload(
+    "passes", 0.4, work_s=300.0, output_bytes=100 * MEGA, gossip_s=10.0, passes=True
+)
+"""The workload for a fleet without lasers. It is about twice what the stations can run alone."""
+
+WORKLOADS = (*LOADS, *HARDER, PASSES)
 """All workloads of `meshsim judge`, in the order of the results table."""
 
 

@@ -18,13 +18,14 @@ from sim.benchmarks.layout import layout_of
 from sim.benchmarks.scoreboard import (
     FIRST_HELD_OUT_SEED,
     ORACLE,
+    PASS_POLICIES,
     POLICIES,
     PolicyRun,
     ScoreRow,
     run_all,
     score_rows,
 )
-from sim.benchmarks.workloads import WORKLOADS
+from sim.benchmarks.workloads import PASSES, WORKLOADS
 from sim.cli.options import FirstSeed, Processes
 from sim.cli.output import EXIT_USAGE, fail
 from sim.sweep.bootstrap import ConfidenceInterval
@@ -88,6 +89,7 @@ def judge(
     Every policy places the same jobs on the same satellites, and their completion times are
     compared. The policy `meshd` is the code that daemons run. The oracle knows the state of every
     satellite and the run time of every shard, and places each shard where it will finish first.
+    In the workload `passes`, satellites have no lasers and the oracle also knows their contacts.
     Seeds below 100 were used to tune meshd's placement, so use higher ones for a fair comparison.
 
     Example: meshsim judge --seeds 3 --worlds 80%
@@ -98,9 +100,17 @@ def judge(
     names = _select(policies, list(POLICIES), "policy")
     names = [ORACLE, *(name for name in names if name != ORACLE)]
     runs: list[PolicyRun] = []
-    total = len(workloads) * seeds
     own = [check_placement(read_user_function(rule)) for rule in dict.fromkeys(rules or ())]
     layout = _layout(constellation, catalog, link or [])
+    if layout is not None and PASSES.name in workloads:
+        problem = f"the world {PASSES.name} has a fleet of its own"
+        if worlds:
+            fail(f"{problem}; run it without --constellation and --catalog", EXIT_USAGE)
+        print_status(f"Left out: {problem}.")
+        workloads.remove(PASSES.name)
+    if PASSES.name in workloads and (unfit := [n for n in names if n not in PASS_POLICIES]):
+        print_status(f"Left out of the world {PASSES.name}, which has no sunlight: {unfit[0]}.")
+    total = len(workloads) * seeds
     results = run_all(workloads, [*names, *own], range(first, first + seeds), processes, layout)
     for done, result in enumerate(results, 1):
         runs += result
