@@ -67,7 +67,7 @@ class QuietGaps(Invariant):
         local_time = step.local_time
         if type(event) is Started:
             self._hosts[host.id] = host
-        if node.router.plan is None or len(self._hosts) > HOSTS_MAX:
+        if node.router.plan_end is None or len(self._hosts) > HOSTS_MAX:
             return
         if self._shows_fault(host, node, step):
             self._fault_at = self._fault_at or local_time

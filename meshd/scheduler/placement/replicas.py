@@ -78,7 +78,7 @@ def choose_replicas(
 def _sample_times(router: Router, ends_at: Instant, now: Instant) -> list[Instant]:
     """Return the future times at which a job's replicas must be reachable."""
     soon = min(ends_at, now + AHEAD_MAX_NS)
-    last = soon if router.plan is None else min(ends_at, router.plan.end - GAP_MAX_NS)
+    last = min(ends_at, (router.plan_end or soon) - GAP_MAX_NS)
     spans = [(now, soon), (soon, last)] if last > soon else [(now, soon)]
     steps = range(1, REACHABILITY_SAMPLES + 1)
     return [begin + step * (end - begin) // len(steps) for begin, end in spans for step in steps]
@@ -100,12 +100,13 @@ def stays_in_contact(
 def _first_gap(router: Router, node: NodeId, ends_at: Instant, now: Instant) -> Instant | None:
     """Return when a node's first gap of more than `GAP_MAX_NS` before `ends_at` begins, or None."""
     site = router.directory.site(node)
-    if router.plan is None or site is None:
+    last = min(ends_at, router.plan_end or now)
+    if site is None or last <= now:
         return None
     covered_until = now
-    for contact in router.plan.contacts_of(site):
-        if contact.begin > covered_until + GAP_MAX_NS or covered_until >= ends_at:
+    for contact in router.geometry.contacts_of(site, now, last):
+        if contact.begin > covered_until + GAP_MAX_NS or covered_until >= last:
             break
         if contact.finish > covered_until and router.directory.node_at(contact.peer) is not None:
             covered_until = contact.finish
-    return covered_until if covered_until + GAP_MAX_NS < min(ends_at, router.plan.end) else None
+    return covered_until if covered_until + GAP_MAX_NS < last else None
