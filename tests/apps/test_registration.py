@@ -42,6 +42,7 @@ trio.run(main)
     ("package", "path"),
     [
         ("meshd.apps.serving", "/v1/served"),
+        ("meshd.apps.files", "/v1/files"),
         ("meshd.apps.tunnels", "/v1/tunnels"),
         ("meshd.apps.executor", "/v1/executors"),
     ],

@@ -21,8 +21,8 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         "no-uv": ("uv, which resolves requirements, is not installed.", "Run `pip install uv`."),
         "file-too-large": ("A file exceeds its size limit.", "Split the file."),
         "bad-folder": (
-            "A folder holds a symbolic link or a special file, or cannot be read or written.",
-            "Replace or remove the file that the message names.",
+            "A folder holds a link or a special file, or cannot be read, written or watched.",
+            "Replace or remove the file that the message names, or choose another folder.",
         ),
         "folder-limit": (
             "A folder has too many files or bytes, or a path in it is too long.",
@@ -236,6 +236,42 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         "kept-full": (
             "The maximum number of blobs is already pinned.",
             "Unpin one with `meshd blob keep --drop`.",
+        ),
+        "bad-file-name": (
+            "The name of a published file, or a pattern, is invalid.",
+            "Use a relative path of at most 255 characters.",
+        ),
+        "files-full": (
+            "Published files have reached their limit in number or in size.",
+            "Remove some with `meshd file rm`, or raise `blobs_max_mb`.",
+        ),
+        "name-taken": (
+            "Another published file has the name, and is not replaced.",
+            "Remove that file, or use another name.",
+        ),
+        "no-such-files": (
+            "No published file matches the pattern.",
+            "See `meshd file ls`. A node that is out of contact lists new files at its next pass.",
+        ),
+        "holder-gone": (
+            "The matching files are on a node that has left or has been declared dead.",
+            "Start that node again, or search other nodes.",
+        ),
+        "being-written": (
+            "A file in a watched folder has changed lately, or is open for writing.",
+            "Wait. It is published when it is complete.",
+        ),
+        "temporary-name": (
+            "A file in a watched folder has the name of an unfinished file.",
+            "Rename it when it is complete.",
+        ),
+        "not-watched": (
+            "The folder is not watched.",
+            "List the watched folders with `meshd file watch`.",
+        ),
+        "watches-full": (
+            "The maximum number of folders is already watched.",
+            "Stop a watch, or watch a folder that contains the others.",
         ),
         "letters-full": ("Too many outgoing letters are waiting for delivery.", "Retry later."),
         "letter-too-large": (

@@ -8,6 +8,7 @@ from typing import Any, TypeAlias
 from msgspec.inspect import type_info
 
 from meshd.apps.executor import schema as executor_schema
+from meshd.apps.files import schema as file_schema
 from meshd.apps.serving import schema as serving_schema
 from meshd.apps.tunnels import schema as tunnel_schema
 from meshd.daemon.api import schema
@@ -31,6 +32,7 @@ RECORDS = (
     | vars(outages)
     | vars(serving_schema)
     | vars(tunnel_schema)
+    | vars(file_schema)
     | vars(usage)
     | vars(zones)
     | vars(schema)

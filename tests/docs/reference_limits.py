@@ -228,6 +228,9 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit(
             "blobs pinned with `meshd blob keep`", "meshd.network.blobs:KEPT_MAX", "", "kept-full"
         ),
+        Limit("published files of one node", "meshd.network.files:PUBLISHED_MAX", "", "files-full"),
+        Limit("files of other nodes that a node lists", "meshd.network.files:LISTED_MAX"),
+        Limit("watched folders", "meshd.apps.files:WATCHES_MAX", "", "watches-full"),
         Limit("blob downloads in progress", "meshd.network.blobs:FETCHES_MAX", "", "fetches-full"),
         Limit(
             "concurrent blob downloads from one node (others wait)",
