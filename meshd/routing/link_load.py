@@ -27,6 +27,10 @@ class LinkLoad:
         self._contact = contact
         self._free_at: dict[NodeId, Instant] = {}
         """Instant at which the link to each neighbour will have sent all announced transfers."""
+        self.awaited_bytes: Callable[[NodeId, int], int] = lambda source, priority: 0
+        """A function that returns how many bytes of at least some priority this node has yet to
+        fetch from a source. A further fetch of that priority waits behind them.
+        """
 
     def queue_ns(self, neighbour: NodeId, now: Instant) -> Duration:
         """Return the time that the link to a neighbour needs to send its announced transfers."""

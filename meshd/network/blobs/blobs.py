@@ -34,8 +34,14 @@ from meshd.core import (
 from meshd.core.refusals import refusal
 from meshd.core.revision import REVISION
 from meshd.network.blobs.disk_effects import BLOB_PORT
-from meshd.network.blobs.fetch import REQUESTED_MAX, BlobFetch, FetchProgress, Interval
-from meshd.network.blobs.paths import WINDOW_FIRST, FetchPath, disjoint_paths
+from meshd.network.blobs.fetch import BlobFetch, FetchProgress, Interval
+from meshd.network.blobs.paths import (
+    WINDOW_BASE,
+    WINDOW_FIRST,
+    WINDOW_MAX,
+    FetchPath,
+    disjoint_paths,
+)
 from meshd.network.blobs.pins import PinSet
 from meshd.network.blobs.server import PIECE_LIFETIME_NS, BlobServer
 from meshd.network.blobs.sources import BlobSource
@@ -113,6 +119,11 @@ class Blobs:
         """The sources at which the current event may have changed which fetches should run."""
         self._review_at: Instant | None = None
         """The earliest time at which the contact with any source has to be predicted anew."""
+        router.link_load.awaited_bytes = self._awaited_bytes
+
+    def _awaited_bytes(self, node: NodeId, priority: int) -> int:
+        source = self._sources.get(node)
+        return 0 if source is None else source.awaited_bytes(priority)
 
     def view(self) -> tuple[FetchProgress, ...]:
         """Return the progress of every running or queued fetch, sorted by CID."""
@@ -395,10 +406,9 @@ class Blobs:
 
     def _request_more(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
         """Request as many further pieces of a blob as the windows of its paths allow."""
-        if fetch.cid not in self._running or not fetch.opened:
+        if fetch.cid not in self._running or fetch.pushed or not fetch.opened:
             return []
-        sharing = len(self._running if fetch.follows_delay else self._fetches)
-        share = max(WINDOW_FIRST, REQUESTED_MAX // max(1, sharing))
+        share = self._share(fetch)
         is_large = fetch.follows_delay and (fetch.size or 0) >= MULTIPATH_BYTES_MIN
         if is_large and now >= fetch.paths_until:
             fetch.use_paths(disjoint_paths(self._router, fetch.source, self._me, now))
@@ -410,6 +420,16 @@ class Blobs:
         for offset in fetch.stragglers():
             effects += self._request_again(fetch, offset, now)
         return effects
+
+    def _share(self, fetch: BlobFetch) -> int:
+        """Return the number of pieces that a fetch may have outstanding.
+
+        Running fetches share `WINDOW_BASE` equally. Those that need more to fill a long and fast
+        path get it, up to an equal share of `WINDOW_MAX`, which bounds the node's memory.
+        """
+        sharing = max(1, len(self._running if fetch.follows_delay else self._fetches))
+        fitting = min(self._sources[fetch.source].fitting_window(), WINDOW_MAX // sharing)
+        return max(WINDOW_FIRST, WINDOW_BASE // sharing, fitting)
 
     def _request_again(
         self, fetch: BlobFetch, offset: int, now: Instant, extra_tries: int = 0
@@ -486,7 +506,7 @@ class Blobs:
 
     def _on_routes_changed(self, now: Instant) -> list[Effect]:
         """Bring forward retries of lost or long-delayed requests whose source is now reachable."""
-        for source in self._sources.values() if self._router.plan is not None else ():
+        for source in self._sources.values() if self._router.plan_end is not None else ():
             source.on_routes_changed(now)
             self._note_review(source)
         for fetch in self._running.values():
@@ -507,9 +527,13 @@ class Blobs:
         length = min(fetch.asked[chunk.offset].length, chunk.size - chunk.offset)
         if len(chunk.data) != length:
             return self._fail(chunk.cid, "piece-length")
-        for other in self._sources[fetch.source].running.values() if fetch.follows_delay else ():
-            other.on_source_heard(fetch.asked[chunk.offset].asked_at, now)
-        fetch.on_piece(chunk.offset, length, now)
+        source = self._sources[fetch.source]
+        piece = fetch.asked[chunk.offset]
+        for other in source.running.values() if fetch.follows_delay else ():
+            other.on_source_heard(piece.asked_at, now)
+        if piece.place:
+            source.delivery.on_piece(now - piece.asked_at, now)
+        fetch.on_piece(chunk.offset, length, self._share(fetch), now)
         fetch.byte_hops += length * (len(event.hops) - 1)
         if fetch.size is None:
             fetch.on_size(chunk.size)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from meshd.network.blobs.paths import WINDOW_FIRST, WINDOW_MAX, FetchPath
+from meshd.network.blobs.paths import WINDOW_BASE, WINDOW_FIRST, FetchPath
 from meshd.routing.route_cache import DeadLinks
 from protocols.bounds import CHUNK_BYTES_MAX, WANT_BYTES_MAX
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId, PacketId
@@ -23,11 +23,8 @@ WINDOW_BEFORE_REVISION_2 = 20
 In those revisions the window grows with every received piece, regardless of delay.
 """
 
-REQUESTED_MAX = 48
-"""Budget of outstanding pieces that all running fetches share equally.
-
-Each fetch may have at least `WINDOW_FIRST` pieces outstanding, even if that exceeds the budget.
-"""
+WRITING_MAX = 48
+"""Number of pieces of a blob that wait for the disk at which no more are requested."""
 
 PIECE_MARGIN_NS = 4 * SECOND
 """Margin added to the expected response time of a piece request, once per attempt."""
@@ -212,8 +209,9 @@ class BlobFetch:
         room = min(path.window, share) - self.busy
         if self.follows_delay:
             earned = WINDOW_FIRST + self.received_bytes // CHUNK_BYTES_MAX - len(self.asked)
-            room = min(path.window - asked, min(share, WINDOW_MAX) - self.busy, earned)
-        if not self.gaps or room < max(1, min(path.window // 4, asked)):
+            room = min(path.window - asked, share - self.busy, earned)
+        batch = max(1, min(path.window // 4, WINDOW_BASE // 4, asked))
+        if not self.gaps or room < batch or len(self.writing) >= WRITING_MAX:
             return None
         return self.gaps.take(min(room * CHUNK_BYTES_MAX, WANT_BYTES_MAX))
 
@@ -280,7 +278,7 @@ class BlobFetch:
     def _margin_ns(self, tries: int) -> Duration:
         return PIECE_MARGIN_NS * self.pace * min(tries, TRIES_COUNTED)
 
-    def on_piece(self, offset: int, length: int, now: Instant) -> None:
+    def on_piece(self, offset: int, length: int, share: int, now: Instant) -> None:
         """Record a received piece, and update the path's window and the average response time."""
         piece = self.asked.pop(offset)
         self.writing[offset] = length
@@ -290,7 +288,7 @@ class BlobFetch:
         if not self.follows_delay:
             piece.path.window = min(WINDOW_BEFORE_REVISION_2, piece.path.window + 1)
         elif piece.place:
-            piece.path.on_piece(now - piece.asked_at, piece.place)
+            piece.path.on_piece(now - piece.asked_at, piece.place, share)
 
     def on_written(self, offset: int, length: int) -> None:
         for low in [low for low in self.writing if offset <= low < offset + length]:

@@ -14,13 +14,16 @@ from itertools import pairwise
 from meshd.routing.route_cache import DeadLinks
 from meshd.routing.router import Prediction, Router
 from protocols.bounds import CHUNK_BYTES_MAX, DEAD_LINKS_MAX
-from protocols.types import MILLISECOND, Duration, Instant, NodeId
+from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
 WINDOW_FIRST = 2
 """Initial and minimum request window of a path, in pieces."""
 
-WINDOW_MAX = 48
-"""Maximum number of pieces of one blob that are requested or waiting to be written (6 MiB)."""
+WINDOW_BASE = 48
+"""Maximum request window, in pieces (6 MiB), unless the bandwidth-delay product calls for more."""
+
+WINDOW_MAX = 512
+"""Maximum number of pieces of one blob that are requested or waiting to be written (64 MiB)."""
 
 PATHS_MAX = 3
 """Maximum number of link-disjoint paths over which one blob is fetched."""
@@ -30,6 +33,12 @@ QUEUE_NS = 100 * MILLISECOND
 
 It is also the longest that an additional path may wait for contacts.
 """
+
+RTT_MAX_NS = SECOND
+"""Longest round trip that a window is sized for. A longer one is taken to be spent in queues."""
+
+MIN_RTT_AGE_NS = 10 * SECOND
+"""Age at which a minimum round-trip time is measured anew, because paths change."""
 
 
 @dataclass(slots=True, eq=False)
@@ -43,13 +52,14 @@ class FetchPath:
     shortest_ns: Duration = 0
     """Minimum observed time from a request to its piece (the base RTT); 0 before any sample."""
 
-    def on_piece(self, response_ns: Duration, place: int) -> None:
+    def on_piece(self, response_ns: Duration, place: int, share: int) -> None:
         """Move the window by at most one piece towards the size that meets the target queueing
         delay.
 
         Args:
             response_ns: The time from requesting the piece to receiving it.
             place: The number of pieces outstanding when it was requested, including itself.
+            share: The number of pieces that the fetch may have outstanding on all its paths.
         """
         response_ns = max(1, response_ns)
         self.shortest_ns = min(self.shortest_ns or response_ns, response_ns)
@@ -57,7 +67,30 @@ class FetchPath:
         if fitting <= place <= WINDOW_FIRST:  # too few pieces to queue: the path itself got slower
             self.shortest_ns = max(self.shortest_ns, response_ns // place)
         step = 1 if fitting > min(place, self.window) else -(fitting < self.window)
-        self.window = max(WINDOW_FIRST, min(WINDOW_MAX, self.window + step))
+        self.window = max(WINDOW_FIRST, min(max(WINDOW_BASE, share), self.window + step))
+
+
+@dataclass(slots=True)
+class DeliveryRate:
+    """An estimate of the bandwidth-delay product from one source, measured as in BBR."""
+
+    window: int = 0
+    """Twice the number of pieces that have lately arrived within one minimum round trip."""
+    _min_rtt_ns: Duration = RTT_MAX_NS
+    _min_rtt_at: Instant = 0
+    _counted: int = 0
+    _counted_since: Instant = 0
+
+    def on_piece(self, response_ns: Duration, now: Instant) -> None:
+        """Count a piece that has arrived `response_ns` after its only request."""
+        if response_ns <= self._min_rtt_ns or now >= self._min_rtt_at + MIN_RTT_AGE_NS:
+            self._min_rtt_ns = max(1, min(response_ns, RTT_MAX_NS))
+            self._min_rtt_at = now
+        self._counted += 1
+        if (elapsed_ns := now - self._counted_since) >= self._min_rtt_ns:
+            self.window = 2 * self._counted * self._min_rtt_ns // elapsed_ns
+            self._counted = 0
+            self._counted_since = now
 
 
 def disjoint_paths(router: Router, source: NodeId, me: NodeId, now: Instant) -> list[DeadLinks]:

@@ -23,16 +23,16 @@ PIECE_LIFETIME_NS: Duration = 120 * SECOND
 The time for which a packet is predicted to wait in gaps is added to it.
 """
 
-SENDING_MAX = 96
-"""Maximum number of served pieces that the first hop has not acknowledged yet (12 MiB)."""
+SENDING_MAX = 192
+"""Maximum number of served pieces that the first hop has not acknowledged yet (24 MiB)."""
 
-SENDING_TO_PEER_MAX = 48
+SENDING_TO_PEER_MAX = 128
 """Maximum number of unacknowledged pieces per peer, so a slow peer cannot block the others."""
 
 SENDING_BEFORE_REVISION_2 = 24, 12
 """The values of `SENDING_MAX` and `SENDING_TO_PEER_MAX` in replays from before revision 2."""
 
-QUEUED_MAX = 48
+QUEUED_MAX = 512
 """Maximum number of piece requests queued per peer. More are dropped, and the peer retries."""
 
 PEERS_MAX = 256
@@ -135,7 +135,7 @@ class BlobServer:
 
     def _gap_ns(self, node: NodeId, now: Instant) -> Duration:
         """Return how long a packet to a node has to wait in predicted gaps, or 0 if in none."""
-        path = None if self._router.plan is None else self._router.predict(self._me, node, now)
+        path = None if self._router.plan_end is None else self._router.predict(self._me, node, now)
         return path.wait_ns if path is not None and path.wait_ns > GAP_MIN_NS else 0
 
     def on_piece_sent(self, packet: PacketId, now: Instant) -> list[Effect]:

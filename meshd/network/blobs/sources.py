@@ -11,11 +11,16 @@ from collections import OrderedDict
 from itertools import accumulate, islice
 
 from meshd.network.blobs.fetch import BlobFetch
+from meshd.network.blobs.paths import DeliveryRate
 from meshd.routing.router import Router
+from protocols.features import V4
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
 SHARED_NS = SECOND
 """Transmission time of the blobs that may share a pass. Later blobs wait for their turn."""
+
+BEGUN_MAX = 16
+"""Number of the oldest fetches of a priority that are searched for blobs of known size."""
 
 REVIEW_GAP_NS = SECOND
 """Minimum interval between the predictions of a source's contacts that route changes trigger."""
@@ -32,6 +37,7 @@ class BlobSource:
         self.running: dict[Cid, BlobFetch] = {}
         self.opened: dict[Cid, BlobFetch] = {}
         """The fetches that have run since the last gap, and may hold a partial blob open."""
+        self.delivery = DeliveryRate()
         self.review(now)
 
     @property
@@ -70,12 +76,36 @@ class BlobSource:
         soon = max(now, self._reviewed_at + REVIEW_GAP_NS)
         self.review_at = soon if self.review_at is None else min(self.review_at, soon)
 
+    def awaited_bytes(self, priority: int) -> int:
+        """Estimate the bytes that the fetches of at least this priority still have to receive.
+
+        Only the first piece of a blob tells its size. A fetch that has not begun is taken to be as
+        large as the latest blob of its priority whose size is known.
+        """
+        total = 0
+        for rank, queue in self._queues.items():
+            if rank >= priority:
+                begun = [f for f in islice(queue.values(), BEGUN_MAX) if f.size is not None]
+                total += sum((f.size or 0) - f.received_bytes for f in begun)
+                total += (len(queue) - len(begun)) * ((begun[-1].size or 0) if begun else 0)
+        return total
+
     def carry_ns(self, now: Instant) -> Duration:
         """Return for how long relays have to carry a request that is sent now, and its response."""
         if not self.window.wait_ns:
             return 0
         window = self._router.exchange_window(self.node, now)
         return window.begin - now + window.wait_ns
+
+    def fitting_window(self) -> int:
+        """Return each running fetch's share of the bandwidth-delay product, in pieces.
+
+        It is 0 for a source of release 0.3.0 or earlier, which drops requests beyond `WINDOW_BASE`.
+        """
+        member = self._router.directory.members.get(self.node)
+        if member is None or V4 not in member.presence.features:
+            return 0
+        return self.delivery.window // max(1, len(self.running))
 
     def chosen(self, count_max: int) -> list[BlobFetch]:
         """Return the fetches that should run: the oldest of the highest priority.

@@ -17,7 +17,7 @@ from meshd.core import Persist
 from meshd.core.revision import REVISION
 from protocols.forward import Packet
 from protocols.priority import Priority
-from protocols.types import Instant, NodeId, PacketId
+from protocols.types import MILLISECOND, Duration, Instant, NodeId, PacketId
 
 HELD_MAX = 4_096
 """Maximum number of packets that a node holds in custody."""
@@ -40,11 +40,17 @@ BULK_FLIGHT_FACTOR = 4
 The resulting window sustains 200 Mb/s at a round-trip time of 150 ms.
 """
 
+BULK_FLIGHT_BYTES_MAX = 16 << 20
+"""Size to which the send window for bulk packets grows on a link that is long and fast."""
+
+PUNCTUAL_NS = 10 * MILLISECOND
+"""Delay of an acknowledgement, beyond light time, below which its link has no queue."""
+
 FLIGHT_BYTES_MAX = 1 << 20
 """The send window: maximum unacknowledged payload bytes per neighbour and priority.
 
-Bulk gets `BULK_FLIGHT_FACTOR` times as much. The three windows together must stay below the size of
-a link's send queue, because the link is closed if that queue overflows.
+Bulk gets at least `BULK_FLIGHT_FACTOR` times as much. The three windows together must stay below
+the size of a link's send queue, because the link is closed if that queue overflows.
 """
 
 Key = tuple[PacketId, int]
@@ -125,6 +131,8 @@ class CustodyStore:
         self.bulk_count = self.bulk_bytes = 0
         self.flight: Counter[Lane] = Counter()
         """Payload bytes in flight (sent but not acknowledged), per neighbour and priority."""
+        self._bulk_growth: Counter[NodeId] = Counter()
+        """Bytes by which the bulk window of each neighbour exceeds its initial size."""
         self.timers: list[tuple[Instant, Key]] = []
         self._queues: dict[Lane, dict[Key, None]] = {}
 
@@ -171,8 +179,10 @@ class CustodyStore:
         An empty window admits a packet of any size.
         """
         flight = self.flight[node, packet.priority]
-        factor = self._bulk_factor if packet.priority is Priority.BULK else 1
-        return flight > 0 and flight + len(packet.payload) > factor * FLIGHT_BYTES_MAX
+        window = FLIGHT_BYTES_MAX
+        if packet.priority is Priority.BULK:
+            window = self._bulk_factor * FLIGHT_BYTES_MAX + self._bulk_growth[node]
+        return flight > 0 and flight + len(packet.payload) > window
 
     def next_deadline(self) -> Instant | None:
         """Return the time of the earliest packet timer, or None if no timer is set.
@@ -215,6 +225,25 @@ class CustodyStore:
         if len(self.timers) > TIMERS_MAX:
             self.timers = [(custody.wake_at, key) for key, custody in self.packets.items()]
             heapq.heapify(self.timers)
+
+    def adapt_bulk_window(self, node: NodeId, size_bytes: int, late_ns: Duration) -> None:
+        """Follow a link's bandwidth-delay product, given the acknowledgement of a bulk packet.
+
+        The window grows while packets wait for it although the link has no queue, and shrinks when
+        acknowledgements are late.
+        """
+        growth = self._bulk_growth.pop(node, 0)
+        if late_ns >= PUNCTUAL_NS:
+            growth -= size_bytes
+        elif (node, Priority.BULK) in self._queues:
+            growth += size_bytes
+        if growth > 0:
+            growth_max = BULK_FLIGHT_BYTES_MAX - self._bulk_factor * FLIGHT_BYTES_MAX
+            self._bulk_growth[node] = min(growth, growth_max)
+
+    def reset_bulk_window(self, node: NodeId) -> None:
+        """Return the bulk window of a neighbour whose link has closed to its initial size."""
+        self._bulk_growth.pop(node, None)
 
     def drop(self, key: Key) -> Packet:
         """Remove a packet from custody and return it."""

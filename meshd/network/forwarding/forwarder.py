@@ -201,6 +201,7 @@ class Forwarder:
             case LinkLost(node=node):
                 self._late.pop(node, None)
                 self._last_bulk.pop(node, None)
+                self._custody.reset_bulk_window(node)
                 return self._route_all(self._custody.sent_to(node), now)
             case PayloadArrived():
                 return self._on_report(event)
@@ -371,6 +372,7 @@ class Forwarder:
             self._router.local_health.on_late_answer(late_ns)
         elif self._revision >= 2:
             self._last_bulk[node] = custody.due_at, now
+            self._custody.adapt_bulk_window(node, len(custody.packet.payload), late_ns)
         dropped = self._drop(key)
         effects: list[Effect] = []
         if custody.packet.priority is Priority.BULK and key[1] == 1:

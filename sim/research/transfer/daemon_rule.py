@@ -1,12 +1,13 @@
 """Estimates how long daemons would take for a transfer, with their own paths and request window.
 
 The paths are chosen by the daemons' code, at sample instants. The estimate is a best case: it
-leaves out CPU time, slow start and retransmissions. Daemons request data end to end, so they make
-progress only while a whole path is up.
+leaves out CPU time and retransmissions. Daemons request data end to end, so they make hardly any
+progress unless a whole path is up.
 """
 
 from __future__ import annotations
 
+import math
 from typing import NamedTuple
 
 import numpy as np
@@ -16,7 +17,7 @@ from meshd.network.blobs.paths import WINDOW_MAX, choose_paths
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
 from meshd.routing.route_cache import DeadLinks
 from meshd.routing.router import PredictedHop, Prediction
-from protocols.bounds import CHUNK_BYTES_MAX
+from protocols.bounds import BLOB_BYTES_MAX, CHUNK_BYTES_MAX, FILE_PART_BYTES
 from protocols.types import SECOND, Instant, NodeId
 from sim.research.transfer.capacity import EndCapacity
 from sim.research.transfer.links import TimedPath, TransferLinks, links_along
@@ -44,7 +45,7 @@ class DaemonRates(NamedTuple):
     paths_bps: float
     """The total rate of the paths, which an unlimited request window would reach."""
     window_bps: float
-    """The rate with the request window that daemons have."""
+    """The rate with the request window that daemons have, and with its slow start."""
 
 
 def mean_rates(
@@ -61,7 +62,8 @@ def mean_rates(
             share = (0.5 + number * GOLDEN_SHARE) % 1
             at = capacity.start + int(capacity.seconds_for_overlap(share * overlap_s) * SECOND)
             paths = _paths_at(links, at, is_lattice)
-            samples.append(_rates_of(paths if size_bytes >= MULTIPATH_BYTES_MIN else paths[:1]))
+            used = paths if size_bytes >= MULTIPATH_BYTES_MIN else paths[:1]
+            samples.append(_rates_of(used, size_bytes))
         return DaemonRates(*np.mean(samples, axis=0).tolist())
 
     if not capacity.overlap_s:
@@ -93,8 +95,12 @@ def _paths_at(links: TransferLinks, at: Instant, is_lattice: bool) -> list[Timed
     return [found[dead] for dead in choose_paths(predict) if dead in found]
 
 
-def _rates_of(paths: list[TimedPath]) -> DaemonRates:
-    """Share the request window among some paths, of which the shortest come first."""
+def _rates_of(paths: list[TimedPath], size_bytes: int) -> DaemonRates:
+    """Share the request window among some paths, of which the shortest come first.
+
+    Each blob of a file begins with slow start, in which the window at best doubles per round trip.
+    """
+    blob_bits = 8 * (size_bytes if size_bytes <= BLOB_BYTES_MAX else FILE_PART_BYTES)
     window_bits = 8.0 * WINDOW_BYTES
     total_bps = 0.0
     for path in paths:
@@ -103,4 +109,8 @@ def _rates_of(paths: list[TimedPath]) -> DaemonRates:
         in_flight_bits = min(window_bits, min(path.rates_bps) * round_trip_s)
         window_bits -= in_flight_bits
         total_bps += in_flight_bits / round_trip_s
+    if paths:
+        pieces = min(8.0 * WINDOW_BYTES - window_bits, blob_bits) / 8 / CHUNK_BYTES_MAX
+        start_s = math.log2(max(1.0, pieces / 2)) * 2 * paths[0].delay_ns / SECOND
+        total_bps = blob_bits / (blob_bits / total_bps + start_s)
     return DaemonRates(len(paths), sum(min(path.rates_bps) for path in paths), total_bps)

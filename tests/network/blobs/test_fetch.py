@@ -32,7 +32,7 @@ from meshd.core import (
 from meshd.network.blobs import blobs as limits
 from meshd.network.blobs import pins
 from meshd.network.blobs.blobs import Blobs
-from meshd.network.blobs.paths import WINDOW_MAX
+from meshd.network.blobs.paths import WINDOW_BASE
 from meshd.routing.plan_router import PlanRouter
 from protocols.blob import BlobMessage, Chunk, Missing, Want
 from protocols.bounds import CHUNK_BYTES_MAX
@@ -150,10 +150,10 @@ def test_requests_wait_for_the_disk() -> None:
             received += 1
             chunk = Chunk(CID, number * CHUNK_BYTES_MAX, size, bytes(CHUNK_BYTES_MAX))
             effects += deliver(blobs, chunk)
-    assert received + 1 == WINDOW_MAX  # and then it waits for the disk
+    assert received + 1 == WINDOW_BASE  # and then it waits for the disk
     next_pieces = requested(blobs.handle(PieceWritten(CID, 0, 20 * CHUNK_BYTES_MAX), T0))
     assert next_pieces == [
-        *range(WINDOW_MAX, WINDOW_MAX + 16)
+        *range(WINDOW_BASE, WINDOW_BASE + 16)
     ]  # while a quarter of the window is free
 
 

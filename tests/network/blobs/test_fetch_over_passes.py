@@ -167,3 +167,13 @@ def test_a_few_pushed_blobs_wait_in_custody_for_the_pass(monkeypatch: pytest.Mon
         world.deliver(world.host("sat"), BlobPushed(cid, world.host("ground").id))
     run_to(world, 3_601)
     assert [has(world, cid) for cid in cids] == [True, True, False]
+
+
+def test_the_bytes_that_wait_for_a_pass_are_counted_by_priority() -> None:
+    world = world_of([("ground", "sat", 100, 103), *HOURLY])
+    for mark in range(3):
+        fetch(world, 4 * MEGABYTE, mark=mark)
+    run_to(world, 200)
+    awaited_bytes = world.node("ground").router.link_load.awaited_bytes
+    assert awaited_bytes(world.host("sat").id, 5) == pytest.approx(9 * MEGABYTE, rel=0.05)
+    assert awaited_bytes(world.host("sat").id, 6) == 0

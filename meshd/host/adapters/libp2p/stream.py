@@ -63,7 +63,7 @@ class LinkLimits:
     """
 
     outbox_frames_max: int = 4096
-    outbox_bytes_max: int = 8_388_608
+    outbox_bytes_max: int = 20_971_520
     held_frames_max: int = 16_384
     held_bytes_max: int = 16_777_216
     write_seconds_max: float = 15.0
