@@ -21,7 +21,7 @@ from protocols.frame import LENGTH_BYTES
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, LinkId
 from sim.engine.random_streams import random_bits, random_fraction
 
-OUTBOX_BYTES_MAX = 8_388_608
+OUTBOX_BYTES_MAX = 20_971_520
 """Capacity of the send queue in each direction of a link, the same as in meshd/host/adapters."""
 
 CABLE_RATE_BPS = 10e9

@@ -17,7 +17,7 @@ from meshd.network.blobs.fetch import BlobFetch
 from meshd.network.blobs.paths import WINDOW_FIRST, WINDOW_MAX
 from meshd.network.blobs.pins import KEPT_MAX
 from meshd.network.forwarding.custody import (
-    BULK_FLIGHT_FACTOR,
+    BULK_FLIGHT_BYTES_MAX,
     FLIGHT_BYTES_MAX,
     HELD_BYTES_MAX,
     HELD_MAX,
@@ -100,7 +100,7 @@ def _forwarding(node: Node) -> tuple[Usage, ...]:
         (
             "bulk in flight",
             max(custody.flight.values(), default=0),
-            BULK_FLIGHT_FACTOR * FLIGHT_BYTES_MAX,
+            BULK_FLIGHT_BYTES_MAX,
         ),
     )
 
