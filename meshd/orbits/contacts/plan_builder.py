@@ -103,12 +103,7 @@ def build_plan(
     if not start < end:
         raise InputError("bad-window", f"a plan must end after it starts: [{start}, {end})")
     check_plannable(policy)
-    if policy.isl == "plus-grid" and not sky.shells:
-        raise InputError("bad-policy", "plus-grid needs planes and slots; a catalogue has none")
-    if policy.isl == "listed" and sky.wiring is None:
-        raise InputError(
-            "bad-policy", "listed needs a constellation that comes with links; this one has none"
-        )
+    _check_pairs(sky, policy)
     sky = sky.during(start, end)
     last = None
     if known is not None and (known.sky_digest, known.policy_code) == (sky.digest, policy.code):
@@ -125,6 +120,16 @@ def build_plan(
     passes = builder.ground_contacts(np.arange(sky.n_satellites))
     fibre = builder.terrestrial_contacts()
     return builder.plan([*between, *passes, fibre], _failures(sky, trajectory))
+
+
+def _check_pairs(sky: Sky, policy: LinkPolicy) -> None:
+    """Raise InputError "bad-policy" if a constellation lacks what a policy selects its pairs by."""
+    if policy.isl == "plus-grid" and not sky.shells:
+        raise InputError("bad-policy", "plus-grid needs planes and slots; a catalogue has none")
+    if policy.isl == "listed" and sky.wiring is None:
+        raise InputError(
+            "bad-policy", "listed needs a constellation that comes with links; this one has none"
+        )
 
 
 def update_plan(plan: ContactPlan, satellite: int, elements: Elements) -> ContactPlan:

@@ -86,7 +86,7 @@ class _File(msgspec.Struct, frozen=True):
 
 def is_hdtn(text: str) -> bool:
     """Return whether the text of a contact plan is JSON, as opposed to ION's commands."""
-    return text.lstrip()[:1] in ("{", "[")
+    return text.lstrip()[:1] in ("{", "[") or '"contacts":' in text
 
 
 def read_hdtn(text: str, reference: Instant) -> ImportedPlan:

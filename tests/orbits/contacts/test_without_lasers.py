@@ -9,6 +9,7 @@ import pytest
 from meshd.host.adapters.sky_files import read_sky_documents
 from meshd.orbits.contacts import build_plan, policy_with, rules_of
 from meshd.orbits.contacts.explain import LinkGeometry, why_unlinked
+from meshd.orbits.contacts.plan_builder import update_plan
 from meshd.orbits.sky import WALKER_EPOCH, Sky, find_city, sky_from_preset
 from meshd.orbits.sky.sources import sky_from_documents
 from protocols.errors import InputError
@@ -53,3 +54,15 @@ def test_two_satellites_are_said_to_have_no_lasers() -> None:
 def test_a_refusal_gives_its_reason(preset: str, rule: str, advice: str) -> None:
     with pytest.raises(InputError, match=advice):
         policy_with(sky_from_preset(preset), rules_of([rule]))
+
+
+@pytest.mark.parametrize("ground", ["all", "highest"])
+def test_new_elements_leave_the_fibre_and_the_rates_as_a_rebuild_would(ground: str) -> None:
+    sky = _catalogue().with_stations([*LONDON, find_city("Oslo")])
+    rules = {"isl": "none", "ground": ground, "terrestrial_rate_bps": 1e9, "uplink_rate_bps": 1e6}
+    policy = policy_with(sky, rules)
+    start = sky.elements[0].epoch // HOUR * HOUR
+    elements = replace(sky.elements[0], epoch=sky.elements[0].epoch + HOUR // 6)
+    patched = update_plan(build_plan(sky, policy, start, start + HOUR), 0, elements)
+    rebuilt = build_plan(sky.with_elements(0, elements), policy, start, start + HOUR)
+    assert patched.fibre and list(patched.directed_contacts()) == list(rebuilt.directed_contacts())
