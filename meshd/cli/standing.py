@@ -50,7 +50,7 @@ Nodes = Annotated[
     ),
 ]
 Existing = Annotated[
-    bool, typer.Option("--existing", help="Also run on the files that are already published.")
+    bool, typer.Option("--existing", help="Include the files that are already published.")
 ]
 Model = Annotated[
     Path | None,

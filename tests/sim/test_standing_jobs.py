@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import replace
+from itertools import product
 from random import Random
 
 import msgspec
 import pytest
 
+import protocols
 from meshd.core import (
+    DrainChanged,
     FilePublished,
     FileRemoved,
+    PayloadOffered,
     RecordsLoaded,
     RunShard,
     ShardFinished,
@@ -25,7 +29,9 @@ from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.standing import member, origin
 from meshd.scheduler.standing.origin import CollectedResult, StandingJob
 from protocols.certificate import Revocations
+from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
+from protocols.standing import ORDER_PORT, OUTCOME_PORT, FileOutcome, StandingReport, StandingStop
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
 from sim.engine.modelled_shards import HostWorkers
 from sim.invariants.invariant import Violation
@@ -287,6 +293,86 @@ def test_the_urgent_result_of_an_ordinary_job_is_fetched_as_such() -> None:
     ]
     world.run_for(10 * SECOND)
     assert [world.node("c").scheduler.sink.rows[each, 0].urgent for each in jobs] == [True, None]
+
+
+def test_a_node_that_cannot_start_a_run_says_so() -> None:
+    world = cabled("ab")
+    start(world, "a", "b")
+    world.run_for(10 * SECOND)
+    world.inject(world.host("b"), DrainChanged(drained=True))
+    publish(world, "images/a", on="b")
+    world.run_for(10 * SECOND)
+    assert (state(world, "a"), files(world, "a")) == ("no-candidates", [])
+    world.inject(world.host("b"), DrainChanged(drained=False))
+    world.run_for(20 * SECOND)
+    assert (state(world, "a"), files(world, "a")) == ("running", ["images/a"])
+
+
+def test_a_node_without_room_for_the_program_says_so_and_catches_up() -> None:
+    world = cabled("ab")
+    publish(world, "images/a", on="b")
+    world.host("b").blobs.full = True
+    start(world, "a", "b", existing=True)
+    world.run_for(2 * MINUTE)
+    assert state(world, "a") == "store-full"
+    world.host("b").blobs.full = False
+    world.run_for(2 * MINUTE)
+    assert (state(world, "a"), files(world, "a")) == ("running", ["images/a"])
+    assert_pins_match(world)
+
+
+@pytest.mark.long
+def test_every_file_and_result_that_a_disk_has_lost_is_reported() -> None:
+    world = running()
+    publish(world, *(f"images/{number}" for number in range(300)))
+    world.run_for(2 * SECOND)
+    (duty,) = world.node(SATELLITE).standing_member.view()
+    lost = set(duty.pins) - set(duty.program)
+    world.kill(SATELLITE)
+    for cid in lost:
+        world.host(SATELLITE).blobs.release(cid)
+    world.restart(SATELLITE)
+    until(world, 106)
+    assert [each.outcome.code for each in results(world)] == ["blob-missing"] * 300
+
+
+@pytest.mark.parametrize(
+    "odd",
+    [
+        {"shards": (ShardSpec(stage=3),)},
+        {"shards": (ShardSpec(takes=(0,)),)},
+        {"shards": (ShardSpec(),) * 2},
+        {"verify": "vote:3"},
+        {"piped": True},
+        {"env": {f"V{number}": "" for number in range(64)}},
+    ],
+)
+def test_a_member_refuses_a_program_that_it_cannot_run_alone(odd: dict[str, object]) -> None:
+    world = cabled("ab")
+    spec = msgspec.structs.replace(JobSpec("filter", "onnx", (ShardSpec(),)), **odd)
+    wanted = StandingJobWanted("filter", msgspec.msgpack.encode(spec), "*", (world.host("b").id,))
+    world.inject(world.host("a"), wanted)
+    publish(world, "a", on="b")
+    world.run_for(10 * SECOND)
+    assert state(world, "a") == "bad-job"
+
+
+def test_a_third_node_can_neither_stop_a_job_nor_add_a_result() -> None:
+    world = cabled("ab", "bc")
+    start(world, "a", "b")
+    world.run_for(10 * SECOND)
+    identity = job(world, "a").row.order.job
+    outcome = FileOutcome(identity, "images/forged", cid_of(b""), 0, 0, "crashed")
+    messages = (StandingStop(identity, True), StandingReport(identity, "", outcomes=(outcome,)))
+    for payload in (b"noise", *map(protocols.STANDING.encode, messages)):
+        for name, port in product("ab", (ORDER_PORT, OUTCOME_PORT)):
+            to = world.host(name).id
+            offer = PayloadOffered(world.next_packet_id("c"), to, port, payload, MINUTE)
+            world.inject(world.host("c"), offer)
+    world.run_for(SECOND)
+    publish(world, "images/a", on="b")
+    world.run_for(10 * SECOND)
+    assert files(world, "a") == ["images/a"]
 
 
 def test_a_closed_mesh_goes_on_after_a_restart_in_the_gap(runs: list[str]) -> None:

@@ -61,7 +61,7 @@ from protocols.standing import (
     StandingReport,
     StandingStop,
 )
-from protocols.types import HOUR, MINUTE, SECOND, Cid, Instant, JobId, NodeId
+from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Cid, Instant, JobId, NodeId
 
 ORDER_ROW = "standing-order/"
 """Prefix of the storage key of an `OrderRow`. The origin and the job's identity follow it."""
@@ -127,6 +127,8 @@ class Duty:
     """The blobs of the program that have not arrived."""
     unfetched: set[Cid] = field(default_factory=set)
     """The missing blobs whose fetch has failed, and is retried with the next report."""
+    fetch_code: str = ""
+    """The reason why a fetch of the program has last failed, or "" if none has."""
     report_at: Instant | None = None
     start_at: Instant | None = None
     tries: int = 0
@@ -222,22 +224,15 @@ class StandingMember:
         match event:
             case FileAdded(file=file):
                 return [*self._enqueue(duty, file), *self._start(duty, now)]
-            case ReportJob(job=task, what="refused") if task in duty.running:
-                duty.queued[task] = duty.running.pop(task)
-                duty.start_at = now + START_RETRY_NS
-            case ReportJob(job=task, what="completed" | "failed" | "cancelled") if (
-                task in duty.running
-            ):
-                effects = self._settle(duty, task, now)
-                if effects and duty.unannounced():
-                    effects += self._report(duty, now)
-                return [*effects, *self._start(duty, now)]
+            case ReportJob(job=task) if task in duty.running:
+                return self._on_job_report(duty, event, now)
             case BlobStored(cid=cid) if cid in duty.missing - duty.unfetched:
                 duty.missing.remove(cid)
                 duty.report_at = duty.report_at if duty.missing else now
                 return self._start(duty, now)
             case BlobFailed(cid=cid) if cid in duty.missing:
                 duty.unfetched.add(cid)
+                duty.fetch_code = event.code
                 duty.report_at = duty.report_at or now + START_RETRY_NS
             case LinkReady() if duty.report_at is not None:
                 duty.report_at = now
@@ -418,6 +413,25 @@ class StandingMember:
             effects.append(JobSubmitted(name, msgpack.encode(spec), (task.file,)))
         return effects
 
+    def _on_job_report(self, duty: Duty, report: ReportJob, now: Instant) -> list[Effect]:
+        """Handle the end of a task's job, or the news that the node cannot run it at present."""
+        match report.what:
+            case "refused":
+                duty.queued[report.job] = duty.running.pop(report.job)
+                duty.start_at = now + START_RETRY_NS
+            case "starved":
+                return self._report(duty, now)
+            case "completed" | "failed" | "cancelled":
+                effects = self._settle(duty, report.job, now)
+                if duty.unannounced():
+                    effects += self._report(duty, now)
+                if report.what == "completed":
+                    return [*effects, *self._start(duty, now)]
+                # A job can fail as it is submitted, and a queue of those must not recurse.
+                duty.start_at = now + MILLISECOND
+                return effects
+        return []
+
     def _settle(self, duty: Duty, name: JobId, now: Instant) -> list[Effect]:
         """Record the outcome of a running task if its job has ended, and forget that job."""
         view = self._scheduler.coordinator.find(name)
@@ -470,8 +484,12 @@ class StandingMember:
     def _state(self, duty: Duty) -> str:
         if duty.row.stopped:
             return "stopped" if duty.is_over else "stopping"
-        code = self._refusal(duty.row.origin, duty.row.order.spec)
-        return code or ("fetching" if duty.missing else "running")
+        if code := self._refusal(duty.row.origin, duty.row.order.spec):
+            return code
+        if duty.missing:
+            return duty.fetch_code or "fetching"
+        views = map(self._scheduler.coordinator.find, duty.running)
+        return "no-candidates" if any(view and view.unplaceable for view in views) else "running"
 
 
 def is_standing_spec(spec: JobSpec) -> bool:

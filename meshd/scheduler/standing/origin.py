@@ -349,7 +349,7 @@ class StandingOrigin:
             member.order_at = None
         elif job.row.stopped and member.order_at is None:  # A delayed order has revived the job.
             self._order_by(member, now)
-        elif not job.row.stopped and report.state != "fetching":
+        elif not job.row.stopped and member.tries and report.state != "fetching":
             self._order_by(member, now + REFRESH_NS)
         row = replace(member.row, state=report.state, skipped=report.skipped)
         if row == member.row:
