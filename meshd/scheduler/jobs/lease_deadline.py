@@ -74,6 +74,18 @@ class LeaseDeadlines:
             deadlines[node, patience_ns] = arrives_at + (wait_ns if has_gap else 0)
         return deadlines[node, patience_ns]
 
+    def has_just_returned(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a gap between a node and this one has ended within the last second.
+
+        A gap may lie wholly between one renewal and the expiry, where `renewal_due_at` misses it.
+        """
+        left_at = now - 2 * SECOND * self._router.pace
+        route = self._router.predict(node, self._me, left_at)
+        if route is None or route.arrive > now:
+            return False
+        wait_ns = route.arrive - left_at - sum(hop.arrive - hop.depart for hop in route.hops)
+        return wait_ns > SECOND * self._router.pace
+
     def review_at(self, due_at: Instant, now: Instant) -> Instant:
         """Return when to predict a distant expiry again. That is rare while nothing has failed."""
         usual_ns = LEASE_REVIEW_NS * self._router.pace

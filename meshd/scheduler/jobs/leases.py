@@ -329,7 +329,10 @@ class Leases:
     def on_timer(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
         """End a lease that has expired, or review one whose expiry is still ahead."""
         expires_at = job.watches[shard].expires_at
-        if expires_at <= now:
+        holder = job.shards[shard].holder
+        if expires_at <= now and holder and self._deadlines.has_just_returned(holder, now):
+            expires_at = 0  # Its link is still coming up, so it gets one more lease.
+        elif expires_at <= now:
             return self.expire(job, shard, now)
         self._extend(job, shard, now, at_most=expires_at)
         return []

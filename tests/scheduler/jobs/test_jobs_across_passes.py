@@ -242,3 +242,19 @@ def test_users_see_the_pass_that_a_shard_waits_for_and_when_its_result_comes() -
         view = world.job(job)
         next_pass, expected_at = PassOutlook(context, view.sink).of_shard(view, view.shards[0])
         assert (next_pass, expected_at // SECOND) == (awaited, 700)
+
+
+@pytest.mark.parametrize("tenths", range(0, 20, 3))
+def test_a_gap_about_as_long_as_a_lease_causes_no_rerun(tenths: int):
+    returns_at = 24 * SECOND + tenths * SECOND // 10
+    rows = [(0, 1, 0, 20 * SECOND), (0, 1, returns_at, HOUR)]
+    names = ["ground", "sat"]
+    plan = plan_from_contacts(("satellite",) * 2, rows, 25 * MILLISECOND, (0, HOUR), names)
+    world = World(1, plan, physics=WorldOptions(roster="all"))
+    world.add("ground", "ground", WorkPolicy(0))
+    world.add("sat", "sat")
+    world.start()
+    run_to(world, 5)
+    job = submit(world, 1, 30)
+    run_to(world, 40)
+    assert steps(world, job, "replaced") == [] and steps(world, job, "completed")
