@@ -111,7 +111,10 @@ class ResourceBroker:
         work_ns = self.expect(request.work, request.heaviest)
         is_free = request.spec.placement == PlacementSpec() and not features_of(request.spec)
         count = None if is_free else NODES_MAX
-        candidates = self._loads.candidates(request.work.kind, request.sink, now, count)
+        if named := frozenset(request.spec.placement.nodes):
+            candidates = self._loads.named_candidates(named, request.work.kind, request.sink, now)
+        else:
+            candidates = self._loads.candidates(request.work.kind, request.sink, now, count)
         if request.is_in_contact:
             candidates = [each for each in candidates if not each.is_away]
         groups = self._constraints.eligible_groups(request, candidates, now)

@@ -7,7 +7,7 @@ each node until something changes.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Collection, Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from itertools import islice
@@ -379,6 +379,13 @@ class LoadTable:
         self._set_delays(self._delays_for(kind, sink, now))
         return list(islice(self._able(now), count or self._count(now)))
 
+    def named_candidates(
+        self, nodes: Collection[NodeId], kind: str, sink: NodeId, now: Instant
+    ) -> list[Candidate]:
+        """Return those of the `candidates` that are in `nodes`, without assessing any others."""
+        self._set_delays(self._delays_for(kind, sink, now))
+        return list(self._able(now, [node for node in self._nearest if node in nodes]))
+
     def accepts(self, node: NodeId, kind: str, sink: NodeId, now: Instant) -> bool:
         """Return whether `node` may be given work of `kind` whose results go to `sink`."""
         return self.candidate(node, kind, sink, now) is not None
@@ -422,12 +429,12 @@ class LoadTable:
             self._assessed_before = self._assessed if lasts else {}
             self._assessed = {}
 
-    def _able(self, now: Instant) -> Iterator[Candidate]:
-        """Yield all nodes that can be given work, nearest first."""
+    def _able(self, now: Instant, nodes: list[NodeId] | None = None) -> Iterator[Candidate]:
+        """Yield those of `nodes` that can be given work; by default of all nodes, nearest first."""
         assessed = self._assessed
         suspects = self._router.directory.suspects
         trusts = self.reputation.trusts
-        for node in self._nearest:
+        for node in self._nearest if nodes is None else nodes:
             candidate, until = assessed.get(node, NOT_ASSESSED)
             if now >= until:
                 candidate = self._assess(node, now)
