@@ -264,7 +264,10 @@ class CustodyStore:
         """Remove a packet from the in-flight byte count or the send queue that includes it."""
         custody = self.packets[key]
         if custody.sent_to is not None:
-            self.flight[custody.sent_to, custody.packet.priority] -= len(custody.packet.payload)
+            lane = custody.sent_to, custody.packet.priority
+            self.flight[lane] -= len(custody.packet.payload)
+            if not self.flight[lane]:
+                del self.flight[lane]
         if custody.queued_for is not None:
             lane = custody.queued_for, custody.packet.priority
             del self._queues[lane][key]
