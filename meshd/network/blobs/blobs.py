@@ -442,11 +442,15 @@ class Blobs:
         self, fetch: BlobFetch, asked: Interval, path: FetchPath, now: Instant, tries: int = 1
     ) -> list[Effect]:
         packet = self._ids.next(now)
-        wait_ns = self._sources[fetch.source].carry_ns(now)
+        source = self._sources[fetch.source]
+        wait_ns = source.carry_ns(now)
+        sending_ns = source.sending_ns(asked[1] - asked[0])
         trip_ns = 0 if wait_ns else self._router.delays_from(self._me, now).get(fetch.source, 0)
         if now + wait_ns > max(now, fetch.carried_until):
             fetch.carry_until(now + wait_ns, now)
-        trip_ns = min(trip_ns, PIECE_LIFETIME_NS)
+        if tries == 1:  # on a slow link, one piece can take longer than the idle timeout
+            fetch.until = max(fetch.until, now + 2 * sending_ns)
+        trip_ns = min(trip_ns + sending_ns // 2, PIECE_LIFETIME_NS)
         fetch.on_requested(packet, asked, path, trip_ns, now + wait_ns, tries)
         want = protocols.BLOB.encode(
             Want(fetch.cid, asked[0], asked[1] - asked[0], path.avoid or None)
@@ -514,8 +518,9 @@ class Blobs:
                 trip_ns = self._router.delays_from(self._me, now).get(
                     fetch.source, PIECE_LIFETIME_NS
                 )
-                if trip_ns < PIECE_LIFETIME_NS and not self._sources[fetch.source].carry_ns(now):
-                    fetch.retry_soon(trip_ns, now)
+                source = self._sources[fetch.source]
+                if trip_ns < PIECE_LIFETIME_NS and not source.carry_ns(now):
+                    fetch.retry_soon(trip_ns + source.sending_ns(0) // 2, now)
         return []
 
     def _on_chunk(self, event: PayloadArrived, chunk: Chunk, now: Instant) -> list[Effect]:

@@ -227,7 +227,7 @@ class BlobFetch:
         """Record a request for the byte range `asked`, and set the timeout of each piece in it.
 
         Args:
-            trip_ns: The predicted one-way delay to the source.
+            trip_ns: Half of the predicted time until the last of the pieces arrives.
             now: The present, plus the time for which relays carry the request and its response.
         """
         again_at = self._due_at(trip_ns, now, tries)

@@ -12,12 +12,17 @@ from itertools import accumulate, islice
 
 from meshd.network.blobs.fetch import BlobFetch
 from meshd.network.blobs.paths import DeliveryRate
+from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.router import Router
+from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.features import V4
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
 SHARED_NS = SECOND
 """Transmission time of the blobs that may share a pass. Later blobs wait for their turn."""
+
+FIRST_PIECES_NS = 4 * SECOND
+"""Transmission time of the first pieces of all running fetches, which limits their number."""
 
 BEGUN_MAX = 16
 """Number of the oldest fetches of a priority that are searched for blobs of known size."""
@@ -90,6 +95,16 @@ class BlobSource:
                 total += (len(queue) - len(begun)) * ((begun[-1].size or 0) if begun else 0)
         return total
 
+    @property
+    def _piece_ns(self) -> Duration:
+        """The transmission time of one piece on the slowest planned link, or 0 if unknown."""
+        return transmission_ns(CHUNK_BYTES_MAX, self.window.rate_bps)
+
+    def sending_ns(self, size_bytes: int) -> Duration:
+        """Return the transmission time of a new request's pieces and of all outstanding ones."""
+        pieces = sum(len(fetch.asked) for fetch in self.opened.values())
+        return pieces * self._piece_ns + transmission_ns(size_bytes, self.window.rate_bps)
+
     def carry_ns(self, now: Instant) -> Duration:
         """Return for how long relays have to carry a request that is sent now, and its response."""
         if not self.window.wait_ns:
@@ -115,6 +130,7 @@ class BlobSource:
         """
         if self.is_in_gap or not self._queues:
             return []
+        count_max = max(1, min(count_max, FIRST_PIECES_NS // max(1, self._piece_ns)))
         fetches = list(islice(self._queues[max(self._queues)].values(), count_max))
         shared_bytes = self.window.rate_bps / 8 * SHARED_NS / SECOND
         for count, size in enumerate(accumulate(fetch.size or 0 for fetch in fetches[:-1]), 1):

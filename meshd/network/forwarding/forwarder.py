@@ -443,7 +443,9 @@ class Forwarder:
         if custody.packet.priority is not Priority.BULK or custody.sent_to not in self._last_bulk:
             return 0
         due_at, accepted_at = self._last_bulk[custody.sent_to]
-        until = min(accepted_at + ACK_MARGIN_NS * self._router.pace, custody.packet.expires_at)
+        byte_ns = self._router.link_load.byte_time_ns(custody.sent_to, accepted_at)
+        next_at = accepted_at + round(len(custody.packet.payload) * byte_ns)
+        until = min(next_at + ACK_MARGIN_NS * self._router.pace, custody.packet.expires_at)
         return until if due_at <= custody.due_at else 0
 
     def _hand_over(self, now: Instant) -> list[Effect]:

@@ -14,19 +14,19 @@ from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Cid, Instant
 from sim.world import World, WorldOptions
 
 MEGABYTE = 10**6
-"""Number of bytes that every link carries in one second."""
+"""Number of bytes that a link carries in one second by default."""
 
 HOURLY = [("ground", "sat", hour * 3_600, hour * 3_600 + 12) for hour in range(1, 8)]
 """Passes of 12 s at every full hour, each with a volume of 12 MB."""
 
 
-def world_of(contacts: list[tuple[str, str, int, int]]) -> World:
+def world_of(contacts: list[tuple[str, str, int, int]], rate_bps: float = 8.0 * MEGABYTE) -> World:
     """Return a started world with contacts (a, b, begin_s, end_s), one second after time 0."""
     names = sorted({name for row in contacts for name in row[:2]})
     rows = [(names.index(a), names.index(b), t * SECOND, u * SECOND) for a, b, t, u in contacts]
     kinds = ("satellite",) * len(names)
     plan = plan_from_contacts(kinds, rows, 3 * MILLISECOND, (0, 24 * HOUR), names)
-    rates = np.full(len(rows), 8.0 * MEGABYTE)
+    rates = np.full(len(rows), rate_bps)
     plan = replace(plan, rate_bps=rates)
     world = World(1, plan, physics=WorldOptions(roster="all"))
     for name in names:
@@ -177,3 +177,12 @@ def test_the_bytes_that_wait_for_a_pass_are_counted_by_priority() -> None:
     awaited_bytes = world.node("ground").router.link_load.awaited_bytes
     assert awaited_bytes(world.host("sat").id, 5) == pytest.approx(9 * MEGABYTE, rel=0.05)
     assert awaited_bytes(world.host("sat").id, 6) == 0
+
+
+@pytest.mark.parametrize(("kbps", "size"), [(128, 250_000), (128, 1_000_000), (24, 250_000)])
+def test_a_slow_pass_is_filled_and_carries_each_piece_once(kbps: int, size: int) -> None:
+    world = world_of([("ground", "sat", 100, 2_000)], kbps * 1e3)
+    cids = [fetch(world, size, mark=mark) for mark in range(4)]
+    run_to(world, 101 + 1.05 * 4 * 8 * size / (kbps * 1e3))
+    assert all(has(world, cid) for cid in cids)
+    assert world.medium.bytes_carried < 1.05 * 4 * size
