@@ -231,13 +231,21 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit("published files of one node", "meshd.network.files:PUBLISHED_MAX", "", "files-full"),
         Limit("files of other nodes that a node lists", "meshd.network.files:LISTED_MAX"),
         Limit("watched folders", "meshd.apps.files:WATCHES_MAX", "", "watches-full"),
-        Limit("blob downloads in progress", "meshd.network.blobs:FETCHES_MAX", "", "fetches-full"),
+        Limit(
+            "blob downloads, running or not", "meshd.network.blobs:FETCHES_MAX", "", "fetches-full"
+        ),
+        Limit("nodes to download from", "meshd.network.blobs:SOURCES_MAX", "", "fetches-full"),
+        Limit(
+            "pushed blobs that wait for a contact (others are requested)",
+            "meshd.network.blobs:PUSHES_WAITING_MAX",
+        ),
         Limit(
             "concurrent blob downloads from one node (others wait)",
             "meshd.network.blobs:FROM_ONE_MAX",
         ),
     ),
     "Links and gossip": (
+        Limit("orbit states in a daemon's extended plan", "meshd.daemon:STATES_MAX"),
         Limit(
             "size of one frame on a link", "protocols:FRAME_BYTES_MAX", "bytes", "frame-too-long"
         ),
