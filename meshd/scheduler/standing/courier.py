@@ -6,13 +6,17 @@ import protocols
 from meshd.core import PayloadOffered
 from meshd.routing.router import Router
 from protocols.forward import PacketIds
+from protocols.priority import Priority
 from protocols.standing import StandingMessage
-from protocols.types import SECOND, Instant, NodeId
+from protocols.types import MINUTE, SECOND, Instant, NodeId
 
-ANSWER_MARGIN_NS = 5 * SECOND
+ANSWER_MARGIN_NS = 10 * SECOND
 """Time, beyond the predicted round trip, to wait for an answer before the first retransmission."""
 
-DOUBLINGS_MAX = 6
+QUEUEING_NS = MINUTE
+"""Time for which a message outlives its timeout, as it may queue behind blobs on a slow link."""
+
+DOUBLINGS_MAX = 5
 """Maximum number of times that `ANSWER_MARGIN_NS` doubles (exponential backoff)."""
 
 
@@ -39,11 +43,19 @@ class Courier:
     ) -> PayloadOffered:
         """Return the effect that sends a message, which has been sent `tries` times before.
 
-        The packet lives until its answer is overdue, so it can wait for a contact. Its lifetime is
-        thus also the time after which the sender should retransmit it.
+        The packet can wait for its contact, and lives a little longer than `answer_due` says.
         """
         trip = self._router.round_trip(node, now)
         trip_ns = trip[1].arrive - now if trip else 0
         margin_ns = ANSWER_MARGIN_NS * self._router.pace << min(tries, DOUBLINGS_MAX)
         payload = protocols.STANDING.encode(message)
-        return PayloadOffered(self._ids.next(now), node, self._port, payload, trip_ns + margin_ns)
+        lifetime_ns = trip_ns + margin_ns + QUEUEING_NS
+        packet = self._ids.next(now)
+        return PayloadOffered(
+            packet, node, self._port, payload, lifetime_ns, priority=Priority.CONTROL
+        )
+
+
+def answer_due(sent: PayloadOffered, now: Instant) -> Instant:
+    """Return when to retransmit a message that a `Courier` has sent at `now`."""
+    return now + sent.lifetime_ns - QUEUEING_NS

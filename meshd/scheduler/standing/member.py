@@ -46,7 +46,7 @@ from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.sink import FETCH_NS
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.jobs.store import persist_first
-from meshd.scheduler.standing.courier import Courier
+from meshd.scheduler.standing.courier import Courier, answer_due
 from protocols.errors import ProtocolError
 from protocols.files import PublishedFile
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
@@ -478,7 +478,7 @@ class StandingMember:
             BlobWanted(cid, row.origin, FETCH_NS * self._pace) for cid in sorted(duty.unfetched)
         ]
         duty.unfetched.clear()
-        duty.report_at = now + sent.lifetime_ns if duty.uncollected else None
+        duty.report_at = answer_due(sent, now) if duty.uncollected else None
         return [sent, *wanted]
 
     def _state(self, duty: Duty) -> str:

@@ -40,7 +40,7 @@ from meshd.scheduler.jobs.identity import identity_of, untagged
 from meshd.scheduler.jobs.sink import FETCH_NS
 from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.store import persist_first
-from meshd.scheduler.standing.courier import Courier
+from meshd.scheduler.standing.courier import Courier, answer_due
 from protocols.errors import ProtocolError
 from protocols.job import URGENT_PRIORITY
 from protocols.record import Presence
@@ -303,7 +303,7 @@ class StandingOrigin:
                 if member.order_at is not None and member.order_at <= now:
                     sent = self._courier.send(node, message, now, member.tries)
                     effects.append(sent)
-                    member.order_at = now + sent.lifetime_ns
+                    member.order_at = answer_due(sent, now)
                     member.tries += 1
                 times += [] if member.order_at is None else [member.order_at]
         self._order_at = min(times, default=None)
