@@ -328,6 +328,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "A model was cancelled, because another was served later under the same name.",
             "Serve it again with another `--name`.",
         ),
+        "standing-full": (
+            "A node has its maximum number of standing jobs, or of one job's waiting files.",
+            "Remove a standing job with `meshd standing rm`, or let its program keep up.",
+        ),
         "services-full": (
             "The daemon has its maximum number of services or models.",
             "Stop one of them.",

@@ -159,6 +159,30 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit("results that one node stores", "meshd.scheduler.jobs:RESULTS_MAX", "", "sink-full"),
         Limit("ended jobs in a daemon's usage ledger", "meshd.scheduler.jobs:LEDGER_ENTRIES_MAX"),
         Limit(
+            "standing jobs that one daemon has started",
+            "meshd.scheduler.standing:STANDING_JOBS_MAX",
+            "",
+            "standing-full",
+        ),
+        Limit(
+            "standing jobs that one node runs",
+            "meshd.scheduler.standing:ORDERS_MAX",
+            "",
+            "standing-full",
+        ),
+        Limit(
+            "waiting files and results of a standing job on one node",
+            "meshd.scheduler.standing:BACKLOG_MAX",
+            "",
+            "standing-full",
+        ),
+        Limit(
+            "unreleased results of one standing job",
+            "meshd.scheduler.standing:COLLECTED_MAX",
+            "",
+            "sink-full",
+        ),
+        Limit(
             "running services on one daemon",
             "meshd.scheduler.jobs:SERVICES_MAX",
             "",
