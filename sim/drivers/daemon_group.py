@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from typing import Any, TypeAlias, cast
 
 import msgspec
@@ -27,7 +28,7 @@ from meshd.host.config import Config
 from meshd.scheduler.jobs.states import JobView
 from protocols.letter import INBOX
 from protocols.record import Record
-from protocols.types import Instant, PacketId
+from protocols.types import Cid, Instant, PacketId
 from sim.drivers.commands import (
     A,
     AnnounceOutage,
@@ -57,7 +58,7 @@ from sim.outcomes.recorder import letter_payload, packets_held_by, predicted_arr
 from sim.outcomes.samples import NodeSnapshot, snapshot_nodes
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
-from sim.scenario.workload import each_job_file, modelled_job, request_with_blob
+from sim.scenario.workload import each_job_file, modelled_job, stored_request
 
 NotificationCallback: TypeAlias = Callable[[Notification, Instant], None]
 
@@ -245,21 +246,19 @@ class LocalDaemonGroup:
         daemon = self._daemon(command.action.source)
         if daemon is None:
             return None
-        cids = []
-        for data in each_job_file(self._environment.run_seed, action, command.number):
-            cids.append(daemon.blobs.put(data))
-            daemon.driver.post(BlobStored(cids[-1], len(data)))
+        files = each_job_file(self._environment.run_seed, action, command.number)
+        cids = [_store(daemon, data) for data in files]
         spec = modelled_job(action, self._ids[action.sink], cids[:-1], cids[-1])
         daemon.driver.post(JobSubmitted(command.job, msgspec.msgpack.encode(spec)))
         return self.now
 
     def _store_and_request(self, command: StoreAndRequest) -> bool:
-        seed = self._environment.run_seed
-        data, event = request_with_blob(seed, command.action, self._ids.__getitem__, self.now)
         daemon = self._daemon(command.action.source)
         if daemon is None:
             return False
-        daemon.driver.post(BlobStored(daemon.blobs.put(data), len(data)))
+        seed = self._environment.run_seed
+        store = partial(_store, daemon)
+        event = stored_request(seed, command.action, store, self._ids.__getitem__, self.now)
         daemon.driver.post(event)
         return True
 
@@ -279,3 +278,9 @@ class LocalDaemonGroup:
 
     def _daemon(self, name: str) -> Daemon | None:
         return self.fleet.daemons.get(name)
+
+
+def _store(daemon: Daemon, data: bytes) -> Cid:
+    cid = daemon.blobs.put(data)
+    daemon.driver.post(BlobStored(cid, len(data)))
+    return cid

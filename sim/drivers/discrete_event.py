@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from copy import copy
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
@@ -71,7 +72,7 @@ from sim.scenario.schedule import schedule_of
 from sim.scenario.schema import Mode, Scenario
 from sim.scenario.script_source import script_use_of
 from sim.scenario.topology import PLAN_MARGIN_NS, Topology, roster_of
-from sim.scenario.workload import busiest_holder, modelled_service_turn, request_with_blob
+from sim.scenario.workload import busiest_holder, modelled_service_turn, stored_request
 from sim.world import World, WorldOptions, post_letter
 
 if TYPE_CHECKING:
@@ -235,11 +236,11 @@ class NodeMesh:
     def _store_and_request(self, action: Publish | Standing) -> str:
         world = self.world
         host = world.host(action.source)
-        data, event = request_with_blob(self.seed, action, lambda n: world.host(n).id, self.now)
         if host.node is None or host.blobs.full:
             return ""
+        store = partial(world.store, host.name)
+        event = stored_request(self.seed, action, store, lambda n: world.host(n).id, self.now)
         world.introduce(host, event.nodes if isinstance(event, StandingJobWanted) else ())
-        world.store(host.name, data)
         world.inject(host, event)
         return action.name
 

@@ -82,10 +82,14 @@ def modelled_service_turn(seed: int, serve: Serve) -> tuple[JobSpec, bytes]:
     return turn, program
 
 
-def request_with_blob(
-    seed: int, action: Publish | Standing, id_of: Callable[[str], NodeId], now: Instant
-) -> tuple[bytes, FilePublished | StandingJobWanted]:
-    """Return the blob that an action stores on its node, and the event that it then passes to it.
+def stored_request(
+    seed: int,
+    action: Publish | Standing,
+    store: Callable[[bytes], Cid],
+    id_of: Callable[[str], NodeId],
+    now: Instant,
+) -> FilePublished | StandingJobWanted:
+    """Pass an action's file or program to `store`, and return the event for the action's node.
 
     Raises:
         ScenarioError: If no file can be published under the action's name.
@@ -96,19 +100,19 @@ def request_with_blob(
         rest = random_stream(seed, action.source, action.name, now).randbytes(PATTERN_BYTES - 1)
         mark = URGENT_MARK if action.urgent else ROUTINE_MARK
         data = RepeatedBytes(mark + rest, action.size_bytes)[:]
-        return data, FilePublished(action.name, cid_of(data), len(data))
+        return FilePublished(action.name, store(data), len(data))
     model = _file(seed, action.model_bytes, "standing", action.name)
     spec = JobSpec(
         action.name,
         "onnx",
         (ShardSpec(command=filter_command(action.output_bytes, action.urgent_bytes)),),
-        model=cid_of(model),
+        model=store(model),
         estimate_s=action.estimate_s,
         limits=Limits(wall_s=max(60.0, 10 * action.estimate_s)),
     )
     nodes = tuple(map(id_of, as_names(action.on)))
     encoded = msgspec.msgpack.encode(spec)
-    return model, StandingJobWanted(action.name, encoded, action.pattern, nodes)
+    return StandingJobWanted(action.name, encoded, action.pattern, nodes)
 
 
 def _limits(submit: Submit) -> Limits:
