@@ -116,6 +116,7 @@ class ScenarioRunner:
         name = await self.mesh.act(action) if getattr(action, "nodes", True) else ""
         if not isinstance(action, UNLOGGED_ACTIONS):
             nodes: NodeSelector = getattr(action, "nodes", getattr(action, "between", ()))
+            nodes = action.on if isinstance(action, Standing) else nodes
             what = str(type(action).__struct_config__.tag)
             self.timeline.append(TimelineEvent(self.mesh.now, what, as_names(nodes)))
         return name
