@@ -92,7 +92,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     city: Text = ""
     """The ground station that this node runs at, which must be one of `stations`."""
     isl: Text = ""
-    """The policy for inter-satellite links: plus-grid, fitted, nearest, lattice or
+    """The policy for inter-satellite links: plus-grid, fitted, nearest, lattice, none or
     FILE.py:FUNCTION. The default depends on the constellation.
     """
     routing: Text = ""

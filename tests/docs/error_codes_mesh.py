@@ -437,7 +437,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "bad-plan": (
             "The file is not a contact plan, or is corrupt.",
-            "Regenerate it with `meshd topology --out`.",
+            "Regenerate it with `meshd topology --out`, or correct the contact that is named.",
         ),
         "other-sky": (
             "The contact plan was computed from different orbital elements or stations.",
@@ -452,8 +452,8 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Shorten the time window.",
         ),
         "empty-plan": (
-            "The contact plan has no usable bidirectional contact.",
-            "Check the file: each link needs both directions and a range.",
+            "The contact plan has no usable contact.",
+            "Check the file: each contact needs a duration, a rate and a range.",
         ),
         "bad-format": ("The export format is not known.", "Choose one that the message lists."),
         "bad-plot": (
