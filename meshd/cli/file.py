@@ -31,6 +31,7 @@ from meshd.host.adapters.terminal import (
 from protocols.errors import InputError
 
 _PATTERN_HELP = "A name, a folder, or a pattern with *, **, ? or [a-z]. Quote it."
+"""The help text of an argument that selects published files."""
 
 
 def publish(
@@ -137,36 +138,42 @@ def rm(
         print_status(f"removed {format_count(len(rows), 'file')} ({size})")
 
 
+Folder = Annotated[
+    Path | None,
+    typer.Argument(
+        metavar="[FOLDER]",
+        help="Folder to watch. Without it, the watched folders and their pending files are listed.",
+    ),
+]
+Prefix = Annotated[
+    str | None,
+    typer.Option(
+        "--prefix", help="Path under which its files are published. Default: the folder's name."
+    ),
+]
+Move = Annotated[
+    bool, typer.Option("--move", help="Delete each file from the folder once it is published.")
+]
+Settle = Annotated[
+    float | None,
+    typer.Option(
+        "--settle",
+        metavar="DURATION",
+        parser=seconds_between(0.1, 3_600),
+        help="Time for which a file must stay unchanged before it is published. Default: 2s.",
+    ),
+]
+Stop = Annotated[
+    bool, typer.Option("--stop", help="Stop watching the folder. Its files stay published.")
+]
+
+
 def watch(
-    folder: Annotated[
-        Path | None,
-        typer.Argument(
-            metavar="[FOLDER]",
-            help="Folder to watch. Without it, the watched folders and their pending files are "
-            "listed.",
-        ),
-    ] = None,
-    prefix: Annotated[
-        str | None,
-        typer.Option(
-            "--prefix", help="Path under which its files are published. Default: the folder's name."
-        ),
-    ] = None,
-    move: Annotated[
-        bool, typer.Option("--move", help="Delete each file from the folder once it is published.")
-    ] = False,
-    settle: Annotated[
-        float | None,
-        typer.Option(
-            "--settle",
-            metavar="DURATION",
-            parser=seconds_between(0.1, 3_600),
-            help="Time for which a file must stay unchanged before it is published. Default: 2s.",
-        ),
-    ] = None,
-    stop: Annotated[
-        bool, typer.Option("--stop", help="Stop watching the folder. Its files stay published.")
-    ] = False,
+    folder: Folder = None,
+    prefix: Prefix = None,
+    move: Move = False,
+    settle: Settle = None,
+    stop: Stop = False,
     home: Home = None,
     json: Json = False,
 ) -> None:

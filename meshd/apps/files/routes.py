@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING
+
+import trio
 
 from meshd.apps.files.publisher import check_name, publish
 from meshd.apps.files.schema import (
@@ -23,7 +26,7 @@ from meshd.daemon.api.routes import Operation
 from meshd.daemon.applications.loader import Application
 from meshd.network.files.names import matches
 from meshd.orbits.sky.timescale import format_time
-from protocols.errors import NotFound
+from protocols.errors import MeshError, NotFound
 from protocols.files import PublishedFile
 from protocols.types import SECOND, Instant, NodeId
 
@@ -57,12 +60,12 @@ class FilesApi(Application):
     async def _follow(self) -> None:
         """Keep the lists of other nodes' files up to date, unless this node is a satellite.
 
-        A satellite spends its uplink on them only when a user asks for them.
+        A satellite spends its uplink on them only at its start and when a user asks for them.
         """
         context = self._context
         router = context.node.router
-        if context.plan_source is not None and context.lattice is None:
-            await context.driver.wait_until(lambda: router.plan is not None)
+        with suppress(MeshError):  # The node handles its first contact plan before this event.
+            await context.driver.submit(FilesWanted(follow=False))
         if not router.geometry.is_satellite(router.geometry.site_of(context.site)):
             context.driver.post(FilesWanted())
 
@@ -81,7 +84,7 @@ class FilesApi(Application):
         Raises:
             MeshError: "bad-file-name", "blob-too-large", "files-full", "store-full" or "disk-full".
         """
-        return self._info(self._context.me, await publish(self._context, request.name, chunks))
+        return self._own_info(await publish(self._context, request.name, chunks))
 
     async def remove(self, request: PatternRequest) -> list[FileInfo]:
         """Remove the file of this name, or else all that match it as a pattern, and list them.
@@ -100,7 +103,7 @@ class FilesApi(Application):
         for file in files[:-1]:
             context.driver.post(FileRemoved(file.name))
         await context.driver.submit(FileRemoved(files[-1].name))
-        return [self._info(context.me, file) for file in files]
+        return list(map(self._own_info, files))
 
     async def all(self, request: ListFilesRequest) -> FileList:
         """List the matching files of all nodes, after asking those that are in contact.
@@ -121,23 +124,18 @@ class FilesApi(Application):
             node: (each.as_of, tuple(each.table.files.values())) for node, each in listings.items()
         }
         nodes = [node for node in named or sorted(known) if node in known]
-        files = [
-            self._info(node, file)
-            for node in nodes
-            for file in known[node][1]
-            if matches(pattern, file.name)
-        ]
         holders = [self._holder(node, known[node][0], now) for node in nodes]
+        lists = [(holder, known[node][1]) for holder, node in zip(holders, nodes, strict=True)]
         return FileList(
-            files=sorted(files, key=lambda file: (file.name, file.node_name)),
+            # A million files take seconds, in which the node must go on answering its neighbours.
+            files=await trio.to_thread.run_sync(_matching, pattern, lists),
             nodes=holders,
             nearby_only=not named and context.node.router.gossip_hops is not None,
             warnings=_warnings(holders, (REFRESH_S + 1) * context.node.router.pace),
         )
 
-    def _info(self, node: NodeId, file: PublishedFile) -> FileInfo:
-        at = format_time(file.published_at)
-        return FileInfo(file.name, file.cid, file.size, at, node, self._context.names.name_of(node))
+    def _own_info(self, file: PublishedFile) -> FileInfo:
+        return _info(self._context.me, self._context.names.name_of(self._context.me), file)
 
     def _holder(self, node: NodeId, as_of: Instant, now: Instant) -> FileHolder:
         return FileHolder(
@@ -176,6 +174,23 @@ def _pattern(text: str) -> str:
     pattern = text.rstrip("/") or text
     check_name(pattern, "pattern")
     return pattern
+
+
+def _matching(
+    pattern: str, lists: list[tuple[FileHolder, tuple[PublishedFile, ...]]]
+) -> list[FileInfo]:
+    """Return the matching files of some nodes, sorted by name and then by the node's name."""
+    found = [
+        _info(holder.node, holder.name, file)
+        for holder, files in lists
+        for file in files
+        if matches(pattern, file.name)
+    ]
+    return sorted(found, key=lambda file: (file.name, file.node_name))
+
+
+def _info(node: str, node_name: str, file: PublishedFile) -> FileInfo:
+    return FileInfo(file.name, file.cid, file.size, format_time(file.published_at), node, node_name)
 
 
 def _warnings(holders: list[FileHolder], fresh_s: float) -> list[str]:

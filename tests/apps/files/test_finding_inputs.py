@@ -1,0 +1,41 @@
+"""The files that a client gives to a job, for each state of the nodes that hold them."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from meshd.client.published import held_file_finder
+from protocols.errors import MeshError
+
+
+def find(*nodes: str, gone: str = "", nearby_only: bool = False) -> tuple[list[str], list[str]]:
+    """Look up a file that the nodes a and b both have, and return the holders and the warnings."""
+    answer = {
+        "files": [{"name": "x", "cid": "", "bytes": 1, "node": n, "node_name": n} for n in "ab"],
+        "nodes": [{"node": node, "gone": node in gone} for node in "ab"],
+        "nearby_only": nearby_only,
+        "warnings": ["a list is old"],
+    }
+    warnings: list[str] = []
+    finder = held_file_finder(SimpleNamespace(get=lambda path: answer), warnings.append)
+    return [file.node for file in finder("x", nodes)], warnings
+
+
+def test_the_files_of_a_node_that_is_gone_are_left_out_with_a_warning():
+    holders, (left_out, old) = find(gone="a")
+    assert holders == ["b"] and "gone: a; the job leaves them out" in left_out
+    assert old == "a list is old"
+
+
+@pytest.mark.parametrize(("nodes", "gone"), [("", "ab"), ("ab", "a")])
+def test_a_job_is_refused_if_all_holders_or_a_named_one_are_gone(nodes, gone):
+    with pytest.raises(MeshError) as refusal:
+        find(*nodes, gone=gone)
+    assert refusal.value.code == "holder-gone"
+
+
+def test_a_job_in_a_lattice_must_name_the_nodes_to_search():
+    with pytest.raises(MeshError, match="published_on"):
+        find(nearby_only=True)
