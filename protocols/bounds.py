@@ -149,6 +149,9 @@ WORK_NS_MAX = 86_400 * 1_000_000_000
 SHARDS_RENEWED_MAX = 1_024
 """Maximum number of shard leases in one `Renew` message."""
 
+BOOKED_RUNS_MAX = 512
+"""Maximum number of runs in a statement of bookings, which then just fits in a record."""
+
 BID_SLOTS_MAX = 16
 """Maximum number of slots whose availability a node reports in one `Bid`."""
 

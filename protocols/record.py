@@ -14,6 +14,7 @@ from msgspec import Meta
 
 from protocols.bounds import (
     ADDRESSES_MAX,
+    BOOKED_RUNS_MAX,
     FEATURES_MAX,
     LABELS_MAX,
     RECORD_BYTES_MAX,
@@ -106,6 +107,23 @@ class Presence(msgspec.Struct, frozen=True, array_like=True, tag="presence"):
     """The features that the node supports beyond release 0.1.0 (see `protocols.features`)."""
 
 
+class BookedRun(msgspec.Struct, frozen=True, array_like=True):
+    """The predicted times of a shard that a coordinator has leased across a gap in contact."""
+
+    node: Tag
+    """The tag (short hash) of the id of the node that is to run the shard."""
+    priority: Annotated[int, Meta(ge=0, le=9)]
+    ready_at: Nanoseconds
+    """Time at which the node has the offer and all inputs."""
+    ends_at: Nanoseconds
+
+
+class Bookings(msgspec.Struct, frozen=True, array_like=True, tag="bookings"):
+    """A gossip statement of the work that a coordinator has placed on nodes out of contact."""
+
+    runs: Annotated[tuple[BookedRun, ...], Meta(max_length=BOOKED_RUNS_MAX)]
+
+
 class StandingLink(msgspec.Struct, frozen=True, array_like=True):
     """An entry of a `LinkState` for a link that is up although no contact plan predicts it."""
 
@@ -184,7 +202,14 @@ class Orbit(msgspec.Struct, frozen=True, array_like=True, tag="orbit"):
 
 
 Body: TypeAlias = (
-    Presence | Beacon | LinkState | SuspicionReport | Revocations | Orbit | OutageSchedule
+    Presence
+    | Beacon
+    | LinkState
+    | SuspicionReport
+    | Revocations
+    | Orbit
+    | OutageSchedule
+    | Bookings
 )
 """The content of any gossip statement that this release understands."""
 
@@ -196,6 +221,7 @@ KINDS: dict[type, str] = {
     Revocations: "revocations",
     Orbit: "orbit",
     OutageSchedule: "outages",
+    Bookings: "bookings",
 }
 """The name of each kind of statement, which is also its wire tag, by the type of its body."""
 
