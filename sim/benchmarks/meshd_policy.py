@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import Any
+from typing import cast
 
 import numpy as np
 from msgspec.structs import replace
@@ -24,14 +24,13 @@ from meshd.scheduler.placement.auction import PATIENCE_NS
 from meshd.scheduler.placement.broker import ResourceBroker, ShardPlacement
 from meshd.scheduler.placement.candidates import MAINS, NEVER_NS
 from meshd.scheduler.placement.constraints import PlacementConstraints
-from meshd.scheduler.placement.estimates import claimed_ns
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
 from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.placement.transfer_cost import TransferCosts
 from protocols.forward import TransferHint
 from protocols.job import Bid, Probe
-from protocols.jobspec import JobSpec, Kind, ShardSpec, StageSpec
+from protocols.jobspec import JobSpec, Kind, ShardSpec
 from protocols.record import Beacon
 from protocols.types import MINUTE, SECOND, Cid, Duration, Instant, JobId, NodeId
 from sim.benchmarks.constellation import RATE_BPS, sending_ns
@@ -124,15 +123,12 @@ class SubmitterBroker(ResourceBroker):
         costs.set_size(INPUT, run.world.input_bytes)
         rng = random_stream(run.seed, "judge", "auctions", home)
         constraints = PlacementConstraints(router)
-        super().__init__(names[home], self.loads, constraints, costs, rng, rule=rule)
+        estimates = run.estimates[home]
+        super().__init__(names[home], self.loads, constraints, costs, rng, 1, rule, estimates)
         for name, host in zip(names, run.hosts, strict=True):
             idle = Beacon(host.slots, 0, 0, 0, host.speed, (KIND,))
             self.loads.set_idle_beacon(name, idle, 0)  # a daemon learns this from presence records
         self._newest = np.full(len(names), -1)
-
-    def expect(self, work: JobSpec | StageSpec, own: ShardSpec) -> Duration:
-        """Ask the run's `RuntimeEstimates`, which learns alike under every policy."""
-        return self._run.estimates[self._home].expect(PROGRAM, claimed_ns(work, own))
 
     def read_beacons(self, now: Instant, uses_power: bool) -> None:
         """Update the load table with the newest beacons that have arrived since the last call."""
@@ -182,8 +178,7 @@ class MeshdPolicy(PlacementPolicy):
         self._first_job_at: Instant | None = None
 
     def _router(self, node: int) -> Router:
-        router: Any = RouterStub(self._run, node, self._names)
-        return router
+        return cast(Router, RouterStub(self._run, node, self._names))
 
     def failure_noticed_at(self, home: int, node: int, lapse: Instant, now: Instant) -> Instant:
         """Return the earlier of lease expiry and the time at which `home` learns of the failure.
@@ -221,7 +216,14 @@ class MeshdPolicy(PlacementPolicy):
         name = JobId(str(id(job)))
         self._jobs[name] = job
         own = tuple(ShardSpec(INPUT, weight=shard.estimate_ns / SECOND) for shard in job.shards)
-        spec = JobSpec(world.name, KIND, own, estimate_s=1.0, output_bytes=world.output_bytes)
+        spec = JobSpec(
+            world.name,
+            KIND,
+            own,
+            model=Cid(PROGRAM[1]),
+            estimate_s=1.0,
+            output_bytes=world.output_bytes,
+        )
         numbers = tuple(job.shards.index(shard) for shard in shards)
         sink = self._names[job.home]
         return PlacementRequest(

@@ -11,14 +11,16 @@ from meshd.core import PlanLoaded, StatementAccepted
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.dispatcher import DOUBLINGS_MAX, LOOK_AGAIN_NS
+from meshd.scheduler.placement.broker import ShardPlacement
 from meshd.scheduler.placement.candidates import NEVER_NS
 from protocols.features import NODE_FEATURES
 from protocols.forward import TransferHint
-from protocols.record import Presence
+from protocols.record import Bookings, Presence
 from protocols.types import Duration, Instant
 from sim.benchmarks.baseline_policies import EstimateOracle, Oracle
 from sim.benchmarks.meshd_policy import MeshdPolicy
 from sim.benchmarks.passes import PassesRun
+from sim.benchmarks.placement_run import HOP_NS
 from sim.benchmarks.workloads import BenchmarkShard
 
 
@@ -116,6 +118,23 @@ class MeshdAcrossPasses(MeshdPolicy):
         for here, there in pairwise(route.path if route else ()):
             hint = self._routers[int(here)].link_load.announce(hint, there, now)
         return hint.behind_ns
+
+    def _offer(self, shard: BenchmarkShard, placement: ShardPlacement, now: Instant) -> None:
+        super()._offer(shard, placement, now)
+        if (due := self._submitters[shard.job.home].loads.shared.next_deadline()) is not None:
+            self._run.call_at(max(now, due), self._share_bookings, shard.job.home)
+
+    def _share_bookings(self, home: int, now: Instant) -> None:
+        """Gossip a station's bookings to the other stations, if a statement is due."""
+        run = self._run
+        for effect in self._submitters[home].loads.shared.update(now):
+            for other in sorted(self._submitters.keys() - {home}):
+                run.messages += 1
+                arrives_at = run.mesh.arrival(home, other, now) + HOP_NS
+                run.call_at(arrives_at, self._on_bookings, other, home, effect.body)
+
+    def _on_bookings(self, node: int, author: int, bookings: Bookings, now: Instant) -> None:
+        self._submitters[node].loads.shared.on_statement(self._names[author], bookings)
 
     def _search_for_work(self, now: Instant) -> None:
         """Let every node with a free slot look for a queue, as `WorkStealing.review` does."""

@@ -92,7 +92,8 @@ class Fleet(ConstellationSnapshot):
     def last_contacts(self, now: Instant) -> NDArray[np.int64]:
         """Return the latest time until now at which each node was in contact, or -1 if none."""
         number = np.searchsorted(self._begins, now, "right")
-        return np.minimum(self._covered_until[number], now)
+        times: NDArray[np.int64] = np.minimum(self._covered_until[number], now)
+        return times
 
     def arrival(self, a: int, b: int, at: Instant) -> Instant:
         if a == b:

@@ -63,10 +63,10 @@ HANDED_BACK_NS = SECOND // 100
 Without it, a shard could be placed and returned at its own submitter forever at one instant.
 """
 
-PROGRAM = "shard"
-"""Program name under which run times are learned. All benchmark shards share it."""
+PROGRAM = ("onnx", "shard")
+"""The kind and model under which run times are learned. All benchmark shards share them."""
 
-Call: TypeAlias = Callable[..., None]
+Call: TypeAlias = Callable[..., object]
 ShardAttempt: TypeAlias = tuple[BenchmarkShard, int]
 """A shard and an attempt number, which together identify one placement of that shard."""
 

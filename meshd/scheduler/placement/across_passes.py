@@ -90,16 +90,19 @@ class AcrossPasses(EarliestFinish):
         lot = self._lot
         forecast = self._forecast
         booked = self._booked.get(node, ())
-        ready_at = forecast.ready_at(node, lot, booked, self._now, self._moved_bytes[lot.held_by])
+        moved_bytes = self._moved_bytes[lot.held_by]
+        backlog_ns = int(self._queue[row])
+        ready_at = forecast.ready_at(node, lot, booked, self._now, moved_bytes, backlog_ns)
         starts_at = max(ready_at, self._now + int(self._begin[row]))
         ends_at = starts_at + round(lot.work_ns / float(self.speed[row]))
-        arrives_at = forecast.arrives_at(node, lot, booked, ends_at)
-        arrives_ns = arrives_at - self._now + int(self._cost_ns[row])
+        booking = Booking(ready_at, ends_at, forecast.arrives_at(node, lot, booked, ends_at))
+        safe_at = forecast.safe_arrival(node, lot, booked, booking)
+        arrives_ns = safe_at - self._now + int(self._cost_ns[row])
         tolerance_ns = 0 if lot.held_by or node in forecast.slot_times else GAP_NS
         self._checked[row] = None
         if arrives_ns > ends_ns[row] + tolerance_ns:
             ends_ns[row] = arrives_ns
-            self._checked[row] = Booking(ready_at, ends_at, arrives_at)
+            self._checked[row] = booking
 
     def _patience_ns(self) -> Duration:
         """Return the time until a result beyond which the shard had better wait for another node.

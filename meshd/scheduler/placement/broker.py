@@ -73,6 +73,7 @@ class ResourceBroker:
         rng: Random,
         pace: int = 1,
         rule: OwnPlacement | None = None,
+        estimates: RuntimeEstimates | None = None,
     ) -> None:
         self.rule = rule
         """The user's placement rule, which places every shard that is not in a pipeline."""
@@ -81,7 +82,7 @@ class ResourceBroker:
         self._constraints = constraints
         self._messenger = JobMessenger(me, "m", pace)
         self._auctioneer = Auctioneer(rng, pace)
-        self._estimates = RuntimeEstimates()
+        self._estimates = estimates or RuntimeEstimates()
         self._candidates = CandidateCache()
         self._explanations: dict[tuple[JobId, int], tuple[Auction, int]] = {}
         """The auction that placed each (job, shard), and the shard's lot index in that auction."""
@@ -175,14 +176,15 @@ class ResourceBroker:
         there = self._loads.candidate(thief, request.work.kind, request.sink, now)
         here = self._loads.candidate(holder, request.work.kind, request.sink, now)
         assert there is not None
-        ready_at = forecast.ready_at(thief, lot, (), now)
+        ready_at = forecast.ready_at(thief, lot, forecast.bookings.get(thief, ()), now)
         run_ns = round(lot.work_ns / there.speed)
         arrives_at = forecast.arrives_at(thief, lot, (), ready_at + run_ns)
-        if arrives_at > now + run_ns + GAP_NS:
-            stays_until = now + max(here.wait_ns if here else 0, lot.work_ns)
-            if arrives_at > forecast.arrives_at(holder, lot, (), stays_until) + GAP_NS:
-                return None
         booking = Booking(ready_at, ready_at + run_ns, arrives_at, priority=forecast.priority)
+        safe_at = forecast.safe_arrival(thief, lot, (), booking)
+        if safe_at > now + run_ns + GAP_NS:
+            stays_until = now + max(here.wait_ns if here else 0, lot.work_ns)
+            if safe_at > forecast.arrives_at(holder, lot, (), stays_until) + GAP_NS:
+                return None
         return ShardPlacement(request.job, shard, lot, thief, now, booking)
 
     def on_bid(self, source: NodeId, bid: Bid, now: Instant) -> None:
@@ -270,6 +272,7 @@ class ResourceBroker:
             shared_bytes=shared_bytes,
             held_by=own.held_by or None,
             held_bytes=own.input_bytes or 0,
+            overrun=self._estimates.overrun(_sort(work)),
         )
 
     def expect(self, work: JobSpec | StageSpec, own: ShardSpec) -> Duration:

@@ -28,6 +28,12 @@ It has the same unit as the evidence that it is weighed against: the sum of the 
 of the logarithms of the claims from their mean.
 """
 
+P90_SIGMAS = 1.28
+"""The 90th percentile of a normal distribution, in standard deviations."""
+
+OVERRUN_MAX = 2.0
+"""Largest overrun that placement allows for, as a multiple of the expected run time."""
+
 SIGNIFICANT_BITS = 16
 """Number of significant bits to which a run time estimate is rounded.
 
@@ -75,6 +81,15 @@ class RuntimeEstimates:
         unit = 1 << max(0, round(expected_ns).bit_length() - SIGNIFICANT_BITS)
         return round(expected_ns / unit) * unit
 
+    def overrun(self, sort: Hashable) -> float:
+        """Return the fraction of its expected time by which one run in ten takes longer.
+
+        It is 0 until runs of this type have deviated from their claims, and at most `OVERRUN_MAX`.
+        """
+        history = self._histories.get(sort)
+        error = 0.0 if history is None else history.error
+        return round(math.expm1(min(P90_SIGMAS * error, math.log1p(OVERRUN_MAX))), 2)
+
 
 @dataclass(slots=True)
 class RuntimeHistory:
@@ -92,6 +107,8 @@ class RuntimeHistory:
     shards: float = 1.0
     products: float = 0.0
     squares: float = 0.0
+    took_squares: float = 0.0
+    """The sum of squares of the measured times' logarithms, as `squares` is for the claims."""
 
     @classmethod
     def as_claimed(cls, claimed_ns: Duration) -> RuntimeHistory:
@@ -107,9 +124,23 @@ class RuntimeHistory:
         took = _log(took_ns)
         deviation = claimed - self.log_claimed
         self.log_claimed += deviation / self.shards
-        self.log_took += (took - self.log_took) / self.shards
+        took_deviation = took - self.log_took
+        self.log_took += took_deviation / self.shards
+        self.took_squares = DECAY * self.took_squares + took_deviation * (took - self.log_took)
         self.products = DECAY * self.products + deviation * (took - self.log_took)
         self.squares = DECAY * self.squares + deviation * (claimed - self.log_claimed)
+
+    @property
+    def slope(self) -> float:
+        """The slope of the log-log regression, between 0 and 1."""
+        return min(max(0.0, (self.products + PRIOR_WEIGHT) / (self.squares + PRIOR_WEIGHT)), 1.0)
+
+    @property
+    def error(self) -> float:
+        """The standard deviation of the logarithms of the measured times around the regression."""
+        slope = self.slope
+        residuals = self.took_squares - 2 * slope * self.products + slope * slope * self.squares
+        return math.sqrt(max(0.0, residuals) / self.shards)
 
     def expect(self, claimed_ns: Duration) -> float:
         """Predict a run time as `mean measured time * (claim / mean claim) ** slope`.
@@ -117,9 +148,8 @@ class RuntimeHistory:
         The slope comes from the log-log regression. It is 1 if run times are proportional to the
         claims, and 0 if the claims carry no information.
         """
-        slope = min(max(0.0, (self.products + PRIOR_WEIGHT) / (self.squares + PRIOR_WEIGHT)), 1.0)
         ratio = claimed_ns * self.shards / self.claimed_ns
-        return self.took_ns / self.shards * math.pow(ratio, slope)
+        return self.took_ns / self.shards * math.pow(ratio, self.slope)
 
 
 def _log(span_ns: Duration) -> float:

@@ -6,7 +6,7 @@ at which it exists. Each link of that chain may have to wait for a pass.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -16,6 +16,7 @@ from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.features import V4
+from protocols.record import BookedRun
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
 
 ASSUMED_RATE_BPS = 1e9
@@ -51,6 +52,8 @@ class Forecast:
     """The undelivered shards that this node has leased to each node."""
     slot_times: Mapping[NodeId, Sequence[Duration]] = field(default_factory=dict)
     """The time until each slot is free, in ascending order, for every node out of contact."""
+    others: Callable[[NodeId], Sequence[BookedRun]] = lambda node: ()
+    """Returns the shards of other coordinators that go first on a node."""
     fillable: Mapping[NodeId, float] = field(default_factory=dict)
     """The summed speed of the slots of each node in contact whose queue this request can fill."""
     backlog_ns: Duration = 0
@@ -72,19 +75,27 @@ class Forecast:
         return self._is_near[node] and self._is_near[self.sink]
 
     def ready_at(
-        self, node: NodeId, lot: Lot, booked: Sequence[Booking], at: Instant, queued_bytes: int = 0
+        self,
+        node: NodeId,
+        lot: Lot,
+        booked: Sequence[Booking],
+        at: Instant,
+        queued_bytes: int = 0,
+        backlog_ns: Duration = 0,
     ) -> Instant:
         """Return when a node has all that it needs to run a shard that is offered at `at`.
 
         Args:
             booked: The node's other shards. The inputs of those of at least this priority go first.
             queued_bytes: The bytes that other shards fetch first from the holder of the input.
+            backlog_ns: The time that the links to the node need for transfers that are under way.
         """
         offered_at = ready_at = self.arrival(self.me, node, at)
         if lot.size_bytes > PUSHED_BYTES_MAX:
-            ahead = (b for b in booked if b.ready_at > offered_at and b.priority >= self.priority)
+            turn_at = max(offered_at, at + backlog_ns, *(run.ready_at for run in self.others(node)))
+            ahead = (b for b in booked if b.ready_at > turn_at and b.priority >= self.priority)
             size_bytes = lot.size_bytes + sum(booking.input_bytes for booking in ahead)
-            ready_at = self._fetched_at(node, self.me, offered_at, size_bytes)
+            ready_at = self._fetched_at(node, self.me, turn_at, size_bytes)
         if lot.held_by is not None:
             size_bytes = lot.held_bytes + queued_bytes
             fetched_at = self._fetched_at(node, lot.held_by, offered_at, size_bytes)
@@ -107,6 +118,19 @@ class Forecast:
         waiting = (b for b in booked if b.ends_at <= ends_at and b.arrives_at > announced_at)
         ahead_bytes = sum(b.output_bytes for b in waiting if b.priority >= self.priority)
         return self._fetched_at(self.sink, node, announced_at, lot.output_bytes + ahead_bytes)
+
+    def safe_arrival(
+        self, node: NodeId, lot: Lot, booked: Sequence[Booking], booking: Booking
+    ) -> Instant:
+        """Return a booking's arrival, or a later one if an overrun would make it miss its pass.
+
+        The overrun itself is not counted, because it would delay the result on any node.
+        """
+        overrun_ns = round(lot.overrun * (booking.ends_at - booking.ready_at))
+        late_at = booking.ends_at + overrun_ns
+        if self.arrival(node, self.sink, booking.ends_at) >= late_at:
+            return booking.arrives_at
+        return max(booking.arrives_at, self.arrives_at(node, lot, booked, late_at) - overrun_ns)
 
     def _runs_earlier_release(self, node: NodeId) -> bool:
         member = self.router.directory.members.get(node)

@@ -56,6 +56,10 @@ class Gaps:
         """Return when a message that is sent now arrives, or None if it meets no long gap."""
         return self.latest_arrival(node, now) and self._late_arrival(node, now)
 
+    def meets_gap(self, node: NodeId, now: Instant, at: Instant) -> bool:
+        """Return whether a node is out of contact now, or will be at the later time `at`."""
+        return node != self._me and bool(self.arrival(node, now) or self._late_arrival(node, at))
+
     def _late_arrival(self, node: NodeId, at: Instant) -> Instant | None:
         route = self._router.predict(self._me, node, at)
         arrives_at = self.isolated_until(at) if route is None else route.arrive

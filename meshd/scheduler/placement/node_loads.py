@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, partial
 from itertools import islice
 from typing import NamedTuple, TypeAlias
 
@@ -33,9 +33,10 @@ from meshd.scheduler.placement.forecast import Booking, Forecast
 from meshd.scheduler.placement.gaps import GAP_NS, Gaps
 from meshd.scheduler.placement.reputation import Reputation
 from meshd.scheduler.placement.request import PlacementRequest
+from meshd.scheduler.placement.shared_bookings import SharedBookings
 from protocols.bounds import BID_SLOTS_MAX
 from protocols.job import Bid
-from protocols.record import Beacon
+from protocols.record import Beacon, BookedRun
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 QUEUE_MAX = 64
@@ -122,7 +123,7 @@ class LoadTable:
 
     A node's load is its latest beacon, corrected by its recent bid and by the work sent to it
     since. Without a fresh beacon, the idle load from its presence or the roster is used. The load
-    of a node that is out of contact is what it last said, plus the shards that it holds from here.
+    of a node that is out of contact is what it last said, plus the shards that are booked on it.
     """
 
     def __init__(self, me: NodeId, router: Router, own_kinds: tuple[str, ...] = ()) -> None:
@@ -141,6 +142,7 @@ class LoadTable:
         self.gaps = Gaps(me, router)
         self._bookings: dict[NodeId, dict[Hashable, Booking]] = {}
         """The predicted times of the unfinished shards that this node has leased to each node."""
+        self.shared = SharedBookings(me)
         self.queues: dict[NodeId, tuple[int, Instant]] = {}
         """The (queue length, issue time) in the latest beacon of each other node with a queue."""
         self.queues_begun = 0
@@ -216,6 +218,9 @@ class LoadTable:
         self._reassess(node)
         if booking is not None:
             self._bookings.setdefault(node, {})[shard] = booking
+            waits_ns = max(booking.ready_at - now, booking.arrives_at - booking.ends_at)
+            if waits_ns > GAP_NS and self.gaps.meets_gap(node, now, booking.ends_at):
+                self.shared.add(node, shard, booking)
         if node not in self._loads and node in self._idle:
             self._loads[node] = NodeLoad(*self._idle[node])
         if node in self._loads:
@@ -223,6 +228,7 @@ class LoadTable:
 
     def on_ended(self, node: NodeId, shard: Hashable) -> None:
         """Stop adding a shard that has ended to the node's load."""
+        self.shared.remove(node, shard)
         if self._bookings.get(node, {}).pop(shard, None) and not self._bookings[node]:
             del self._bookings[node]
         if node in self._loads and shard in self._loads[node].sent:
@@ -245,6 +251,7 @@ class LoadTable:
         """Discard everything known about a node's load, so that it gets no work."""
         self._bids.pop(node, None)
         self._bookings.pop(node, None)
+        self.shared.forget(node)
         self._reassess(node)
         self._loads.pop(node, None)
         self._idle.pop(node, None)
@@ -322,14 +329,17 @@ class LoadTable:
         self, request: PlacementRequest, candidates: Sequence[Candidate], now: Instant
     ) -> Forecast:
         """Return the forecast with which to place the requested shards among `candidates`."""
+        priority = request.spec.priority
+        away = (each.node for each in candidates if each.is_away)
         return Forecast(
             self._me,
             request.sink,
             self._router,
             now,
-            request.spec.priority,
+            priority,
             bookings={node: tuple(shards.values()) for node, shards in self._bookings.items()},
-            slot_times={c.node: self._slot_times(c.node, now) for c in candidates if c.is_away},
+            slot_times={node: self._slot_times(node, now, priority) for node in away},
+            others=partial(self.shared.runs_on, priority=priority, now=now),
             fillable={
                 each.node: each.slots * each.speed
                 for each in candidates
@@ -345,16 +355,18 @@ class LoadTable:
         is_newer = load is not None and (idle is None or load.issued_at > idle[1])
         return (load.beacon, load.issued_at) if load and is_newer else idle
 
-    def _slot_times(self, node: NodeId, now: Instant) -> list[Duration]:
+    def _slot_times(self, node: NodeId, now: Instant, priority: int = 0) -> list[Duration]:
         """Return the time until each slot of a node that is out of contact is free, soonest first.
 
-        This node's own shards end as predicted. If the node's last beacon counted other work too,
-        no slot is free before that beacon said.
+        This node's own shards end as predicted, as do those of at least `priority` that other
+        coordinators have booked. If the node's last beacon counted other work too, no slot is free
+        before that beacon said.
         """
         said = self._last_said(node)
         assert said is not None
         beacon, issued_at = said
-        booked = self._bookings.get(node, {}).values()
+        booked: list[Booking | BookedRun] = [*self._bookings.get(node, {}).values()]
+        booked += self.shared.runs_on(node, priority, now)
         own = sum(booking.ready_at <= issued_at for booking in booked)
         is_shared = beacon.running + beacon.queued > own
         first_at = max(now, issued_at + beacon.wait_ns if is_shared else now)

@@ -37,7 +37,7 @@ class PlacementNode(NamedTuple):
     start_ns: Duration
     """Time until the node has both the shard's inputs and a free slot."""
     finish_ns: Duration
-    """Time until the shard's result would reach the sink."""
+    """Time until the result would reach the sink, a pass later if an overrun would miss one."""
     speed: float
     slots: int
     sunlit: bool

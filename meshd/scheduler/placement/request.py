@@ -71,3 +71,5 @@ class Lot:
     """The node at which the shard's input was published, or None if this node has the input."""
     held_bytes: int = 0
     """Size of the input that `held_by` has."""
+    overrun: float = 0.0
+    """Fraction of `work_ns` by which the run may well take longer, judging by earlier shards."""
