@@ -93,7 +93,7 @@ from protocols.job import (
     Yield,
 )
 from protocols.platforms import platform_in
-from protocols.record import Beacon, Presence
+from protocols.record import Beacon, Bookings, Presence
 from protocols.types import Duration, Instant, JobId, NodeId
 
 CRAFT_ROW = "craft"
@@ -291,7 +291,7 @@ class Scheduler:
         return None if latest is None else latest.row.status is not JobStatus.RUNNING
 
     def next_deadline(self) -> Instant | None:
-        parts = (self.coordinator, self.runner, self.replicator, self.stealing)
+        parts = (self.coordinator, self.runner, self.replicator, self.stealing, self.loads.shared)
         times = [part.next_deadline() for part in parts]
         if self.host and self.host.children:
             times.append(self.host.next_deadline())
@@ -315,7 +315,8 @@ class Scheduler:
         row = self.runner.supply.row(now)
         persisted = [] if row is None else [Persist(CRAFT_ROW, row)]
         gap_ns = self._health.scale_wait(BEACON_GAP_NS, BEACON_GAP_MAX_NS)
-        return [*persisted, *effects, *self.stealing.review(now), *self.runner.beacon(now, gap_ns)]
+        effects += [*self.stealing.review(now), *self.loads.shared.update(now)]
+        return [*persisted, *effects, *self.runner.beacon(now, gap_ns)]
 
     def _handle(self, event: Event, now: Instant) -> list[Effect]:
         coordinator = self.coordinator
@@ -439,6 +440,8 @@ class Scheduler:
                 self.loads.load_roster(roster)
             case StatementAccepted(author=author, body=Beacon() as beacon, issued_at=issued_at):
                 self.loads.on_beacon(author, beacon, issued_at)
+            case StatementAccepted(author=author, body=Bookings() as bookings):
+                self.loads.shared.on_statement(author, bookings)
             case StatementAccepted(author=author, body=Presence() as presence, issued_at=issued_at):
                 self.loads.set_idle_beacon(author, presence.idle, issued_at)
         self.runner.beacon_publisher.set_known(self.loads.idle_beacon(self._me))
