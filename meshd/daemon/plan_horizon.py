@@ -8,13 +8,17 @@ the longer plan like any other.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import filterfalse
 
 import trio
 
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.planner import HORIZON_MAX_NS, PendingUpdates
+from meshd.daemon.planner import HORIZON_MAX_NS, WINDOW_SMALL_NS, PendingUpdates
 from meshd.node.node import Node
+from meshd.orbits.contacts.coverage import coverage_of
+from meshd.orbits.geometry import is_sunlit
 from meshd.routing.plan_router import PlanRouter
+from protocols.jobspec import RegionSpec
 from protocols.types import Instant, NodeId
 
 CHECK_S = 1.0
@@ -58,6 +62,14 @@ async def plan_until(context: DaemonContext, deadline: Instant) -> None:
         return
     if deadline > router.plan.end and router.has_gaps(context.clock.now()):
         await _extend(context, updates, deadline)
+
+
+async def prepare_regions(context: DaemonContext, regions: Iterable[RegionSpec]) -> None:
+    """Compute an extended plan's passes over regions in a thread, before placement needs them."""
+    plan = context.node.router.plan
+    if plan and _extensible(context) and plan.end - plan.start > WINDOW_SMALL_NS:
+        for region in filterfalse(is_sunlit, regions):
+            await trio.to_thread.run_sync(coverage_of, plan, region)
 
 
 def _extensible(context: DaemonContext) -> PendingUpdates | None:

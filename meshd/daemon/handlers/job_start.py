@@ -12,7 +12,7 @@ import trio
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import check_candidates, read_spec
-from meshd.daemon.plan_horizon import plan_until
+from meshd.daemon.plan_horizon import plan_until, prepare_regions
 from meshd.daemon.planner import HORIZON_MAX_NS
 from meshd.orbits.sky.regions import SUNLIT
 from meshd.orbits.sky.timescale import format_time
@@ -93,6 +93,7 @@ async def forecast_start(
     regions = regions_of(placement)
     if not regions or context.plan_source is None or context.node.router.plan is None:
         return None
+    await prepare_regions(context, regions)
     now = context.clock.now()
     loads = context.node.scheduler.loads
     beacons = loads.view(now)
