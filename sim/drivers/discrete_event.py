@@ -236,6 +236,7 @@ class NodeMesh:
     def _store_and_request(self, action: Publish | Standing) -> str:
         world = self.world
         host = world.host(action.source)
+        world.run_until(self.now)  # The node may be due to start at this instant.
         if host.node is None or host.blobs.full:
             return ""
         store = partial(world.store, host.name)

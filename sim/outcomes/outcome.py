@@ -153,7 +153,7 @@ class JobEvent(msgspec.Struct, frozen=True):
     node: str = ""
     code: str = ""
     expected_at: Instant | None = None
-    """For "offered" under the heap driver, the predicted arrival of the result at the sink."""
+    """The predicted arrival of an offered shard's result. Only the heap driver records it."""
 
 
 class JobOutcome(msgspec.Struct, frozen=True):

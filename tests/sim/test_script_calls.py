@@ -145,7 +145,7 @@ def test_a_standing_job_sends_the_urgent_result_first(tmp_path: Path, driver: Dr
 
 def test_a_timeline_publishes_unless_the_node_is_down_or_full(tmp_path: Path):
     timeline = [
-        {"do": "standing", "at": "1s", "from": "a", "on": "b", "output_bytes": 30_000},
+        {"do": "standing", "from": "a", "on": "b", "output_bytes": 30_000},
         {"do": "publish", "at": "2s", "from": "b", "name": "kept"},
         {"do": "fill-disk", "at": "20s", "nodes": "b"},
         {"do": "kill", "at": "20s", "nodes": "a"},

@@ -36,6 +36,8 @@ ALWAYS_USED = {
     "cancel": "job",
     "retry": "job",
     "serve": "name turns every estimate_s program_bytes",
+    "publish": "name size_bytes urgent",
+    "standing": "pattern on name estimate_s model_bytes output_bytes urgent_bytes",
     "stream": "size_bytes writes rate_hz",
     "serve-model": "name on over replicas compute stages model_bytes",
     "stop-model": "name",
