@@ -2,7 +2,7 @@
 
 The experiment is planet_day.py. It runs as `meshsim run` does for a user, with invariants and a
 report. The earliest possible arrivals come from Skyfield's passes, not from meshd's contact plan.
-`python -m tests.bench.passes 2h` runs a part of the day.
+`python -m tests.bench.planet 2h` runs a part of the day.
 """
 
 from __future__ import annotations
