@@ -8,7 +8,7 @@ from meshd.core import LinkReady
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.network.membership.membership import Membership
 from meshd.routing.plan_router import PlanRouter
-from tests.mutants.registry import mutant
+from tests.mutants.registry import mutant, together_with
 
 
 @mutant("the planned end of a contact counts as a failure", Membership, "_on_link_lost")
@@ -16,6 +16,7 @@ def contact_end_taken_for_silence(original):
     return lambda self, lost, now: original(self, replace(lost, expected=False), now)
 
 
+@together_with(Membership, "_has_second_opinion", lambda self, node, now: False)
 @mutant("one neighbour's suspicion declares a reachable node dead", PlanRouter, "is_reachable")
 def suspect_taken_for_gone(original):
     return lambda self, node, now, wait_ns: False
