@@ -53,7 +53,7 @@ SPANS_MAX = 10
 FIRST_SHARD_NS = 10 * MINUTE
 """Time after the first job by which a user's rule must have placed a shard.
 
-The limit is the length of the warm-up if that is shorter.
+The limit is the end of the warm-up if that is sooner.
 """
 
 
@@ -233,8 +233,8 @@ class MeshdPolicy(PlacementPolicy):
     def _check_progress(self, now: Instant) -> None:
         """Raise InputError "bad-function" if a user's rule leaves shards unplaced for too long."""
         world = self._run.world
-        self._first_job_at = self._first_job_at or now
-        first_by = min(world.warm_ns, self._first_job_at + FIRST_SHARD_NS)
+        first_at = self._first_job_at = self._first_job_at or now
+        first_by = max(first_at, min(world.warm_ns, first_at + FIRST_SHARD_NS))
         if self._rule and now > (SPANS_MAX * world.span_ns if self._run.messages else first_by):
             problem = f"still leaves shards unplaced after {now / SECOND:.0f} s"
             raise self._rule.function.error(f"{problem} in the world {world.name}")
