@@ -27,9 +27,9 @@ class LinkLoad:
         self._contact = contact
         self._free_at: dict[NodeId, Instant] = {}
         """Instant at which the link to each neighbour will have sent all announced transfers."""
-        self.awaited_bytes: Callable[[NodeId, int], int] = lambda source, priority: 0
-        """A function that returns how many bytes of at least some priority this node has yet to
-        fetch from a source. A further fetch of that priority waits behind them.
+        self.awaited_bytes: Callable[[NodeId, int, Instant], int] = lambda source, priority, at: 0
+        """A function that returns how many bytes of at least some priority this node will fetch
+        from a source in the pass that begins at an instant. A further fetch waits behind them.
         """
 
     def queue_ns(self, neighbour: NodeId, now: Instant) -> Duration:

@@ -45,7 +45,7 @@ from meshd.network.blobs.paths import (
 from meshd.network.blobs.pins import PinSet
 from meshd.network.blobs.server import PIECE_LIFETIME_NS, BlobServer
 from meshd.network.blobs.sources import BlobSource
-from meshd.routing.router import Router
+from meshd.routing.router import GAP_MIN_NS, Router
 from protocols.blob import Chunk, Missing, Want
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
@@ -121,9 +121,11 @@ class Blobs:
         """The earliest time at which the contact with any source has to be predicted anew."""
         router.link_load.awaited_bytes = self._awaited_bytes
 
-    def _awaited_bytes(self, node: NodeId, priority: int) -> int:
+    def _awaited_bytes(self, node: NodeId, priority: int, at: Instant) -> int:
         source = self._sources.get(node)
-        return 0 if source is None else source.awaited_bytes(priority)
+        if source is None or not source.is_in_gap or at > source.window.begin + GAP_MIN_NS:
+            return 0
+        return source.awaited_bytes(priority)
 
     def view(self) -> tuple[FetchProgress, ...]:
         """Return the progress of every running or queued fetch, sorted by CID."""

@@ -175,8 +175,9 @@ def test_the_bytes_that_wait_for_a_pass_are_counted_by_priority() -> None:
         fetch(world, 4 * MEGABYTE, mark=mark)
     run_to(world, 200)
     awaited_bytes = world.node("ground").router.link_load.awaited_bytes
-    assert awaited_bytes(world.host("sat").id, 5) == pytest.approx(9 * MEGABYTE, rel=0.05)
-    assert awaited_bytes(world.host("sat").id, 6) == 0
+    assert awaited_bytes(world.host("sat").id, 5, HOUR) == pytest.approx(9 * MEGABYTE, rel=0.05)
+    assert awaited_bytes(world.host("sat").id, 6, HOUR) == 0
+    assert awaited_bytes(world.host("sat").id, 5, 2 * HOUR) == 0
 
 
 @pytest.mark.parametrize(("kbps", "size"), [(128, 250_000), (128, 1_000_000), (24, 250_000)])

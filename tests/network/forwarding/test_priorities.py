@@ -29,6 +29,7 @@ from protocols.types import LinkId, PacketId
 
 def test_bulk_crowds_out_nothing_but_bulk(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "FLIGHT_BYTES_MAX", 5)
+    monkeypatch.setattr(limits, "BULK_FLIGHT_BYTES_MAX", 20)  # the window has no room to grow
     harness = ForwarderHarness(A, LINE)
     harness.link(B)
     bulk = [len(harness.offer(C, id=f"q{i}", priority=Priority.BULK)) for i in range(12)]
@@ -39,6 +40,21 @@ def test_bulk_crowds_out_nothing_but_bulk(monkeypatch: pytest.MonkeyPatch) -> No
     accepted, next_bulk = harness.get(B, Accepted(PacketId("q0"), 1))
     assert accepted == PayloadAccepted(PacketId("q0"))  # the bulk sender may now offer more
     assert isinstance(next_bulk, SendFrame) and next_bulk.priority is Priority.BULK
+
+
+@pytest.mark.parametrize(("punctual_ns", "sent"), [(1 << 40, [2, 2, 1, 1]), (-1 << 40, [1] * 4)])
+def test_a_full_bulk_window_grows_to_its_limit_while_acknowledgements_are_punctual(
+    monkeypatch: pytest.MonkeyPatch, punctual_ns: int, sent: list[int]
+) -> None:
+    monkeypatch.setattr(limits, "FLIGHT_BYTES_MAX", 5)
+    monkeypatch.setattr(limits, "BULK_FLIGHT_BYTES_MAX", 24)
+    monkeypatch.setattr(limits, "PUNCTUAL_NS", punctual_ns)
+    harness = ForwarderHarness(A, LINE)
+    harness.link(B)
+    for number in range(20):
+        harness.offer(C, id=f"q{number}", priority=Priority.BULK)
+    answers = [harness.get(B, Accepted(PacketId(f"q{number}"), 1)) for number in range(4)]
+    assert [sum(isinstance(each, SendFrame) for each in effects) for effects in answers] == sent
 
 
 def test_bulk_fills_half_of_the_store_and_has_to_wait_then(monkeypatch: pytest.MonkeyPatch) -> None:
