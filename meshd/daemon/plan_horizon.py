@@ -15,9 +15,8 @@ import trio
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import HORIZON_MAX_NS, WINDOW_SMALL_NS, PendingUpdates
 from meshd.node.node import Node
-from meshd.orbits.contacts.coverage import coverage_of
 from meshd.orbits.geometry import is_sunlit
-from meshd.routing.plan_router import PlanRouter
+from meshd.routing.router import Router
 from protocols.jobspec import RegionSpec
 from protocols.types import Instant, NodeId
 
@@ -35,7 +34,7 @@ async def follow_plan_demand(context: DaemonContext) -> None:
     """Extend the daemon's plan whenever it is too short, until cancelled."""
     router = context.node.router
     updates = _extensible(context)
-    if updates is None or not isinstance(router, PlanRouter):
+    if updates is None:
         return
     checked: object = None
     while True:
@@ -58,18 +57,20 @@ async def plan_until(context: DaemonContext, deadline: Instant) -> None:
     """Wait for a plan that reaches a job's deadline, if the mesh has gaps and the plan can grow."""
     router = context.node.router
     updates = _extensible(context)
-    if updates is None or not isinstance(router, PlanRouter) or router.plan is None:
+    if updates is None:
         return
-    if deadline > router.plan.end and router.has_gaps(context.clock.now()):
+    if deadline > (router.plan_end or deadline) and router.has_gaps(context.clock.now()):
         await _extend(context, updates, deadline)
 
 
 async def prepare_regions(context: DaemonContext, regions: Iterable[RegionSpec]) -> None:
     """Compute an extended plan's passes over regions in a thread, before placement needs them."""
-    plan = context.node.router.plan
-    if plan and _extensible(context) and plan.end - plan.start > WINDOW_SMALL_NS:
+    router = context.node.router
+    now = context.clock.now()
+    end = router.plan_end or now
+    if _extensible(context) and end > now + WINDOW_SMALL_NS:
         for region in filterfalse(is_sunlit, regions):
-            await trio.to_thread.run_sync(coverage_of, plan, region)
+            await trio.to_thread.run_sync(router.geometry.passes, region, now, end)
 
 
 def _extensible(context: DaemonContext) -> PendingUpdates | None:
@@ -85,16 +86,14 @@ def _latest_deadline(node: Node) -> Instant:
     return max((*coordinated, *held), default=0)
 
 
-def _next_horizon(
-    router: PlanRouter, destinations: Iterable[NodeId], now: Instant
-) -> Instant | None:
+def _next_horizon(router: Router, destinations: Iterable[NodeId], now: Instant) -> Instant | None:
     """Return the end of the next longer plan to search for routes, or None if none is needed."""
-    plan = router.plan
-    if plan is None or plan.end >= now + HORIZON_MAX_NS:
+    ahead_ns = (router.plan_end or now) - now
+    if not 0 < ahead_ns < HORIZON_MAX_NS:
         return None
     if not any(router.needs_longer_plan(node, now) for node in destinations):
         return None
-    return now + min(GROWTH_FACTOR * (plan.end - plan.start), HORIZON_MAX_NS)
+    return now + min(GROWTH_FACTOR * ahead_ns, HORIZON_MAX_NS)
 
 
 async def _extend(context: DaemonContext, updates: PendingUpdates, until: Instant) -> bool:

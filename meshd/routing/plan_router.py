@@ -58,14 +58,6 @@ class PlanRouter(Router):
     standing links.
     """
 
-    def __init__(self, me: NodeId, pace: int = 1) -> None:
-        super().__init__(me, pace)
-        self.unrouted: set[NodeId] = set()
-        """Destinations for which packets have found no route. No decision depends on them.
-
-        A daemon empties the set, and extends the plan if that may help.
-        """
-
     def contact(self, node: NodeId, now: Instant) -> Contact | None:
         a = self.directory.site(self._me)
         b = self.directory.site(node)
@@ -286,7 +278,6 @@ class PlanRouter(Router):
         return ExchangeWindow(now if peers or until is None else until, until)
 
     def needs_longer_plan(self, node: NodeId, now: Instant) -> bool:
-        """Return whether the plan has no round trip to a live node, even if no link had failed."""
         vertex = self.node_index.vertex
         if node in self.directory.verdicts or node not in vertex:
             return False
@@ -297,7 +288,6 @@ class PlanRouter(Router):
         return there is None or earliest_arrival(self.plan, far, there, intact).hops(here) is None
 
     def has_gaps(self, now: Instant) -> bool:
-        """Return whether any live node is out of contact at one of a few times in the plan."""
         if self.plan is None:
             return False
         live = self.directory.members.keys() - self.directory.verdicts.keys()

@@ -183,6 +183,11 @@ class Router(ABC):
         self._overlay: Overlay | None = None
         self._cache = RouteCache()
         self.link_load = LinkLoad(self.contact)
+        self.unrouted: set[NodeId] = set()
+        """Destinations to which the plan had no route for a packet. No decision depends on them.
+
+        A daemon empties the set, and extends the plan if that may help.
+        """
         self.local_health = LocalHealth()
         self.liveness: bytes | None = None
         """The bitmap of living satellites from the latest `LivenessHinted`, if there was one."""
@@ -528,6 +533,14 @@ class Router(ABC):
         the caller's timeouts run. Like `predict`, the call never changes the router's decisions.
         """
         return ExchangeWindow(now)
+
+    def needs_longer_plan(self, node: NodeId, now: Instant) -> bool:
+        """Return whether the plan has no round trip to a live node, even if no link had failed."""
+        return False
+
+    def has_gaps(self, now: Instant) -> bool:
+        """Return whether any live node is out of contact at one of a few times in the plan."""
+        return False
 
     @abstractmethod
     def is_reachable(self, node: NodeId, now: Instant, wait_ns: Duration) -> bool:
