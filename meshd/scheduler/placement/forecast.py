@@ -117,6 +117,9 @@ class Forecast:
             return max(announced_at, self.arrival(node, self.sink, ends_at))
         waiting = (b for b in booked if b.ends_at <= ends_at and b.arrives_at > announced_at)
         ahead_bytes = sum(b.output_bytes for b in waiting if b.priority >= self.priority)
+        if self.sink == self.me:  # Its fetches include the results of other coordinators' jobs.
+            awaited_bytes = self.router.link_load.awaited_bytes(node, self.priority, announced_at)
+            ahead_bytes = max(ahead_bytes, awaited_bytes)
         return self._fetched_at(self.sink, node, announced_at, lot.output_bytes + ahead_bytes)
 
     def safe_arrival(
