@@ -14,7 +14,7 @@ from protocols import gossip as wire
 from protocols.certificate import DOMAIN, ELEMENTS, Certificate, Revocations, SignedCertificate
 from protocols.link import Hello
 from protocols.record import DOMAIN as RECORD_DOMAIN
-from protocols.record import Orbit, Presence, Statement
+from protocols.record import Beacon, Orbit, Presence, Statement
 from protocols.types import Instant, NodeId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
@@ -85,6 +85,8 @@ class RecordMonotonicity(Invariant):
             )
             if entry is None:
                 continue
+            if isinstance(statement.body, Beacon) and entry is table.roster.entries.get(said.tag):
+                continue  # The node's beacon has expired, so the roster's idle load applies again.
             sequence = entry.statement.sequence
             place = (host.index, host.incarnation, said.tag)
             last = self._seen.get(place, 0)
