@@ -23,6 +23,7 @@ from tests.bench import (
     outages,
     overhead,
     placement,
+    planet,
     routes,
     sandbox,
     scale,
@@ -59,6 +60,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "transfers": transfers.show,
     "votes": votes.show,
     "outages": outages.show,
+    "planet": planet.show,
     "executor": executor.show,
     "jobs": overhead.show,
     "sandbox": sandbox.show,
@@ -70,7 +72,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
 }
 """The function that measures and prints each subject, in the order in which subjects run."""
 
-SLOW = ("large", "full", "serving", "shapes", "clients", "dashboard", "million")
+SLOW = ("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million")
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
 
