@@ -14,7 +14,7 @@ from meshd.apps.tunnels import schema as tunnel_schema
 from meshd.daemon.api import schema
 from meshd.daemon.api.openapi import document
 from meshd.daemon.api.routes import Operation
-from meshd.daemon.api.schema import jobs, outages, usage, zones
+from meshd.daemon.api.schema import jobs, outages, standing, usage, zones
 from meshd.daemon.handlers import regions
 from meshd.daemon.operations import OPERATIONS
 from meshd.queries import region_capacity
@@ -33,6 +33,7 @@ RECORDS = (
     | vars(serving_schema)
     | vars(tunnel_schema)
     | vars(file_schema)
+    | vars(standing)
     | vars(usage)
     | vars(zones)
     | vars(schema)
@@ -70,6 +71,7 @@ PATH_PARAMETERS = {
     "model": "Name of the served model.",
     "number": "The letter's number in the mailbox.",
     "service": "Name of the service.",
+    "name": "Name of the standing job.",
     "invitation": "Public id of the invitation, as in the `Join` message.",
 }
 """Descriptions of the parameters in URL paths, which belong to no record and have no docstring."""
