@@ -1,7 +1,7 @@
 """The placement benchmark on a fleet without lasers, where work has to wait for passes.
 
 Jobs arrive at ground stations, which terrestrial links join. A satellite exchanges messages, files
-and beacons only while a station sees it. `Fleet` derives those times from the list of contacts
+and beacons only while a station sees it. `PassFleet` derives those times from the contacts
 alone, so a mistake in meshd's router cannot hide in the simulation.
 """
 
@@ -50,7 +50,7 @@ PLAN_NS = 72 * HOUR
 """Time for which the fleet's contacts are predicted. Every scored job must finish within it."""
 
 
-class Fleet(ConstellationSnapshot):
+class PassFleet(ConstellationSnapshot):
     """24 satellites in four sun-synchronous planes, and the stations, which are numbered last.
 
     `delays` holds the light times at the start, which stand for those during any contact. The seed
@@ -145,19 +145,19 @@ def _merged(contacts: Sequence[Contact]) -> list[tuple[Instant, Instant]]:
 
 
 @lru_cache(4)
-def fleet_of(seed: int) -> Fleet:
+def fleet_of(seed: int) -> PassFleet:
     """Return the fleet of a seed, cached so that the runs of all policies share it."""
-    return Fleet(seed)
+    return PassFleet(seed)
 
 
 class PassesRun(PlacementRun):
-    """A `PlacementRun` on a `Fleet`, whose links send their files in order, pass after pass."""
+    """A `PlacementRun` on a `PassFleet`, whose links send files in order, pass after pass."""
 
-    mesh: Fleet
+    mesh: PassFleet
 
-    def _network(self, layout: Layout | None) -> Fleet:
+    def _network(self, layout: Layout | None) -> PassFleet:
         self.link_free_at: dict[tuple[int, int], Instant] = defaultdict(int)
-        """Time at which each queue of `Fleet.link` will have sent the files that it holds."""
+        """Time at which each queue of `PassFleet.link` will have sent the files that it holds."""
         return fleet_of(self.seed)
 
     def _send_file(
