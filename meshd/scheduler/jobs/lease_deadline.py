@@ -7,7 +7,7 @@ from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 LEASE_NS = 6 * SECOND
-"""Lease duration for long shards: how long a holder may be silent, on top of network delay.
+"""Usual lease duration: how long a holder may be silent, on top of network delay.
 
 The holder renews three times in each lease duration.
 """
@@ -17,6 +17,15 @@ SHORT_LEASE_NS = 3 * SECOND // 2
 
 For these, frequent renewals cost less than being slow to notice that the holder has failed.
 """
+
+LONG_LEASE_NS = 30 * SECOND
+"""Lease duration for a shard that is estimated at `LONG_SHARD_NS` or more.
+
+Its renewals would otherwise be most of a mesh's traffic. A dead holder is still noticed at once.
+"""
+
+LONG_SHARD_NS = 300 * SECOND
+"""Run time, according to the submitter, from which a shard gets `LONG_LEASE_NS`."""
 
 LEASE_REVIEW_NS = 30 * SECOND
 """Interval at which a lease that waits for a distant contact is checked against current routes.

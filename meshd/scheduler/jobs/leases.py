@@ -20,6 +20,8 @@ from meshd.scheduler.jobs.checkpoints import Checkpoints
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.lease_deadline import (
     LEASE_NS,
+    LONG_LEASE_NS,
+    LONG_SHARD_NS,
     LeaseDeadlines,
     lease_length_ns,
 )
@@ -28,6 +30,7 @@ from meshd.scheduler.jobs.replicator import JobReplicator
 from meshd.scheduler.jobs.states import IDLE, Phase, ShardRow
 from meshd.scheduler.jobs.store import JobStore
 from meshd.scheduler.placement.constraints import PlacementConstraints, regions_of
+from meshd.scheduler.placement.estimates import claimed_ns
 from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
@@ -126,7 +129,9 @@ class Leases:
         watch.awaits_claim = False
         watch.awaiting_input = shard in job.gangs and not stages.may_begin(job, shard)
         watch.work_ns = lot.work_ns
-        watch.lease_ns = lease_length_ns(lot.work_ns)
+        watch.lease_ns = (
+            LONG_LEASE_NS if self._is_long(job, shard) else lease_length_ns(lot.work_ns)
+        )
         self._assign(job, shard, node, now, resumed_ns=job.shards[shard].saved_ns)
         self._loads.on_sent(node, (job.name, shard), lot.work_ns, now, booking)
         if self._loads.gaps.arrival(node, now):
@@ -150,10 +155,22 @@ class Leases:
         job.watches[shard].awaiting_input = isinstance(claim, Leased) and claim.unfed
         job.watches[shard].inputs = None
         job.absent.pop(shard, None)
+        if self._is_long(job, shard):
+            job.watches[shard].lease_ns = LONG_LEASE_NS
         self._assign(job, shard, node, now)
         epoch = job.shards[shard].epoch
         adopt = Adopt(job.name, shard, epoch, claim.epoch, self._leaders(job.name))
         return self._send_lease(job, adopt, now)
+
+    def _is_long(self, job: ActiveJob, shard: int) -> bool:
+        """Return whether a shard gets the long lease, which every possible leader must expect."""
+        own = job.spec_of(shard)
+        if claimed_ns(job.row.spec.work(own), own) < LONG_SHARD_NS or job.split is not None:
+            return False
+        replicator = self._replicator
+        return not (
+            replicator and any(map(replicator.runs_earlier_release, self._leaders(job.name)))
+        )
 
     def _assign(
         self, job: ActiveJob, shard: int, node: NodeId, now: Instant, **changes: object
@@ -165,7 +182,7 @@ class Leases:
     def _extend(self, job: ActiveJob, shard: int, now: Instant, at_most: Instant = 0) -> None:
         """Restart the expiry timer of a shard's lease, which ends no later than `at_most` if given.
 
-        A finished shard always gets the longest lease, because others may need its output. The
+        A finished shard never gets a short lease, because others may need its output. The
         shards of a child job have no timers of their own.
         """
         if job.split is not None:
@@ -173,7 +190,7 @@ class Leases:
         row = job.shards[shard]
         assert row.holder is not None
         watch = job.watches[shard]
-        lease_ns = LEASE_NS if row.phase is Phase.FINISHED else watch.lease_ns
+        lease_ns = max(LEASE_NS, watch.lease_ns) if row.phase is Phase.FINISHED else watch.lease_ns
         due_at = self._deadlines.renewal_due_at(row.holder, lease_ns, now)
         if row.holder == self._me and row.phase is Phase.FINISHED:  # It renews at the next pass.
             due_at += (self._loads.gaps.arrival(job.sink, now) or now) - now
@@ -199,7 +216,8 @@ class Leases:
         for shard in job.waiting:
             if job.shards[shard].epoch:
                 job.watches[shard].awaits_claim = True
-                job.claims_until = now + CLAIM_WINDOW_NS * self._router.pace
+                window_ns = LONG_LEASE_NS // 2 if self._is_long(job, shard) else CLAIM_WINDOW_NS
+                job.claims_until = max(job.claims_until, now + window_ns * self._router.pace)
 
     def review_absent(self, job: ActiveJob, now: Instant) -> None:
         """Hold back the shards whose holders from before a restart are behind a gap.

@@ -132,7 +132,7 @@ def test_one_renewal_waits_for_the_pass_and_nothing_else_is_sent_into_the_gap() 
     run_to(world, 590)
     assert world.node("ground").forwarder.view() == ()
     (custody,) = world.node("sat").forwarder.view()
-    assert custody.packet.sent_at < (PASS_S + 3) * SECOND
+    assert custody.packet.sent_at < (PASS_S + 11) * SECOND
     run_to(world, 1_210)
     assert ended_s(world, job) == 1_200
 
@@ -166,6 +166,19 @@ def test_a_coordinator_that_restarts_in_a_gap_waits_for_the_holder(restart_s: in
     world.restart("ground")
     run_to(world, 610)
     assert steps(world, job, "offered") == [(5, "a")]
+    assert ended_s(world, job) == 600
+
+
+@pytest.mark.parametrize("restart_s", [15.1, 24.9])
+def test_a_long_shard_is_renewed_rarely_and_still_claimed_after_a_restart(restart_s: float) -> None:
+    world = fleet({"ground": 0}, sat=0)
+    job = submit(world, 1, 300)
+    run_to(world, restart_s)
+    assert world.node("sat").scheduler.runner.renewals.due_at // SECOND == 25
+    world.kill("ground")
+    world.restart("ground")
+    run_to(world, 610)
+    assert steps(world, job, "offered") == [(5, "sat")]
     assert ended_s(world, job) == 600
 
 
