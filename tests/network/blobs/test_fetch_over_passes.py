@@ -71,6 +71,7 @@ def test_a_fetch_is_silent_in_a_gap_and_starts_with_the_pass() -> None:
     assert has(world, cid)
 
 
+@pytest.mark.long
 def test_a_large_blob_arrives_over_several_passes_when_it_is_predicted_to() -> None:
     world = world_of(HOURLY)
     ends = world.host("sat").id, world.host("ground").id
@@ -122,6 +123,7 @@ def test_a_satellite_carries_a_fetch_between_two_stations_that_it_never_sees_at_
     assert world.medium.bytes_carried < 2.2 * 300_000
 
 
+@pytest.mark.long
 def test_an_urgent_blob_takes_the_pass_from_running_and_queued_fetches() -> None:
     world = world_of(HOURLY)
     others = [fetch(world, 3 * MEGABYTE, mark=mark) for mark in range(12)]
