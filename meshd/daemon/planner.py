@@ -392,7 +392,7 @@ class ContactPlanner:
         """Return the cached plan for `key`, or build it in a thread and evict older plans."""
         async with self._building:
             if key not in self._plans:
-                built = await trio.to_thread.run_sync(
+                built = await trio.to_thread.run_sync(  # type: ignore[call-arg]
                     lambda: check_rule(build()), abandon_on_cancel=True
                 )
                 past = [k for k in self._plans if k[:2] == key[:2] and k[2] < key[2]]

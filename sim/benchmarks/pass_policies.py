@@ -11,7 +11,6 @@ from meshd.core import PlanLoaded, StatementAccepted
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.dispatcher import DOUBLINGS_MAX, LOOK_AGAIN_NS
-from meshd.scheduler.placement.broker import ShardPlacement
 from meshd.scheduler.placement.candidates import NEVER_NS
 from protocols.features import NODE_FEATURES
 from protocols.forward import TransferHint
@@ -94,6 +93,7 @@ class MeshdAcrossPasses(MeshdPolicy):
 
     def __init__(self, run: PassesRun, rule: UserFunction | None = None) -> None:
         super().__init__(run, rule)
+        self._timers: set[tuple[int, Instant]] = set()
         run.call_at(0, self._search_for_work)
 
     def _router(self, node: int) -> Router:
@@ -119,10 +119,15 @@ class MeshdAcrossPasses(MeshdPolicy):
             hint = self._routers[int(here)].link_load.announce(hint, there, now)
         return hint.behind_ns
 
-    def _offer(self, shard: BenchmarkShard, placement: ShardPlacement, now: Instant) -> None:
-        super()._offer(shard, placement, now)
-        if (due := self._submitters[shard.job.home].loads.shared.next_deadline()) is not None:
-            self._run.call_at(max(now, due), self._share_bookings, shard.job.home)
+    def _offer_results(self, home: int, now: Instant) -> None:
+        """Also set the timers of the station's deferred offers and of its bookings' gossip."""
+        super()._offer_results(home, now)
+        broker = self._submitters[home]
+        if (due := broker.next_deadline()) is not None and (home, due) not in self._timers:
+            self._timers.add((home, due))
+            self._run.call_at(due, self._wake, home)
+        if (due := broker.loads.shared.next_deadline()) is not None:
+            self._run.call_at(max(now, due), self._share_bookings, home)
 
     def _share_bookings(self, home: int, now: Instant) -> None:
         """Gossip a station's bookings to the other stations, if a statement is due."""

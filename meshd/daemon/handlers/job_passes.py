@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Literal
 
 from meshd.daemon.api.schema.jobs import AwaitedPass
@@ -10,13 +11,21 @@ from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.states import IDLE, JobStatus, JobView, Phase, ShardView
 from meshd.scheduler.placement.forecast import Booking, Forecast
 from meshd.scheduler.placement.gaps import GAP_NS
-from protocols.types import Instant, NodeId
+from protocols.types import Instant, JobId, NodeId
 
 
 class PassOutlook:
     """The passes and arrivals of one job's shards, as they can be predicted at this moment."""
 
     def __init__(self, context: DaemonContext, sink: NodeId) -> None:
+        broker = context.node.scheduler.coordinator.broker
+
+        @cache
+        def deferred(job: JobId) -> dict[int, tuple[NodeId, Booking]]:
+            placed = broker.deferred(job)
+            return {p.shard: (p.node, p.booking) for p in placed if p.node and p.booking}
+
+        self._deferred = deferred
         self._name_of = context.names.name_of
         self._forecast = Forecast(context.me, sink, context.node.router, context.clock.now())
 
@@ -28,6 +37,9 @@ class PassOutlook:
         The prediction of its placement holds, unless the shard has missed that pass already.
         """
         row = shard.row
+        if deferred := self._deferred(view.job).get(shard.index):
+            node, planned = deferred
+            return self.of_run(node, planned, is_offered=False), planned.arrives_at
         if view.row.status is not JobStatus.RUNNING or row.phase in IDLE or row.holder is None:
             return None, None
         forecast = self._forecast
@@ -47,7 +59,9 @@ class PassOutlook:
         forecast = self._forecast
         if booking.ready_at > forecast.now + GAP_NS:
             purpose: Literal["offer", "inputs"] = "inputs" if is_offered else "offer"
-            if awaited := self._awaited(purpose, forecast.me, node, forecast.now):
+            if awaited := self._awaited(
+                purpose, forecast.me, node, max(forecast.now, booking.offer_at)
+            ):
                 return awaited
         if booking.arrives_at - booking.ends_at <= GAP_NS and booking.ends_at > forecast.now:
             return None

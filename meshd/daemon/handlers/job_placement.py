@@ -255,7 +255,7 @@ class JobPlanner:
                 node=node,
                 starts_ns=ends_ns - round(self._work_ns(row) / float(table.speed[at])),
                 ends_ns=ends_ns,
-                arrives_ns=arrives_ns,
+                arrives_ns=booking.arrives_at - self._now if booking else arrives_ns,
                 why=self._why(table.nodes[second], second_ns - arrives_ns),
                 waits_ns=known[node].wait_ns,
                 waits_for=_waits_for(known[node], self._now),

@@ -507,6 +507,7 @@ class JobCoordinator:
                 ]
             case LostLeadership():
                 self._strict.remove(job.name)
+                self.broker.cancel(job.name)
                 for number, held in job.rows_held():
                     self._loads.on_ended(held.holder or self._me, (job.name, number))
                 pinned = job.pinned_blobs if job.running else []
@@ -631,6 +632,7 @@ class JobCoordinator:
         """Make the end of a job final: persist and report it, and release its leases and blobs."""
         report = ReportJob(job.name, row.status.value, code=row.code)
         effects: list[Effect] = [self.store.end(job, row), report]
+        self.broker.cancel(job.name)
         if self._strict.remove(job.name):
             effects.append(ReportJob(job.name, "refused", code=row.code))
         for shard, _ in job.rows_held():

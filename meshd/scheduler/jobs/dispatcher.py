@@ -92,7 +92,7 @@ class ShardDispatcher:
                 waiting=len(job.waiting),
                 full_nodes=frozenset(n for i in shards for n in job.watches[i].full_nodes),
                 deadline=job.deadline,
-                is_in_contact=len(job.offered_ahead) >= OFFERS_AHEAD_MAX,
+                is_in_contact=self._ahead(job) >= OFFERS_AHEAD_MAX,
             )
             try:
                 effects += self._broker.request(request, now)
@@ -130,11 +130,15 @@ class ShardDispatcher:
                 job.watches[shard].batched_at = now
         return effects
 
+    def _ahead(self, job: ActiveJob) -> int:
+        """Return the number of a job's offers that wait for a pass, in custody or unsent."""
+        return len(job.offered_ahead) + len(self._broker.deferred(job.name))
+
     def _due(self, job: ActiveJob, now: Instant) -> list[int]:
         """Return the rows to place now, limited to `OFFERS_MAX` in flight for a large job."""
         if len(job.waiting) <= OFFERS_MAX or job.gangs:
             return stages.rows_to_place(job)
-        outstanding = job.count[Phase.OFFERED] - len(job.offered_ahead)
+        outstanding = job.count[Phase.OFFERED] - self._ahead(job)
         room = max(0, OFFERS_MAX - len(job.being_placed) - outstanding)
         rows = stages.rows_to_place(job) if room else []
         if not room or len(rows) > room:

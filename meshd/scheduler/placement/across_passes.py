@@ -18,6 +18,7 @@ from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.gaps import GAP_NS
 from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from meshd.scheduler.placement.request import Lot
+from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.types import Duration, NodeId
 
 ELSEWHERE_MAX = 8
@@ -50,13 +51,16 @@ class AcrossPasses(EarliestFinish):
         self._moved_bytes: Counter[NodeId | None] = Counter()
         """The bytes of published files that the shards placed so far fetch from each holder."""
         self._lot = Lot(0)
-        self._checked: dict[int, Booking | None] = {}
-        """The rows checked for the current lot, each with its times if it had to be corrected."""
+        self._checked: dict[int, Booking] = {}
+        """The predicted times of the current lot on each row that has been checked."""
+        self._corrected: set[int] = set()
+        """The checked rows whose results come clearly later than the delays of the moment say."""
 
     def ends_of(self, lot: Lot, refused: Sequence[int] = (), *, is_exact: bool = False) -> Longs:
         ends = super().ends_of(lot, refused).copy()
         self._lot = lot
         self._checked = {}
+        self._corrected = set()
         if lot.held_by is not None:  # Each other node would cost searches of its own.
             usual = (lot.held_by, self._forecast.me, self._forecast.sink)
             others = np.argsort(ends, kind="stable")[ELSEWHERE_MAX:].tolist()
@@ -68,7 +72,7 @@ class AcrossPasses(EarliestFinish):
     def starts_ns(self, size_bytes: int = 0) -> Longs:
         starts = super().starts_ns(size_bytes)
         for row, booking in self._checked.items():
-            if booking is not None:
+            if row in self._corrected:
                 starts[row] = max(starts[row], booking.ready_at - self._now)
         return starts
 
@@ -76,7 +80,7 @@ class AcrossPasses(EarliestFinish):
         """Choose as `EarliestFinish` does, and correct the entries of `ends_ns` that matter."""
         while (row := super().choose(work_ns, ends_ns, last_ns)) is not None:
             if row in self._checked:
-                is_late = self._checked[row] is not None and ends_ns[row] > self._patience_ns()
+                is_late = row in self._corrected and ends_ns[row] > self._patience_ns()
                 return None if is_late else row
             is_plain = self._lot.held_by is None
             if is_plain and self._forecast.is_connected(self._nodes[row], int(ends_ns[row])):
@@ -99,10 +103,10 @@ class AcrossPasses(EarliestFinish):
         safe_at = forecast.safe_arrival(node, lot, booked, booking)
         arrives_ns = safe_at - self._now + int(self._cost_ns[row])
         tolerance_ns = 0 if lot.held_by or node in forecast.slot_times else GAP_NS
-        self._checked[row] = None
+        self._checked[row] = booking
         if arrives_ns > ends_ns[row] + tolerance_ns:
             ends_ns[row] = arrives_ns
-            self._checked[row] = booking
+            self._corrected.add(row)
 
     def _patience_ns(self) -> Duration:
         """Return the time until a result beyond which the shard had better wait for another node.
@@ -132,18 +136,21 @@ class AcrossPasses(EarliestFinish):
         node = self._nodes[row]
         run_ns = round(work_ns / float(self.speed[row]))
         booking = self._checked.get(row)
-        if booking is None:
+        if booking is None or row not in self._corrected:
             starts_at = self._now + int(self._begin[row])
             back_ns = int(self.after_ns[row]) - int(self._cost_ns[row])
-            ready_at = self._now + int(self._ready[row])
+            ready_at = booking.ready_at if booking else self._now + int(self._ready[row])
             booking = Booking(ready_at, starts_at + run_ns, starts_at + run_ns + back_ns)
         self._begin[row] = booking.ends_at - run_ns - self._now
+        booked = self._booked.get(node, ())
+        is_large = lot.size_bytes > PUSHED_BYTES_MAX and row in self._checked
         self.booking = booking._replace(
+            offer_at=self._forecast.offer_at(node, booked, booking.ready_at) if is_large else 0,
             input_bytes=lot.size_bytes - lot.shared_bytes,
             output_bytes=lot.output_bytes,
             priority=self._forecast.priority,
         )
-        self._booked[node] = (*self._booked.get(node, ()), self.booking)
+        self._booked[node] = (*booked, self.booking)
         self._moved_bytes[lot.held_by] += lot.held_bytes if node != lot.held_by else 0
         return super().reserve(row, work_ns, size_bytes)
 

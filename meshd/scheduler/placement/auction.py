@@ -237,6 +237,12 @@ class Auction:
         left = [index for index in self.left if index not in self.assigned]
         if not left:
             return None
+        if (forecast := candidates.forecast) is not None:
+            booked = dict(forecast.bookings)
+            for index, node in self.nodes.items():
+                if node is not None and (booking := self.bookings[index]):
+                    booked[node] = (*booked.get(node, ()), booking)
+            candidates = candidates._replace(forecast=replace(forecast, bookings=booked))
         return replace(
             self,
             candidates=candidates,

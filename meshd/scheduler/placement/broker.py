@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 from dataclasses import dataclass, replace
 from random import Random
 
@@ -84,6 +85,8 @@ class ResourceBroker:
         self._auctioneer = Auctioneer(rng, pace)
         self._estimates = estimates or RuntimeEstimates()
         self._candidates = CandidateCache()
+        self._deferred: dict[JobId, list[tuple[Instant, int, ShardPlacement]]] = {}
+        """A heap for each job of the placements whose offers wait for a later pass."""
         self._explanations: dict[tuple[JobId, int], tuple[Auction, int]] = {}
         """The auction that placed each (job, shard), and the shard's lot index in that auction."""
 
@@ -98,7 +101,19 @@ class ResourceBroker:
         return len(self._explanations)
 
     def next_deadline(self) -> Instant | None:
-        return self._auctioneer.next_deadline()
+        times = [heap[0][0] for heap in self._deferred.values()]
+        bids_at = self._auctioneer.next_deadline()
+        return min(times if bids_at is None else [*times, bids_at], default=None)
+
+    def deferred(self, job: JobId) -> list[ShardPlacement]:
+        """Return a job's placements that are decided, but whose offers are not due yet."""
+        return [placement for _, _, placement in self._deferred.get(job, ())]
+
+    def cancel(self, job: JobId) -> None:
+        """Give up the deferred placements of a job that this node no longer runs."""
+        for _, shard, placement in self._deferred.pop(job, ()):
+            assert placement.node is not None
+            self._loads.on_ended(placement.node, (job, shard))
 
     def request(self, request: PlacementRequest, now: Instant) -> list[Effect]:
         """Start placing the requested shards, and return the effects that send the probes.
@@ -195,12 +210,26 @@ class ResourceBroker:
         self._auctioneer.wake(now)
 
     def take_placements(self, now: Instant) -> list[ShardPlacement]:
-        """Return and clear the placement decisions made since the last call."""
-        return [
-            placement
-            for auction in self._auctioneer.take_results()
-            for placement in self._placements(auction, now)
-        ]
+        """Return and clear the placement decisions whose offers are due."""
+        due = []
+        for job, heap in list(self._deferred.items()):
+            while heap and heap[0][0] <= now:
+                _, shard, placement = heapq.heappop(heap)
+                assert placement.node is not None
+                self._loads.on_ended(placement.node, (job, shard))
+                due.append(placement)
+            if not heap:
+                del self._deferred[job]
+        for auction in self._auctioneer.take_results():
+            for each in self._placements(auction, now):
+                if each.node is None or each.booking is None or each.booking.offer_at <= now:
+                    due.append(each)
+                    continue
+                key = (each.job, each.shard)
+                self._loads.on_sent(each.node, key, each.lot.work_ns, now, each.booking)
+                heap = self._deferred.setdefault(each.job, [])
+                heapq.heappush(heap, (each.booking.offer_at, each.shard, each))
+        return due
 
     def _placements(self, auction: Auction, now: Instant) -> list[ShardPlacement]:
         request: PlacementRequest = auction.subject

@@ -37,6 +37,8 @@ class Booking(NamedTuple):
     input_bytes: int = 0
     output_bytes: int = 0
     priority: int = 5
+    offer_at: Instant = 0
+    """Time before which the offer must not be sent, or 0 if it may be sent at once."""
 
 
 @dataclass(slots=True)
@@ -92,10 +94,8 @@ class Forecast:
         """
         offered_at = ready_at = self.arrival(self.me, node, at)
         if lot.size_bytes > PUSHED_BYTES_MAX:
-            turn_at = max(offered_at, at + backlog_ns, *(run.ready_at for run in self.others(node)))
-            ahead = (b for b in booked if b.ready_at > turn_at and b.priority >= self.priority)
-            size_bytes = lot.size_bytes + sum(booking.input_bytes for booking in ahead)
-            ready_at = self._fetched_at(node, self.me, turn_at, size_bytes)
+            turn_at, ahead_bytes = self._uplink(node, booked, max(offered_at, at + backlog_ns))
+            ready_at = self._fetched_at(node, self.me, turn_at, lot.size_bytes + ahead_bytes)
         if lot.held_by is not None:
             size_bytes = lot.held_bytes + queued_bytes
             fetched_at = self._fetched_at(node, lot.held_by, offered_at, size_bytes)
@@ -104,6 +104,31 @@ class Forecast:
                 fetched_at += round(8 * size_bytes * SECOND / ASSUMED_RATE_BPS)
             ready_at = max(ready_at, fetched_at)
         return ready_at
+
+    def _uplink(self, node: NodeId, booked: Sequence[Booking], at: Instant) -> tuple[Instant, int]:
+        """Return when other coordinators' inputs have gone up, and the own bytes that follow."""
+        turn_at = max([at, *(run.ready_at for run in self.others(node))])
+        ahead = (b for b in booked if b.ready_at > turn_at and b.priority >= self.priority)
+        return turn_at, sum(booking.input_bytes for booking in ahead)
+
+    def offer_at(self, node: NodeId, booked: Sequence[Booking], ready_at: Instant) -> Instant:
+        """Return when to offer a shard whose inputs have their turn in a later pass, or else 0.
+
+        A node fetches inputs as their offers arrive, so an earlier offer would let them overtake
+        those that the next pass was promised to.
+        """
+        offered_at = self.arrival(self.me, node, self.now)
+        if ready_at - offered_at <= GAP_NS or not self._has_gap(node, offered_at, ready_at):
+            return 0
+        turn_at, ahead_bytes = self._uplink(node, booked, offered_at)
+        if ahead_bytes:
+            turn_at = self._fetched_at(node, self.me, turn_at, ahead_bytes)
+        return turn_at - GAP_NS if turn_at - GAP_NS > offered_at else 0
+
+    def _has_gap(self, node: NodeId, begin: Instant, end: Instant) -> bool:
+        """Return whether a node is out of contact at any of a few times between two instants."""
+        times = (begin + (end - begin) * quarter // 4 for quarter in (1, 2, 3))
+        return any(self.arrival(self.me, node, at) > at + GAP_NS for at in times)
 
     def arrives_at(
         self, node: NodeId, lot: Lot, booked: Sequence[Booking], ends_at: Instant

@@ -219,7 +219,9 @@ class LoadTable:
         if booking is not None:
             self._bookings.setdefault(node, {})[shard] = booking
             waits_ns = max(booking.ready_at - now, booking.arrives_at - booking.ends_at)
-            if waits_ns > GAP_NS and self.gaps.meets_gap(node, now, booking.ends_at):
+            times = (booking.ends_at, (now + booking.ready_at) // 2)
+            meets_gap = (self.gaps.meets_gap(node, now, at) for at in times)
+            if booking.offer_at or (waits_ns > GAP_NS and any(meets_gap)):
                 self.shared.add(node, shard, booking)
         if node not in self._loads and node in self._idle:
             self._loads[node] = NodeLoad(*self._idle[node])

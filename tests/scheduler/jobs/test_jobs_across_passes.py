@@ -9,7 +9,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from meshd.core import ShardLogged
+from meshd.core import JobCancelled, ShardLogged
 from meshd.daemon.api.schema.jobs import AwaitedPass
 from meshd.daemon.handlers.job_passes import PassOutlook
 from meshd.daemon.handlers.job_placement import JobPlanner
@@ -141,9 +141,31 @@ def test_inputs_that_need_two_passes_are_predicted_to() -> None:
     world = fleet({"ground": 0}, sat=100)
     job = submit(world, 2, 10, input_bytes=40 * RATE_BYTES)
     run_to(world, 6)
-    assert max(booking.arrives_at for booking in world.job(job).bookings) // SECOND in (729, 730)
+    (deferred,) = world.node("ground").scheduler.coordinator.broker.deferred(job)
+    assert deferred.booking.arrives_at // SECOND in (729, 730)
     run_to(world, 760)
     assert 729 <= ended_s(world, job) <= 745
+
+
+def test_an_offer_waits_until_the_inputs_that_were_booked_before_it_have_gone_up() -> None:
+    """Fetched together, neither input would be complete in the first pass."""
+    world = fleet({"ground": 0}, sat=100)
+    job = submit(world, 2, 10, input_bytes=40 * RATE_BYTES)
+    run_to(world, 760)
+    assert steps(world, job, "offered") == [(5, "sat"), (138, "sat")]
+    assert steps(world, job, "delivered")[0][0] < 100 + PASS_S
+
+
+def test_a_cancelled_job_gives_up_the_pass_that_its_unsent_offer_waited_for() -> None:
+    world = fleet({"ground": 0}, sat=100)
+    job = submit(world, 2, 10, input_bytes=40 * RATE_BYTES)
+    run_to(world, 50)
+    world.deliver(world.host("ground"), JobCancelled(job))
+    run_to(world, 60)
+    later = submit(world, 1, 10, input_bytes=40 * RATE_BYTES)
+    run_to(world, 61)
+    assert world.job(later).bookings[0].arrives_at // SECOND == 150
+    assert world.node("ground").scheduler.coordinator.broker.next_deadline() is None
 
 
 def test_a_failed_pass_is_noticed_at_that_pass() -> None:
