@@ -61,7 +61,9 @@ TimeLimit = Annotated[
 ]
 Folder = Annotated[
     Path | None,
-    typer.Option("--out", help="Folder to move the results to. This frees the daemon's disk."),
+    typer.Option(
+        "--out", "-o", help="Folder to move the results to. This frees the daemon's disk."
+    ),
 ]
 After = Annotated[
     int | None,

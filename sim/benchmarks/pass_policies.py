@@ -120,7 +120,7 @@ class MeshdAcrossPasses(MeshdPolicy):
         return hint.behind_ns
 
     def _offer_results(self, home: int, now: Instant) -> None:
-        """Also set the timers of the station's deferred offers and of its bookings' gossip."""
+        """Offer the shards that are due, and set the timers for deferred offers and for gossip."""
         super()._offer_results(home, now)
         broker = self._submitters[home]
         if (due := broker.next_deadline()) is not None and (home, due) not in self._timers:

@@ -10,12 +10,14 @@ import httpx
 import msgspec
 import trio
 
+from meshd.apps.files.schema import WatchFolderRequest
 from meshd.apps.serving.schema import ServeRequest
 from meshd.apps.tunnels.schema import ExposeRequest, SaveForwardsRequest
-from meshd.core import StandingLinkRequested
+from meshd.core import FilePublished, StandingLinkRequested
 from meshd.daemon.api.routes import Operation, control_app
 from meshd.daemon.api.schema import BootstrapRequest, SendLetterRequest
 from meshd.daemon.api.schema.jobs import StartServiceRequest, SubmitJobRequest
+from meshd.daemon.api.schema.standing import StartStandingRequest
 from meshd.daemon.daemon import Daemon
 from meshd.daemon.operations import OPERATIONS
 from meshd.daemon.planner import PlanSource
@@ -23,7 +25,7 @@ from meshd.demo.fleet import open_fleet
 from meshd.host.config import Config
 from meshd.orbits.contacts import build_plan, policy_for
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
-from protocols.types import MILLISECOND, MINUTE
+from protocols.types import MILLISECOND, MINUTE, Cid
 from sim.drivers.clocks import SimClock
 from sim.drivers.environment import SimulatedEnvironment
 
@@ -73,6 +75,10 @@ async def answers(clock: SimClock, folder: Path) -> dict[str, httpx.Response]:
         await london.api.services.start(StartServiceRequest("count", turn, 1.0))
         await trio.sleep(5.0)
         part = london.api.blobs.all()[0].cid
+        await london.api.standing.start(StartStandingRequest("filter", "*", ["London"], turn))
+        london.driver.post(FilePublished("picture", Cid(part), 1))
+        (folder / "camera").mkdir()
+        london.api.files.watch(WatchFolderRequest(str(folder / "camera")))
         await london.api.models.serve(ServeRequest("m", "onnx", [(part, None)], 64, on=["Sydney"]))
         london.api.tunnels.expose(ExposeRequest(["80"]))
         await london.api.tunnels.save(SaveForwardsRequest(["0:Sydney:80"]))
@@ -85,7 +91,7 @@ async def get_all(daemon: Daemon) -> dict[str, httpx.Response]:
     (letter,) = daemon.api.letters.pending()
     (blob, *_) = daemon.api.blobs.all()
     ids = {"job": "done", "service": "count", "letter": letter.letter, "cid": blob.cid}
-    ids["model"] = "m"
+    ids |= {"model": "m", "name": "filter"}
     transport = httpx.ASGITransport(app=control_app(OPERATIONS, daemon.api.bind))
     async with httpx.AsyncClient(transport=transport, base_url="http://meshd") as client:
         return {
