@@ -24,6 +24,7 @@ from meshd.orbits.contacts.plan import (
 )
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray, make_trajectory
 from meshd.orbits.sky.sky import Sky
+from protocols.appended import LastFieldOptional, shortened
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, Instant
 
@@ -46,7 +47,7 @@ _COLUMNS = 5
 """Number of columns: start delta (ms), duration (ms), site a, site b and index of the rate."""
 
 
-class _Head(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+class _Head(LastFieldOptional, frozen=True):
     """The header of a plan file. `rates_bps` lists the distinct rates that the contacts index."""
 
     sky_digest: str
@@ -76,7 +77,7 @@ def encode_plan(plan: ContactPlan) -> bytes:
         tuple(rates.real.tolist()),
         None if plan.is_symmetric else tuple(rates.imag.tolist()),
     )
-    header = msgspec.msgpack.encode(head)
+    header = msgspec.msgpack.encode(shortened(head))
     body = len(header).to_bytes(4, "big") + header + compressed
     return MAGIC + hashlib.sha256(body).digest() + body
 

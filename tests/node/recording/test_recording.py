@@ -45,7 +45,8 @@ from meshd.node.recording.stream import frame_entry
 from meshd.orbits.contacts import ContactPlan, build_plan, policy_for
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
 from protocols.errors import InputError
-from protocols.record import Beacon, Presence, Statement, sign
+from protocols.files import PublishedFile
+from protocols.record import Beacon, BookedRun, Presence, Statement, sign
 from protocols.sketch import Sketch
 from protocols.types import MINUTE, SECOND, LinkId, NodeId
 from sim.engine.identity import modelled_signer, modelled_verifier
@@ -88,8 +89,8 @@ def values(kind: Any) -> st.SearchStrategy[Any]:
         return plain[kind]
     if isinstance(kind, type) and issubclass(kind, Enum):
         return st.sampled_from(kind)
-    if kind is Sketch:
-        return test_messages.values(msgspec.inspect.type_info(Sketch))
+    if kind in (Sketch, PublishedFile, BookedRun):
+        return test_messages.values(msgspec.inspect.type_info(kind))
     return st.builds(
         kind, **{k: values(v) for k, v in get_type_hints(kind, include_extras=True).items()}
     )
