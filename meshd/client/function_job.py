@@ -1,6 +1,6 @@
 """Turns `Job(function=f, items=xs)` into a command whose shards are batches, and reads its results.
 
-Such a job outlives its submitter, so it carries all that it needs: the function, the source of the
+Such a job outlives its submitter, so it carries all that it needs: the function, the files of the
 caller's own modules that it uses, and the wheels of its requirements.
 """
 
@@ -24,6 +24,7 @@ from meshd.apps.executor.pickling import pickled
 from meshd.apps.executor.program import PROGRAM_FILE, worker_program
 from meshd.apps.executor.worker.batch import RESULTS_MAGIC
 from meshd.apps.executor.worker.frames import PACKAGE
+from meshd.apps.executor.worker.importer import ModuleReply
 from meshd.base.python_version import python_version
 from meshd.client.executor_options import MEMORY_MB, ONE_CORE, WALL_S
 from meshd.host.jobfiles.build import BuiltJob, build
@@ -42,10 +43,12 @@ OUTPUT_MB = 256
 _FUNCTION_FILE = "meshd-function.pyz"
 """The name of the zip application with the function and the caller's modules."""
 
-_MAIN = f"""import os, sys
-sys.path.insert(0, os.path.abspath({PROGRAM_FILE!r}))
-sys.path.insert(0, os.path.abspath(sys.path.pop(1)))
+_MAIN = f"""import os, pickle, sys
+sys.path[0] = os.path.abspath({PROGRAM_FILE!r})
 from {PACKAGE}.batch import main
+from {PACKAGE}.importer import CopyImporter
+modules = pickle.loads(__loader__.get_data("modules.pickle"))
+sys.meta_path.insert(0, CopyImporter(modules.get, modules))
 main(__loader__.get_data("function.pickle"))
 """
 """The source of that application's entry point."""
@@ -126,44 +129,37 @@ def _pickle(value: object, key: str) -> bytes:
 
 def _application(pickles: Sequence[bytes]) -> bytes:
     """Return the zip application of the first pickle, with the own modules that any refers to."""
-    sources = {"__main__.py": _MAIN.encode(), "function.pickle": pickles[0]}
-    modules = OwnModules()
-    unsent = set(modules.names())
-    # A pickle holds the name of each module that it imports, and so does the code inside it.
-    patterns = {name: re.compile(name.encode() + rb"[.\x94]") for name in unsent}
-    wanted = {name for name in unsent if any(map(patterns[name].search, pickles))}
-    while wanted:
-        unsent -= wanted
-        found = {path: text for name in wanted for path, text in _sources_of(name, modules)}
-        sources |= found
-        wanted = unsent.intersection(name for text in found.values() for name in _imports(text))
+    members = {
+        "__main__.py": _MAIN.encode(),
+        "function.pickle": pickles[0],
+        "modules.pickle": pickle.dumps(_modules_of(pickles)),
+    }
     archive = io.BytesIO()
     with zipfile.ZipFile(archive, "w") as application:
-        for path, text in sorted(sources.items()):
-            application.writestr(zipfile.ZipInfo(path), text)
+        for path, contents in members.items():
+            application.writestr(zipfile.ZipInfo(path), contents)
     return archive.getvalue()
 
 
-def _sources_of(name: str, modules: OwnModules) -> Iterator[tuple[str, bytes]]:
-    """Yield the path and source of a module, or of each module of a package.
-
-    A folder without `__init__.py` may be anything, so only its imported modules are included.
-    """
-    found = modules.source(name)
-    if found is None:
-        return
-    origin, source, is_package = found
-    stem = name.replace(".", "/")
-    if not is_package:
-        yield f"{stem}.py", source
-        return
-    yield f"{stem}/__init__.py", source
-    prefix = f"{name}."
-    inner = {each.removeprefix(prefix) for each in list(sys.modules) if each.startswith(prefix)}
-    if origin:
-        inner.update(path.name.removesuffix(".py") for path in Path(origin).parent.iterdir())
-    for child in sorted(filter(str.isidentifier, inner - {"__init__", "__pycache__"})):
-        yield from _sources_of(prefix + child, modules)
+def _modules_of(pickles: Sequence[bytes]) -> dict[str, ModuleReply]:
+    """Return the own modules that the pickles refer to, and those that these import in turn."""
+    modules = OwnModules()
+    names = modules.names()
+    # A pickle holds the name of each module that it imports, and so does the code inside it.
+    patterns = {name: re.compile(name.encode() + rb"[.\x94]") for name in names}
+    wanted = {name for name in names if any(map(patterns[name].search, pickles))}
+    found: dict[str, ModuleReply] = {}
+    while wanted:
+        name = min(wanted)
+        reply = found[name] = modules.source(name)
+        if isinstance(reply, dict):
+            sources = [text or b"" for key, (_, text) in reply.items() if key.endswith(".py")]
+            wanted.update(each for text in sources for each in _imports(text) if each in names)
+            if name not in sys.modules and not reply.keys() & {f"{name}.py", f"{name}/__init__.py"}:
+                # Any string may match a folder's name, which is no reason to send the data in it.
+                found[name] = {key: reply[key] for key in reply if key.endswith((".py", "/"))}
+        wanted.difference_update(found)
+    return found
 
 
 def _imports(source: bytes) -> Iterator[str]:

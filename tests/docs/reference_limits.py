@@ -231,6 +231,8 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
     "Executors": (
         Limit("executors on one daemon", "meshd.apps.executor:EXECUTORS_MAX", "", "executors-full"),
         Limit("workers of one executor", "meshd.apps.executor:WORKERS_MAX"),
+        Limit("data sent with a package", "meshd.apps.executor:PACKAGE_DATA_BYTES_MAX", "bytes"),
+        Limit("files sent with a package", "meshd.apps.executor:PACKAGE_FILES_MAX"),
         Limit(
             "workers that one call may kill", "meshd.apps.executor:KILLS_MAX", "", "worker-killed"
         ),

@@ -1,4 +1,4 @@
-"""Finds the caller's own modules, whose source is sent to a worker when the worker imports them.
+"""Finds the caller's own modules, whose files are sent to a worker when the worker imports them.
 
 A module is the caller's own if it is Python source outside the standard library and outside
 site-packages: a file beside the script, on `PYTHONPATH`, or in a package installed as editable.
@@ -9,12 +9,22 @@ from __future__ import annotations
 import os
 import sys
 import sysconfig
+import threading
+from collections import deque
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import cache
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 
-from meshd.apps.executor.worker.importer import ModuleSource
+from meshd.apps.executor.edited_modules import is_edited
+from meshd.apps.executor.worker.importer import ModuleFiles, ModuleReply
+
+PACKAGE_DATA_BYTES_MAX = 8 << 20
+"""Total size of the data files that travel with one package. The largest are left out."""
+
+PACKAGE_FILES_MAX = 5_000
+"""Number of files in a package beyond which its folders without Python source are left out."""
 
 _NEVER_SENT = frozenset({"__main__", "__mp_main__", "cloudpickle", "meshd", "protocols", "sim"})
 """Modules that a worker gets in another way, even if the caller has them in a folder of its own."""
@@ -24,11 +34,15 @@ _INSTALLED = frozenset({"site-packages", "dist-packages"})
 
 
 class OwnModules:
-    """The caller's own modules, as far as a worker needs to know them."""
+    """The caller's own modules. Each file is read once, so all workers get the same version."""
 
     def __init__(self) -> None:
         self._names: frozenset[str] = frozenset()
         self._seen: tuple[int, list[str]] = (0, [])
+        self._sources: dict[str, bytes] = {}
+        """The source of each module that the caller has imported, by its path."""
+        self._replies: dict[str, ModuleFiles] = {}
+        self._lock = threading.Lock()
 
     def names(self) -> frozenset[str]:
         """Return the top-level names. The search is repeated only if imports or paths changed."""
@@ -38,21 +52,92 @@ class OwnModules:
             names = {name for name in _names_on_path() if name not in imported}
             names.update(name for name in imported if "." not in name)
             self._names = frozenset(name for name in names if _is_own(name))
+            self._keep_sources(self._names)
         return self._names
 
-    def source(self, name: str) -> ModuleSource | None:
-        """Return the source of a module, or None if it is not one of the caller's own."""
-        spec = _find(name) if name.partition(".")[0] in self._names else None
+    def source(self, name: str) -> ModuleReply:
+        """Return the files of a top-level module or package, or the reason for refusing them."""
+        with self._lock:
+            if name in self._names and name not in self._replies:
+                if edited := self._keep_sources(frozenset({name})):
+                    return (
+                        f"the file of the module {edited[0]} was edited after your program "
+                        "imported it, so a worker would run another version; restart the "
+                        "program, or call importlib.reload on the module"
+                    )
+                with suppress(OSError):
+                    self._replies[name] = self._files_of(name)
+            return self._replies.get(name) or None
+
+    def _keep_sources(self, names: frozenset[str]) -> list[str]:
+        """Read the imported modules below these names, and return those that have been edited."""
+        edited = []
+        for name, module in dict(sys.modules).items():
+            spec = _find(name) if name.partition(".")[0] in names else None
+            path = spec.origin if spec is not None else None
+            if module and path and path.endswith(".py") and path not in self._sources:
+                with suppress(OSError):
+                    source = Path(path).read_bytes()
+                    if is_edited(module, path, source):
+                        edited.append(name)
+                    else:
+                        self._sources.setdefault(path, source)
+        return edited
+
+    def _read(self, path: str) -> bytes:
+        return self._sources[path] if path in self._sources else Path(path).read_bytes()
+
+    def _files_of(self, name: str) -> ModuleFiles:
+        spec = _find(name)
         if spec is None:
-            return None
-        is_package = spec.submodule_search_locations is not None
-        if spec.origin is None:  # A namespace package has no source.
-            return ("", b"", True) if is_package else None
+            return {}
+        if spec.submodule_search_locations is None:
+            return {f"{name}.py": (spec.origin, self._read(spec.origin))} if spec.origin else {}
+        paths: dict[str, Path] = {}
+        for folder in filter(_is_own_path, spec.submodule_search_locations):
+            paths = dict(_walk(name, Path(folder))) | paths  # The first portion takes precedence.
+        files: ModuleFiles = {}
+        room = PACKAGE_DATA_BYTES_MAX
+        for size, key in sorted((path.stat().st_size, key) for key, path in paths.items()):
+            path = paths[key]
+            if key.endswith("/"):
+                files[key] = (str(path), b"")
+            elif path.is_dir() or (size > room and path.suffix != ".py"):
+                files[key] = (os.path.relpath(path), None)
+            else:
+                with suppress(PermissionError):  # The caller could not use this file either.
+                    files[key] = (str(path), self._read(str(path)))
+                    room -= 0 if path.suffix == ".py" else size
+        return files
+
+
+def _walk(name: str, package: Path) -> Iterator[tuple[str, Path]]:
+    """Yield the key in `ModuleFiles` and the path of everything in a package, breadth first.
+
+    Hidden files, cached bytecode and virtual environments are skipped. A folder that is left out
+    for its size is yielded like a file.
+    """
+    count = 0
+    folders: deque[tuple[str, Path, tuple[Path, ...]]] = deque([(name, package, ())])
+    while folders:
+        key, folder, ancestors = folders.popleft()
         try:
-            is_source = spec.origin.endswith(".py")
-            return (spec.origin, Path(spec.origin).read_bytes(), is_package) if is_source else None
+            entries = sorted(each for each in folder.iterdir() if not each.name.startswith("."))
         except OSError:
-            return None
+            continue
+        if folder.resolve() in ancestors or folder / "pyvenv.cfg" in entries:
+            continue
+        has_source = not ancestors or any(entry.suffix == ".py" for entry in entries)
+        if count + len(entries) > PACKAGE_FILES_MAX and not has_source:
+            yield key, folder
+            continue
+        count += len(entries)
+        yield f"{key}/", folder
+        for entry in entries:
+            if entry.is_file():
+                yield f"{key}/{entry.name}", entry
+            elif entry.name != "__pycache__":
+                folders.append((f"{key}/{entry.name}", entry, (*ancestors, folder.resolve())))
 
 
 def _names_on_path() -> Iterator[str]:
@@ -79,7 +164,7 @@ def _is_own(name: str) -> bool:
         paths = [spec.origin] if spec.origin.endswith(".py") else []
     if name in _NEVER_SENT and (name not in ("protocols", "sim") or _is_beside_meshd(paths)):
         return False
-    return bool(paths) and all(map(_is_own_path, paths))
+    return any(map(_is_own_path, paths))
 
 
 def _is_beside_meshd(paths: list[str]) -> bool:
@@ -88,22 +173,11 @@ def _is_beside_meshd(paths: list[str]) -> bool:
 
 
 def _find(name: str) -> ModuleSpec | None:
-    """Return the spec of a module without importing it or its parents."""
+    """Return the spec of an imported module, or of a top-level one without importing it."""
     spec = getattr(sys.modules.get(name), "__dict__", {}).get("__spec__")
     if isinstance(spec, ModuleSpec):
         return spec
-    parent, _, last = name.rpartition(".")
-    if not parent:
-        return PathFinder.find_spec(name)
-    package = _find(parent)
-    if package is None or package.submodule_search_locations is None:
-        return None
-    # The short name is enough to find the file, and needs no parent in `sys.modules`.
-    folders = list(package.submodule_search_locations)
-    found = PathFinder.find_spec(last, folders)
-    if found is not None and found.origin is None:
-        found.submodule_search_locations = [str(Path(folder, last)) for folder in folders]
-    return found
+    return None if "." in name else PathFinder.find_spec(name)
 
 
 def _is_own_path(path: str) -> bool:

@@ -1,55 +1,146 @@
-"""Imports the caller's own modules on a worker, by asking the caller for their source."""
+"""Imports the caller's own modules on a worker, from copies of their files.
+
+A package is copied whole, into a temporary folder, when it is first imported. Python's own finders
+load it from there, so `pkgutil`, `importlib.resources` and paths built from `__file__` all work.
+"""
 
 from __future__ import annotations
 
+import errno
 import importlib.abc
 import importlib.util
 import linecache
+import os
 import queue
-from collections.abc import Sequence
-from importlib.machinery import ModuleSpec
-from types import ModuleType
-from typing import TypeAlias
+import sys
+import tempfile
+from collections.abc import Callable, Iterable, Sequence
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from pathlib import Path
+from types import CodeType, ModuleType
+from typing import Any, TypeAlias
 
 from .frames import FrameKind
 from .pipe import Pipe
 
-ModuleSource: TypeAlias = tuple[str, bytes, bool]
-"""A module's path on the caller's machine, its source, and whether it is a package."""
+ModuleFiles: TypeAlias = dict[str, tuple[str, bytes | None]]
+"""The files of a top-level module or package, by their paths below a folder of `sys.path`.
+
+Each has its path on the caller's machine, and its contents. A key that ends in "/" is a folder.
+Data that was left out has no contents, and its path is the one that it has among a job's `files`.
+"""
+
+ModuleReply: TypeAlias = ModuleFiles | str | None
+"""A module's files, the reason why it must not be imported, or None if the caller lacks it."""
 
 
-class CallerImporter(importlib.abc.MetaPathFinder, importlib.abc.Loader):
+class CopyImporter(importlib.abc.MetaPathFinder):
     """The import hook for the caller's own modules, which take precedence over the node's."""
 
-    def __init__(self, pipe: Pipe) -> None:
-        self.names: frozenset[str] = frozenset()
+    def __init__(self, fetch: Callable[[str], ModuleReply], names: Iterable[str] = ()) -> None:
+        self.names = frozenset(names)
         """The top-level names of the modules and packages that the caller provides."""
-        self._pipe = pipe
-        self._replies: dict[str, queue.SimpleQueue[ModuleSource | None]] = {}
-
-    def on_source(self, name: str, source: ModuleSource | None) -> None:
-        """Pass the caller's reply to the thread that is importing the module."""
-        self._replies[name].put(source)
+        self._fetch = fetch
+        self._job_folder = Path.cwd()
+        self._root = ""
+        self._copied: set[str] = set()
+        self._origins: dict[str, str] = {}
+        """The path on the caller's machine of each copied file."""
+        self._left_out: tuple[str, ...] = ()
+        """The path, followed by a slash, of each file or folder that was too large to be copied."""
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        if fullname.partition(".")[0] not in self.names or self._pipe.is_inherited:
+        if fullname in self.names and fullname not in self._copied:
+            reply = self._fetch(fullname)
+            if isinstance(reply, str):
+                raise ImportError(reply, name=fullname)
+            if reply is not None:
+                self._copy(fullname, reply)
+        if fullname.partition(".")[0] not in self._copied:
             return None
-        replies = self._replies.setdefault(fullname, queue.SimpleQueue())
-        self._pipe.send(FrameKind.IMPORT, fullname)
-        found = replies.get()
-        if found is None:
-            return None
-        origin, source, is_package = found
-        spec = ModuleSpec(fullname, self, origin=origin, loader_state=source, is_package=is_package)
-        spec.has_location = bool(origin)
+        spec = PathFinder.find_spec(fullname, path or [self._root])
+        if spec is not None and spec.origin in self._origins and spec.origin.endswith(".py"):
+            spec.loader = _CopyLoader(fullname, spec.origin, self._origins[spec.origin])
+        elif spec is not None and spec.origin is None and path is None:
+            # A namespace package may have further portions among the node's packages.
+            whole = PathFinder.find_spec(fullname, [self._root, *sys.path])
+            return whole if whole is not None and whole.origin is None else spec
         return spec
 
-    def exec_module(self, module: ModuleType) -> None:
-        spec = module.__spec__
-        assert spec is not None and spec.origin is not None
-        text = importlib.util.decode_source(spec.loader_state)
-        # Tracebacks show the caller's lines. An entry without a time is never checked on disk.
-        linecache.cache[spec.origin] = (len(text), None, text.splitlines(True), spec.origin)
-        exec(compile(text, spec.origin, "exec", dont_inherit=True), vars(module))
+    def _copy(self, name: str, files: ModuleFiles) -> None:
+        if not self._root:
+            self._create_root()
+        for key, (origin, contents) in sorted(files.items()):
+            path = Path(self._root, key)
+            if path.is_symlink():
+                path.unlink()
+            if key.endswith("/"):
+                path.mkdir(exist_ok=True)
+            elif contents is None:
+                self._leave_out(path, self._job_folder / origin)
+            else:
+                path.write_bytes(contents)
+                self._origins[str(path)] = origin
+        sys.path_importer_cache.pop(self._root, None)  # The finder has cached the folder's entries.
+        self._copied.add(name)
+
+    def _create_root(self) -> None:
+        """Create the folder of the copies, in which the job's `files` appear beside the modules."""
+        entries = list(self._job_folder.iterdir())
+        self._root = os.path.realpath(tempfile.mkdtemp(prefix="modules-"))
+        for entry in entries:
+            # A link to the job's own temporary folder would make a cycle.
+            if entry.suffix != ".py" and not Path(self._root).is_relative_to(entry.resolve()):
+                Path(self._root, entry.name).symlink_to(entry)
+        sys.path.append(self._root)  # Processes that `multiprocessing` spawns inherit it.
+
+    def _leave_out(self, path: Path, sent: Path) -> None:
+        """Link to data among the job's `files`. If it is not there, using it raises an error."""
+        path.symlink_to(sent)
+        if not sent.exists():
+            if not self._left_out:
+                sys.addaudithook(self._refuse_left_out)
+            self._left_out += (f"{path}/",)
+
+    def _refuse_left_out(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if event in ("open", "os.listdir", "os.scandir"):
+            path = arguments[0]
+            if isinstance(path, str | Path) and f"{path}/".startswith(self._left_out):
+                message = "the package has too much data to send it all; name this in `files`"
+                raise OSError(errno.EFBIG, message, os.path.relpath(path, self._root))
+
+
+class CallerImporter(CopyImporter):
+    """The import hook of an executor's worker, which asks the caller for a module's files."""
+
+    def __init__(self, pipe: Pipe) -> None:
+        super().__init__(self._request)
+        self._pipe = pipe
+        self._replies: dict[str, queue.SimpleQueue[ModuleReply]] = {}
+
+    def on_source(self, name: str, reply: ModuleReply) -> None:
+        """Pass the caller's reply to the thread that is importing the module."""
+        self._replies[name].put(reply)
+
+    def _request(self, name: str) -> ModuleReply:
+        if self._pipe.is_inherited:
+            return None
+        replies = self._replies.setdefault(name, queue.SimpleQueue())
+        self._pipe.send(FrameKind.IMPORT, name)
+        return replies.get()
+
+
+class _CopyLoader(SourceFileLoader):
+    """Loads the copy of a module so that tracebacks name the file on the caller's machine."""
+
+    def __init__(self, fullname: str, path: str, origin: str) -> None:
+        super().__init__(fullname, path)
+        self._origin = origin
+
+    def get_code(self, fullname: str) -> CodeType:
+        text = importlib.util.decode_source(self.get_data(self.path))
+        # An entry without a time is never checked on disk.
+        linecache.cache[self._origin] = (len(text), None, text.splitlines(True), self._origin)
+        return compile(text, self._origin, "exec", dont_inherit=True)
