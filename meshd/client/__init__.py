@@ -30,6 +30,7 @@ _MODULES = {
     "meshd.client.mesh": ("Letter", "Mesh"),
     "meshd.apps.executor.errors": (
         "BrokenMeshExecutor",
+        "CallStopped",
         "RemoteError",
         "RemoteTraceback",
         "WorkerLost",
@@ -42,6 +43,7 @@ _MODULES = {
 if TYPE_CHECKING:
     from meshd.apps.executor.errors import (
         BrokenMeshExecutor,
+        CallStopped,
         RemoteError,
         RemoteTraceback,
         WorkerLost,
@@ -66,6 +68,7 @@ else:
 __all__ = [
     "AsyncMesh",
     "BrokenMeshExecutor",
+    "CallStopped",
     "Job",
     "Letter",
     "Limits",

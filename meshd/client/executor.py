@@ -11,10 +11,11 @@ import threading
 import time
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor, Future
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, NamedTuple, ParamSpec, TypeVar
+from functools import partial
+from typing import Any, ClassVar, NamedTuple, NoReturn, ParamSpec, TypeVar
 
 from meshd.apps.executor.errors import BrokenMeshExecutor
 from meshd.apps.executor.pickling import (
@@ -26,6 +27,7 @@ from meshd.apps.executor.pickling import (
 )
 from meshd.apps.executor.worker.frames import is_plain
 from meshd.client.connection import CHUNK_BYTES
+from meshd.client.executor_futures import MeshFuture, pickle_arguments, stop_calls
 from meshd.client.executor_session import ExecutorSession
 from meshd.client.worker_link import PendingCall
 from protocols.bounds import BLOB_BYTES_MAX
@@ -43,6 +45,9 @@ MAP_GROUP_S = 0.01
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+_sessions: weakref.WeakSet[ExecutorSession] = weakref.WeakSet()
+"""The sessions to wait for at exit. A session's threads keep it alive until it is closed."""
 
 
 class _Function(NamedTuple):
@@ -68,7 +73,7 @@ class PoolWorker:
     _number: int = field(repr=False)
     _executor: MeshExecutor = field(repr=False)
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> MeshFuture[T]:
         """Run a call on this worker, after the earlier calls that were submitted to it.
 
         The call never moves. Its future raises `WorkerLost` if the worker ends first.
@@ -80,11 +85,12 @@ class MeshExecutor(Executor):
     """Runs Python calls on a pool of workers in the mesh. `Mesh.executor` creates one.
 
     It is thread-safe. Leaving its `with` block waits for all calls and releases the workers. On
-    Ctrl-C, the workers are released at once.
+    Ctrl-C, the workers are released at once. An executor that is no longer referenced finishes its
+    calls and shuts down.
     """
 
-    opened: ClassVar[list[MeshExecutor]] = []
-    """The executors of this process that have not been shut down, oldest first."""
+    _open: ClassVar[weakref.WeakValueDictionary[int, MeshExecutor]] = weakref.WeakValueDictionary()
+    """The executors of this process that have not been shut down, by `id`, oldest first."""
 
     def __init__(self, session: ExecutorSession, workers: int) -> None:
         self._session = session
@@ -92,7 +98,6 @@ class MeshExecutor(Executor):
         """The upper bound on workers, under the name by which Dask reads it."""
         self._functions = FunctionCache()
         self._numbers = itertools.count()
-        self._pid = os.getpid()
         self._values: weakref.WeakValueDictionary[str, StoredValue] = weakref.WeakValueDictionary()
         self._unused: deque[str] = deque()
         """The CIDs of stored values whose last reference has gone."""
@@ -100,31 +105,42 @@ class MeshExecutor(Executor):
 
     def start(self, request: dict[str, Any]) -> None:
         """Open the executor on its daemon, and wait until its first worker has started."""
-        self._session.open(request)
-        self.opened.append(self)
-        atexit.register(self._at_exit)
+        session = self._session
+        session.open(request)
+        self._open[id(self)] = self
+        _sessions.add(session)
+        # The garbage collector may run under any lock, so another thread shuts the session down.
+        shut_down = partial(session.shut_down, cancel_futures=False)
+        weakref.finalize(self, session.monitor.defer, shut_down).atexit = False
         try:
-            with self._session.changed:
-                while not self._session.links and self._session.broken is None:
-                    self._session.changed.wait()
-                if self._session.broken and self._session.broken.code != "initializer-failed":
-                    self._session.check()
+            session.wait_for_workers(lambda: session.links or session.broken, None)
+            if session.broken and session.broken.code != "initializer-failed":
+                session.check()
         except BaseException:
             self.terminate()
             raise
 
+    @classmethod
+    def newest(cls) -> MeshExecutor | None:
+        """Return the executor that this process opened last and has not shut down, if any."""
+        return next(reversed(list(cls._open.values())), None)
+
     @property
     def workers(self) -> list[PoolWorker]:
-        """The workers that are running now, in the order of their indexes."""
+        """The workers that are running now, in the order of their indexes.
+
+        An idle worker keeps its slot for as long as its `PoolWorker` is referenced.
+        """
+        workers = []
         with self._session.changed:
-            links = sorted(self._session.links.values(), key=lambda link: link.started.index or 0)
-        reports = ((link.number, link.started) for link in links)
-        return [
-            PoolWorker(
-                started.index or 0, started.node_name, started.node, started.job, number, self
-            )
-            for number, started in reports
-        ]
+            for number, link in self._session.links.items():
+                started = link.started
+                worker = PoolWorker(
+                    started.index or 0, started.node_name, started.node, started.job, number, self
+                )
+                link.handles[id(worker)] = worker
+                workers.append(worker)
+        return sorted(workers, key=lambda worker: worker.index)
 
     def wait_for_workers(self, count: int, timeout: float | None = None) -> list[PoolWorker]:
         """Wait until at least `count` workers have run their initializer, and return `workers`.
@@ -142,16 +158,17 @@ class MeshExecutor(Executor):
             return sum(link.is_ready for link in session.links.values()) >= count
 
         with session.changed:
-            if not session.changed.wait_for(has_enough, timeout):
+            if not session.wait_for_workers(has_enough, timeout):
                 message = f"fewer than {count} workers were ready after {timeout:g} s"
                 raise TimeoutError(f"{message}; `meshd nodes` shows the free slots")
             return self.workers
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> MeshFuture[T]:
         """Schedule `fn(*args, **kwargs)` on any worker, and return its future.
 
         The function and its arguments are pickled before this returns, so later changes to them do
-        not affect the call. If they cannot be pickled, the future holds that error.
+        not affect the call. If they cannot be pickled, the future holds that error. A future
+        among the arguments is replaced by its result, for which the call waits.
 
         Raises:
             RuntimeError: If the executor has been shut down.
@@ -168,7 +185,8 @@ class MeshExecutor(Executor):
     ) -> Iterator[T]:
         """Schedule a call for each item at once, and return an iterator over the results in order.
 
-        The function is pickled once. Closing the iterator cancels the calls that were not sent.
+        The function is pickled once. Closing the iterator cancels the calls that were not sent,
+        and an interrupt while it waits stops all of its calls.
 
         Args:
             fn: The function, which receives one item of each iterable.
@@ -181,20 +199,12 @@ class MeshExecutor(Executor):
         self._check()
         deadline = None if timeout is None else time.monotonic() + timeout
         function = self._prepare(fn, is_shared=True)
-        futures: deque[Future[T]] = deque()
-        group: list[PendingCall] = []
-        due = time.monotonic() + MAP_GROUP_S
-        for arguments in zip(*iterables, strict=False):
-            try:
-                group.append(self._call(function, arguments, {}, None))
-                futures.append(group[-1].future)
-            except Exception as error:  # noqa: BLE001 (pickling runs the user's code)
-                futures.append(_failed(error))
-            if len(group) >= MAP_GROUP or time.monotonic() >= due:
-                self._session.submit(group)
-                group = []
-                due = time.monotonic() + MAP_GROUP_S
-        self._session.submit(group)
+        futures: deque[MeshFuture[T]] = deque()
+        try:
+            self._submit_all(function, zip(*iterables, strict=False), futures)
+        except KeyboardInterrupt:
+            stop_calls(futures)
+            raise
         return _results(futures, deadline)
 
     def put(self, value: object) -> Any:
@@ -238,19 +248,15 @@ class MeshExecutor(Executor):
             cancel_futures: Whether to cancel the calls that have not been sent to a worker.
         """
         session = self._session
-        if os.getpid() != self._pid:
+        if os.getpid() != self._session.pid:
             return
-        if self in self.opened:
-            self.opened.remove(self)
+        self._open.pop(id(self), None)
         session.shut_down(cancel_futures=cancel_futures)
         if wait and not session.is_own_thread:
-            try:
-                with session.changed:
-                    session.changed.wait_for(lambda: session.is_closed)
-            except KeyboardInterrupt:
-                self.terminate()
-                raise
-            atexit.unregister(self._at_exit)
+            _join(session)
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("an executor cannot be sent to a call; pass futures as arguments instead")
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if isinstance(error, KeyboardInterrupt):
@@ -261,18 +267,12 @@ class MeshExecutor(Executor):
     def terminate(self) -> None:
         """Cancel or fail every unfinished call, and release the workers without waiting."""
         self.shutdown(wait=False, cancel_futures=True)
-        self._session.abort(BrokenMeshExecutor("stopped", "the executor was interrupted"))
-        atexit.unregister(self._at_exit)
-
-    def _at_exit(self) -> None:
-        """Finish the calls before the interpreter exits, as the standard executors do."""
-        if not isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
-            self.shutdown()
+        _abort(self._session)
 
     # --- calls ----------------------------------------------------------------------------------
 
     def _check(self) -> None:
-        if os.getpid() != self._pid:
+        if os.getpid() != self._session.pid:
             raise RuntimeError("a forked process cannot use its parent's executor; open a new one")
         self._session.check()
         if self._unused:
@@ -287,14 +287,37 @@ class MeshExecutor(Executor):
 
     def _submit(
         self, fn: Callable[..., T], args: tuple[Any, ...], kwargs: Any, worker: int | None
-    ) -> Future[T]:
+    ) -> MeshFuture[T]:
         self._check()
         try:
             call = self._call(self._prepare(fn, is_shared=False), args, kwargs, worker)
         except Exception as error:  # noqa: BLE001 (pickling runs the user's code)
-            return _failed(error)
+            return self._failed(error)
         self._session.submit([call])
         return call.future
+
+    def _submit_all(
+        self, function: _Function, items: Iterable[tuple[Any, ...]], futures: deque[MeshFuture[T]]
+    ) -> None:
+        """Submit a call for each tuple of arguments, in groups, and append their futures."""
+        group: list[PendingCall] = []
+        due = time.monotonic() + MAP_GROUP_S
+        for arguments in items:
+            try:
+                group.append(self._call(function, arguments, {}, None))
+                futures.append(group[-1].future)
+            except Exception as error:  # noqa: BLE001 (pickling runs the user's code)
+                futures.append(self._failed(error))
+            if len(group) >= MAP_GROUP or time.monotonic() >= due:
+                self._session.submit(group)
+                group = []
+                due = time.monotonic() + MAP_GROUP_S
+        self._session.submit(group)
+
+    def _failed(self, error: Exception) -> MeshFuture[Any]:
+        future: MeshFuture[Any] = MeshFuture(self._session, next(self._numbers))
+        future.set_exception(error)
+        return future
 
     def _prepare(self, fn: Callable[..., Any], *, is_shared: bool) -> _Function:
         """Pickle a function. With `is_shared`, its calls may share a copy even if it has state."""
@@ -311,23 +334,28 @@ class MeshExecutor(Executor):
     ) -> PendingCall:
         arguments: tuple[Any, ...] | bytes = args
         needs = function.needs
+        inputs: Sequence[MeshFuture[Any]] = ()
         size_bytes = 0
         if kwargs or not all(map(is_plain, args)):
-            arguments, more = pickled((args, kwargs))
+            (arguments, more), inputs = pickle_arguments(args, kwargs)
             needs += more
             size_bytes = len(arguments)
         if needs and any(value.executor != self._session.id for value in needs):
             raise ValueError("a stored value belongs to another executor; call put on this one")
         if not function.code[1]:
             size_bytes += len(function.code[0])
+        number = next(self._numbers)
         return PendingCall(
-            next(self._numbers),
+            number,
             function.key,
             size_bytes,
             worker,
+            is_blocked=bool(inputs),
             code=function.code,
             arguments=arguments,
+            inputs=inputs,
             needs=needs,
+            future=MeshFuture(self._session, number),
         )
 
 
@@ -341,17 +369,43 @@ class _LoadedFrom:
         return pickle.loads, (self.stored,)
 
 
-def _failed(error: Exception) -> Future[Any]:
-    future: Future[Any] = Future()
-    future.set_exception(error)
-    return future
+def _join(session: ExecutorSession) -> None:
+    """Wait until a session that has been shut down is closed. An interrupt aborts it."""
+    try:
+        with session.changed:
+            session.changed.wait_for(lambda: session.is_closed)
+    except KeyboardInterrupt:
+        session.shut_down(cancel_futures=True)
+        _abort(session)
+        raise
 
 
-def _results(futures: deque[Future[T]], deadline: float | None) -> Iterator[T]:
+def _abort(session: ExecutorSession) -> None:
+    session.abort(BrokenMeshExecutor("stopped", "the executor was interrupted"))
+    _sessions.discard(session)
+
+
+@atexit.register
+def _finish_calls() -> None:
+    """Finish all calls before the interpreter exits, as the standard executors do."""
+    if isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
+        return
+    sessions = [session for session in _sessions if session.pid == os.getpid()]
+    for session in sessions:
+        session.shut_down(cancel_futures=False)
+    for session in sessions:
+        _join(session)
+
+
+def _results(futures: deque[MeshFuture[T]], deadline: float | None) -> Iterator[T]:
     try:
         while futures:
-            futures[0].exception(None if deadline is None else deadline - time.monotonic())
-            yield futures.popleft().result()
+            # The methods of `Future` leave an interrupt to the handler below, which stops all.
+            Future.exception(futures[0], None if deadline is None else deadline - time.monotonic())
+            yield Future.result(futures.popleft())
+    except KeyboardInterrupt:
+        stop_calls(futures)
+        raise
     finally:
         for future in futures:
             future.cancel()

@@ -55,8 +55,10 @@ _LIMITS = ("memory_mb", "scratch_mb", "wall_s")
 
 
 class WorkerOptions(TypedDict, total=False):
-    """The options of `Mesh.executor` that have the same meaning as the keys of a job file."""
+    """The options of `Mesh.executor` for its workers. Most are also keys of a job file."""
 
+    max_tasks_per_child: int | None
+    """The number of calls after which a worker is replaced. By default there is no limit."""
     requirements: Sequence[str]
     """Packages for the workers, as pip takes them. The workers then see no other packages."""
     name: str
@@ -96,11 +98,11 @@ def open_executor(
     """Open an executor and wait for its first worker. `Mesh.executor` describes the arguments."""
     from meshd.apps.executor.pickling import pickled
     from meshd.client.executor import MeshExecutor  # cloudpickle would slow down every command
-    from meshd.client.executor_session import ExecutorSession
+    from meshd.client.executor_session import ExecutorSession, check_daemon_in_call
 
     workers = WORKERS if workers is None else operator.index(workers)
-    if not 1 <= workers <= WORKERS_MAX:
-        raise ValueError(f"workers must be between 1 and {WORKERS_MAX}, not {workers}")
+    calls_max = options.get("max_tasks_per_child")
+    _check_counts(workers, calls_max)
     if retries is not None and operator.index(retries) < 0:
         raise ValueError(f"retries must be None or at least 0, not {retries}")
     if wait_s is not None and not wait_s >= 0:
@@ -111,12 +113,13 @@ def open_executor(
     if setup is not None and setup.needs:
         raise ValueError("a stored value belongs to another executor; pass the value itself")
     job = worker_job(options)
+    check_daemon_in_call(client)
     if requirements := options.get("requirements"):
         from meshd.client.requirements import add_requirements
 
         add_requirements(client, job, requirements, may_wait=bool(wait_s))
     upload(client, job.blobs)
-    executor = MeshExecutor(ExecutorSession(client, retries, setup), workers)
+    executor = MeshExecutor(ExecutorSession(client, retries, setup, calls_max), workers)
     wait_s = wait_s and min(wait_s, sys.float_info.max)  # JSON has no infinity
     try:
         executor.start({"spec": job.spec, "workers": workers, "wait_s": wait_s})
@@ -126,6 +129,16 @@ def open_executor(
         message = "the daemon runs a release without executors; upgrade it and start it again"
         raise MeshError("node-too-old", message) from None
     return executor
+
+
+def _check_counts(workers: int, calls_max: int | None) -> None:
+    """Raise the errors of `ProcessPoolExecutor`, in its words, if a count is out of range."""
+    if workers < 1:
+        raise ValueError(f"max_workers must be greater than 0, and workers={workers} is not")
+    if workers > WORKERS_MAX:
+        raise ValueError(f"workers must be between 1 and {WORKERS_MAX}, not {workers}")
+    if calls_max is not None and operator.index(calls_max) < 1:
+        raise ValueError(f"max_tasks_per_child must be >= 1, not {calls_max}")
 
 
 def worker_job(options: WorkerOptions) -> BuiltJob:
@@ -155,6 +168,7 @@ def _job_document(options: dict[str, Any]) -> dict[str, Any]:
             raise TypeError(f"executor() has no option {name!r}{did_you_mean(name, known)}")
     given = {name: value for name, value in options.items() if value is not None}
     given.pop("requirements", None)  # They are added to the job once it has been built.
+    given.pop("max_tasks_per_child", None)  # The dispatcher counts the calls.
     for name in ("labels", "nodes", "files"):
         if isinstance(given.get(name), str | os.PathLike):
             given[name] = [given[name]]

@@ -1,21 +1,23 @@
 """The threads and connections behind a `MeshExecutor`, which drive its sans-I/O `Dispatcher`.
 
-One thread reads the daemon's reports about workers, and each worker has a `WorkerLink`. One lock
-guards the dispatcher. Futures are completed outside that lock, because their callbacks may submit.
+One thread reads the daemon's reports about workers, and each worker has a `WorkerLink`. Another
+thread runs the `ExecutorMonitor`. One lock guards the dispatcher. Futures are completed outside
+that lock, because their callbacks may submit.
 """
 
 from __future__ import annotations
 
+import gc
 import logging
 import os
 import pickle
 import threading
 import time
 import weakref
-from collections.abc import Iterator, Sequence
-from concurrent.futures import InvalidStateError
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from http.client import HTTPConnection
 from typing import Any
 
@@ -29,13 +31,15 @@ from meshd.apps.executor.dispatch import (
     Dispatcher,
     FailCall,
     SendBatch,
+    StopCalls,
 )
-from meshd.apps.executor.errors import BrokenMeshExecutor, WorkerLost, exception_of
+from meshd.apps.executor.errors import BrokenMeshExecutor, CallStopped, WorkerLost, exception_of
 from meshd.apps.executor.own_modules import OwnModules
-from meshd.apps.executor.pickling import Pickled
+from meshd.apps.executor.pickling import Pickled, pickled
 from meshd.apps.executor.schema import ExecutorReport
 from meshd.apps.executor.worker.frames import FrameKind, Outcome, frame
 from meshd.client.connection import Client
+from meshd.client.executor_monitor import ExecutorMonitor
 from meshd.client.worker_link import PendingCall, WorkerLink
 from protocols.errors import MeshError
 
@@ -64,10 +68,18 @@ class ExecutorSession:
         client: The connection to the daemon.
         retries: How often a call is rerun after the loss of a worker, or None for no limit.
         initializer: The pickled initializer and its arguments, or None.
+        calls_max: The number of calls after which a worker is replaced, or None for no limit.
     """
 
-    def __init__(self, client: Client, retries: int | None, initializer: Pickled | None) -> None:
+    def __init__(
+        self,
+        client: Client,
+        retries: int | None,
+        initializer: Pickled | None,
+        calls_max: int | None = None,
+    ) -> None:
         self.id = ""
+        self.pid = os.getpid()
         self.client = _UninheritedClient(client)
         self.links: dict[int, WorkerLink] = {}
         self.changed = threading.Condition(threading.RLock())
@@ -76,14 +88,17 @@ class ExecutorSession:
         self.is_shut_down = False
         self.is_closed = False
         """Whether the daemon's reports have ended, and with them all workers."""
+        self.dispatcher = Dispatcher(retries, self._may_start, calls_max)
+        self.monitor = ExecutorMonitor(self)
+        self._waiting_threads = 0
         self._retries = retries
         self._initializer = initializer
-        self._dispatcher = Dispatcher(retries, self._may_start)
         self._modules = OwnModules()
         self._names: frozenset[str] = frozenset()
         self._calls: dict[int, PendingCall] = {}
         self._held_bytes = 0
         self._failed_starts = 0
+        self._has_had_worker = False
         self._is_released = False
         self._own_thread = threading.local()
 
@@ -99,7 +114,15 @@ class ExecutorSession:
         if opened is None:
             raise MeshError("daemon-gone", "the daemon stopped before the executor was open")
         self.id = opened["executor"]
-        threading.Thread(target=self._follow, args=(rows,), name="meshd", daemon=True).start()
+        self._start_thread(partial(self._follow, rows))
+        self._start_thread(self.monitor.run)
+
+    def _start_thread(self, task: Callable[[], None]) -> None:
+        def run() -> None:
+            self._own_thread.is_marked = True
+            task()
+
+        threading.Thread(target=run, name="meshd", daemon=True).start()
 
     @property
     def is_own_thread(self) -> bool:
@@ -113,6 +136,22 @@ class ExecutorSession:
         if self.is_shut_down:
             raise RuntimeError("cannot schedule new futures after shutdown")
 
+    def wait_for_workers(self, is_enough: Callable[[], object], timeout: float | None) -> bool:
+        """Ask for more workers until a condition holds, and return False if the time runs out."""
+        with self.changed:
+            self._waiting_threads += 1
+            self.monitor.wake()
+            try:
+                return bool(self.changed.wait_for(is_enough, timeout))
+            finally:
+                self._waiting_threads -= 1
+
+    def demand(self) -> str:
+        """Return the state of the calls, as the daemon takes it. The caller must hold the lock."""
+        if self._waiting_threads or self.dispatcher.has_queue:
+            return "waiting"
+        return "running" if self._calls else "none"
+
     def submit(self, calls: Sequence[PendingCall]) -> None:
         """Queue calls, after waiting if unfinished calls hold too much memory."""
         names = self._modules.names()
@@ -121,11 +160,27 @@ class ExecutorSession:
                 self.changed.wait()
             self.check()
             self._names = names
+            self.monitor.wake()
             for call in calls:
+                if call.is_blocked:
+                    self._watch_inputs(call)
                 self._calls[call.number] = call
                 self._held_bytes += call.size_bytes
-            failed = self._perform(self._dispatcher.on_submitted(calls, time.monotonic_ns()))
+            failed = self._perform(self.dispatcher.on_submitted(calls, time.monotonic_ns()))
         self._fail(failed, "it has ended")
+
+    def stop(self, numbers: Iterable[int]) -> None:
+        """Cancel the unfinished ones of these calls, or interrupt them if they have been sent."""
+        if os.getpid() != self.pid:
+            return
+        with self.changed:
+            calls = [self._calls[number] for number in numbers if number in self._calls]
+        self._cancel(calls)
+        with self.changed:
+            sent = [call for call in calls if call.is_started and not call.is_stopped]
+            failed = self._perform(self.dispatcher.on_stopped(sent))
+        self._fail(failed)
+        self._release_if_done()
 
     def drop(self, cid: str) -> None:
         """Free a stored value on the workers and in the daemon."""
@@ -140,13 +195,17 @@ class ExecutorSession:
         with self.changed:
             self.is_shut_down = True
             calls = list(self._calls.values())
-        for call in calls if cancel_futures else ():
+        self._cancel(calls if cancel_futures else [c for c in calls if c.future.cancelled()])
+        self._release_if_done()
+
+    def _cancel(self, calls: list[PendingCall]) -> None:
+        """Cancel and forget those of the calls that have not been sent."""
+        for call in calls:
             call.future.cancel()
         with self.changed:
             for call in calls:
                 if call.future.cancelled() and call.number in self._calls:
                     self._may_start(call)
-        self._release_if_done()
 
     def abort(self, error: BrokenMeshExecutor) -> None:
         """Fail all unfinished calls, and release the workers at once."""
@@ -169,6 +228,61 @@ class ExecutorSession:
             self._is_released = True
         with suppress(MeshError):  # A daemon that is gone has no workers to release.
             self.client.post(f"/v1/executors/{self.id}/close")
+
+    # --- futures as arguments -------------------------------------------------------------------
+
+    def _watch_inputs(self, call: PendingCall) -> None:
+        """Unblock a call when all of its inputs have results, one has none, or it is cancelled.
+
+        The monitor's thread does that, so a failure passes down a long chain without recursion.
+        """
+        blocked = [call]  # A future keeps its callbacks, which must not keep the call for ever.
+        missing = set(call.inputs)
+
+        def review(future: Future[Any]) -> None:
+            has_result = not future.cancelled() and future.exception() is None
+            missing.discard(future)
+            if blocked and not (has_result and missing):
+                missing.clear()
+                self._unblock(blocked.pop(), None if has_result else future)
+
+        for future in (*call.inputs, call.future):
+            future.add_done_callback(lambda done: self.monitor.defer(partial(review, done)))
+
+    def _unblock(self, call: PendingCall, failed_input: Future[Any] | None) -> None:
+        """Queue a call with the results of its inputs, or end it in the way that an input ended."""
+        error: BaseException | None = None
+        if failed_input is None:
+            error = self._add_results(call)
+        elif failed_input.cancelled():
+            self._cancel([call])
+        else:
+            error = failed_input.exception()
+        call.inputs = ()
+        with self.changed:
+            is_failing = error is not None and self._may_start(call)
+            if is_failing:
+                self._forget(call)
+            self.monitor.wake()
+            self._perform(self.dispatcher.on_unblocked(call, time.monotonic_ns()))
+        if is_failing:
+            _settle(call, None, error)
+        self._release_if_done()
+
+    def _add_results(self, call: PendingCall) -> Exception | None:
+        """Add the results of a call's inputs to its arguments, or return why that is impossible."""
+        try:
+            results = pickled([future.result() for future in call.inputs])
+        except Exception as error:  # noqa: BLE001 (pickling runs the user's code)
+            return error
+        with self.changed:
+            if call.number in self._calls:
+                assert isinstance(call.arguments, bytes)
+                call.arguments = [call.arguments, results.data]
+                call.needs += results.needs
+                call.size_bytes += len(results.data)
+                self._held_bytes += len(results.data)
+        return None
 
     # --- the dispatcher's effects ---------------------------------------------------------------
 
@@ -197,8 +311,13 @@ class ExecutorSession:
                     needs = [
                         v for call in calls if isinstance(call, PendingCall) for v in call.needs
                     ]
-                    self.links[worker].prepare(self._names, needs)
-                    self.links[worker].send(action)
+                    link = self.links[worker]
+                    link.batches += 1
+                    link.has_state |= calls[0].worker is not None
+                    link.prepare(self._names, needs)
+                    link.send(action)
+                case StopCalls(worker=worker, numbers=numbers):
+                    self.links[worker].send(frame(FrameKind.STOP, numbers))
                 case CloseWorker(worker=worker):
                     self.links.pop(worker).close()
                 case FailCall(call=call, reason=reason):
@@ -207,8 +326,11 @@ class ExecutorSession:
                         self._forget(self._calls[call.number])
         return failed
 
-    def _fail(self, failed: list[tuple[PendingCall, str]], why: str, worker: str = "") -> None:
+    def _fail(self, failed: list[tuple[PendingCall, str]], why: str = "", worker: str = "") -> None:
         for call, reason in failed:
+            if reason == "stopped":
+                _settle(call, None, CallStopped("the call was stopped"))
+                continue
             message = f"{worker or 'the worker'} was lost: {why}"
             if reason == "kills":
                 message = f"{KILLS_MAX} workers died while running this call; the last, {message}"
@@ -220,7 +342,6 @@ class ExecutorSession:
     # --- the daemon's reports -------------------------------------------------------------------
 
     def _follow(self, rows: Iterator[Any]) -> None:
-        self._own_thread.is_marked = True
         links: dict[int | None, WorkerLink] = {}
         error = BrokenMeshExecutor("daemon-gone", "the daemon stopped while the executor was open")
         try:
@@ -245,12 +366,18 @@ class ExecutorSession:
             case "retiring":
                 with self.changed:
                     link = links[report.worker]
-                    self._perform(self._dispatcher.on_retiring(link.number, time.monotonic_ns()))
+                    # A worker may have had a call since it was reported as idle.
+                    if report.code != "idle" or self.monitor.is_spare(link):
+                        self._perform(self.dispatcher.on_retiring(link.number, time.monotonic_ns()))
             case "ended" if report.worker in links:
                 links.pop(report.worker).ending.set_result(report)
             case "ended":
                 self._on_failed_start(report)
+            case "waiting" if NODE_VARIABLE in os.environ and not self._has_had_worker:
+                reason = "the calls that wait for it may hold all slots"
+                self.abort(_nesting_error(f"{reason} ({report.message})"))
             case "waiting":
+                gc.collect()  # An executor that only a reference cycle keeps may hold the slots.
                 _log.warning("the executor is waiting for a worker: %s", report.message)
             case "failed":
                 self.abort(BrokenMeshExecutor(report.code, report.message))
@@ -263,9 +390,10 @@ class ExecutorSession:
             link.prepare(self._names, ())
             link.send(frame(FrameKind.SETUP, (environment, initializer and initializer.data)))
             self.links[link.number] = link
-            self._dispatcher.on_started(link.number)
+            self._has_had_worker = True
+            self.dispatcher.on_started(link.number)
             self.changed.notify_all()
-        threading.Thread(target=self._serve, args=(link,), name="meshd", daemon=True).start()
+        self._start_thread(partial(self._serve, link))
 
     def _on_failed_start(self, report: ExecutorReport) -> None:
         """Give up if workers keep dying before they are ready, and none is working."""
@@ -286,7 +414,6 @@ class ExecutorSession:
 
     def _serve(self, link: WorkerLink) -> None:
         """Read a worker's messages until its pipe ends, then retry or fail its calls."""
-        self._own_thread.is_marked = True
         try:
             link.run(self.client, self._on_message)
         finally:
@@ -295,11 +422,13 @@ class ExecutorSession:
             with self.changed:
                 self.links.pop(link.number, None)
                 now = time.monotonic_ns()
-                lost = self._dispatcher.on_lost(link.number, now, has_crashed=ended.crashed)
+                has_crashed = ended.crashed and not link.is_killed
+                lost = self.dispatcher.on_lost(link.number, now, has_crashed=has_crashed)
                 failed = self._perform(lost)
                 self.changed.notify_all()
             name = f"worker {link.started.index} on {link.started.node_name}"
-            self._fail(failed, ended.message, name)
+            why = "it was killed to stop another call" if link.is_killed else ended.message
+            self._fail(failed, why, name)
             if not link.is_ready:
                 self._on_failed_start(ended)
             self._release_if_done()
@@ -311,7 +440,9 @@ class ExecutorSession:
         elif kind == FrameKind.HANDED_BACK:
             numbers, took_ns = message
             with self.changed:
-                self._perform(self._dispatcher.on_handed_back(link.number, numbers, took_ns, now))
+                actions = self.dispatcher.on_handed_back(link.number, numbers, took_ns, now)
+                failed = self._perform(actions)
+            self._fail(failed)
         elif message is not None:
             node = link.started.node_name
             text = f"the initializer failed on {node}: {message[1]}"
@@ -323,7 +454,7 @@ class ExecutorSession:
                 link.is_ready = True
                 self._failed_starts = 0
                 if link.number in self.links:
-                    self._perform(self._dispatcher.on_ready(link.number, now))
+                    self._perform(self.dispatcher.on_ready(link.number, now))
                 self.changed.notify_all()
         if self.is_shut_down:
             self._release_if_done()
@@ -331,13 +462,15 @@ class ExecutorSession:
     def _on_answers(self, link: WorkerLink, answers: list[Any], now: int) -> None:
         with self.changed:
             times = [(number, took_ns) for number, took_ns, _, _ in answers]
-            self._perform(self._dispatcher.on_answered(link.number, times, now))
+            self._perform(self.dispatcher.on_answered(link.number, times, now))
             calls = [self._calls.get(number) for number, _ in times]
         for call, (number, _, outcome, value) in zip(calls, answers, strict=True):
             parts = link.parts.pop(number, None)
             if call is None:
                 continue
-            if outcome == Outcome.PLAIN:
+            if call.is_stopped:
+                self._fail([(call, "stopped")])
+            elif outcome == Outcome.PLAIN:
                 _settle(call, value, None)
             else:
                 _settle(call, *_unpickled(outcome, value, parts, link.started.node_name))
@@ -345,6 +478,21 @@ class ExecutorSession:
             for call in calls:
                 if call is not None and call.number in self._calls:
                     self._forget(call)
+
+
+def check_daemon_in_call(client: Client) -> None:
+    """Raise "nested-executor" if this process is a worker and cannot reach the client's daemon."""
+    try:
+        if NODE_VARIABLE in os.environ:
+            client.get("/v1/status")
+    except MeshError as error:
+        raise _nesting_error("its worker has no access to a daemon") from error
+
+
+def _nesting_error(reason: str) -> BrokenMeshExecutor:
+    advice = "submit the inner calls from the main program, and pass their futures as arguments"
+    message = f"an executor cannot be opened inside a call, because {reason}; {advice}"
+    return BrokenMeshExecutor("nested-executor", message)
 
 
 def _unpickled(

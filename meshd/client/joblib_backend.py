@@ -10,6 +10,7 @@ from joblib import ParallelBackendBase
 from joblib._parallel_backends import AutoBatchingMixin
 
 from meshd.client.executor import MeshExecutor
+from meshd.client.executor_futures import MeshFuture, stop_calls
 from meshd.client.executor_options import WORKERS
 from meshd.client.mesh import Mesh
 
@@ -60,6 +61,7 @@ class MeshBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
     ) -> Future[Any]:
         """Schedule one batch of tasks, and call `callback` with its future when it is done."""
         assert self._executor is not None
+        future: Future[Any]
         try:
             future = self._executor.submit(func)
         except RuntimeError as error:  # joblib also submits from callbacks, which hide errors
@@ -78,9 +80,8 @@ class MeshBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         return out.result()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
-        """Cancel the tasks that have not been sent, after an error or Ctrl-C."""
-        for future in list(self._futures):
-            future.cancel()
+        """Stop the unfinished tasks, after an error or Ctrl-C."""
+        stop_calls(future for future in list(self._futures) if isinstance(future, MeshFuture))
         if self._is_own and self._executor is not None and not ensure_ready:
             self._executor.terminate()
 
@@ -93,4 +94,4 @@ class MeshBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         self.reset_batch_stats()
 
     def _open_executor(self) -> MeshExecutor | None:
-        return self._given or next(reversed(MeshExecutor.opened), None)
+        return self._given or MeshExecutor.newest()

@@ -7,6 +7,7 @@ import pickle
 import queue
 import sys
 import threading
+import weakref
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
@@ -17,8 +18,10 @@ from meshd.apps.executor.dispatch import Call, SendBatch
 from meshd.apps.executor.own_modules import OwnModules
 from meshd.apps.executor.pickling import StoredValue
 from meshd.apps.executor.schema import ExecutorReport
-from meshd.apps.executor.worker.frames import FrameKind, FrameReader, frame, raw_frame
+from meshd.apps.executor.worker.frames import FrameKind, FrameReader, LogSettings, frame, raw_frame
 from meshd.client.connection import CHUNK_BYTES, Client, DuplexRequest
+from meshd.client.executor_futures import MeshFuture
+from meshd.client.executor_logging import handle_record, log_settings
 from protocols.errors import MeshError
 
 
@@ -28,10 +31,15 @@ class PendingCall(Call):
 
     code: tuple[bytes, bool] = (b"", False)
     """The pickled function, and whether one loaded copy of it may serve several calls."""
-    arguments: tuple[Any, ...] | bytes = ()
-    """The positional arguments if all are plain, or else the pickled arguments and keywords."""
+    arguments: tuple[Any, ...] | bytes | list[bytes] = ()
+    """The positional arguments if all are plain, or else the pickled arguments and keywords.
+
+    If they contain futures, this becomes a list of that pickle and the pickled results.
+    """
+    inputs: Sequence[Future[Any]] = ()
+    """The futures among the arguments, for as long as the call is blocked."""
     needs: tuple[StoredValue, ...] = ()
-    future: Future[Any] = field(default_factory=Future)
+    future: MeshFuture[Any] = field(kw_only=True)
 
 
 class WorkerLink:
@@ -45,6 +53,14 @@ class WorkerLink:
         self.started = started
         self.number = started.worker
         self.is_ready = False
+        self.is_killed = False
+        """Whether the worker is being ended because a stopped call did not end."""
+        self.has_state = False
+        """Whether the worker has had a pinned call, or has reported state that calls have left."""
+        self.handles: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
+        """The `PoolWorker` objects through which the program can still address the worker."""
+        self.batches = 0
+        """The number of batches that have been sent."""
         self.ending: Future[ExecutorReport] = Future()
         """The daemon's report of the worker's end."""
         self.parts: dict[int, bytearray] = {}
@@ -52,12 +68,16 @@ class WorkerLink:
         self._modules = modules
         self._outbox: queue.SimpleQueue[bytes | SendBatch | None] = queue.SimpleQueue()
         self._sent_names: frozenset[str] = frozenset()
+        self._sent_logging: LogSettings | None = None
         self._sent_values: set[str] = set()
         decoder = codecs.getincrementaldecoder("utf-8")
         self._decoders = {descriptor: decoder("replace") for descriptor in (1, 2)}
 
     def prepare(self, names: frozenset[str], needs: Sequence[StoredValue]) -> None:
-        """Send the names of the caller's modules if they changed, and missing stored values."""
+        """Send module names and logging settings if they changed, and missing stored values."""
+        if (settings := log_settings()) != self._sent_logging:
+            self._sent_logging = settings
+            self._outbox.put(frame(FrameKind.LOGGING, settings))
         if names is not self._sent_names:
             self._sent_names = names
             self._outbox.put(frame(FrameKind.MODULES, names))
@@ -95,6 +115,10 @@ class WorkerLink:
         match kind:
             case FrameKind.OUTPUT:
                 self._print(*message)
+            case FrameKind.RECORD:
+                handle_record(message, self.started.node_name)
+            case FrameKind.STATEFUL:
+                self.has_state = True
             case FrameKind.IMPORT:
                 self._outbox.put(frame(FrameKind.SOURCE, (message, self._modules.source(message))))
             case FrameKind.PART:

@@ -314,6 +314,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "unknown-executor": ("The executor is not open on this daemon.", "Open a new one."),
         "executors-full": ("The daemon has too many open executors.", "Shut one of them down."),
+        "nested-executor": (
+            "An executor that was opened inside a call has no daemon, or found no free slot.",
+            "Submit the inner calls from the main program, and pass their futures as arguments.",
+        ),
     },
     "Services": {
         "bad-service": (

@@ -13,6 +13,7 @@ unanswered call of a careful batch is known to be the one that was running.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -64,6 +65,10 @@ class Call:
     """Number of workers that were lost while they may have been running the call."""
     kills: int = 0
     """Number of those workers whose process died, possibly because of the call."""
+    is_blocked: bool = False
+    """Whether the call waits for the results of other calls, which are among its arguments."""
+    is_stopped: bool = False
+    """Whether the caller has stopped the call, which is then never sent again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,8 +88,16 @@ class FailCall:
     """An instruction to fail a call that will not be retried."""
 
     call: Call
-    reason: Literal["pinned", "retries", "kills"]
-    """Whether the call was bound to the lost worker, has no retries left, or kills its workers."""
+    reason: Literal["pinned", "retries", "kills", "stopped"]
+    """The call was bound to a lost worker, has no retries left, kills workers, or was stopped."""
+
+
+@dataclass(frozen=True, slots=True)
+class StopCalls:
+    """An instruction for a worker to interrupt these calls, or to hand them back if they wait."""
+
+    worker: int
+    numbers: list[int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +107,7 @@ class CloseWorker:
     worker: int
 
 
-Action: TypeAlias = SendBatch | FailCall | CloseWorker
+Action: TypeAlias = SendBatch | FailCall | StopCalls | CloseWorker
 """Any effect that a `Dispatcher` returns."""
 
 
@@ -116,6 +129,8 @@ class _Worker:
     """The dispatcher's record of one worker."""
 
     number: int
+    calls_left: float
+    """The number of calls that the worker may still take before it is replaced, or infinity."""
     pinned: deque[Call] = field(default_factory=deque)
     """The unsent calls that only this worker may run."""
     batches: deque[_Batch] = field(default_factory=deque)
@@ -125,6 +140,11 @@ class _Worker:
     is_overdue: bool = False
     """Whether the worker has handed back calls, and gets no others until it is idle."""
 
+    @property
+    def is_leaving(self) -> bool:
+        """Whether the worker takes no more shared calls, and is closed when it has no others."""
+        return self.is_retiring or self.calls_left <= 0
+
 
 class Dispatcher:
     """The state machine that owns an executor's unfinished calls. It has no timers.
@@ -133,9 +153,13 @@ class Dispatcher:
         retries: How often a call is rerun after the loss of a worker, or None for no limit.
         may_start: Asked once for each call, just before it is first sent. It returns False if the
             call has been cancelled, and the call is then dropped.
+        calls_max: The number of calls after which a worker is closed, or None for no limit.
     """
 
-    def __init__(self, retries: int | None, may_start: Callable[[Call], bool]) -> None:
+    def __init__(
+        self, retries: int | None, may_start: Callable[[Call], bool], calls_max: int | None = None
+    ) -> None:
+        self._calls_max = calls_max or math.inf
         self._retries = retries
         self._may_start = may_start
         self._queue: deque[Call] = deque()
@@ -150,19 +174,60 @@ class Dispatcher:
             held[number] = [*sent, *worker.pinned]
         return held
 
+    @property
+    def has_queue(self) -> bool:
+        """Whether calls are waiting for any worker that has room."""
+        return bool(self._queue)
+
+    def is_idle(self, worker: int) -> bool:
+        """Return whether a worker is ready and has no calls."""
+        state = self._workers.get(worker)
+        return state is not None and state.is_ready and not state.batches and not state.pinned
+
+    def is_running_stopped_call(self, worker: int) -> bool:
+        """Return whether the call that a worker is running may be one that has been stopped."""
+        state = self._workers.get(worker)
+        return state is not None and any(call.is_stopped for call in self._possibly_running(state))
+
     # --- calls ----------------------------------------------------------------------------------
 
     def on_submitted(self, calls: Iterable[Call], now: Instant) -> list[Action]:
-        """Queue new calls. A call that is pinned to a worker that has ended fails at once."""
+        """Queue new calls. A call that is pinned to a worker that has ended fails at once.
+
+        A blocked call waits for `on_unblocked`. If it is pinned, it keeps its place in the order of
+        its worker's calls meanwhile.
+        """
         failed: list[Action] = []
         for call in calls:
             if call.worker is None:
-                self._queue.append(call)
+                if not call.is_blocked:
+                    self._queue.append(call)
             elif call.worker in self._workers:
                 self._workers[call.worker].pinned.append(call)
             else:
                 failed.append(FailCall(call, "pinned"))
         return failed + self._dispatch(now)
+
+    def on_unblocked(self, call: Call, now: Instant) -> list[Action]:
+        """Allow a blocked call to be sent, or to be dropped if `may_start` refuses it."""
+        call.is_blocked = False
+        if call.worker is None:
+            self._queue.append(call)
+        return self._dispatch(now)
+
+    def on_stopped(self, calls: Iterable[Call]) -> list[Action]:
+        """Stop calls that have been sent. Those that wait to be sent again fail at once."""
+        numbers = set()
+        for call in calls:
+            call.is_stopped = True
+            numbers.add(call.number)
+        actions: list[Action] = [FailCall(c, "stopped") for c in self._queue if c.is_stopped]
+        if actions:
+            self._queue = deque(call for call in self._queue if not call.is_stopped)
+        for worker in self._workers.values():
+            if sent := [n for batch in worker.batches for n in batch.calls if n in numbers]:
+                actions.append(StopCalls(worker.number, sent))
+        return actions
 
     def on_answered(
         self, worker: int, answers: Sequence[tuple[int, Duration]], now: Instant
@@ -187,7 +252,7 @@ class Dispatcher:
     def on_handed_back(
         self, worker: int, numbers: Iterable[int], running_ns: Duration, now: Instant
     ) -> list[Action]:
-        """Requeue the calls that an overdue worker has not started.
+        """Requeue the calls that an overdue worker has not started, or fail them if stopped.
 
         Args:
             running_ns: The time for which the worker's current call has been running.
@@ -197,19 +262,21 @@ class Dispatcher:
         calls = []
         for batch in state.batches:
             calls += [batch.calls.pop(number) for number in list(batch.calls) if number in returned]
-        self._queue.extendleft(reversed(calls))
+        failed: list[Action] = [FailCall(call, "stopped") for call in calls if call.is_stopped]
+        self._queue.extendleft(call for call in reversed(calls) if not call.is_stopped)
+        state.calls_left += len(calls)
         state.batches = deque(batch for batch in state.batches if batch.calls)
         state.is_overdue = True
         if state.batches:
             function = next(iter(state.batches[0].calls.values())).function
             self._estimates[function] = max(running_ns, self._estimates.get(function, 0))
-        return self._dispatch(now)
+        return failed + self._dispatch(now)
 
     # --- workers --------------------------------------------------------------------------------
 
     def on_started(self, worker: int) -> None:
         """Add a worker that is still running its initializer. Pinned calls wait for it."""
-        self._workers[worker] = _Worker(worker)
+        self._workers[worker] = _Worker(worker, self._calls_max)
 
     def on_ready(self, worker: int, now: Instant) -> list[Action]:
         """Start to send calls to a worker whose initializer has returned."""
@@ -240,7 +307,9 @@ class Dispatcher:
         failed: list[Action] = []
         retried = []
         for call in [*sent, *state.pinned]:
-            if call.worker is not None:
+            if call.is_stopped:
+                failed.append(FailCall(call, "stopped"))
+            elif call.worker is not None:
                 failed.append(FailCall(call, "pinned"))
             elif self._retries is not None and call.losses > self._retries:
                 failed.append(FailCall(call, "retries"))
@@ -252,7 +321,7 @@ class Dispatcher:
         return failed + self._dispatch(now)
 
     def _possibly_running(self, worker: _Worker) -> list[Call]:
-        """Return the unanswered calls that a crashed worker may have started."""
+        """Return the unanswered calls that a worker may have started."""
         if not worker.batches:
             return []
         calls = list(worker.batches[0].calls.values())
@@ -273,7 +342,7 @@ class Dispatcher:
                 if has_room and (worker.pinned or self._queue):
                     actions += self._fill(worker, now)
         for worker in hungry:
-            if worker.is_retiring and not worker.batches and not worker.pinned:
+            if worker.is_leaving and not worker.batches and not worker.pinned:
                 del self._workers[worker.number]
                 actions.append(CloseWorker(worker.number))
         return actions
@@ -287,6 +356,7 @@ class Dispatcher:
             calls, work_ns = self._take(self._queue, worker, share)
         if not calls:
             return []
+        worker.calls_left -= len(calls)
         is_careful = self._retries is not None or any(call.losses for call in calls)
         sent_at = None if worker.batches else now
         numbered = {call.number: call for call in calls}
@@ -299,7 +369,7 @@ class Dispatcher:
         A busy worker prefetches only if it will soon be free, and not at the end of the queue,
         where another worker may be free sooner.
         """
-        if not self._queue or worker.is_retiring or worker.is_overdue:
+        if not self._queue or worker.is_leaving or worker.is_overdue:
             return False
         if not worker.batches:
             return True
@@ -319,7 +389,10 @@ class Dispatcher:
         calls: list[Call] = []
         work_ns = 0
         size_bytes = 0
-        while queue and len(calls) < BATCH_CALLS_MAX and size_bytes < BATCH_BYTES:
+        calls_max = min(BATCH_CALLS_MAX, max(1, worker.calls_left))
+        while queue and len(calls) < calls_max and size_bytes < BATCH_BYTES:
+            if queue[0].is_blocked:
+                break
             estimate_ns = self._estimates.get(queue[0].function)
             if calls and (estimate_ns is None or work_ns + estimate_ns > full_ns):
                 break

@@ -10,6 +10,7 @@ import pickle
 import struct
 from collections.abc import Callable
 from enum import IntEnum
+from typing import TypeAlias
 
 HEADER = struct.Struct(">BQ")
 """The start of a frame: its kind in one byte, and the length of its payload in eight."""
@@ -25,6 +26,9 @@ PLAIN_LENGTH_MAX = 256
 
 ALIGNMENT = 64
 """The boundary, in bytes, on which each buffer of a stored value starts."""
+
+LogSettings: TypeAlias = tuple[dict[str, int], int, bool]
+"""Loggers' levels by name, the level of `logging.disable`, and whether the root has a handler."""
 
 
 class FrameKind(IntEnum):
@@ -50,6 +54,10 @@ class FrameKind(IntEnum):
     """The top-level names of the caller's own modules."""
     SOURCE = 8
     """The reply to `IMPORT`: a module's name, and (path, source, is package) or None."""
+    STOP = 9
+    """The numbers of calls to interrupt, or to hand back if they have not started."""
+    LOGGING = 10
+    """The caller's `LogSettings`."""
     READY = 16
     """None if the initializer has returned, or else its failure."""
     ANSWERS = 17
@@ -62,6 +70,10 @@ class FrameKind(IntEnum):
     """The file descriptor, 1 or 2, and the bytes that a call has written to it."""
     IMPORT = 21
     """The name of one of the caller's modules that the worker needs."""
+    RECORD = 22
+    """The attributes of a `logging.LogRecord`."""
+    STATEFUL = 23
+    """No message. Calls have left state on the worker that a replacement would lack."""
 
 
 class Outcome(IntEnum):

@@ -21,9 +21,12 @@ from typing import Any
 
 from .frames import FrameKind, FrameReader, Outcome, is_plain
 from .importer import CallerImporter
+from .inputs import RESULTS
+from .logs import RecordForwarder
 from .pipe import CapturedOutput, Pipe
 from .results import failure_of, pickle_result
 from .state import SCRIPT, VALUES
+from .stopping import Interrupter
 
 WATCH_S = 0.05
 """Interval at which a running batch is checked, and its answers and output so far are sent."""
@@ -39,7 +42,7 @@ class Batch:
     functions: list[tuple[bytes, bool]]
     """Each pickled function, and whether one loaded copy may serve consecutive calls."""
     calls: deque[tuple[int, int, Any]]
-    """The calls that have not started. Arguments are a plain tuple, or pickled with keywords."""
+    """The calls that have not started. `_load_arguments` describes their arguments."""
     is_careful: bool
     is_movable: bool
     patience_ns: int
@@ -64,6 +67,10 @@ class CallRunner:
         self._function: tuple[bytes, Callable[..., Any]] | None = None
         """The pickle and the loaded copy of the last function, if that copy may be reused."""
         self._fetching = ""
+        self._latest: int | None = None
+        """The number of the call that was started last."""
+        self._interrupter = Interrupter()
+        self._forwarder = RecordForwarder(pipe)
 
     # --- the main thread ------------------------------------------------------------------------
 
@@ -99,14 +106,18 @@ class CallRunner:
             if not batch.calls:
                 return False
             number, index, arguments = batch.calls.popleft()
+            self._latest = number
         begun_at = self._call_begun_at = time.monotonic_ns()
         try:
             function = self._load(*batch.functions[index])
-            if type(arguments) is tuple:
-                value = function(*arguments)
-            else:
-                positional, keywords = SCRIPT.loads(arguments)
-                value = function(*positional, **keywords)
+            keywords: dict[str, Any] = {}
+            if type(arguments) is not tuple:
+                arguments, keywords = _load_arguments(arguments)
+            try:
+                self._interrupter.running = number
+                value = function(*arguments, **keywords)
+            finally:
+                self._interrupter.running = None
             outcome = Outcome.PLAIN.value
             if not is_plain(value):
                 outcome = Outcome.PICKLED.value
@@ -171,11 +182,29 @@ class CallRunner:
                 self._importer.names = frozenset(pickle.loads(payload))
             case FrameKind.SOURCE:
                 self._importer.on_source(*pickle.loads(payload))
+            case FrameKind.STOP:
+                self._stop(set(pickle.loads(payload)))
+            case FrameKind.LOGGING:
+                self._forwarder.configure(pickle.loads(payload))
+
+    def _stop(self, numbers: set[int]) -> None:
+        """Hand back those of the calls that have not started, and interrupt the running one."""
+        with self._lock:
+            waiting = []
+            for batch in self._batches:
+                waiting += [call[0] for call in batch.calls if call[0] in numbers]
+                batch.calls = deque(call for call in batch.calls if call[0] not in numbers)
+            if waiting:
+                self._pipe.send(FrameKind.HANDED_BACK, (waiting, 0))
+            if self._latest in numbers:
+                self._interrupter.stopped = self._latest
+        self._interrupter.interrupt_if_due()
 
     def watch(self) -> None:
         """Report on the running batch at intervals, for as long as the process lives."""
         while True:
             time.sleep(WATCH_S)
+            self._interrupter.interrupt_if_due()
             for output in self._outputs:
                 output.forward()
             with self._lock:
@@ -194,6 +223,22 @@ class CallRunner:
                 batch.calls.clear()
         if numbers:
             self._pipe.send(FrameKind.HANDED_BACK, (numbers, now - self._call_begun_at))
+
+
+def _load_arguments(pickles: bytes | list[bytes]) -> Any:
+    """Return the positional and keyword arguments of a call whose arguments are not a plain tuple.
+
+    Args:
+        pickles: Their pickle. If they contain futures, a list of it and the pickled results.
+    """
+    if isinstance(pickles, bytes):
+        return SCRIPT.loads(pickles)
+    arguments, results = pickles
+    RESULTS[:] = SCRIPT.loads(results)
+    try:
+        return SCRIPT.loads(arguments)
+    finally:
+        RESULTS.clear()
 
 
 def main() -> None:
