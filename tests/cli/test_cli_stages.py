@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shutil
+from collections import Counter
 from functools import partial
 from pathlib import Path
 
@@ -217,23 +218,29 @@ def test_logs_are_followed_from_another_node(mesh: Homes, folder: Path) -> None:
 @pytest.mark.long
 def test_links_are_answered_while_every_worker_spins(mesh: Homes, tmp_path: Path) -> None:
     """Daemons answer every ping while endless shards occupy all of their slots."""
-    (tmp_path / "spin.wasm").write_bytes(wat2wasm(SPIN))
-    text = (
-        'kind = "wasm"\nmodel = "spin.wasm"\nshards = 12\nestimate_s = 9\nlimits = {wall_s = 300}\n'
-    )
-    (tmp_path / "spin.toml").write_text(text)
     bob = mesh["bob"]
+    slots = Counter({row["name"]: row["slots"] for row in Client(bob).get("/v1/nodes")})
+    assert set(+slots) == {"alice", "bob", "carol"}
+    shards = 2 * slots.total()
+    (tmp_path / "spin.wasm").write_bytes(wat2wasm(SPIN))
+    text = 'kind = "wasm"\nmodel = "spin.wasm"\nestimate_s = 9\nlimits = {wall_s = 300}\n'
+    (tmp_path / "spin.toml").write_text(f"{text}shards = {shards}\n")
     file = str(tmp_path / "spin.toml")
     job = meshd("job", "submit", file, "--detach", "--json", home=bob).json["job"]
-    until(lambda: Client(bob).get(f"/v1/jobs/{job}")["counts"]["held"] == 12, 60.0)
-    detail = meshd("job", "show", job, "--json", home=bob).json
-    holders = {row["holder_name"] for row in detail["shard_list"] if row["phase"] == "held"}
-    assert holders == {"alice", "bob", "carol"}
+
+    def fills_all_slots() -> bool:
+        rows = Client(bob).get(f"/v1/jobs/{job}")["shard_list"]
+        held = Counter(row["holder_name"] for row in rows if row["phase"] == "held")
+        return held.total() == shards and held >= slots
+
+    until(fills_all_slots, 60.0)  # A node whose bid came late fills its slots by work stealing.
+    before = meshd("job", "show", job, "--json", home=bob).json
     for name in ("alice", "carol"):
         ping = meshd("ping", name, "-c", "20", "-i", "0.4", "--json", home=bob)
         assert ping.code == 0 and ping.json["received"] == 20, ping
     after = meshd("job", "show", job, "--json", home=bob).json
-    assert (after["counts"]["held"], after["replaced"]) == (12, 0)  # no lease has ended meanwhile
+    assert after["counts"]["held"] == shards
+    assert after["replaced"] == before["replaced"]  # no lease has ended meanwhile
     assert meshd("job", "cancel", job, "--json", home=bob).json["status"] == "cancelled"
 
     def is_idle(name: str) -> bool:
