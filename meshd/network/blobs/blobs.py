@@ -239,6 +239,7 @@ class Blobs:
         fetch.patience_ns = max(fetch.patience_ns, patience_ns)
         fetch.until = max(fetch.until, max(now, fetch.carried_until) + patience_ns)
         fetch.idle_ns = 0
+        fetch.queued_at = now
         is_moved = wanted.source not in (fetch.source, self._me)
         is_moved = is_moved and self._has_room_for(wanted.source)
         if not is_moved and wanted.priority <= fetch.priority:
@@ -281,6 +282,7 @@ class Blobs:
             source = self._sources[fetch.source] = BlobSource(fetch.source, self._router, now)
             self._note_review(source)
         source.add(fetch, is_first=is_first)
+        fetch.queued_at = now
         if fetch.cid in self._running:
             source.running[fetch.cid] = fetch
         if fetch.cid in self._running or fetch.opened:
@@ -465,12 +467,17 @@ class Blobs:
         if self._review_at is not None and self._review_at <= now:
             self._review(now)
             effects += self._schedule(now)
-        for cid, fetch in sorted(self._running.items()):
+        for _, fetch in sorted(self._running.items()):
             if fetch.until <= now:
-                effects += self._fail(cid, "fetch-timeout")
+                effects += self._time_out(fetch, now)
             else:
                 effects += self._retry_late(fetch, now)
         return effects
+
+    def _time_out(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
+        is_queued = fetch.cid not in self._pushes
+        others = self._sources[fetch.source].hopeless(fetch, now) if is_queued else []
+        return [e for each in (fetch, *others) for e in self._fail(each.cid, "fetch-timeout")]
 
     def _retry_late(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
         offsets = [offset for offset, _ in fetch.late(now)]
@@ -483,6 +490,8 @@ class Blobs:
             message = protocols.BLOB.decode(event.payload)
         except ProtocolError as error:
             return [refusal(event.source, error)]
+        if not isinstance(message, Want) and (source := self._sources.get(event.source)):
+            source.silent_since = max(source.silent_since, now)
         match message:
             case Want():
                 return self._server.on_want(event.source, message, now)

@@ -92,6 +92,8 @@ class BlobFetch:
     priority: int = 0
     pace: int = 1
     """Ratio of mission time to real time, by which the margins of timeouts are multiplied."""
+    queued_at: Instant = 0
+    """Time at which the blob was last wanted from its present source."""
     until: Instant = 0
     """Time at which the running fetch times out, unless another piece arrives first."""
     idle_ns: Duration = 0

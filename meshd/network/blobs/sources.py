@@ -43,6 +43,8 @@ class BlobSource:
         self.opened: dict[Cid, BlobFetch] = {}
         """The fetches that have run since the last gap, and may hold a partial blob open."""
         self.delivery = DeliveryRate()
+        self.silent_since = now
+        """Time of the node's last answer, or the start of the contact if that is later."""
         self.review(now)
 
     @property
@@ -71,6 +73,8 @@ class BlobSource:
         """Predict the present or next contact with the node."""
         self.window = self._router.exchange_window(self.node, now)
         self.is_in_gap = now < self.window.begin
+        if self.is_in_gap:
+            self.silent_since = self.window.begin
         self.review_at = self.window.begin if self.is_in_gap else self.window.finish
         """Time at which the prediction has to be repeated, or None if it never has to."""
         self._reviewed_at = now
@@ -80,6 +84,20 @@ class BlobSource:
         """Bring the next review forward."""
         soon = max(now, self._reviewed_at + REVIEW_GAP_NS)
         self.review_at = soon if self.review_at is None else min(self.review_at, soon)
+
+    def hopeless(self, expired: BlobFetch, now: Instant) -> list[BlobFetch]:
+        """Return the waiting fetches that time out together with a running one.
+
+        These have waited for their own idle timeout while the node has answered nothing. If each
+        had to run first, a long queue at a dead node would take hours to fail.
+        """
+        silent_since = max(self.silent_since, expired.carried_until)
+        return [
+            fetch
+            for fetch in self.fetches()
+            if fetch.cid not in self.running
+            and max(silent_since, fetch.queued_at) + fetch.patience_ns <= now
+        ]
 
     def awaited_bytes(self, priority: int) -> int:
         """Estimate the bytes that the fetches of at least this priority still have to receive.

@@ -232,6 +232,38 @@ def test_a_late_piece_is_requested_again_at_growing_intervals_until_the_fetch_fa
     assert blobs.next_deadline() is None
 
 
+def failure_times(blobs: Blobs, until_s: int) -> list[int]:
+    """Let the timers run while the source is silent, and return the second of each failure."""
+    times = []
+    while (at := blobs.next_deadline()) is not None and at <= T0 + until_s * SECOND:
+        for effect in blobs.handle(TimerFired(), at):
+            if isinstance(effect, BlobFailed):
+                times.append((at - T0) // SECOND)
+    return times
+
+
+def test_a_long_queue_at_a_silent_source_fails_after_one_timeout() -> None:
+    blobs = new_blobs()
+    for number in range(100):
+        blobs.handle(BlobWanted(cid_of(bytes(number)), SOURCE, 60 * SECOND), T0)
+    blobs.handle(BlobWanted(cid_of(b"patient"), SOURCE, 100 * SECOND), T0)
+    blobs.handle(BlobWanted(cid_of(b"late"), SOURCE, 60 * SECOND), T0 + 30 * SECOND)
+    assert failure_times(blobs, 1_000) == [60] * 100 + [120, 160]
+
+
+def test_waiting_fetches_outlive_a_timeout_at_a_source_that_answers_others() -> None:
+    blobs = new_blobs()
+    begin(blobs)
+    for number in range(100):
+        blobs.handle(BlobWanted(cid_of(bytes(number)), SOURCE, 60 * SECOND), T0)
+    assert failure_times(blobs, 30) == []
+    missing = protocols.BLOB.encode(Missing(CID))
+    blobs.handle(
+        PayloadArrived(PacketId("p"), SOURCE, "blob", missing, T0, (), ()), T0 + 30 * SECOND
+    )
+    assert failure_times(blobs, 60) == [60] * (limits.FROM_ONE_MAX - 1)
+
+
 def test_a_lost_request_is_repeated_soon_however_distant_its_source(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
