@@ -146,6 +146,8 @@ class Neighbours:
         rules applies.
         """
         self._links: dict[LinkId, Neighbour] = {}
+        self._contact_ends: dict[LinkId, Instant] = {}
+        """The end of the contact that each link served when it was last looked at."""
         self._ready: dict[NodeId, LinkId] = {}
         self._seed_dials: set[NodeId] = set()
         """The nodes that were last dialled only as seeds. They are not missed if that fails."""
@@ -432,6 +434,8 @@ class Neighbours:
         ahead = now - delay - hello.sent_at
         ready = replace(neighbour, ready=True, delay_ns=delay, standing=standing, ahead_ns=ahead)
         self._links[ready.link] = ready
+        if contact_end := self._router.contact_end(ready.node, now):
+            self._contact_ends[ready.link] = contact_end
         queue_ns = full_queue_ns(self._router, self._me, ready.node, now)
         self._detector.begin(ready.link, now, HandshakeResult(ready.dialled, delay, queue_ns))
         self._backoff.forget(ready.node)
@@ -506,6 +510,7 @@ class Neighbours:
         if gone is None:
             return []
         self._detector.end(link)
+        contact_end = self._contact_ends.pop(link, now)
         if gone.dialled or gone.node in self._wanted:
             copied = any(r.node == gone.node and r.code == DUPLICATE for r in self.refusals.view())
             excluded = copied or bool(self._trust.distrust_reason(gone.node))
@@ -517,7 +522,7 @@ class Neighbours:
         if standby is not None:
             self._ready[gone.node] = standby.link
             return [LinkReady(standby.link, standby.node, not standby.standing, standby.delay_ns)]
-        expected = not gone.standing and not self._contact_goes_on(gone.node, now, now)
+        expected = not gone.standing and not self._contact_goes_on(gone.node, contact_end, now)
         return [LinkLost(link, gone.node, expected, code)]
 
     def _contact_goes_on(self, node: NodeId, since: Instant, now: Instant) -> bool:
@@ -631,12 +636,18 @@ class Neighbours:
 
         A link opened up to `EDGE_NS` before its contact also counts, because the dialling node's
         clock may be ahead of ours. So does a link to a node whose outage is about to begin, which
-        routes avoid already, because that node may still have packets to pass on.
+        routes avoid already, because that node may still have packets to pass on. The link of an
+        earlier contact does not count, which a node still has if it stalled during the gap.
         """
         if self._router.outages.is_closing(link.node, now):
             return True
+        if (contact := self._router.contact(link.node, now)) is not None:
+            if contact.begin > self._contact_ends.get(link.link, now):
+                return False
+            self._contact_ends[link.link] = contact.finish
+            return True
         early = link.opened_at + EDGE_NS > now and not self._planned(link.node, link.opened_at)
-        return self._planned(link.node, now) or (early and self._planned(link.node, now + EDGE_NS))
+        return early and self._planned(link.node, now + EDGE_NS)
 
     def _required_links(self, now: Instant) -> dict[NodeId, tuple[str, ...]]:
         required: dict[NodeId, tuple[str, ...]] = {}

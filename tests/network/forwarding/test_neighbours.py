@@ -415,6 +415,13 @@ def test_a_young_link_ends_with_its_contact_though_another_follows() -> None:
     assert CloseLink(L1, "contact-ended") in effects
 
 
+def test_a_node_that_stalls_through_a_gap_does_not_keep_the_link_of_the_earlier_contact() -> None:
+    harness = NeighboursHarness(A, next_begin=FINISH + SECOND)
+    harness.ready(L1, BEGIN)
+    effects = harness.neighbours.handle(TimerFired(), FINISH + 2 * SECOND)
+    assert effects[:2] == [CloseLink(L1, "contact-ended"), LinkLost(L1, B, True, "contact-ended")]
+
+
 def test_a_link_that_is_dialled_early_waits_for_its_contact() -> None:
     harness = NeighboursHarness(B)
     harness.ready(L1, BEGIN - SECOND)
