@@ -13,6 +13,7 @@ from meshd.core.roster import EMPTY_ROSTER, Member, Roster, members_by_tag
 from meshd.orbits.geometry import Geometry
 from meshd.routing.node_index import recency
 from meshd.routing.node_sites import NodeSites
+from protocols.features import V4
 from protocols.forward import addressed_site
 from protocols.record import StandingLink
 from protocols.tag import tag_of
@@ -95,6 +96,11 @@ class Directory:
             return member.presence.name
         site = self.site(node)
         return node if site is None else self.geometry.names[site]
+
+    def runs_earlier_release(self, node: NodeId) -> bool:
+        """Return whether a node is known to run release 0.3.0 or earlier."""
+        member = self.members.get(node)
+        return member is not None and V4 not in member.presence.features
 
     def tagged(self, tags: Iterable[int]) -> list[NodeId]:
         """Return the nodes that have these short tags, skipping tags that are not known yet."""

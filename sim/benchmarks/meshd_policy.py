@@ -76,6 +76,9 @@ class RouterStub:
         self.outages = Outages(names[home])
         self._delays: dict[NodeId, Delays] = {}
 
+    def runs_earlier_release(self, node: NodeId) -> bool:
+        return False
+
     def delays_from(self, node: NodeId, now: Instant) -> Delays:
         if node not in self._delays:
             vertex = {name: place for place, name in enumerate(self._names)}

@@ -52,7 +52,7 @@ from meshd.scheduler.replication.reconfiguration import LOOK_NS
 from meshd.scheduler.replication.state import END_KEY, RaftOutput, fits_messages, hard_states
 from protocols.bounds import GUARDIANS_MAX, PARTS_MAX, SHARDS_MAX, SPLIT_PARTS_MAX
 from protocols.errors import ProtocolError
-from protocols.features import V4, features_of
+from protocols.features import features_of
 from protocols.guard import (
     AppendReply,
     AppendRows,
@@ -181,6 +181,7 @@ class JobReplicator:
         self._me = me
         self._revision = revision
         self._router = router
+        self.runs_earlier_release = router.directory.runs_earlier_release
         self._loads = loads
         self._messenger = Messenger(me, "g", GUARD_PORT, protocols.GUARD, MESSAGE_LIFETIME_NS)
         self.replicas: dict[JobId, ReplicatedJob] = {}
@@ -240,11 +241,6 @@ class JobReplicator:
         if replica is None:
             return Durability(1, wanted)
         return Durability(len(replica.holders()), wanted, replica.is_settled)
-
-    def runs_earlier_release(self, node: NodeId) -> bool:
-        """Return whether a node is known to run release 0.3.0 or earlier."""
-        member = self._router.directory.members.get(node)
-        return member is not None and V4 not in member.presence.features
 
     def possible_leaders(self, job: JobId) -> Members:
         """Return the members and learners that a shard's holder may contact to find the leader.

@@ -15,7 +15,6 @@ from meshd.scheduler.placement.gaps import GAP_NS, REUSE_NS, Gaps
 from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import PUSHED_BYTES_MAX
-from protocols.features import V4
 from protocols.record import BookedRun
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
 
@@ -135,7 +134,8 @@ class Forecast:
     ) -> Instant:
         """Return when the sink has the result of a shard that ends on a node at `ends_at`."""
         reported_at = self.arrival(node, self.me, ends_at)
-        if reported_at > ends_at + MESSAGE_LIFETIME_NS and self._runs_earlier_release(node):
+        is_late = reported_at > ends_at + MESSAGE_LIFETIME_NS
+        if is_late and self.router.directory.runs_earlier_release(node):
             return reported_at + UNPLANNED_NS  # Its report is lost, and repeated ever more rarely.
         announced_at = self.arrival(self.me, self.sink, reported_at)
         if lot.output_bytes <= PUSHED_BYTES_MAX:
@@ -159,10 +159,6 @@ class Forecast:
         if self.arrival(node, self.sink, booking.ends_at) >= late_at:
             return booking.arrives_at
         return max(booking.arrives_at, self.arrives_at(node, lot, booked, late_at) - overrun_ns)
-
-    def _runs_earlier_release(self, node: NodeId) -> bool:
-        member = self.router.directory.members.get(node)
-        return member is not None and V4 not in member.presence.features
 
     def _fetched_at(self, node: NodeId, source: NodeId, at: Instant, size_bytes: int) -> Instant:
         """Return when a node has a blob that it requests from `source` at `at`."""
