@@ -104,8 +104,13 @@ class MeshExecutor(Executor):
         self._storing = threading.RLock()
 
     def start(self, request: dict[str, Any]) -> None:
-        """Open the executor on its daemon, and wait until its first worker has started."""
+        """Open the executor on its daemon, and wait until its first worker has started.
+
+        If it must wait for a slot while another executor of this process has workers, it returns
+        early. In a notebook, the assignment of the new executor is what releases the old one.
+        """
         session = self._session
+        may_return_early = not request["wait_s"] and any(other.links for other in _sessions)
         session.open(request)
         self._open[id(self)] = self
         _sessions.add(session)
@@ -113,7 +118,12 @@ class MeshExecutor(Executor):
         shut_down = partial(session.shut_down, cancel_futures=False)
         weakref.finalize(self, session.monitor.defer, shut_down).atexit = False
         try:
-            session.wait_for_workers(lambda: session.links or session.broken, None)
+            session.wait_for_workers(
+                lambda: (
+                    session.links or session.broken or (may_return_early and session.has_waited)
+                ),
+                None,
+            )
             if session.broken and session.broken.code != "initializer-failed":
                 session.check()
         except BaseException:

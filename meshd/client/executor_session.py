@@ -85,6 +85,8 @@ class ExecutorSession:
         self.changed = threading.Condition(threading.RLock())
         """The lock of all state, which is notified when workers change or calls finish."""
         self.broken: BrokenMeshExecutor | None = None
+        self.has_waited = False
+        """Whether the daemon has reported that it found no slot for some seconds."""
         self.is_shut_down = False
         self.is_closed = False
         """Whether the daemon's reports have ended, and with them all workers."""
@@ -313,7 +315,8 @@ class ExecutorSession:
                     ]
                     link = self.links[worker]
                     link.batches += 1
-                    link.has_state |= calls[0].worker is not None
+                    # Calls may change what the initializer has built, which cannot be seen.
+                    link.has_state |= calls[0].worker is not None or self._initializer is not None
                     link.prepare(self._names, needs)
                     link.send(action)
                 case StopCalls(worker=worker, numbers=numbers):
@@ -379,6 +382,9 @@ class ExecutorSession:
             case "waiting":
                 gc.collect()  # An executor that only a reference cycle keeps may hold the slots.
                 _log.warning("the executor is waiting for a worker: %s", report.message)
+                with self.changed:
+                    self.has_waited = True
+                    self.changed.notify_all()
             case "failed":
                 self.abort(BrokenMeshExecutor(report.code, report.message))
 

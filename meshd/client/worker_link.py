@@ -56,7 +56,7 @@ class WorkerLink:
         self.is_killed = False
         """Whether the worker is being ended because a stopped call did not end."""
         self.has_state = False
-        """Whether the worker has had a pinned call, or has reported state that calls have left."""
+        """Whether calls may have left state on the worker that a replacement would lack."""
         self.handles: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
         """The `PoolWorker` objects through which the program can still address the worker."""
         self.batches = 0

@@ -16,7 +16,15 @@ from functools import partial
 from random import Random
 
 from meshd.apps.executor import dispatch
-from meshd.apps.executor.dispatch import Action, Call, CloseWorker, Dispatcher, FailCall, SendBatch
+from meshd.apps.executor.dispatch import (
+    Action,
+    Call,
+    CloseWorker,
+    Dispatcher,
+    FailCall,
+    SendBatch,
+    StopCalls,
+)
 from protocols.types import MILLISECOND, SECOND
 
 WATCH_NS = 50 * MILLISECOND
@@ -37,6 +45,8 @@ class ModelWorker:
     delay_ns: int
     batches: deque[tuple[SendBatch, deque[Call]]] = field(default_factory=deque)
     answers: list[tuple[int, int]] = field(default_factory=list)
+    calls_taken: int = 0
+    """The number of calls that were sent to the worker and have not been handed back."""
     batch_begun_at: int = 0
     call_begun_at: int | None = None
     is_ready: bool = False
@@ -49,10 +59,17 @@ class ModelWorker:
 class SimulatedPool:
     """A dispatcher with modelled workers. Its methods assert the invariants as events occur."""
 
-    def __init__(self, retries: int | None = None, kind: type[Dispatcher] = Dispatcher) -> None:
+    def __init__(
+        self,
+        retries: int | None = None,
+        kind: type[Dispatcher] = Dispatcher,
+        calls_max: int | None = None,
+    ) -> None:
         self.now = 0
         self.retries = retries
-        self.dispatcher = kind(retries, self._may_start)
+        self.dispatcher = kind(retries, self._may_start, calls_max)
+        self.calls_max = calls_max
+        self.stopped: set[int] = set()
         self.workers: dict[int, ModelWorker] = {}
         self.calls: list[Call] = []
         self.durations: list[int] = []
@@ -81,16 +98,33 @@ class SimulatedPool:
 
     # --- the caller -----------------------------------------------------------------------------
 
-    def submit(self, durations: list[int], function: str = "f", worker: int | None = None) -> None:
+    def submit(
+        self,
+        durations: list[int],
+        function: str = "f",
+        worker: int | None = None,
+        blocked_ns: int = 0,
+    ) -> None:
+        """Submit calls. With `blocked_ns`, the first one waits that long for its inputs."""
         first = len(self.calls)
         calls = [Call(first + i, function, worker=worker) for i in range(len(durations))]
         self.calls += calls
         self.durations += durations
+        if blocked_ns:
+            calls[0].is_blocked = True
+            self.after(
+                blocked_ns, lambda: self._perform(self.dispatcher.on_unblocked(calls[0], self.now))
+            )
         self._perform(self.dispatcher.on_submitted(calls, self.now))
 
     def cancel(self, number: int) -> None:
         if not self.calls[number].is_started and number not in self.outcomes:
             self.cancelled.add(number)
+
+    def stop(self, calls: list[Call]) -> None:
+        sent = [call for call in calls if call.is_started and call.number not in self.outcomes]
+        self.stopped.update(call.number for call in sent)
+        self._perform(self.dispatcher.on_stopped(sent))
 
     def _may_start(self, call: Call) -> bool:
         if call.number in self.cancelled:
@@ -109,8 +143,15 @@ class SimulatedPool:
                     worker = self.workers[action.worker]
                     assert len(action.calls) <= dispatch.BATCH_CALLS_MAX
                     assert not worker.is_retiring or action.calls[0].worker is not None
+                    self._check_batch(worker, action.calls)
                     self.batches.append(action)
                     self.after(worker.delay_ns, partial(self._receive, worker, action))
+                case StopCalls(worker=number, numbers=numbers):
+                    worker = self.workers[number]
+                    self.after(worker.delay_ns, partial(self._receive_stop, worker, numbers))
+                case FailCall(call=call, reason="stopped"):
+                    assert call.number in self.stopped
+                    self._end(call.number, "stopped")
                 case FailCall(call=call, reason=reason):
                     is_guilty = call.number in self.poisoned
                     assert reason != "kills" or is_guilty, "an innocent call was blamed"
@@ -127,6 +168,13 @@ class SimulatedPool:
         is_idle = any(not held[w.number] and not w.is_retiring for w in available)
         assert not (is_idle and held[None]), "a worker idles while calls wait"
 
+    def _check_batch(self, worker: ModelWorker, calls: list[Call]) -> None:
+        assert not any(call.is_blocked for call in calls), "a blocked call was sent"
+        assert not any(call.number in self.stopped for call in calls), "a stopped call was sent"
+        worker.calls_taken += len(calls)
+        if self.calls_max is not None and calls[0].worker is None:
+            assert worker.calls_taken <= self.calls_max, "a worker got too many calls"
+
     def _on_answers(self, worker: ModelWorker, answers: list[tuple[int, int]]) -> None:
         if worker.is_connected:
             for number, _ in answers:
@@ -135,6 +183,7 @@ class SimulatedPool:
 
     def _on_handed_back(self, worker: ModelWorker, numbers: list[int], took_ns: int) -> None:
         if worker.is_connected:
+            worker.calls_taken -= len(numbers)
             self._perform(self.dispatcher.on_handed_back(worker.number, numbers, took_ns, self.now))
 
     # --- workers and faults ---------------------------------------------------------------------
@@ -172,6 +221,16 @@ class SimulatedPool:
         worker.batches.append((batch, deque(batch.calls)))
         if worker.is_alive and worker.call_begun_at is None:
             self._begin_batch(worker)
+
+    def _receive_stop(self, worker: ModelWorker, numbers: list[int]) -> None:
+        """Hand back the stopped calls that wait. A running one ends in its own time."""
+        returned = []
+        for _, waiting in worker.batches if worker.is_alive else ():
+            for call in [call for call in waiting if call.number in numbers]:
+                waiting.remove(call)
+                returned.append(call.number)
+        if returned:
+            self.after(worker.delay_ns, partial(self._on_handed_back, worker, returned, 0))
 
     def _begin_batch(self, worker: ModelWorker) -> None:
         worker.batch_begun_at = self.now
@@ -234,7 +293,7 @@ class SimulatedPool:
 def run_seed(seed: int, kind: type[Dispatcher] = Dispatcher) -> SimulatedPool:
     """Run a random workload under random faults. A broken invariant raises `AssertionError`."""
     rng = Random(seed)
-    pool = SimulatedPool(rng.choice([None, None, 0, 1]), kind)
+    pool = SimulatedPool(rng.choice([None, None, 0, 1]), kind, rng.choice([None, None, 7]))
     for _ in range(rng.randint(1, 4)):
         pool.add_worker(rng.choice([1, 5, 40]) * MILLISECOND)
 
@@ -247,12 +306,16 @@ def run_seed(seed: int, kind: type[Dispatcher] = Dispatcher) -> SimulatedPool:
         durations = [400 * MILLISECOND if rng.random() < 0.03 else usual_ns for _ in range(count)]
         first = len(pool.calls)
         pool.poisoned.update(first + i for i in range(count) if rng.random() < 0.02)
-        pool.submit(durations, rng.choice("fg"), some_worker().number if count == 10 else None)
+        worker = some_worker().number if count == 10 else None
+        pool.submit(durations, rng.choice("fg"), worker, rng.choice([0, 0, 50 * MILLISECOND]))
         for _ in range(rng.randrange(3)):
             pool.cancel(rng.randrange(len(pool.calls)))
 
-    faults = [lambda: pool.disconnect(some_worker()), lambda: pool.retire(some_worker())]
-    for event in [*[submit] * 5, *rng.choices(faults, k=rng.randrange(6))]:
+    def stop() -> None:
+        pool.stop([call for call in pool.calls if rng.random() < 0.5])
+
+    faults = [lambda: pool.disconnect(some_worker()), lambda: pool.retire(some_worker()), stop]
+    for event in [*[submit] * 5, *rng.choices(faults, k=rng.randrange(8))]:
         pool.after(rng.randrange(SECOND), event)
     pool.run()
     return pool

@@ -29,7 +29,7 @@ def pool_of(workers: int, retries: int | None = None) -> SimulatedPool:
 
 def test_invariants_hold_under_seeded_faults() -> None:
     outcomes = Counter(end for seed in range(SEEDS) for end in run_seed(seed).outcomes.values())
-    assert set(outcomes) == {"answered", "cancelled", "pinned", "retries", "kills"}
+    assert set(outcomes) == {"answered", "cancelled", "pinned", "retries", "kills", "stopped"}
 
 
 @pytest.mark.long
@@ -69,12 +69,22 @@ class DoesNotAskForCare(Dispatcher):
         return [replace(batch, is_careful=False) for batch in super()._fill(worker, now)]
 
 
+class RetriesStoppedCalls(Dispatcher):
+    """A planted bug: the stopped calls of a lost worker are retried like any others."""
+
+    def on_lost(self, worker: int, now: int, *, has_crashed: bool) -> list[dispatch.Action]:
+        for call in self.view().get(worker, []):
+            call.is_stopped = False
+        return super().on_lost(worker, now, has_crashed=has_crashed)
+
+
 @pytest.mark.parametrize(
     ("bug", "broken"),
     [
         (BlamesWholeCarefulBatch, "an innocent call was blamed"),
         (TakesLostNodeForCrash, "more often than its retries allow"),
         (ForgetsPrefetchedBatch, "a call never ended"),
+        (RetriesStoppedCalls, "a stopped call was sent"),
         (DoesNotAskForCare, "an innocent call was blamed|more often than|more than three"),
     ],
 )

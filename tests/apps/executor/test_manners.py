@@ -214,3 +214,11 @@ def test_dropped_executor_finishes_its_calls_on_renewed_workers_and_shuts_down(m
     assert first == second != third
     until(lambda: session.is_closed, WITHIN_S)
     assert session.broken is None
+
+
+@pytest.mark.extended
+def test_cell_that_runs_twice_replaces_an_executor_whose_workers_hold_state(mesh: Mesh) -> None:
+    for _ in range(2):
+        pool = mesh.executor(2)
+        assert [w.submit(abs, -1).result() for w in pool.wait_for_workers(2, HUNG_S)] == [1, 1]
+    pool.shutdown()
