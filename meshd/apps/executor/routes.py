@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import math
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator
 from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
 from meshd.apps.executor.piped_shards import PipedShards
-from meshd.apps.executor.pool import ExecutorPool, PlacedWorker
-from meshd.apps.executor.schema import ExecutorReport, OpenExecutorRequest
+from meshd.apps.executor.pool_driver import PoolDriver
+from meshd.apps.executor.schema import ExecutorDemand, ExecutorReport, OpenExecutorRequest
 from meshd.core.ports import WorkerPort
 from meshd.daemon.api.http import Duplex
 from meshd.daemon.api.routes import Operation
@@ -22,10 +21,10 @@ from meshd.daemon.applications.loader import Application, Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.daemon.handlers.job_admission import admit, check_candidates
-from meshd.daemon.tasks import task_group
 from protocols import cid as cids
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.stream import Target
+from protocols.types import NodeId
 
 if TYPE_CHECKING:
     from meshd.apps.executor.worker_pipe import WorkerPipe
@@ -42,7 +41,7 @@ class ExecutorsApi(Application):
 
     def __init__(self, context: DaemonContext, applications: Applications) -> None:
         super().__init__(context, applications)
-        self._pools: dict[str, ExecutorPool] = {}
+        self._pools: dict[str, PoolDriver] = {}
 
     def wrap_workers(self, workers: WorkerPort) -> WorkerPort:
         self._piped = PipedShards(self._context, workers, self._applications, self._on_stream)
@@ -71,25 +70,29 @@ class ExecutorsApi(Application):
         # A worker causes at most three reports, and only the client's calls end workers quickly.
         reports, rows = trio.open_memory_channel[ExecutorReport](math.inf)
         name = f"x{secrets.token_hex(5)}"
-        pool = ExecutorPool(self._context, name, spec, request, reports.send_nowait)
+        pool = PoolDriver(self._context, name, spec, request, reports.send_nowait)
         if not request.wait_s:
             check_candidates(self._context, spec)
             await pool.find_nodes()
-            pool.check_nodes()
-        return self._while_read(pool, reports, rows)
+        return self._while_read(name, pool, reports, rows)
 
     async def _while_read(
         self,
-        pool: ExecutorPool,
+        name: str,
+        pool: PoolDriver,
         reports: trio.MemorySendChannel[ExecutorReport],
         rows: trio.MemoryReceiveChannel[ExecutorReport],
     ) -> AsyncIterator[ExecutorReport]:
+        def wanted() -> set[NodeId]:
+            others = (each for each in self._pools.values() if each is not pool)
+            return {node for each in others for node in each.pool.wanted}
+
         async def run() -> None:
             with reports:
-                await pool.run()
-            del self._pools[pool.name]
+                await pool.run(wanted)
+            del self._pools[name]
 
-        self._pools[pool.name] = pool
+        self._pools[name] = pool
         self._applications.nursery.start_soon(run)
         try:
             async for row in rows:
@@ -100,6 +103,11 @@ class ExecutorsApi(Application):
     def close_executor(self, executor: str) -> JsonObject:
         """Release an executor's workers. Its stream of reports ends when their jobs have ended."""
         self._find(executor).close()
+        return {}
+
+    def report_demand(self, executor: str, request: ExecutorDemand) -> JsonObject:
+        """Record whether an executor has calls, and which workers may give up their slots."""
+        self._find(executor).on_demand(request)
         return {}
 
     async def put_value(self, executor: str, chunks: AsyncIterator[bytes]) -> StoredBlob:
@@ -123,12 +131,11 @@ class ExecutorsApi(Application):
             NotFound: "unknown-executor", or "worker-lost" if the worker is not running or is taken.
         """
         pool = self._find(executor)
-        placed = pool.workers.get(worker)
-        if placed is None or placed.stream is None or placed.is_attached:
+        if not pool.is_free(worker):
             raise NotFound("worker-lost", f"executor {executor} has no free worker {worker}")
-        return Duplex(partial(_relay, pool, placed, body))
+        return Duplex(partial(pool.relay, worker, body))
 
-    def _find(self, executor: str) -> ExecutorPool:
+    def _find(self, executor: str) -> PoolDriver:
         if executor not in self._pools:
             raise NotFound("unknown-executor", f"no executor {executor!r} is open on this daemon")
         return self._pools[executor]
@@ -137,39 +144,6 @@ class ExecutorsApi(Application):
         pool = self._pools.get(run.partition("-")[0])
         if pool is None or not pool.on_stream(stream, run):
             raise MeshError("unknown-executor", "no executor is waiting for this worker")
-
-
-async def _relay(
-    pool: ExecutorPool,
-    worker: PlacedWorker,
-    body: AsyncIterator[bytes],
-    write: Callable[[bytes], Awaitable[None]],
-) -> None:
-    """Copy bytes between a client and a worker until the worker has ended."""
-    stream = worker.stream
-    first = await anext(body, b"")
-    if stream is None or not first or worker.is_attached:
-        return
-    worker.is_attached = True
-
-    async def to_worker() -> None:
-        try:
-            with suppress(MeshError):  # The pool reports the stream's error.
-                await stream.send_all(first)
-            async for data in body:
-                with suppress(MeshError):
-                    await stream.send_all(data)
-        finally:
-            pool.release(worker)
-
-    with worker.life:
-        async with task_group() as tasks:
-            tasks.start_soon(to_worker)
-            with suppress(MeshError):
-                while data := await stream.receive_some():
-                    worker.has_spoken = True
-                    await write(data)
-                worker.has_exited = True
 
 
 APPLICATIONS = {"executors": ExecutorsApi}
@@ -187,6 +161,12 @@ OPERATIONS = (
         "/v1/executors/{executor}/workers/{worker:int}",
         "Stream calls to a worker and its answers back (full duplex)",
         ExecutorsApi.worker_pipe,
+    ),
+    Operation(
+        "POST",
+        "/v1/executors/{executor}/demand",
+        "Report whether an executor has calls, and which of its workers are idle",
+        ExecutorsApi.report_demand,
     ),
     Operation(
         "PUT",

@@ -27,6 +27,15 @@ class OpenExecutorRequest(Request, frozen=True):
     """
 
 
+class ExecutorDemand(Request, frozen=True):
+    """A client's report of its need for workers, which holds until its next one."""
+
+    calls: Literal["none", "running", "waiting"]
+    """Whether there are no unfinished calls, all have a worker, or some are waiting for one."""
+    idle: Annotated[tuple[int, ...], Meta(max_length=WORKERS_MAX)] = ()
+    """Numbers of the idle workers without state, which may give their slots to waiting work."""
+
+
 class ExecutorReport(msgspec.Struct, omit_defaults=True):
     """One change in the state of an executor or of one of its workers."""
 
@@ -50,7 +59,10 @@ class ExecutorReport(msgspec.Struct, omit_defaults=True):
     node_name: str = ""
     """Name of the worker's node."""
     code: str = ""
-    """The error code that says why a worker ended or the executor failed."""
+    """The error code that says why a worker ended or the executor failed.
+
+    A `retiring` report with the code `idle` may be ignored if the worker has since been used.
+    """
     message: str = ""
     """The reason for the change, for people."""
     crashed: bool = False

@@ -7,11 +7,13 @@ deadline.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from functools import cache, partial
 
 import msgspec
 from msgspec.structs import replace
 
+from meshd.core import BlobStored
 from meshd.core.trust.policy import TrustPolicy
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.context import DaemonContext
@@ -27,7 +29,7 @@ from protocols.features import accelerators_in, best_first, features_of
 from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec
 from protocols.platforms import pythons_in
 from protocols.record import Beacon
-from protocols.types import SECOND, Instant, NodeId
+from protocols.types import SECOND, Cid, Instant, NodeId
 
 _MISSING_MAX = 3
 """Maximum number of blobs or nodes that one error message lists."""
@@ -53,6 +55,19 @@ def admit(context: DaemonContext, raw: JsonObject) -> JobSpec:
         message = f"{len(missing)} blobs of the job are not here ({some}); put them first"
         raise InputError("blob-missing", message)
     return spec
+
+
+def reclaim_blobs(context: DaemonContext, cids: Iterable[Cid]) -> None:
+    """Tell the node of stored blobs again, directly before posting the event that pins them.
+
+    An upload adds no pin to a blob that other work has pinned. If that work has ended since, the
+    node has released the blob and takes it for missing, although the store still caches it.
+    """
+    pins = context.node.blobs.pins.counts
+    for cid in cids:
+        is_fresh = pins.get(cid) == 0  # Its grace period protects it.
+        if not is_fresh and (size := context.blobs.retain(cid)) is not None:
+            context.driver.post(BlobStored(cid, size))
 
 
 def read_spec(context: DaemonContext, raw: JsonObject) -> JobSpec:

@@ -47,6 +47,7 @@ from meshd.daemon.handlers.job_admission import (
     common_accelerator,
     needs_one_accelerator,
     read_spec,
+    reclaim_blobs,
     release_warnings,
 )
 from meshd.daemon.handlers.job_diagnosis import diagnose_inputs, diagnose_job
@@ -172,6 +173,7 @@ class JobsApi:
             spec = replace(spec, accelerator=common_accelerator(self._context, spec, nodes))
         event = self._submission(request, spec)
         self._context.check_store(len(event.spec))
+        reclaim_blobs(self._context, spec.cids)
         await accept(self._context, event.job, request.id or event.job, event, request.strict_s)
         warnings = release_warnings(self._context, spec) + waits
         return self._submitted(self._find(event.job), warnings, existing=False)
@@ -232,12 +234,10 @@ class JobsApi:
         if self._find(first_id(view)).job != view.job:
             raise MeshError("not-retryable", f"another request has just retried {name}")
         self._context.check_store(len(msgspec.msgpack.encode(spec)))
-        sizes = {cid: self._context.blobs.size(cid) for cid in spec.cids}
-        for cid, size in sizes.items():
-            if size is None:
-                message = f"the files of {name} are no longer stored; submit it again with its id"
-                raise InputError("blob-missing", f"{message}, and then retry it")
-            self._driver.post(BlobStored(cid, size))  # The node released it when the job ended.
+        if not all(map(self._context.blobs.has, spec.cids)):
+            message = f"the files of {name} are no longer stored; submit it again with its id"
+            raise InputError("blob-missing", f"{message}, and then retry it")
+        reclaim_blobs(self._context, spec.cids)
         await accept(self._context, attempt, name, JobRetried(view.job))
         view = self._find(attempt)
         waits += durability_warnings(view, self._scheduler.replicator.durability(attempt, spec))

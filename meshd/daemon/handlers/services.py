@@ -24,7 +24,7 @@ from meshd.daemon.api.schema.jobs import (
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
-from meshd.daemon.handlers.job_admission import admit
+from meshd.daemon.handlers.job_admission import admit, reclaim_blobs
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.services import SERVICES_MAX, Service, Tenure
 from protocols.errors import InputError, MeshError, NotFound
@@ -94,6 +94,7 @@ class ServicesApi:
             message = f"this daemon runs {SERVICES_MAX} services already"
             raise MeshError("services-full", f"{message}; stop one with: meshd service stop NAME")
         every_ns = round(every_s * SECOND)
+        reclaim_blobs(self._context, spec.cids)
         await self._driver.submit(ServiceWanted(name, msgspec.msgpack.encode(spec), every_ns))
         return self.get(name)
 

@@ -25,7 +25,7 @@ from meshd.daemon.api.schema.standing import (
     StartStandingRequest,
 )
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.handlers.job_admission import admit
+from meshd.daemon.handlers.job_admission import admit, reclaim_blobs
 from meshd.network.files.names import name_fault
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.placement.constraints import missing_features
@@ -101,6 +101,7 @@ class StandingApi:
             message = f"this daemon has {STANDING_JOBS_MAX} standing jobs already"
             raise MeshError("standing-full", f"{message}; remove one with: meshd standing rm NAME")
         pattern = request.pattern.rstrip("/")
+        reclaim_blobs(self._context, spec.cids)
         await self._driver.submit(StandingJobWanted(name, data, pattern, nodes, request.existing))
         return self.get(name)
 

@@ -9,8 +9,10 @@ import pytest
 import trio
 
 from meshd.apps.executor import pool as pools
+from meshd.apps.executor import pool_driver
 from meshd.client import Job, Mesh
 from protocols.errors import MeshError
+from protocols.types import SECOND
 from tests.apps.executor.far_ring import NAMES, RING, node_of_a_call, place_below, start_in_a_row
 from tests.daemon.conftest import open_daemons, until
 
@@ -27,7 +29,7 @@ async def test_an_executor_finds_a_far_worker_or_is_refused(
         call = partial(trio.to_thread.run_sync, node_of_a_call, mesh)
         assert await call(place_below(fleet, 6)) == NAMES[-1]
 
-        monkeypatch.setattr(pools, "SCOUT_S", 0.5)
+        monkeypatch.setattr(pool_driver, "SCOUT_S", 0.5)
         with pytest.raises(MeshError, match="no far satellite that could has answered"):
             await call(place_below(fleet, 9))
 
@@ -36,7 +38,7 @@ async def test_an_executor_finds_a_far_worker_or_is_refused(
 async def test_a_worker_leaves_a_far_node_that_turns_out_to_be_busy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pools, "UNHEARD_S", 8.0)
+    monkeypatch.setattr(pools, "UNHEARD_NS", 8 * SECOND)
     async with open_daemons(RING, tmp_path) as fleet:
         await start_in_a_row(fleet, NAMES)
         busy = Mesh(fleet.home(NAMES[5]))
