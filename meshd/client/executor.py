@@ -410,15 +410,20 @@ def _finish_calls() -> None:
 def _results(futures: deque[MeshFuture[T]], deadline: float | None) -> Iterator[T]:
     try:
         while futures:
-            # The methods of `Future` leave an interrupt to the handler below, which stops all.
-            Future.exception(futures[0], None if deadline is None else deadline - time.monotonic())
-            yield Future.result(futures.popleft())
+            yield _pop_result(futures, None if deadline is None else deadline - time.monotonic())
     except KeyboardInterrupt:
         stop_calls(futures)
         raise
     finally:
-        for future in futures:
-            future.cancel()
+        while futures:
+            futures.pop().cancel()
+
+
+def _pop_result(futures: deque[MeshFuture[T]], timeout: float | None) -> T:
+    """Wait for the first future's result and remove the future. An interrupt leaves it in place."""
+    result = Future.result(futures[0], timeout)  # The caller stops all calls in one request.
+    futures.popleft()
+    return result
 
 
 def _chunks(pieces: list[memoryview]) -> Iterator[bytes]:
