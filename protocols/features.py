@@ -91,7 +91,10 @@ MODEL_NAME_MAX = 96
 """Maximum length of a served model's name, in characters."""
 
 PYTHON = "python."
-"""Prefix of the feature `python.MAJOR.MINOR`, which says that a node offers that Python."""
+"""Prefix of the feature `python.MAJOR.MINOR`, which says that a node offers that Python.
+
+Since release 0.4.0 a node also lists `python.MAJOR.MINOR.PATCH`, for resolving requirements.
+"""
 
 PLATFORM = "platform."
 """Prefix of the feature `platform.NAME`, which says which Python wheels a node can load."""

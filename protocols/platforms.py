@@ -27,6 +27,12 @@ def pythons_in(features: Iterable[str]) -> list[str]:
     return sorted(versions, key=lambda version: (version[0], len(version), version))
 
 
+def patch_in(features: Iterable[str], version: str) -> int:
+    """Return the patch release of a minor version of Python, or 0 if a node does not list it."""
+    pattern = re.compile(re.escape(PYTHON + version) + r"\.([0-9]{1,3})")
+    return next((int(match[1]) for match in map(pattern.fullmatch, features) if match), 0)
+
+
 def best_platform(platforms: Collection[str], own: str) -> str | None:
     """Return the platform whose wheels best suit a node on `own`, or None if it can run none.
 

@@ -155,7 +155,8 @@ def _choose_python(
         raise InputError("usage", f"--python takes a minor version such as 3.12, not {asked!r}")
     if asked is not None and not header.share_allowed(asked):
         raise InputError("usage", f"{wanted}, not {asked}")
-    offered = pythons_in(name for node in eligible_nodes(client, placement) for name in node)
+    nodes = eligible_nodes(client, placement).values()
+    offered = pythons_in(name for features in nodes for name in features)
     allowed = [version for version in offered if header.share_allowed(version)]
     if offered and not allowed:
         message = f"{wanted}, but the nodes offer {', '.join(offered)}"

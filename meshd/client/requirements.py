@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping
+import sys
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from math import inf
 from pathlib import Path
 from typing import Any
 
-from meshd.base.python_version import python_platform
+from meshd.base.python_version import python_platform, python_version
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import working
-from meshd.host.dependencies.resolve import check_requirements, resolve
+from meshd.host.dependencies.resolve import ResolvedWheel, check_requirements, resolve
 from meshd.host.jobfiles.build import BuiltJob
 from meshd.host.jobfiles.content import Content
 from protocols.errors import InputError
 from protocols.jobspec import PLATFORMS_MAX
-from protocols.platforms import platform_in, pythons_in
+from protocols.platforms import patch_in, platform_in, pythons_in
 
 _log = logging.getLogger("meshd")
+
+_NAMED_NODES = 256
+"""Number of nodes that the placement of a job can name."""
 
 
 def add_requirements(
@@ -36,7 +41,7 @@ def add_requirements(
         requirements: The packages, as pip takes them.
         may_wait: Whether the job may wait for a node. If none qualifies yet, it then gets the
             wheels for this machine's platform.
-        warn: Receives a message for each platform that is left out because it lacks a wheel.
+        warn: Receives a message for each kind of node that is left out for lack of a wheel.
 
     Raises:
         InputError: "bad-requirement" if the requirements can be met on none of the platforms.
@@ -47,31 +52,60 @@ def add_requirements(
         return
     python = job.spec["python"]
     nodes = eligible_nodes(client, job.spec["placement"])
-    offered = {platform_in(node) for node in nodes if python in pythons_in(node)}
-    platforms = sorted(filter(None, offered))
-    if not platforms and not may_wait:
+    offered = {
+        node: (platform_in(features), patch_in(features, python))
+        for node, features in nodes.items()
+        if python in pythons_in(features) and platform_in(features)
+    }
+    if not offered and not may_wait:
         client.post("/v1/jobs/check", spec=job.spec, id=None)  # Refuse before any download.
-    environments = {}
-    failures = [f"at most {PLATFORMS_MAX} platforms are served"] * (len(platforms) > PLATFORMS_MAX)
-    for platform in platforms[:PLATFORMS_MAX] or [python_platform()]:
-        try:
-            with working(f"fetching the requirements for {platform}"):
-                wheels = resolve(wanted, python, platform)
-        except InputError as error:
-            where = f"Python {python} on {platform}"
-            failures.append(f"the requirements cannot be met for {where}: {error.message}")
-            continue
-        environments[platform] = [wheel.cid for wheel in wheels]
-        job.blobs.blobs.update({wheel.cid: Content.of(Path(wheel.path)) for wheel in wheels})
-    if not environments:
+    own = (python_platform(), sys.version_info.micro if python == python_version() else 0)
+    served, failures = _resolve_each(wanted, python, set(offered.values()) or {own})
+    if not served:
         raise InputError("bad-requirement", "\n".join(failures))
     for failure in failures:
         warn(f"some nodes are not used, because {failure}")
-    job.spec["environments"] = environments
+    # The scheduler compares only platforms and minor versions, so it is told which nodes fit.
+    oldest = {platform: patch for platform, (patch, _) in served.items()}
+    fitting = [node for node, (name, patch) in offered.items() if patch >= oldest.get(name, inf)]
+    if any(patch < oldest.get(name, 0) for name, patch in offered.values()):
+        job.spec["placement"]["nodes"] = fitting[:_NAMED_NODES]
+    job.spec["environments"] = {}
+    for platform, (_, wheels) in served.items():
+        job.spec["environments"][platform] = [wheel.cid for wheel in wheels]
+        job.blobs.blobs.update({wheel.cid: Content.of(Path(wheel.path)) for wheel in wheels})
 
 
-def eligible_nodes(client: Client, placement: Mapping[str, Any]) -> list[list[str]]:
-    """Return the features of each node that may run a command with these labels and node names."""
+def _resolve_each(
+    wanted: Sequence[str], python: str, targets: set[tuple[str, int]]
+) -> tuple[dict[str, tuple[int, list[ResolvedWheel]]], list[str]]:
+    """Resolve requirements for each platform, with the oldest patch release that can meet them.
+
+    Args:
+        wanted: The checked requirements.
+        python: The minor version of Python.
+        targets: The pairs of a platform and a patch release that the nodes offer.
+
+    Returns:
+        The patch release and the wheels for each platform that is served, and the failures.
+    """
+    platforms = sorted({platform for platform, _ in targets})
+    failures = [f"at most {PLATFORMS_MAX} platforms are served"] * (len(platforms) > PLATFORMS_MAX)
+    served: dict[str, tuple[int, list[ResolvedWheel]]] = {}
+    for platform, patch in sorted(targets):
+        if platform in served or platform not in platforms[:PLATFORMS_MAX]:
+            continue
+        try:
+            with working(f"fetching the requirements for {platform}"):
+                served[platform] = (patch, resolve(wanted, f"{python}.{patch}", platform))
+        except InputError as error:
+            where = f"Python {python}.{patch} on {platform}"
+            failures.append(f"the requirements cannot be met for {where}: {error.message}")
+    return served, failures
+
+
+def eligible_nodes(client: Client, placement: Mapping[str, Any]) -> dict[str, list[str]]:
+    """Return the features, by node id, of the nodes that may run a command with this placement."""
     rows = [
         row
         for row in client.get("/v1/nodes")
@@ -83,4 +117,4 @@ def eligible_nodes(client: Client, placement: Mapping[str, Any]) -> list[list[st
     named = [row for row in rows if names & {row["node"], row["name"], row["site"]}]
     # Only the daemon can resolve an abbreviated name, so all nodes count if there may be one.
     chosen = named if names and len(named) >= len(names) else rows
-    return [row.get("features", []) for row in chosen]
+    return {row["node"]: row.get("features", []) for row in chosen}

@@ -383,6 +383,7 @@ class Daemon:
         features = [PYTHON + version for version in self.interpreters]
         if self.config.allow_command and self.shared.standalone:
             features.append(PLATFORM + python_platform())
+            features += [f"{PYTHON}{key}.{each.patch}" for key, each in self.interpreters.items()]
         return features + [ACCELERATOR + name for name in self.accelerators]
 
     def _make_recorder(self, node_config: NodeConfig, seed: str | int) -> Recorder | None:

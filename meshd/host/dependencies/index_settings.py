@@ -33,6 +33,8 @@ class IndexSettings(NamedTuple):
     """The whole environment. URLs go here, where other users cannot read their passwords."""
     fingerprint: str
     """A text that changes when a setting, or a local folder of wheels, changes."""
+    local_wheels: list[str]
+    """The file names of the wheels in those folders."""
 
 
 def index_settings(environ: Mapping[str, str], folder: Path) -> IndexSettings:
@@ -63,17 +65,21 @@ def index_settings(environ: Mapping[str, str], folder: Path) -> IndexSettings:
     for table in tables:
         with suppress(TypeError):  # uv reports a value of the wrong type.
             links += map(str, table.get("find-links", ()))
-    stamps = [file_stamps(_local_path(link)) for link in links if link]
+    stamps = [_file_stamps(_local_path(link)) for link in links if link]
     fingerprint = repr((sorted(own.items()), added, is_offline, tables, links, stamps))
-    return IndexSettings(["--no-index"] * is_offline, environment, fingerprint)
+    wheels = [Path(file).name for each in stamps for file, _, _ in each if file.endswith(".whl")]
+    return IndexSettings(["--no-index"] * is_offline, environment, fingerprint, wheels)
 
 
-def file_stamps(path: Path) -> list[tuple[str, int, int]]:
-    """Return the name, size and time of a file or of each file in a folder, or [] for neither."""
+def _file_stamps(path: Path) -> list[tuple[str, int, int]]:
+    """Return the name, size and time of a file or of each file in a folder, or [] for neither.
+
+    The time is that of the last change of status, which a copy or a build cannot set back.
+    """
     try:
         files = sorted(path.iterdir()) if path.is_dir() else [path]
         stats = ((file, file.stat()) for file in files if file.exists())
-        return [(str(file.absolute()), each.st_size, each.st_mtime_ns) for file, each in stats]
+        return [(str(file.absolute()), each.st_size, each.st_ctime_ns) for file, each in stats]
     except (OSError, ValueError):
         return []
 

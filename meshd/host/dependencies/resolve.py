@@ -20,8 +20,8 @@ from urllib.parse import unquote
 import msgspec
 
 from meshd.host.adapters.atomic_file import write_atomically
-from meshd.host.dependencies.index_settings import IndexSettings, file_stamps, index_settings
-from meshd.host.dependencies.wheels import pack_wheel
+from meshd.host.dependencies.index_settings import IndexSettings, index_settings
+from meshd.host.dependencies.wheels import file_digest, pack_wheel
 from meshd.host.jobfiles.content import BlobSet, Content
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import InputError, MeshError
@@ -33,6 +33,9 @@ RESOLVED_S = 3_600
 
 UNUSED_S = 14 * 86_400
 """Time after which a wheel that has not been used is removed from the user's cache."""
+
+_FORMAT = 2
+"""Version of the layout of packed wheels. A cached resolution of another layout is not reused."""
 
 _NAMED = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*)\s*(?:\[[^\]]*\])?\s*([<>=!~(@][^;]*)?(?:;.*)?")
 """Pattern of a requirement (PEP 508), with groups for its name and for its version or URL."""
@@ -82,9 +85,16 @@ def resolve(requirements: Sequence[str], python: str, platform: str) -> list[Res
     """
     settings = index_settings(os.environ, Path.cwd())
     installed = installed_versions()
-    files = [unquote(url) for url in re.findall(r"file://([^\s;#]+)", "\n".join(requirements))]
-    stamps = [file_stamps(Path(file)) for file in files]
-    inputs = (sorted(requirements), python, platform, installed, settings.fingerprint, stamps)
+    local = _local_wheels(requirements)
+    inputs = (
+        _FORMAT,
+        sorted(requirements),
+        python,
+        platform,
+        installed,
+        settings.fingerprint,
+        local,
+    )
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "meshd", "wheels")
     entry = cache / f"{hashlib.sha256(repr(inputs).encode()).hexdigest()[:32]}.json"
     with suppress(OSError, msgspec.DecodeError):
@@ -103,6 +113,19 @@ def resolve(requirements: Sequence[str], python: str, platform: str) -> list[Res
         raise MeshError("unwritable-file", message) from None
     _remove_unused(cache)
     return wheels
+
+
+def _local_wheels(requirements: Sequence[str]) -> list[bytes]:
+    """Return a hash of the contents of each file that a requirement names by a path or a URL."""
+    digests = []
+    for requirement in requirements:
+        match = _NAMED.fullmatch(requirement)
+        place = (match[2] or "").removeprefix("@").strip() if match else requirement
+        path = re.sub(r"^file:(//(localhost)?)?|#.*", "", os.path.expandvars(place))
+        for spelling in (path, unquote(path)):
+            with suppress(OSError, ValueError, RuntimeError):  # It is a version, or a remote URL.
+                digests.append(file_digest(Path(spelling).expanduser()))
+    return digests
 
 
 def installed_versions() -> dict[str, str]:
@@ -144,10 +167,14 @@ def _fetch(
         at_fault = ", ".join(pin for pin in pins if pin in error.message)
         hint = f"\nThe version in {at_fault} is the one installed here; name another to change it."
         raise InputError(error.code, error.message + hint * bool(at_fault)) from None
-    packages = folder / "packages"
-    install = ["install", "--no-deps", "--requirements", "-", "--target", str(packages)]
+    packages = folder.absolute() / "packages"
+    install = ["install", "--no-deps", "--requirements", "-", "--prefix", str(packages)]
+    # uv's cache knows a wheel from a folder only by its name and version, which a rebuild keeps.
+    local = {_normalised(name.partition("-")[0]) for name in settings.local_wheels}
+    locked = re.findall(r"^([a-z0-9-]+)==", lock, re.MULTILINE)
+    install += [f"--reinstall-package={name}" for name in locked if name in local]
     _run_uv([*install, "--no-compile-bytecode", *target], settings, lock)
-    distributions = sorted(packages.glob("*.dist-info"))
+    distributions = sorted(packages.glob("lib/*/site-packages/*.dist-info"))
     if len(distributions) > WHEELS_MAX:
         message = f"they need {len(distributions)} packages, and the limit is {WHEELS_MAX}"
         raise InputError("bad-requirement", message)
@@ -197,7 +224,7 @@ def _run_uv(arguments: list[str], settings: IndexSettings, stdin: str) -> None:
     """Run a command of `uv pip`, which may neither build a package nor download a Python."""
     fixed = ["--quiet", "--color", "never", "--only-binary", ":all:", "--no-python-downloads"]
     run = subprocess.run(
-        [_uv_program(), "pip", *arguments, *fixed, "--python", sys.executable, *settings.arguments],
+        [uv_program(), "pip", *arguments, *fixed, "--python", sys.executable, *settings.arguments],
         input=stdin,
         env=settings.environment,
         capture_output=True,
@@ -216,7 +243,7 @@ def _run_uv(arguments: list[str], settings: IndexSettings, stdin: str) -> None:
         raise InputError("bad-requirement", report)
 
 
-def _uv_program() -> str:
+def uv_program() -> str:
     """Return the path of the uv in this Python's environment, or else of the one on the PATH."""
     with suppress(ImportError, FileNotFoundError):
         from uv import find_uv_bin
@@ -224,7 +251,7 @@ def _uv_program() -> str:
         return find_uv_bin()
     if program := shutil.which("uv"):
         return program
-    message = f"requirements are resolved with uv; install it: {sys.executable} -m pip install uv"
+    message = f"requirements need uv; install it: {sys.executable} -m pip install uv"
     raise MeshError("no-uv", message)
 
 

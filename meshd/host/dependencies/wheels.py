@@ -8,6 +8,7 @@ path of the caller's machine, so the same package always gets the same CID.
 from __future__ import annotations
 
 import hashlib
+import os
 import re
 import shutil
 import zipfile
@@ -27,11 +28,13 @@ _RELOCATABLE = b"""#!/bin/sh\n'''exec' "$(dirname -- "$0")/python" "$0" "$@"\n' 
 
 
 def pack_wheel(dist_info: Path, cache: Path) -> Path:
-    """Return the wheel of an installed distribution, packing it unless `cache` already has it."""
+    """Return the wheel of a distribution in a prefix, packing it unless `cache` already has it."""
     local = {f"{dist_info.name}/{name}" for name in _LOCAL_FILES}
-    files = sorted({str(file) for file in Distribution.at(dist_info).files or ()} - local)
+    files = {str(file) for file in Distribution.at(dist_info).files or ()} - local
+    paths = (Path(os.path.normpath(dist_info.parent / file)) for file in files)
+    members = sorted((_member_name(path, dist_info), path) for path in paths)
     # The hashes in a RECORD are the package's own claim, and may be missing.
-    contents = [(name, _digest(dist_info.parent / name)) for name in files]
+    contents = [(name, file_digest(path)) for name, path in members]
     key = hashlib.sha256(repr(contents).encode()).hexdigest()[:32]
     wheel = cache / f"{dist_info.stem}.{key}.zip"
     if wheel.exists():
@@ -41,18 +44,29 @@ def pack_wheel(dist_info: Path, cache: Path) -> Path:
         replacing_file(wheel) as file,
         zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive,
     ):
-        record = []
-        for name in files:
-            source = dist_info.parent / name
-            if name.startswith("bin/") and name.count("/") == 1:
-                with archive.open(f"{dist_info.stem}.data/scripts/{source.name}", "w") as packed:
+        for name, source in members:
+            if name.startswith(f"{dist_info.stem}.data/scripts/"):
+                with archive.open(name, "w") as packed:
                     packed.write(_SHEBANG.sub(_RELOCATABLE, source.read_bytes()))
             else:
                 _add_file(archive, name, source)
-                record.append('"{}",,\n'.format(name.replace('"', '""')))
-        with archive.open(f"{dist_info.name}/RECORD", "w") as packed:
-            packed.write("".join(record).encode())
+        record = f"{dist_info.name}/RECORD"
+        with archive.open(record, "w") as packed:
+            for name in (*dict(members), record):
+                packed.write('"{}",,\n'.format(name.replace('"', '""')).encode())
     return wheel
+
+
+def _member_name(path: Path, dist_info: Path) -> str:
+    """Return the name in a wheel of an installed file, as the wheel format (PEP 427) defines it."""
+    if path.is_relative_to(dist_info.parent):
+        return str(path.relative_to(dist_info.parent))
+    inner = path.relative_to(dist_info.parents[3])
+    if inner.parent == Path("bin"):
+        return f"{dist_info.stem}.data/scripts/{inner.name}"
+    if inner.parts[:3] == ("include", "site", dist_info.parents[1].name):
+        return "/".join((f"{dist_info.stem}.data/headers", *inner.parts[4:]))
+    return f"{dist_info.stem}.data/data/{inner}"
 
 
 def _add_file(archive: zipfile.ZipFile, name: str, source: Path) -> None:
@@ -64,6 +78,7 @@ def _add_file(archive: zipfile.ZipFile, name: str, source: Path) -> None:
     archive.getinfo(name).external_attr = (0o755 if status.st_mode & 0o100 else 0o644) << 16
 
 
-def _digest(path: Path) -> bytes:
+def file_digest(path: Path) -> bytes:
+    """Return the SHA-256 hash of a file's contents."""
     with path.open("rb") as file:
         return hashlib.file_digest(file, "sha256").digest()

@@ -1,6 +1,6 @@
 """Builds a virtual environment from a job's wheels once for each node, and caches it on disk.
 
-Building runs none of the wheels' code: the daemon unpacks them and has Python compile them to
+Building runs none of the wheels' code: uv installs them, offline, and Python compiles them to
 bytecode. The cache is in the daemon's home, which the sandbox hides. A command sees only its own
 environment, and read-only, so no job can change what a later one imports.
 """
@@ -12,8 +12,9 @@ import os
 import re
 import shutil
 import subprocess
+import tempfile
+import time
 import zipfile
-import zlib
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
@@ -23,6 +24,7 @@ from weakref import WeakValueDictionary
 import trio
 
 from meshd.host.adapters.disk_space import check_space
+from meshd.host.dependencies.resolve import uv_program
 from meshd.host.workers.interpreters import Interpreter
 from protocols.errors import MeshError
 from protocols.jobspec import FILE_PATH
@@ -43,8 +45,20 @@ _BLOCK_BYTES = 4_096
 _SIZE_FILE = "size"
 """Name of the file in an environment that holds its size. Its time is that of the last use."""
 
-_SCRIPT = re.compile(r"[^/]+\.data/scripts/([^/]+)")
-"""Pattern of the path of a program in a wheel."""
+_RESERVED = re.compile(
+    rf"[^/]+\.data/((scripts|data/bin)/python[0-9.]*|data/({_SIZE_FILE}|pyvenv\.cfg))(/.*)?",
+    re.IGNORECASE,
+)
+"""Pattern of the paths in a wheel that would replace a file of the environment itself."""
+
+_UV_INSTALL = (
+    *("pip", "install", "--quiet", "--offline", "--no-index", "--no-deps"),
+    *("--no-build", "--no-config", "--no-cache"),
+)
+"""The arguments with which uv installs only the given wheels, and reads and keeps nothing else."""
+
+_DIST_INFO = re.compile(r"([^/]+)\.dist-info/METADATA")
+"""Pattern of the path of a wheel's metadata, with a group for its name and version."""
 
 
 class EnvironmentCache:
@@ -68,15 +82,16 @@ class EnvironmentCache:
             MeshError: "environment-failed" if a wheel is invalid or the cache has no room for the
                 environment, or "disk-full".
         """
-        identity = "\n".join([python.version, python.base_program, *sorted(wheels)])
+        identity = "\n".join(["uv", python.version, python.base_program, *sorted(wheels)])
         key = hashlib.sha256(os.fsencode(identity)).hexdigest()[:32]
         self._users[key] += 1
         try:
             async with self._locks.setdefault(key, trio.Lock()):
-                try:
-                    os.utime(self.folder / key / _SIZE_FILE)
-                except OSError:
+                stamp = self.folder / key / _SIZE_FILE
+                if not os.access(stamp, os.F_OK):
                     await self._build(key, python, list(wheels.values()))
+                with suppress(OSError):  # The file system's own clock is too coarse to order uses.
+                    os.utime(stamp, ns=(time.time_ns(),) * 2)
             yield self.folder / key
         finally:
             self._users -= Counter([key])
@@ -89,12 +104,13 @@ class EnvironmentCache:
             expected = await trio.to_thread.run_sync(_unpacked_bytes, wheels)
             await self._make_room(key, expected)
             check_space(self.folder, expected)
-            await trio.to_thread.run_sync(_create, target, python, wheels)
+            await trio.to_thread.run_sync(_create, target, python)
+            await _install(target.absolute(), wheels)
             await _compile(target, python)
             size = await trio.to_thread.run_sync(_seal, target)
             await self._make_room(key, size)
             (target / _SIZE_FILE).write_text(str(size))
-        except (OSError, EOFError, RuntimeError, ValueError, zipfile.BadZipFile, zlib.error) as why:
+        except (OSError, EOFError, RuntimeError, ValueError, zipfile.BadZipFile) as why:
             message = f"the node cannot build the Python environment: {why}"
             raise MeshError("environment-failed", message) from None
         finally:
@@ -145,19 +161,12 @@ def _unpacked_bytes(wheels: list[Path]) -> int:
     return total
 
 
-def _create(target: Path, python: Interpreter, wheels: list[Path]) -> None:
-    """Create a virtual environment (PEP 405) and unpack the wheels into it. Run it in a thread."""
+def _create(target: Path, python: Interpreter) -> None:
+    """Create an empty virtual environment (PEP 405), in place of an incomplete one."""
     shutil.rmtree(target, ignore_errors=True)
-    packages = target / "lib" / f"python{python.version}" / "site-packages"
-    packages.mkdir(parents=True)
-    for path in wheels:
-        with zipfile.ZipFile(path) as wheel:
-            for member in wheel.infolist():
-                trio.from_thread.check_cancelled()
-                _unpack(wheel, member, packages, target / "bin")
-    # Links are made last, so that no file of a wheel can be written through one.
+    (target / "lib" / f"python{python.version}" / "site-packages").mkdir(parents=True)
     base = Path(python.base_program).resolve()
-    (target / "bin").mkdir(exist_ok=True)
+    (target / "bin").mkdir()
     for name in ("python", "python3", f"python{python.version}"):
         (target / "bin" / name).symlink_to(base)
     (target / "lib64").symlink_to("lib")
@@ -165,18 +174,46 @@ def _create(target: Path, python: Interpreter, wheels: list[Path]) -> None:
     (target / "pyvenv.cfg").write_text(settings)
 
 
-def _unpack(wheel: zipfile.ZipFile, member: zipfile.ZipInfo, packages: Path, scripts: Path) -> None:
-    if member.is_dir():
+async def _install(target: Path, wheels: list[Path]) -> None:
+    """Have uv install wheels into an empty environment.
+
+    Raises:
+        ValueError: If uv refuses a wheel, for example because it requires a newer Python.
+    """
+    if not wheels:
         return
-    if not re.search(FILE_PATH, member.filename):
-        raise ValueError(f"a wheel has a file with the invalid path {member.filename[:200]!r}")
-    script = _SCRIPT.fullmatch(member.filename)
-    path = scripts / script[1] if script else packages / member.filename
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.unlink(missing_ok=True)  # Two wheels may have the same file.
-    with wheel.open(member) as source, path.open("wb") as file:
-        shutil.copyfileobj(source, file)
-    path.chmod(0o555 if script or member.external_attr >> 16 & 0o100 else 0o444)
+    # uv's temporary cache is on the same file system, so files are linked and not copied.
+    with tempfile.TemporaryDirectory(dir=target) as staging:
+        names = [await trio.to_thread.run_sync(_stage, wheel, staging) for wheel in wheels]
+        python = ["--python", str(target / "bin" / "python")]
+        run = await trio.run_process(
+            [uv_program(), *_UV_INSTALL, *python, "--", *names],
+            capture_stdout=True,
+            stderr=subprocess.STDOUT,
+            check=False,
+            cwd=staging,
+            env={"TMPDIR": staging, "PATH": os.defpath},
+        )
+    if run.returncode:
+        raise ValueError(" ".join(run.stdout.decode(errors="replace").split())[:500])
+
+
+def _stage(path: Path, folder: str) -> str:
+    """Check a wheel's paths, link it into a folder under a name that uv accepts, and return that.
+
+    The caller has chosen the wheel for this platform, so the name has the tags that fit any.
+    """
+    with zipfile.ZipFile(path) as wheel:
+        names = [member.filename for member in wheel.infolist() if not member.is_dir()]
+    for name in names:
+        if not re.search(FILE_PATH, name) or _RESERVED.fullmatch(name):
+            raise ValueError(f"a wheel has a file with the invalid path {name[:200]!r}")
+    for match in filter(None, map(_DIST_INFO.fullmatch, names)):
+        package, _, version = match[1].rpartition("-")
+        link = f"./{package.replace('-', '_')}-{version}-py3-none-any.whl"
+        Path(folder, link).symlink_to(path.absolute())
+        return link
+    raise ValueError("a wheel has no metadata")
 
 
 async def _compile(target: Path, python: Interpreter) -> None:
@@ -196,12 +233,13 @@ async def _compile(target: Path, python: Interpreter) -> None:
 
 
 def _seal(target: Path) -> int:
-    """Flush an environment to disk, so that it is whole after a power cut, and return its size."""
+    """Make an environment's files read-only and safe from a power cut, and return their size."""
     total = 0
     for folder, _, names in os.walk(target):
         for path in (Path(folder, name) for name in names):
             trio.from_thread.check_cancelled()
             if not path.is_symlink():
+                path.chmod(0o555 if path.stat().st_mode & 0o100 else 0o444)
                 with path.open("rb") as file:
                     os.fsync(file.fileno())
             total += path.lstat().st_size + _BLOCK_BYTES

@@ -29,6 +29,7 @@ is_usual = sys.implementation.name == "cpython" and sys.maxsize > 2**32 and "t" 
 print(json.dumps({
     "version": "%d.%d" % sys.version_info[:2], "program": sys.executable, "prefix": sys.prefix,
     "base_program": sys._base_executable, "base_prefix": sys.base_prefix,
+    "patch": sys.version_info.micro,
 }) if is_usual and sys.version_info >= (3, 9) else "")
 """
 """The program with which an interpreter describes itself, if it can load ordinary wheels."""
@@ -44,6 +45,8 @@ class Interpreter(msgspec.Struct, frozen=True):
     base_program: str
     """The program of the installation on which a virtual environment is based."""
     base_prefix: str
+    patch: int = 0
+    """The third part of the version, such as 7 for Python 3.12.7."""
 
     @property
     def folders(self) -> tuple[Path, ...]:
@@ -56,7 +59,8 @@ class Interpreter(msgspec.Struct, frozen=True):
 def own_interpreter() -> dict[str, Interpreter]:
     """Return the Python that runs this process, keyed by its version."""
     base = getattr(sys, "_base_executable", sys.executable)
-    own = Interpreter(python_version(), sys.executable, sys.prefix, base, sys.base_prefix)
+    patch = sys.version_info.micro
+    own = Interpreter(python_version(), sys.executable, sys.prefix, base, sys.base_prefix, patch)
     return {own.version: own}
 
 

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import zipfile
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 import trio
 
 from meshd.base.python_version import python_platform, python_version
+from meshd.client.requirements import add_requirements
 from meshd.host.dependencies.resolve import resolve
+from meshd.host.jobfiles.content import BlobSet
 from meshd.host.workers.environments import EnvironmentCache
 from meshd.host.workers.interpreters import find_interpreters, own_interpreter
 from protocols.errors import InputError, MeshError
@@ -99,6 +104,91 @@ def test_resolution_is_reused_without_uv_until_a_wheel_changes(
     assert resolved(wheel.as_uri()) == "newer"
 
 
+@pytest.mark.parametrize(
+    "form", ["mine @ ./my_wheels/{}", "mine[x]@my_wheels/{} ; os_name != ''", "mine"]
+)
+def test_rebuilt_wheel_of_the_same_size_and_time_is_read_again(
+    index: Path, monkeypatch: pytest.MonkeyPatch, form: str
+) -> None:
+    monkeypatch.chdir(index.parent)
+    for text in ("old", "new"):
+        make_wheel(index, text, files={f"{text}.py": text})
+    for text in ("old", "new"):
+        wheel = make_wheel(index, "mine", files={"mine.py": text}, requires=text)
+        os.utime(wheel, (0, 0))
+        assert resolved(form.format(wheel.name)) == text * 2
+
+
+def test_requirements_suit_the_oldest_patch_release_that_can_meet_them(index: Path) -> None:
+    minor = python_version()
+    make_wheel(index, "lib", "1.0")
+    make_wheel(index, "lib", "2.0", python=f">={minor}.4")
+
+    def added(requirement: str, **patches: str) -> tuple[str, list[str], list[str]]:
+        common = [f"python.{minor}", f"platform.{python_platform()}"]
+        usual = {"state": "alive", "labels": [], "me": True, "name": "", "site": ""}
+        rows = [
+            usual | {"node": node, "features": [*common, f"python.{minor}{patch}"]}
+            for node, patch in patches.items()
+        ]
+        client: Any = SimpleNamespace(get=lambda _: rows)
+        spec = {"python": minor, "placement": {"labels": [], "nodes": []}}
+        job: Any = SimpleNamespace(spec=spec, blobs=BlobSet())
+        warnings: list[str] = []
+        add_requirements(client, job, [requirement], warn=warnings.append)
+        (cid,) = job.spec["environments"][python_platform()]
+        known = {resolve([f"lib=={n}"], f"{minor}.4", python_platform())[0].cid: n for n in "12"}
+        return known[cid], job.spec["placement"]["nodes"], warnings
+
+    assert added("lib", ann=".4", ben=".10") == ("2", [], [])
+    assert added("lib", ann=".4", released="") == ("1", [], [])
+    version, nodes, warnings = added("lib>1", ann=".4", ben=".3")
+    assert (version, nodes) == ("2", ["ann"])
+    assert f"Python {minor}.3" in warnings[0]
+
+
+async def test_files_of_a_wheel_end_up_where_an_installer_puts_them(
+    index: Path, tmp_path: Path
+) -> None:
+    files = {
+        "kit.py": "main = print",
+        "bin/module.py": "",
+        "kit-1.0.data/purelib/pure.py": "",
+        "kit-1.0.data/data/share/kit/table.txt": "",
+        "kit-1.0.data/headers/kit.h": "",
+        "kit-1.0.data/scripts/where": "#!python\nimport sys, pure; print(sys.prefix)",
+    }
+    make_wheel(index, "kit", files=files)
+    (wheel,) = resolve(["kit"], python_version(), python_platform())
+    cache = EnvironmentCache(tmp_path / "node cache")
+    async with cache.using(PYTHON, {wheel.cid: Path(wheel.path)}) as folder:
+        assert (folder / "share/kit/table.txt").is_file()
+        assert (folder / f"include/site/python{python_version()}/kit/kit.h").is_file()
+        assert (folder / f"lib/python{python_version()}/site-packages/bin/module.py").is_file()
+        for script, output in (("where", f"{folder}\n"), ("kit-tool", "\n")):
+            run = await trio.run_process([folder / "bin" / script], capture_stdout=True)
+            assert run.stdout.decode() == output
+
+
+async def test_wheel_packed_by_release_0_3_0_is_installed(tmp_path: Path) -> None:
+    """Such a wheel holds the scripts of its entry points, and its RECORD does not list them."""
+    wheel = make_wheel(tmp_path, "a", tag="cp39-abi3-manylinux_2_17_x86_64")
+    with zipfile.ZipFile(wheel, "a") as archive:
+        for name in ("a-tool", "other"):
+            archive.writestr(f"a-1.0.data/scripts/{name}", "#!/bin/sh\necho\n")
+    async with EnvironmentCache(tmp_path / "cache").using(PYTHON, {Cid("a"): wheel}) as folder:
+        for name in ("a-tool", "other"):
+            run = await trio.run_process([folder / "bin" / name], capture_stdout=True)
+            assert run.stdout == b"\n"
+
+
+async def test_node_refuses_a_wheel_for_a_newer_patch_release(tmp_path: Path) -> None:
+    wheel = make_wheel(tmp_path, "a", python=f">{python_version()}.{PYTHON.patch}")
+    with pytest.raises(MeshError, match="Python"):
+        async with EnvironmentCache(tmp_path / "cache").using(PYTHON, {Cid("a"): wheel}):
+            pass
+
+
 def big_wheel(folder: Path, name: str) -> dict[Cid, Path]:
     return {Cid(name): make_wheel(folder, name, files={f"{name}.bin": bytes(1_000_000)})}
 
@@ -132,7 +222,9 @@ async def test_environment_is_built_once_and_survives_a_restart(tmp_path: Path) 
     await use(EnvironmentCache(tmp_path / "cache"))
 
 
-@pytest.mark.parametrize("path", ["../../../../outside", "a.data/scripts/python", None])
+@pytest.mark.parametrize(
+    "path", ["../../../../outside", "a.data/scripts/python", "a.data/data/size", None]
+)
 async def test_invalid_wheel_leaves_nothing_behind(tmp_path: Path, path: str | None) -> None:
     wheel = make_wheel(tmp_path, "a", files={path or "a.py": ""})
     if path is None:

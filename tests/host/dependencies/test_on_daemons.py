@@ -114,7 +114,7 @@ def test_worker_fetches_only_the_wheels_for_its_platform(
     for name, value in settings(folder).items():
         monkeypatch.setenv(name, value)
     platforms = (python_platform(), "aarch64-apple-darwin", "riscv64-unknown-linux")
-    nodes = [[f"python.{python_version()}", f"platform.{each}"] for each in platforms]
+    nodes = {each: [f"python.{python_version()}", f"platform.{each}"] for each in platforms}
     monkeypatch.setattr("meshd.client.requirements.eligible_nodes", lambda *_: nodes)
     job = Job(function=lambda _: __import__("native").TAG, items=[0], requirements=["native"])
     assert Mesh().run(job) == [tags[0]]

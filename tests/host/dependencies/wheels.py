@@ -15,11 +15,13 @@ def make_wheel(
     *,
     files: Mapping[str, str | bytes] | None = None,
     requires: str = "",
+    python: str = ">=3",
     tag: str = "py3-none-any",
 ) -> Path:
     """Write a wheel. By default it has one module, which knows its version and tag."""
     info = f"{name}-{version}.dist-info"
     metadata = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
+    metadata += f"Requires-Python: {python}\n"
     members = {
         **(files or {f"{name}.py": f"VERSION = {version!r}\nTAG = {tag!r}\nmain = print\n"}),
         f"{info}/METADATA": metadata + f"Requires-Dist: {requires}\n" * bool(requires),
