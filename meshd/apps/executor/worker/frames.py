@@ -53,7 +53,7 @@ class FrameKind(IntEnum):
     MODULES = 7
     """The top-level names of the caller's own modules."""
     SOURCE = 8
-    """The reply to `IMPORT`: a module's name, and (path, source, is package) or None."""
+    """The reply to `IMPORT`: a top-level module's name, and its `ModuleReply`."""
     STOP = 9
     """The numbers of calls to interrupt, or to hand back if they have not started."""
     LOGGING = 10
