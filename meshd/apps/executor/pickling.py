@@ -9,14 +9,14 @@ import pickle
 import pkgutil
 import sys
 from collections.abc import Callable, Hashable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple, NoReturn
 
-import cloudpickle
-
+from meshd.apps.executor.worker import definitions
 from meshd.apps.executor.worker.frames import ALIGNMENT, HEADER, PACKAGE, PLAIN_TYPES, FrameKind
+from meshd.apps.executor.worker.pickler import ScriptPickler, ScriptUses
 
 FUNCTIONS_MAX = 256
 """Maximum number of functions whose pickles are cached."""
@@ -52,6 +52,8 @@ class StoredValue:
     """The id of the executor that stored the value."""
     needs: tuple[StoredValue, ...] = ()
     """The stored values that occur inside this one."""
+    uses: ScriptUses = field(default_factory=ScriptUses, repr=False)
+    """The parts of the script that the value uses, which each call sends as they are then."""
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a stored value can be sent only in a call to the executor that stored it")
@@ -70,14 +72,10 @@ class Pickled(NamedTuple):
     needs: tuple[StoredValue, ...] = ()
 
 
-def pickled(value: object, buffers: list[pickle.PickleBuffer] | None = None) -> Pickled:
-    """Pickle a value for a worker. If `buffers` is given, arrays are appended to it uncopied."""
+def pickled(value: object) -> Pickled:
+    """Pickle a function or its arguments for a worker."""
     file = io.BytesIO()
-    callback = None if buffers is None else buffers.append
-    pickler = _CallPickler(file, pickle.HIGHEST_PROTOCOL, callback)
-    pickler.needs = {}
-    script = sys.modules["__main__"]
-    pickler.globals_ref[id(vars(script))] = _WorkerCall("script_globals", script.__package__)
+    pickler = _CallPickler(file)
     pickler.dump(value)
     return Pickled(file.getvalue(), tuple(pickler.needs.values()))
 
@@ -89,23 +87,29 @@ def pack_value(value: object) -> tuple[list[memoryview], tuple[StoredValue, ...]
     arrays without copying them. `meshd/apps/executor/worker/state.py` reads it.
     """
     buffers: list[pickle.PickleBuffer] = []
-    body = pickled(value, buffers)
+    file = io.BytesIO()
+    pickler = _CallPickler(file, buffers.append)
+    pickler.dump(value)
     pieces = []
-    for piece in (memoryview(body.data), *(buffer.raw() for buffer in buffers)):
+    for piece in (file.getbuffer(), *(buffer.raw() for buffer in buffers)):
         header = HEADER.pack(FrameKind.BLOB, len(piece)).ljust(ALIGNMENT, b"\0")
         pieces += [memoryview(header), piece, memoryview(bytes(-len(piece) % ALIGNMENT))]
-    return [piece for piece in pieces if piece], body.needs
+    return [piece for piece in pieces if piece], tuple(pickler.needs.values())
 
 
-class _CallPickler(cloudpickle.Pickler):  # type: ignore[misc]
-    """A pickler that replaces each `StoredValue` with a lookup on the worker."""
+class _CallPickler(ScriptPickler):
+    """The caller's pickler, which also replaces each `StoredValue` with a lookup on the worker."""
 
-    needs: dict[str, StoredValue]
+    def __init__(self, file: io.BytesIO, on_buffer: Callable[[Any], None] | None = None) -> None:
+        super().__init__(file, PACKAGE, vars(sys.modules["__main__"]), on_buffer)
+        self.needs: dict[str, StoredValue] = {}
 
     def reducer_override(self, value: object) -> Any:
         if type(value) is StoredValue:
+            # The value may use a global that refers to the value, so its uses are sent only once.
+            uses = () if value.cid in self.needs else self.refreshed(value.uses)
             self.needs.update({each.cid: each for each in (*value.needs, value)})
-            return _WorkerCall("stored_value", value.cid).__reduce__()
+            return definitions.stored_value, (value.cid, *uses)
         if name := _sampler_name(value):
             return _Named(name).__reduce__()
         return super().reducer_override(value)
@@ -126,17 +130,6 @@ def _sampler_name(value: object) -> str:
         if getattr(sys.modules.get("scipy.stats"), name, None) is value:
             return f"scipy.stats:{name}"
     return ""
-
-
-@dataclass(frozen=True, eq=False)
-class _WorkerCall:
-    """An object that is unpickled as the result of a function of the worker's `state` module."""
-
-    function: str
-    argument: object
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return operator.call, (_Named(f"{PACKAGE}.state:{self.function}"), self.argument)
 
 
 @dataclass(frozen=True, eq=False)

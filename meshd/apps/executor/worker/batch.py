@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import pickle
 import sys
@@ -9,9 +10,8 @@ import traceback
 from pathlib import Path
 from typing import Any
 
-import cloudpickle
-
 from .frames import PLAIN_TYPES
+from .pickler import CALLER_PACKAGE, ScriptPickler
 from .state import SCRIPT
 
 RESULTS_MAGIC = b"meshd values, Python "
@@ -37,14 +37,18 @@ def main(function_pickle: bytes) -> None:
             sys.exit(f"the function failed on item {index}")
     with result.open("wb") as file:
         file.write(RESULTS_MAGIC + b"%d.%d\n" % sys.version_info[:2])
-        cloudpickle.dump(values, file, pickle.HIGHEST_PROTOCOL)
+        pickle.dump(values, file, pickle.HIGHEST_PROTOCOL)
 
 
 class _Snapshot:
     """A result that is pickled at once, because the next call may change the same object."""
 
     def __init__(self, value: object) -> None:
-        self._data = cloudpickle.dumps(value, pickle.HIGHEST_PROTOCOL)
+        file = io.BytesIO()
+        pickler = ScriptPickler(file, CALLER_PACKAGE)
+        pickler.refers_to_caller = False  # Any program may read the results of a job.
+        pickler.dump(value)
+        self._data = file.getvalue()
 
     def __reduce__(self) -> tuple[Any, ...]:
         return pickle.loads, (self._data,)

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import io
 import pickle
+import re
 import traceback
 from contextlib import suppress
 from typing import Any, TypeAlias
 
-import cloudpickle
-
 from .frames import FrameKind
+from .pickler import CALLER_PACKAGE, ScriptPickler
 from .pipe import Pipe
 
 PART_BYTES = 1 << 20
 """Size of the pieces in which a large result is streamed while it is being pickled."""
+
+_OWN_PACKAGE = __name__.rpartition(".")[0]
+"""The name of this package in this process."""
 
 Failure: TypeAlias = tuple[bytes | None, str, str]
 """A pickled exception (None if it cannot be pickled), its summary and its traceback."""
@@ -42,33 +46,36 @@ class ResultWriter:
 def pickle_result(pipe: Pipe, number: int, result: object) -> bytearray:
     """Pickle the result of a call, stream all but its last piece, and return that piece."""
     writer = ResultWriter(pipe, number)
-    cloudpickle.dump(result, writer, pickle.HIGHEST_PROTOCOL)
+    ScriptPickler(writer, CALLER_PACKAGE).dump(result)
     return writer.rest
 
 
 def failure_of(error: BaseException) -> Failure:
-    """Describe an exception that has just been caught, without the frame that caught it."""
+    """Describe an exception that has just been caught, without the frame that caught it.
+
+    The pickle is loaded once on trial. If that fails, the exceptions in its chain are left out, or
+    its own `__reduce__` is ignored.
+    """
     frames = error.__traceback__ and error.__traceback__.tb_next
     text = "".join(traceback.format_exception(type(error), error, frames))
     summary = "".join(traceback.format_exception_only(error)).strip()
-    for form in (error, _WithoutConstructor(error)):
+    for has_chain, has_own_reducers in ((True, True), (False, True), (True, False), (False, False)):
         with suppress(Exception):  # Pickling runs the user's code, which can raise anything.
-            data = cloudpickle.dumps(form)
-            if str(pickle.loads(data)) == str(error) or form is not error:
-                return data, summary, text
+            copy = pickle.loads(_pickled(error, _OWN_PACKAGE, has_chain, has_own_reducers))
+            if not has_own_reducers or _message(copy) == _message(error):
+                return _pickled(error, CALLER_PACKAGE, has_chain, has_own_reducers), summary, text
     return None, summary, text
 
 
-class _WithoutConstructor:
-    """Pickles an exception so that it is restored without a call of its `__init__`.
+def _pickled(error: BaseException, package: str, has_chain: bool, has_own_reducers: bool) -> bytes:
+    file = io.BytesIO()
+    pickler = ScriptPickler(file, package)
+    pickler.sends_chains = has_chain
+    pickler.trusts_exceptions = has_own_reducers
+    pickler.dump(error)
+    return file.getvalue()
 
-    By default an exception is restored as `cls(*args)`. That fails, or garbles the message, if the
-    constructor's parameters differ from `args`.
-    """
 
-    def __init__(self, error: BaseException) -> None:
-        self._error = error
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        error = self._error
-        return type(error).__new__, (type(error), *error.args), vars(error) | {"args": error.args}
+def _message(error: object) -> str:
+    """Return an exception's message without the addresses in it, which differ in a copy."""
+    return re.sub(r"0x[0-9a-f]+", "", str(error))

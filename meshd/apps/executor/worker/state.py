@@ -1,16 +1,25 @@
-"""Keeps state between calls: stored values, and the globals of the caller's script.
-
-Pickles name the functions `stored_value` and `script_globals`, and call them while they are loaded.
-"""
+"""Keeps state between calls: stored values, and the globals and classes of the caller's script."""
 
 from __future__ import annotations
 
 import pickle
 import sys
-from types import ModuleType
+from collections import OrderedDict
+from collections.abc import Mapping
+from contextlib import suppress
+from types import CellType, FunctionType, ModuleType, WrapperDescriptorType
 from typing import Any
 
 from .frames import ALIGNMENT, HEADER
+
+NAMESPACES_MAX = 16_384
+"""Maximum number of classes, functions and cells whose state a worker keeps for later calls."""
+
+_ABSENT = object()
+"""The placeholder for a name that a namespace does not have."""
+
+_ENUM_TABLES = frozenset({"_member_map_", "_value2member_map_", "_value_"})
+"""The attributes on which the identity of an enum's members depends, which are assigned once."""
 
 
 class StoredValues:
@@ -39,7 +48,7 @@ class StoredValues:
             if isinstance(data, str):
                 raise OSError(data)
             body, *buffers = _split(memoryview(data).toreadonly())
-            self._loaded[cid] = pickle.loads(body, buffers=buffers)
+            self._loaded[cid] = SCRIPT.loads_value(body, buffers)
         return self._loaded[cid]
 
 
@@ -58,65 +67,155 @@ def _split(data: memoryview) -> list[memoryview]:
     return pieces
 
 
-class ScriptGlobals:
-    """The one global namespace that all functions of the caller's `__main__` share on a worker.
+class Namespace:
+    """The variables of a dictionary of globals, a class, a function, an object or a closure cell.
 
-    cloudpickle sends a function with the caller's values of the globals that it uses, and loading
-    it assigns them. That would erase what an initializer has set up. As in a process pool, a global
-    therefore belongs to the worker once the initializer has used it or a call has assigned it.
+    Each call brings the caller's values, and assigning them all would erase what the worker has set
+    up. A variable therefore belongs to the worker once the initializer has used it or a call has
+    assigned it. A call's assignment shows as a value that is not the one last received.
     """
+
+    def __init__(self, holder: Any) -> None:
+        self.holder = holder
+        self._received = dict(variables_of(holder))
+        self._owned: set[str] = set()
+
+    def update(self, values: Mapping[str, Any]) -> None:
+        """Assign the caller's values to the variables that the worker does not own."""
+        current = variables_of(self.holder)
+        for name, value in values.items():
+            before = current.get(name, _ABSENT)
+            if before is not self._received.get(name, _ABSENT):
+                self._owned.add(name)
+            elif before is not value and name not in self._owned:
+                set_variable(self.holder, name, value)
+                self._received[name] = value
+                if name in _ENUM_TABLES:
+                    self._owned.add(name)
+
+    def own_all(self) -> None:
+        """Make every variable the worker's own, including those that it has deleted."""
+        current = dict(variables_of(self.holder))
+        self._owned.update(current, self._received)
+        self._received = current
+
+    def is_changed(self) -> bool:
+        """Return whether a call has assigned a variable, other than Python's own `_x_` caches."""
+        current = dict(variables_of(self.holder))
+        return any(
+            current.get(name, _ABSENT) is not self._received.get(name, _ABSENT)
+            for name in {*current, *self._received}
+            if not (name.startswith("_") and name.endswith("_"))
+        )
+
+
+def variables_of(holder: Any) -> Mapping[str, Any]:
+    """Return the variables of anything that a `Namespace` can stand for."""
+    if type(holder) is dict:
+        return holder
+    if type(holder) is FunctionType:
+        defaults = {"__defaults__": holder.__defaults__, "__kwdefaults__": holder.__kwdefaults__}
+        return vars(holder) | defaults
+    if type(holder) is CellType:
+        with suppress(ValueError):  # The cell is empty.
+            return {"cell_contents": holder.cell_contents}
+        return {}
+    return vars(holder)
+
+
+def set_variable(holder: Any, name: str, value: object) -> None:
+    """Assign a variable without running a `__setattr__` that is written in Python."""
+    if type(holder) is dict:
+        holder[name] = value
+    elif type(holder) is FunctionType or type(holder) is CellType:
+        setattr(holder, name, value)
+    elif isinstance(holder, type):
+        native_method(type(holder), "__setattr__")(holder, name, value)
+    else:
+        vars(holder)[name] = value
+
+
+def native_method(cls: type, name: str) -> Any:
+    """Return the first implementation in C of a special method that a class has or inherits."""
+    for base in cls.__mro__:
+        if type(method := vars(base).get(name)) is WrapperDescriptorType:
+            return method
+    raise AssertionError(f"object has no {name}")
+
+
+class ScriptState:
+    """The caller's script on a worker: one `__main__`, and the namespaces that outlive a call."""
 
     def __init__(self) -> None:
         self.module = ModuleType("__main__")
-        self._names = vars(self.module)
-        self._sent = dict(self._names)
-        """The globals as they were after the last load, to detect assignments by calls."""
-        self._owned: set[str] = set()
-        self._kept: dict[str, Any] | None = None
-        """The worker's own globals while a pickle that assigns globals is being loaded."""
+        self.is_loading_call = False
+        """Whether the pickle being loaded is a call, the only kind that may change what exists."""
+        self._permanent = {id(vars(self.module)): Namespace(vars(self.module))}
+        """The globals and all that the initializer has used, by the id of the holder."""
+        self._recent: OrderedDict[int, Namespace] = OrderedDict()
+        """The other namespaces, with the least recently used one first."""
+        self._is_installed = False
 
     def install(self) -> None:
         """Make this namespace the `__main__` module, so that calls can pickle its functions."""
         sys.modules["__main__"] = self.module
-
-    def open(self) -> dict[str, Any]:
-        """Return the namespace to a pickle that is about to assign globals in it."""
-        names = self._names
-        if self._kept is None:
-            sent = self._sent
-            self._owned.update(n for n in names if n not in sent or sent[n] is not names[n])
-            self._kept = {name: names[name] for name in self._owned if name in names}
-        return names
+        self._is_installed = True
 
     def loads(self, data: bytes) -> Any:
-        """Unpickle a function or its arguments, and keep the worker's own globals."""
+        """Unpickle a function or its arguments, and assign the variables that come with them."""
+        self.is_loading_call = True
         try:
             return pickle.loads(data)
         finally:
-            if self._kept is not None:
-                self._names.update(self._kept)
-                self._sent = dict(self._names)
-                self._kept = None
+            self.is_loading_call = False
+
+    def loads_value(self, data: memoryview, buffers: list[memoryview]) -> Any:
+        """Unpickle a stored value, which defines what is missing and changes nothing else."""
+        was_loading_call = self.is_loading_call
+        self.is_loading_call = False
+        try:
+            return pickle.loads(data, buffers=buffers)
+        finally:
+            self.is_loading_call = was_loading_call
+
+    def keep(self, holder: object) -> Namespace | None:
+        """Keep an object alive and watch its variables, if this process is a worker."""
+        key = id(holder)
+        if key in self._recent:
+            self._recent.move_to_end(key)
+        elif self._is_installed and key not in self._permanent:
+            self._recent[key] = Namespace(holder)
+            if len(self._recent) > NAMESPACES_MAX:
+                self._recent.popitem(last=False)
+        return self._recent.get(key) or self._permanent.get(key)
+
+    def assign(self, holder: object, values: Mapping[str, Any]) -> None:
+        """Assign variables, except those that the worker owns."""
+        if namespace := self._recent.get(id(holder)) or self._permanent.get(id(holder)):
+            namespace.update(values)
+        else:
+            for name, value in values.items():
+                set_variable(holder, name, value)
 
     def own_all(self) -> None:
-        """Make every current global the worker's own. Call this after the initializer."""
-        self._owned.update(self._names)
+        """Make every current variable the worker's own. Call this after the initializer."""
+        self._permanent |= self._recent
+        self._recent.clear()
+        for namespace in self._permanent.values():
+            namespace.own_all()
+
+    def is_permanent(self, holder: object) -> bool:
+        """Return whether the initializer has used a class or a function."""
+        return id(holder) in self._permanent
+
+    def has_call_state(self) -> bool:
+        """Return whether a call has assigned a variable that a new worker would lack."""
+        namespaces = (*self._permanent.values(), *self._recent.values())
+        return any(namespace.is_changed() for namespace in namespaces)
 
 
 VALUES = StoredValues()
 """The stored values of this worker process."""
 
-SCRIPT = ScriptGlobals()
-"""The globals of the caller's script in this worker process."""
-
-
-def stored_value(cid: str) -> Any:
-    """Return the value that replaces a `StoredValue` in a call."""
-    return VALUES.get(cid)
-
-
-def script_globals(package: str | None) -> dict[str, Any]:
-    """Return the globals for a function of the caller's script, which belongs to `package`."""
-    names = SCRIPT.open()
-    names["__package__"] = package
-    return names
+SCRIPT = ScriptState()
+"""The state of the caller's script in this worker process."""

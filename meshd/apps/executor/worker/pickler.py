@@ -1,0 +1,399 @@
+"""Pickles the classes, functions and exceptions of a script, for `definitions` to rebuild.
+
+cloudpickle assigns a class's attributes and a function's globals whenever it loads them, and runs
+the constructors of classes, enums and exceptions again. This pickler replaces those reducers.
+"""
+
+from __future__ import annotations
+
+import abc
+import copyreg
+import dataclasses
+import enum
+import functools
+import pickle
+import pkgutil
+import sys
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from types import CellType, FunctionType, GetSetDescriptorType, MemberDescriptorType, ModuleType
+from typing import Any
+
+import cloudpickle
+
+from . import definitions
+from .frames import is_plain
+from .state import variables_of
+
+CALLER_PACKAGE = "meshd.apps.executor.worker"
+"""The name of this package in the caller."""
+
+_CACHED = type(functools.cache(len))
+"""The type of a function with `functools.cache` or `functools.lru_cache`."""
+
+_DISPATCHER = functools.singledispatch(len)
+"""An example of a `functools.singledispatch` function, all of which have the same code."""
+
+_WRAPPER_PARTS = frozenset({"cache_parameters", "register", "dispatch", "registry", "_clear_cache"})
+"""The attributes that `functools` creates for each of its wrappers."""
+
+_HEADER = ("__module__", "__slots__", "__orig_bases__")
+"""The attributes that a class needs when it is created."""
+
+_NOT_SENT = frozenset({*_HEADER, "_abc_impl", "__slotnames__"})
+"""The attributes of a class that are not assigned after its creation."""
+
+_LABELS = ("__name__", "__qualname__", "__module__", "__doc__", "__annotations__")
+"""The attributes that describe a function."""
+
+_HEAP_TYPE = 1 << 9
+"""The bit of `type.__flags__` that marks a class that was created at run time."""
+
+_CELL_OWNERS: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
+"""A function that holds each closure cell that has been sent, by the id of the cell."""
+
+
+@dataclasses.dataclass
+class ScriptUses:
+    """The named classes and functions and the globals of the script that occur in a pickle."""
+
+    definitions: list[Any] = dataclasses.field(default_factory=list)
+    names: dict[str, None] = dataclasses.field(default_factory=dict)
+
+
+class _Step:
+    """An object that is unpickled as the result of a call."""
+
+    def __init__(self, function: Callable[..., Any], *arguments: Any) -> None:
+        self.reduced = (function, arguments)
+
+
+class _EndOfMethods:
+    """The place in the pickle of a class after its methods, where their globals follow."""
+
+
+class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
+    """Pickles calls in the caller, and results on a worker.
+
+    Args:
+        file: Receives the pickle.
+        package: The name of this package in the process that loads the pickle.
+        script: The globals of the caller's script. A worker passes None.
+        on_buffer: Receives the out-of-band buffers (PEP 574).
+    """
+
+    refers_to_caller = True
+    """Whether a worker sends the script's named definitions as references, as `pickle` does."""
+    sends_chains = False
+    """Whether exceptions are sent with their cause and context."""
+    trusts_exceptions = True
+    """Whether an exception's own `__reduce__` is used."""
+
+    def __init__(
+        self,
+        file: Any,
+        package: str,
+        script: dict[str, Any] | None = None,
+        on_buffer: Callable[[Any], None] | None = None,
+    ) -> None:
+        super().__init__(file, pickle.HIGHEST_PROTOCOL, on_buffer)
+        self._package = package
+        self._script = script
+        self._open_classes = 0
+        """The number of classes whose methods are being pickled."""
+        self._waiting: dict[str, Any] = {}
+        """The globals of those methods. They follow the methods, since they may be instances."""
+        self._lasting: set[int] = set()
+        """The ids of unnamed functions that outlive a call, because a global or class has them."""
+        self._cells: dict[int, tuple[CellType, object]] = {}
+        """Each closure cell in the pickle and its substitute, by the id of the cell."""
+
+    @functools.cached_property
+    def uses(self) -> ScriptUses:
+        """The parts of the script that have been pickled so far."""
+        return ScriptUses()
+
+    def refreshed(self, uses: ScriptUses) -> tuple[object, ...]:
+        """Return objects whose loading brings parts of the script up to date on a worker."""
+        script = self._script or {}
+        names = self._due({name: script[name] for name in uses.names if name in script})
+        return (*uses.definitions, *([_Step(definitions.assign_globals, names)] if names else ()))
+
+    def reducer_override(self, value: Any) -> Any:
+        kind = type(value)
+        if kind is _Step:
+            return value.reduced
+        if kind is FunctionType or kind is _CACHED:
+            return self._reduce_callable(value)
+        if issubclass(kind, type):
+            return self._reduce_class(value)
+        if issubclass(kind, BaseException):
+            return self._reduce_exception(value)
+        if issubclass(kind, enum.Enum) and not _is_importable(kind):
+            return self._reduce_member(value)
+        reducer = _REDUCERS.get(id(kind))
+        return NotImplemented if reducer is None else reducer(self, value)
+
+    def _name_of(self, definition: Any) -> str:
+        """Return the qualified name under which the caller's script has a definition, or ""."""
+        if self._script is None:
+            identity = definitions.IDENTITIES.get(definition)
+            return "" if identity is None else identity.name
+        name = getattr(definition, "__qualname__", "")
+        if definitions.named_in(self._script, name) is not definition:
+            return ""
+        self.uses.definitions.append(definition)
+        return name
+
+    def _is_reference(self, name: str) -> bool:
+        return bool(name) and self._script is None and self.refers_to_caller
+
+    # --- globals and functions ------------------------------------------------------------------
+
+    def _due(self, names: dict[str, Any]) -> dict[str, Any]:
+        """Return the script's globals that can be pickled at once, and keep the others."""
+        self.uses.names.update(dict.fromkeys(names))
+        self._lasting.update(map(id, names.values()))
+        if not self._open_classes:
+            return names
+        self._waiting |= names
+        return {}
+
+    def _reduce_callable(self, function: Any) -> Any:
+        if getattr(function, "__globals__", None) is vars(definitions):
+            return pkgutil.resolve_name, (f"{self._package}.definitions:{function.__name__}",)
+        if _is_importable(function):
+            return NotImplemented
+        name = self._name_of(function)
+        if self._is_reference(name):
+            return definitions.find, (definitions.identity_of(function).token, name)
+        if type(function) is _CACHED or function.__code__ is _DISPATCHER.__code__:
+            return self._reduce_wrapper(function, name)
+        return self._reduce_function(function, name)
+
+    def _reduce_function(self, function: FunctionType, name: str) -> Any:
+        reduced = super().reducer_override(function)
+        if reduced is NotImplemented:
+            return reduced
+        build, (code, names, *_), (_, slots), *rest = reduced
+        is_lasting = bool(name) or (self._script is not None and id(function) in self._lasting)
+        cells = function.__closure__ or ()
+        closure = tuple(self._cell(cell, function, is_lasting) for cell in cells) or None
+        used = slots["__globals__"]
+        if function.__globals__ is self._script:
+            names = self._script_globals
+            used = self._due(used)
+        elif not is_lasting and not any(type(cell) is _Step for cell in closure or ()):
+            return build, (code, names, None, None, closure), reduced[2], *rest
+        contents = {
+            index: value
+            for index, cell in enumerate(cells)
+            for value in variables_of(cell).values()
+        }
+        if is_lasting:
+            self._lasting.update(map(id, contents.values()))
+        token = definitions.identity_of(function).token if is_lasting else ""
+        labels = {label: slots[label] for label in _LABELS}
+        state = (slots["_cloudpickle_submodules"], labels, variables_of(function), contents, used)
+        arguments = (token, name, code, names, closure)
+        return definitions.make_function, arguments, state, None, None, definitions.finish_function
+
+    @functools.cached_property
+    def _script_globals(self) -> _Step:
+        return _Step(definitions.script_globals, (self._script or {}).get("__package__"))
+
+    def _cell(self, cell: CellType, function: Any, is_lasting: bool) -> object:
+        """Return an empty substitute for a cell, the same one for all closures that share it."""
+        if id(cell) not in self._cells:
+            substitute: object = CellType()
+            if is_lasting:
+                owner = _CELL_OWNERS.setdefault(id(cell), function)
+                index = [id(each) for each in owner.__closure__].index(id(cell))
+                token = f"{definitions.identity_of(owner).token}.{index}"
+                substitute = _Step(definitions.shared_cell, token)
+            self._cells[id(cell)] = (cell, substitute)
+        return self._cells[id(cell)][1]
+
+    def _reduce_wrapper(self, wrapper: Any, name: str) -> Any:
+        """Reduce a function that `functools` has given a cache or a table of implementations."""
+        arguments = (definitions.identity_of(wrapper).token, name, wrapper.__wrapped__)
+        attributes = {key: each for key, each in vars(wrapper).items() if key not in _WRAPPER_PARTS}
+        self._lasting.add(id(wrapper.__wrapped__))
+        if type(wrapper) is _CACHED:
+            made: Any = (definitions.make_cached, (*arguments, wrapper.cache_parameters()))
+            registry = {}
+        else:
+            made = (definitions.make_dispatcher, arguments)
+            registry = dict(wrapper.registry)
+        return *made, (attributes, registry), None, None, definitions.finish_wrapper
+
+    def _reduce_object(self, value: object) -> Any:
+        """Reduce a plain `object()`, which must stay one object if it is a global of the script."""
+        for name, each in list((self._script or {}).items()):
+            if each is value:
+                return definitions.sentinel, (name,)
+        return NotImplemented
+
+    # --- classes --------------------------------------------------------------------------------
+
+    def _reduce_class(self, cls: Any) -> Any:
+        if _is_importable(cls):
+            return NotImplemented
+        if cls.__module__ == "builtins" and not cls.__flags__ & _HEAP_TYPE:
+            return super().reducer_override(cls)
+        name = self._name_of(cls)
+        token = definitions.identity_of(cls).token
+        if self._is_reference(name):
+            return definitions.find, (token, name)
+        body = {key: vars(cls)[key] for key in _HEADER if key in vars(cls)}
+        body["__qualname__"] = cls.__qualname__
+        methods, data = _attributes_of(cls)
+        self._lasting.update(map(id, methods.values()))
+        self._open_classes += 1
+        state = (_Step(definitions.fill, cls, methods), _EndOfMethods(), data, _registered(cls))
+        arguments = (token, name, type(cls), cls.__name__, cls.__bases__, body)
+        return definitions.make_class, arguments, state, None, None, definitions.finish_class
+
+    def _end_methods(self, _: _EndOfMethods) -> Any:
+        self._open_classes -= 1
+        if self._open_classes or not self._waiting:
+            return tuple, ()
+        names = self._waiting
+        self._waiting = {}
+        # The methods that restore an instance may need modules, functions and constants.
+        first = {name: value for name, value in names.items() if _is_code(value)}
+        if len(first) in (0, len(names)):
+            return definitions.assign_globals, (names,)
+        return definitions.assign_globals, (_Step(definitions.assign_globals, first), names)
+
+    def _reduce_member(self, member: Any) -> Any:
+        cls = type(member)
+        bits = member._value_ if isinstance(member, enum.Flag) else None
+        base = cls._member_type_
+        is_named = bits is not None or cls._member_map_.get(member._name_) is member
+        arguments = (None if is_named else member._value_, *_native_arguments(base, member))
+        made = (definitions.make_member, (cls, member._name_, bits, arguments))
+        if self._script is None and self._is_reference(self._name_of(cls)):
+            return made
+        return *made, dict(vars(member)), None, None, definitions.finish_member
+
+    # --- exceptions -----------------------------------------------------------------------------
+
+    def _reduce_exception(self, error: BaseException) -> Any:
+        cls = type(error)
+        fields = _chain_of(error) if self.sends_chains else {}
+        reducers = [each for each in cls.__mro__ if {"__reduce__", "__reduce_ex__"} & {*vars(each)}]
+        native: Any = next(each for each in reducers if each.__module__ == "builtins")
+        registered = copyreg.dispatch_table.get(cls)
+        if self.trusts_exceptions and (registered or reducers[0] is not native):
+            reduced = registered(error) if registered else error.__reduce_ex__(self.proto)
+            if isinstance(reduced, str) or any(each is not None for each in reduced[3:]):
+                return reduced
+            build, arguments, attributes = (*reduced, None)[:3]
+            if hasattr(error, "__notes__"):
+                fields["__notes__"] = error.__notes__
+        else:
+            passed = native.__reduce__(error)[1]
+            if isinstance(error, BaseExceptionGroup):
+                passed = (error.message, error.exceptions)
+            build = definitions.make_exception
+            arguments = (cls, passed)
+            attributes = vars(error) or None
+            fields |= _fields_of(error)
+        return build, arguments, (attributes, fields), None, None, definitions.finish_exception
+
+
+def _reduce_descriptor(_: ScriptPickler, descriptor: Any) -> Any:
+    """Reduce a descriptor of `functools` without its lock or cache, which cannot be pickled."""
+    kept = {
+        name: value
+        for name, value in vars(descriptor).items()
+        if name not in ("lock", "_method_cache")
+    }
+    return type(descriptor), (descriptor.func,), kept
+
+
+_REDUCERS: dict[int, Callable[[ScriptPickler, Any], Any]] = {
+    id(_EndOfMethods): ScriptPickler._end_methods,
+    id(object): ScriptPickler._reduce_object,
+    id(functools.cached_property): _reduce_descriptor,
+    id(functools.singledispatchmethod): _reduce_descriptor,
+    id(type(dataclasses.MISSING)): lambda *_: (getattr, (dataclasses, "MISSING")),
+}
+"""The reducers of other objects, by the id of their type."""
+
+
+def _is_importable(definition: Any) -> bool:
+    """Return whether another process gets a class or function by importing its module."""
+    module = getattr(definition, "__module__", None)
+    found: Any = None if module == "__main__" else sys.modules.get(module or "")
+    if found is None:
+        return False
+    for part in getattr(definition, "__qualname__", "").split("."):
+        found = getattr(found, part, None)
+    by_value = cloudpickle.list_registry_pickle_by_value()
+    return found is definition and not (
+        by_value and any(f"{module}.".startswith(f"{each}.") for each in by_value)
+    )
+
+
+def _is_code(value: object) -> bool:
+    """Return whether a value is a constant, a module, a function or another descriptor."""
+    return is_plain(value) or type(value) is ModuleType or hasattr(type(value), "__get__")
+
+
+def _attributes_of(cls: type) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return a class's methods and constants, and the other attributes, which may be instances."""
+    methods = {}
+    data = {}
+    for name, value in list(vars(cls).items()):
+        is_slot = type(value) in (MemberDescriptorType, GetSetDescriptorType)
+        if name in _NOT_SENT or (is_slot and value.__objclass__ is cls):
+            continue
+        if name.startswith("__") or _is_code(value):
+            methods[name] = value
+        else:
+            data[name] = value
+    return methods, data
+
+
+def _registered(cls: type) -> list[type]:
+    """Return the virtual subclasses of an abstract base class."""
+    if not isinstance(cls, abc.ABCMeta):
+        return []
+    references = abc._get_dump(cls)[0]  # type: ignore[attr-defined]
+    return [subclass for reference in references if (subclass := reference()) is not None]
+
+
+def _native_arguments(base: Any, member: enum.Enum) -> tuple[Any, ...]:
+    """Return the arguments from which the built-in type of an enum allocates a member."""
+    while base.__flags__ & _HEAP_TYPE and type(base.__new__) is not type(len):
+        base = base.__base__
+    if base.__new__ is object.__new__:
+        return ()
+    if hasattr(base, "__getnewargs__"):
+        return tuple(base.__getnewargs__(member))
+    return tuple(base.__reduce__(member)[1])
+
+
+def _chain_of(error: BaseException) -> dict[str, Any]:
+    """Return an exception's chain. Assigning `__cause__` sets the flag, so the flag comes last."""
+    names = ("__cause__", "__context__", "__suppress_context__")
+    return {name: getattr(error, name) for name in names}
+
+
+def _fields_of(error: BaseException) -> dict[str, Any]:
+    """Return an exception's `args`, its slots and its built-in fields, such as `errno`."""
+    fields = {"args": BaseException.args.__get__(error)}  # type: ignore[attr-defined]
+    for cls in type(error).__mro__:
+        for name, field in vars(cls).items():
+            # The object that lacks an attribute may be large, and `pickle` leaves it out too.
+            if type(field) is MemberDescriptorType and field is not AttributeError.obj:
+                with suppress(AttributeError):  # The slot is empty.
+                    value = field.__get__(error)
+                    if not name.startswith("__") and (
+                        value is not None or "__slots__" in vars(cls)
+                    ):
+                        fields[name] = value
+    return fields
