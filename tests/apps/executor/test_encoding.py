@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import itertools
+import json
 import pickle
 import random
+import subprocess
 import threading
+from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -159,6 +162,56 @@ class PrefixedError(Exception):
         super().__init__(f"bad {what}")
 
 
+class OptionalError(Exception):
+    """An exception that default pickling restores with the wrong `args`, but the right message."""
+
+    __slots__ = ("code",)
+
+    def __init__(self, text: str, code: int = 0) -> None:
+        super().__init__(code, text)
+        self.code = code
+
+    def __str__(self) -> str:
+        return "refused"
+
+
+class DiskError(OSError):
+    """An exception with built-in fields and a constructor of its own."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(28, "full", path)
+
+
+@dataclass(frozen=True)
+class FrozenError(Exception):
+    """An exception whose attributes cannot be assigned."""
+
+    code: int
+
+
+class NumberedErrors(ExceptionGroup):
+    """A group with a constructor of its own."""
+
+    def __new__(cls, errors: list[Exception], code: int) -> Any:
+        group = super().__new__(cls, f"exit code {code}", errors)
+        group.code = code
+        return group
+
+
+class MisreducedError(TwoPartError):
+    """An exception whose own pickle cannot be loaded."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), ()
+
+
+def fields_of(error: BaseException) -> list[object]:
+    names = ("args", "code", "errno", "filename", "name", "lineno", "pos", "start", "value", "cmd")
+    inner = [fields_of(each) for each in getattr(error, "exceptions", ())]
+    fields = [repr(getattr(error, name, None)) for name in names]
+    return [type(error), str(error), vars(error), *fields, *inner]
+
+
 @pytest.mark.parametrize(
     "error",
     [
@@ -166,12 +219,45 @@ class PrefixedError(Exception):
         PrefixedError("row"),
         FileNotFoundError(2, "gone", "f"),
         SystemExit(3),
+        OptionalError("no", code=7),
+        DiskError("f"),
+        FrozenError(code=4),
+        MisreducedError("a", "b"),
+        NumberedErrors([PrefixedError("row"), ExceptionGroup("inner", [DiskError("g")])], 2),
+        NameError("no x", name="x"),
+        AttributeError("no x", name="x", obj=threading.Lock()),
+        ImportError("no x", name="x"),
+        SyntaxError("bad", ("f.py", 3, 1, "x x")),
+        StopIteration(5),
+        UnicodeDecodeError("utf-8", b"a\xff", 1, 2, "bad"),
+        json.JSONDecodeError("bad", "{x", 1),
+        subprocess.CalledProcessError(returncode=1, cmd="ls", output=b"text"),
     ],
 )
 def test_exception_keeps_its_type_message_and_attributes(error: BaseException) -> None:
+    vars(error)["__notes__"] = ["a note"]
     copy = exception_of(failure_of(error), "bob")
-    assert (type(copy), str(copy), vars(copy)) == (type(error), str(error), vars(error))
+    assert fields_of(copy) == fields_of(error)
     assert "on node bob" in str(copy.__cause__)
+
+
+def test_exception_keeps_its_chain_even_if_that_is_a_cycle() -> None:
+    error = ValueError("outer")
+    error.__cause__ = cause = TwoPartError("a", "b")
+    error.__context__ = cause.__context__ = context = DiskError("f")
+    context.__context__ = error
+    copy: Any = exception_of(failure_of(error), "bob")
+    assert fields_of(copy.__cause__.__cause__) == fields_of(cause)
+    assert fields_of(copy.__context__) == fields_of(context)
+    assert copy.__cause__.__cause__.__context__ is copy.__context__
+    assert copy.__context__.__context__ is copy and not copy.__context__.__suppress_context__
+
+
+def test_cause_that_cannot_be_pickled_remains_in_the_text_of_the_traceback() -> None:
+    error = KeyError("outer")
+    error.__cause__ = ValueError("held", threading.Lock())
+    copy = exception_of(failure_of(error), "bob")
+    assert type(copy) is KeyError and "ValueError: ('held'" in str(copy.__cause__)
 
 
 def test_exception_that_cannot_be_pickled_keeps_its_text() -> None:

@@ -63,7 +63,7 @@ def identity_of(definition: Any) -> Identity:
 def named_in(script: dict[str, Any], name: str) -> Any:
     """Return the object that has a qualified name among a script's globals, or None."""
     first, *rest = name.split(".")
-    found = script.get(first)
+    found: Any = script.get(first)
     for part in rest:
         found = vars(found).get(part) if isinstance(found, type) else None
     return found.__func__ if type(found) in (classmethod, staticmethod) else found

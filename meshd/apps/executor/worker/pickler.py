@@ -32,7 +32,7 @@ CALLER_PACKAGE = "meshd.apps.executor.worker"
 _CACHED = type(functools.cache(len))
 """The type of a function with `functools.cache` or `functools.lru_cache`."""
 
-_DISPATCHER = functools.singledispatch(len)
+_DISPATCHER: Any = functools.singledispatch(len)
 """An example of a `functools.singledispatch` function, all of which have the same code."""
 
 _WRAPPER_PARTS = frozenset({"cache_parameters", "register", "dispatch", "registry", "_clear_cache"})
@@ -67,6 +67,10 @@ class _Step:
 
     def __init__(self, function: Callable[..., Any], *arguments: Any) -> None:
         self.reduced = (function, arguments)
+
+
+class _Methods(_Step):
+    """The step that gives a class its methods."""
 
 
 class _EndOfMethods:
@@ -194,8 +198,9 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         if is_lasting:
             self._lasting.update(map(id, contents.values()))
         token = definitions.identity_of(function).token if is_lasting else ""
+        attributes = {**variables_of(function), **_borrowed_parts(function)}
         labels = {label: slots[label] for label in _LABELS}
-        state = (slots["_cloudpickle_submodules"], labels, variables_of(function), contents, used)
+        state = (slots["_cloudpickle_submodules"], labels, attributes, contents, used)
         arguments = (token, name, code, names, closure)
         return definitions.make_function, arguments, state, None, None, definitions.finish_function
 
@@ -219,6 +224,7 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         """Reduce a function that `functools` has given a cache or a table of implementations."""
         arguments = (definitions.identity_of(wrapper).token, name, wrapper.__wrapped__)
         attributes = {key: each for key, each in vars(wrapper).items() if key not in _WRAPPER_PARTS}
+        attributes |= _borrowed_parts(wrapper)
         self._lasting.add(id(wrapper.__wrapped__))
         if type(wrapper) is _CACHED:
             made: Any = (definitions.make_cached, (*arguments, wrapper.cache_parameters()))
@@ -250,10 +256,14 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         body["__qualname__"] = cls.__qualname__
         methods, data = _attributes_of(cls)
         self._lasting.update(map(id, methods.values()))
-        self._open_classes += 1
-        state = (_Step(definitions.fill, cls, methods), _EndOfMethods(), data, _registered(cls))
+        state = (_Methods(definitions.fill, cls, methods), _EndOfMethods(), data, _registered(cls))
         arguments = (token, name, type(cls), cls.__name__, cls.__bases__, body)
         return definitions.make_class, arguments, state, None, None, definitions.finish_class
+
+    def _begin_methods(self, methods: _Methods) -> Any:
+        # A class that occurs in its own base is reduced twice, but its state is pickled only once.
+        self._open_classes += 1
+        return methods.reduced
 
     def _end_methods(self, _: _EndOfMethods) -> Any:
         self._open_classes -= 1
@@ -315,6 +325,7 @@ def _reduce_descriptor(_: ScriptPickler, descriptor: Any) -> Any:
 
 
 _REDUCERS: dict[int, Callable[[ScriptPickler, Any], Any]] = {
+    id(_Methods): ScriptPickler._begin_methods,
     id(_EndOfMethods): ScriptPickler._end_methods,
     id(object): ScriptPickler._reduce_object,
     id(functools.cached_property): _reduce_descriptor,
@@ -336,6 +347,18 @@ def _is_importable(definition: Any) -> bool:
     return found is definition and not (
         by_value and any(f"{module}.".startswith(f"{each}.") for each in by_value)
     )
+
+
+def _borrowed_parts(function: Any) -> dict[str, _Step]:
+    """Return references for the parts of an inner wrapper that `functools.wraps` has copied."""
+    parts = {}
+    for name in sorted(_WRAPPER_PARTS.intersection(vars(function))):
+        owner = function
+        while getattr(getattr(owner, "__wrapped__", None), name, owner) is vars(function)[name]:
+            owner = owner.__wrapped__
+        if owner is not function:
+            parts[name] = _Step(getattr, owner, name)
+    return parts
 
 
 def _is_code(value: object) -> bool:

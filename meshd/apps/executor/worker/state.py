@@ -120,7 +120,8 @@ def variables_of(holder: Any) -> Mapping[str, Any]:
         with suppress(ValueError):  # The cell is empty.
             return {"cell_contents": holder.cell_contents}
         return {}
-    return vars(holder)
+    variables: Mapping[str, Any] = vars(holder)
+    return variables
 
 
 def set_variable(holder: Any, name: str, value: object) -> None:

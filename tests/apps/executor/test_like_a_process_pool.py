@@ -1,0 +1,109 @@
+"""Differential tests: generated scripts print the same on the mesh as under a process pool.
+
+`MESHD_SCRIPT_SEEDS=300` runs that many scripts.
+"""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.apps.executor import generated_scripts
+from tests.apps.executor.generated_scripts import run_script, script_of
+from tests.cli.conftest import meshd, up
+from tests.patience import HUNG_S
+
+pytestmark = pytest.mark.long
+
+SEEDS = int(os.environ.get("MESHD_SCRIPT_SEEDS", "4"))
+"""Number of scripts that run in CI."""
+
+MORE_SEEDS = [pytest.param(SEEDS + each, marks=pytest.mark.extended) for each in range(100)]
+"""The seeds of the scripts that run before a release."""
+
+
+@pytest.fixture(scope="module")
+def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    folder = tmp_path_factory.mktemp("scripts") / "ann"
+    try:
+        up(folder, "--allow-command", "--slots", "4")
+        yield folder
+    finally:
+        meshd("down", home=folder)
+
+
+def printed(source: str, folder: Path, home: Path | None) -> list[str]:
+    """Run a script in a new process, and return the lines of its output."""
+    script = folder / "script.py"
+    script.write_text(source)
+    context = multiprocessing.get_context("forkserver")
+    context.set_forkserver_preload([generated_scripts.__name__, "meshd.client.executor"])
+    process = context.Process(target=run_script, args=(script, folder / "output", home))
+    process.start()
+    process.join(HUNG_S)
+    process.kill()
+    return (folder / "output").read_text().splitlines()
+
+
+@pytest.mark.parametrize("seed", [*range(SEEDS), *MORE_SEEDS])
+def test_script_prints_the_same_as_under_a_process_pool(
+    seed: int, home: Path, tmp_path: Path
+) -> None:
+    expected = printed(script_of(seed), tmp_path, None)
+    assert expected and "Traceback (most recent call last):" not in expected
+    assert printed(script_of(seed), tmp_path, home) == expected
+
+
+BEYOND_A_POOL = """
+import sys, threading
+class Model:
+    lock = None
+    def size(self): return SIZE
+def load():
+    Model.lock = threading.Lock()
+def subclass():
+    class Local(Model):
+        def size(self): return super().size() + 1
+    return Local()
+def local_class():
+    class Local:
+        mark = 1
+    return Local
+def marked(cls):
+    cls.mark = cls.extra = 2
+    return cls()
+def has_call_state(): return sys.modules["meshd_worker.state"].SCRIPT.has_call_state()
+SIZE = 1
+Local = local_class()
+print(type(run_job(marked, [Local])[0]) is Local, Local.mark, hasattr(Local, "extra"))
+with open_pool(load) as pool:
+    print(type(pool.submit(Model).result()) is Model, Model.lock)
+    made = pool.submit(subclass).result()
+    print(isinstance(made, Model), made.size(), pool.submit(made.size).result())
+    print(pool.submit(lambda n: lambda: n + SIZE, 5).result()())
+    print(pool.submit(has_call_state).result())
+    print(type(pool.submit(marked, Local).result()) is Local, Local.mark, hasattr(Local, "extra"))
+    print(pool.submit(has_call_state).result())
+    class Model: pass
+    print(pool.submit(Model).exception())
+"""
+"""A script that uses local classes and lambdas, which a process pool cannot pickle."""
+
+
+def test_local_definitions_travel_and_change_nothing_in_the_caller(
+    home: Path, tmp_path: Path
+) -> None:
+    assert printed(BEYOND_A_POOL, tmp_path, home) == [
+        "True 1 False",
+        "True None",
+        "True 2 2",
+        "6",
+        "False",
+        "True 1 False",
+        "True",
+        "the class Model was redefined after the initializer had used it; open a new executor",
+    ]
