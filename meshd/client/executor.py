@@ -228,7 +228,7 @@ class MeshExecutor(Executor):
             MeshError: "store-full" or "disk-full" if the daemon has no room for it.
         """
         self._check()
-        pieces, needs = pack_value(value)
+        pieces, needs, uses = pack_value(value)
         size = sum(map(len, pieces))
         if size > BLOB_BYTES_MAX:
             message = f"the value has {size:,} bytes, and the limit is {BLOB_BYTES_MAX:,}"
@@ -244,7 +244,7 @@ class MeshExecutor(Executor):
                 answer = self._session.client.request("PUT", path, _chunks(pieces))
                 if hasher.cid().encode() not in answer:
                     raise InputError("hash-mismatch", "the value changed while it was being stored")
-                stored = StoredValue(hasher.cid(), size, self._session.id, needs)
+                stored = StoredValue(hasher.cid(), size, self._session.id, needs, uses)
                 self._values[stored.cid] = stored
                 # The garbage collector may run under any lock, so it only leaves a note.
                 weakref.finalize(stored, self._unused.append, stored.cid)

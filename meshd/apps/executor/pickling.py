@@ -80,8 +80,8 @@ def pickled(value: object) -> Pickled:
     return Pickled(file.getvalue(), tuple(pickler.needs.values()))
 
 
-def pack_value(value: object) -> tuple[list[memoryview], tuple[StoredValue, ...]]:
-    """Return the pieces of the blob that stores a value, and the stored values inside it.
+def pack_value(value: object) -> tuple[list[memoryview], tuple[StoredValue, ...], ScriptUses]:
+    """Return the pieces of the blob that stores a value, and its `needs` and `uses`.
 
     The blob holds the pickle and then its out-of-band buffers (PEP 574), so that a worker can use
     arrays without copying them. `meshd/apps/executor/worker/state.py` reads it.
@@ -94,7 +94,7 @@ def pack_value(value: object) -> tuple[list[memoryview], tuple[StoredValue, ...]
     for piece in (file.getbuffer(), *(buffer.raw() for buffer in buffers)):
         header = HEADER.pack(FrameKind.BLOB, len(piece)).ljust(ALIGNMENT, b"\0")
         pieces += [memoryview(header), piece, memoryview(bytes(-len(piece) % ALIGNMENT))]
-    return [piece for piece in pieces if piece], tuple(pickler.needs.values())
+    return [piece for piece in pieces if piece], tuple(pickler.needs.values()), pickler.uses
 
 
 class _CallPickler(ScriptPickler):
