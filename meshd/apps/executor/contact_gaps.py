@@ -46,14 +46,17 @@ class LongGaps:
             return ""
         return (
             f"it {'is' if gap[0] <= now else 'will soon be'} out of contact for "
-            f"{gap[1] / SECOND:.0f} s, which is longer than a stream's timeout"
+            f"{gap[1] / SECOND:.0f} s or more, which is longer than a stream's timeout"
         )
 
     def _next_gap(self, node: NodeId, now: Instant) -> tuple[Instant, Duration] | None:
+        router = self._router
         at = now
         for _ in range(WINDOWS_MAX):
-            window = self._router.exchange_window(node, at)
+            window = router.exchange_window(node, at)
             length_ns = window.begin - at + window.wait_ns
+            if at > now and router.plan_end and router.predict(self._me, node, at) is None:
+                length_ns = router.plan_end - at  # The last contact of the plan has ended.
             if length_ns >= self._timeout_ns:
                 return at, length_ns
             following = window.begin if window.begin > at else window.finish

@@ -19,11 +19,11 @@ RING = Config(constellation="D:1200:55:14/1/0", isl="lattice", allow_command=Tru
 NAMES = tuple(f"s-1-{slot}" for slot in range(1, 8))
 
 
-async def start_in_a_row(fleet: DaemonFleet, names: tuple[str, ...]) -> None:
+async def start_in_a_row(fleet: DaemonFleet, names: tuple[str, ...], ring: Config = RING) -> None:
     """Start a daemon at each site, and wait until it has a link to the one before."""
     for before, name in zip((None, *names), names, strict=False):
         addresses = fleet.daemons[before].addresses[:1] if before else ()
-        node = (await fleet.start(name, replace(RING, satellite=name, bootstrap=addresses))).node
+        node = (await fleet.start(name, replace(ring, satellite=name, bootstrap=addresses))).node
         if before:
             peer = fleet.daemons[before].context.me
             await until(lambda node=node, peer=peer: bool(node.neighbours.ready_link(peer)))
