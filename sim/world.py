@@ -221,9 +221,16 @@ class World(Simulator):
             SendFrame: self.links.send,
             OpenLink: self.links.open,
             CloseLink: self.links.close,
-            RunShard: lambda host, shard: self._executors[host.index].run(shard),
-            StopShard: lambda host, effect: self._executors[host.index].stop(effect.run),
+            RunShard: self._run_shard,
+            StopShard: lambda host, effect: self.stop_run(host, effect.run),
         }
+
+    def _run_shard(self, host: Host, shard: RunShard) -> None:
+        self._executors[host.index].run(shard)
+
+    def stop_run(self, host: Host, run: str) -> None:
+        """End a shard that is running on a host, as if its process had been killed."""
+        self._executors[host.index].stop(run)
 
     def _new_medium(self) -> Medium:
         resends = not self.options.drops_lost_frames

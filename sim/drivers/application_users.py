@@ -32,6 +32,7 @@ from protocols.serve import CONTEXT_MAX, MESSAGE_BYTES_MAX
 from protocols.stream import Target
 from protocols.types import SECOND, Instant
 from sim.drivers.application_world import ApplicationWorld
+from sim.drivers.modelled_executor import ModelledExecutor
 from sim.engine.host import Host
 from sim.engine.modelled_models import modelled_model, output_of, response_to
 from sim.engine.random_streams import random_stream
@@ -40,7 +41,15 @@ from sim.history.log import HistoryLog
 from sim.invariants import serving as invariants
 from sim.invariants.liveness import living_hosts
 from sim.outcomes.outcome import Outcome, RequestOutcome, StreamOutcome
-from sim.scenario.actions import Backup, Infer, OpenStream, Rollback, ServeModel, StopModel
+from sim.scenario.actions import (
+    Backup,
+    Infer,
+    MapCalls,
+    OpenStream,
+    Rollback,
+    ServeModel,
+    StopModel,
+)
 from sim.scenario.node_selection import as_names
 from sim.scenario.topology import Topology
 from sim.world import World
@@ -92,6 +101,7 @@ class ApplicationUsers:
             ServeModel: self._serve,
             StopModel: self._stop,
             Infer: self._infer,
+            MapCalls: self._map,
             Backup: self._back_up,
             Rollback: self._roll_back,
         }
@@ -99,7 +109,10 @@ class ApplicationUsers:
         self._streams: list[tuple[StreamOutcome, bytes]] = []
         self._requests: list[RequestOutcome] = []
         self._models: list[_Model] = []
+        self.executors: dict[str, ModelledExecutor] = {}
         world.on_tunnel = self._receive
+        world.on_piped_shard = lambda host, run: self._executor_of(run).work(host, run)
+        world.on_worker_stream = lambda stream, run: self._executor_of(run).accept(stream, run)
         if topology.sky is not None and topology.policy is not None:
             world.plan_source = PlanSource(topology.sky, topology.policy)
 
@@ -131,6 +144,8 @@ class ApplicationUsers:
         )
         streams = (stream for stream, _ in self._streams)
         invariants.check_recovered(streams, requests, self.recovered_at)
+        for executor in self.executors.values():
+            executor.log.check_recovered(self.recovered_at)
         invariants.check_models(world, models)
         for name, serving in living.items():
             invariants.check_replicas(world, name, serving.host.controllers())
@@ -244,6 +259,18 @@ class ApplicationUsers:
                 return stream.send_eof()
             offset += len(data)
             outcome.delivered_bytes = max(outcome.delivered_bytes, offset)
+
+    # --- executors ------------------------------------------------------------------------------
+
+    def _map(self, action: MapCalls) -> None:
+        host = self.world.host(action.source)
+        if host.node is not None:
+            name = f"x{len(self.executors)}"
+            self.executors[name] = executor = ModelledExecutor(self.world, action, name)
+            self.world.applications_of(host).nursery.start_soon(executor.run)
+
+    def _executor_of(self, run: str) -> ModelledExecutor:
+        return self.executors[run.partition("-")[0]]
 
     # --- models ---------------------------------------------------------------------------------
 

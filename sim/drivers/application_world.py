@@ -6,6 +6,7 @@ replaced: the driver, the blob store and the model worker.
 
 from __future__ import annotations
 
+import dataclasses
 import shutil
 import tempfile
 from collections import Counter
@@ -26,9 +27,11 @@ from meshd.core import (
     BlobWanted,
     Effect,
     Event,
+    JobSubmitted,
     Note,
     PayloadArrived,
     PayloadLost,
+    RunShard,
     StatementAccepted,
 )
 from meshd.daemon.applications.loader import Applications
@@ -50,6 +53,9 @@ from sim.engine.host import Host
 from sim.engine.random_streams import random_stream
 from sim.world import World
 
+SUBMISSION_POLL_S = 0.01
+"""Interval at which an application checks whether its node has taken a job."""
+
 
 class ApplicationWorld(World):
     """A simulated mesh with streams and served models. Call `close` when the run is over.
@@ -62,6 +68,10 @@ class ApplicationWorld(World):
     """The constellation and link policy, which models that are served over a place need."""
     on_tunnel: Callable[[Host, MeshStream], Awaitable[None]]
     """The program at the exit of every tunnel."""
+    on_piped_shard: Callable[[Host, str], Awaitable[None]]
+    """The program of every piped shard, which is given the id of its run."""
+    on_worker_stream: Callable[[MeshStream, str], Awaitable[None]]
+    """The handler of the stream that a piped shard opens to its caller."""
 
     @cached_property
     def running(self) -> dict[str, HostApplications]:
@@ -173,6 +183,13 @@ class ApplicationWorld(World):
             self.applications_of(host).driver.notify(event)
         super().handle_event(host, event)
 
+    def _run_shard(self, host: Host, shard: RunShard) -> None:
+        """Start a shard. A piped one runs until it is stopped, or reaches its time limit."""
+        if not shard.options.piped:
+            return super()._run_shard(host, shard)
+        super()._run_shard(host, dataclasses.replace(shard, estimate_ns=2 * shard.wall_ns))
+        self.applications_of(host).nursery.start_soon(self.on_piped_shard, host, shard.run)
+
     def _record(self, host: Host, effect: Effect) -> None:
         super()._record(host, effect)
         if isinstance(effect, PayloadArrived | PayloadLost) and effect.port == STREAM_PORT:
@@ -195,7 +212,9 @@ class HostApplications(Applications):
         self.life = trio.CancelScope()
         self.driver = _HeapDriver(world, host)
         self._on_tunnel = partial(world.on_tunnel, host)
-        super().__init__(_context_of(world, host, self.driver), {"models": ModelsApi})
+        self._on_worker_stream = world.on_worker_stream
+        self.context = _context_of(world, host, self.driver)
+        super().__init__(self.context, {"models": ModelsApi})
 
     @property
     def serving(self) -> Serving:
@@ -212,6 +231,8 @@ class HostApplications(Applications):
     async def _accept(self, stream: MeshStream, target: Target) -> None:
         if target.service == "tcp":
             await self._on_tunnel(stream)
+        elif target.service == "worker":
+            await self._on_worker_stream(stream, target.host)
         else:
             await super()._accept(stream, target)
 
@@ -230,6 +251,13 @@ class _HeapDriver(Driver):
                 self._host.model_blobs.add(event.cid)
             self._world.post(self._host, event)
 
+    async def submit(self, event: Event) -> None:
+        """Post a job, and wait until the node has taken it, which a paused node does late."""
+        assert isinstance(event, JobSubmitted)
+        self.post(event)
+        while self.node.scheduler.coordinator.find(event.job) is None:  # noqa: ASYNC110 - no event
+            await trio.sleep(SUBMISSION_POLL_S)
+
     def report(self, note: Note) -> None:
         self._world.recorder.record(note, self._world.now)
         is_takeover = note.code == "model-taken-over"
@@ -242,7 +270,7 @@ class _HeapDriver(Driver):
 
 
 def _context_of(world: ApplicationWorld, host: Host, driver: Driver) -> DaemonContext:
-    """Return the parts of a daemon's context that streams and model serving use."""
+    """Return the parts of a daemon's context that streams, model serving and executors use."""
 
     def local_time() -> Instant:
         return host.local_time(world.now)
@@ -268,5 +296,6 @@ def _context_of(world: ApplicationWorld, host: Host, driver: Driver) -> DaemonCo
         laboratory=laboratory,
         restore_failures=RestoreFailures(driver),
         lattice=None,
+        check_store=lambda size: None,
     )
     return cast(DaemonContext, context)

@@ -1,4 +1,4 @@
-"""Generation of the streams, served models and requests of a random scenario."""
+"""Generation of the streams, served models, requests and executors of a random scenario."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from sim.scenario.actions import (
     Backup,
     Infer,
     Kill,
+    MapCalls,
     OpenStream,
     Partition,
     Revoke,
@@ -36,6 +37,9 @@ TWINS_SHARE = 0.06
 LANGUAGE_MODEL_SHARE = 0.03
 """Share of the seeds that serve a language model."""
 
+EXECUTOR_SHARE = 0.12
+"""Share of the seeds that map calls over executors."""
+
 REVOKED_ORIGIN_SHARE = 0.8
 """Share of the seeds with a revocation in which the revoked node has served a model."""
 
@@ -43,7 +47,7 @@ REVOKED_ORIGIN_SHARE = 0.8
 def application_actions(
     seed: int, scope: FaultScope, timeline: Sequence[Action] = ()
 ) -> list[Action]:
-    """Generate streams and served models, each kind from a random stream of its own.
+    """Generate streams, served models and executors, each kind from a random stream of its own.
 
     Args:
         timeline: The scenario's faults, which say which nodes are revoked.
@@ -57,6 +61,7 @@ def application_actions(
         "twins": (TWINS_SHARE, _twins),
         "chat": (LANGUAGE_MODEL_SHARE, _language_model),
         "revoked": (REVOKED_ORIGIN_SHARE * bool(revoked), partial(_revoked_model, revoked)),
+        "executors": (EXECUTOR_SHARE, _executors),
     }
     actions: list[Action] = []
     for kind, (share, draw) in kinds.items():
@@ -95,6 +100,27 @@ def _interrupted_opening(rng: Random, scope: FaultScope) -> list[Action]:
         replace(stream, writes=2, rate_hz=0.5, at=format_seconds(at_s)),
         Kill(nodes=(destination,), at=crash, lasting=format_seconds(rng.uniform(0.1, 1.5))),
     ]
+
+
+def _executors(rng: Random, scope: FaultScope) -> list[Action]:
+    """Generate one or two executors that overlap, and the crash of a node while they run."""
+    at_s = rng.uniform(scope.begin_s, scope.finish_s - 30)
+    maps: list[Action] = [
+        MapCalls(
+            source=rng.choice(scope.names),
+            count=rng.randint(5, 30),
+            rate_hz=rng.choice((2.0, 100.0)),
+            compute=f"{rng.choice((1, 100, 700))}ms",
+            workers=rng.choice((1, 2, 8)),
+            retries=rng.choice((None, None, 0, 1)),
+            idle=rng.choice(("0s", "15s")),
+            stateful=rng.random() < 0.3,
+            at=format_seconds(at_s + 6 * turn),
+        )
+        for turn in range(rng.randint(1, 2))
+    ]
+    crash = format_seconds(at_s + rng.uniform(0, 8))
+    return [*maps, Kill(nodes=(rng.choice(scope.names),), at=crash, lasting="5s")]
 
 
 def _model(rng: Random, scope: FaultScope) -> list[Action]:

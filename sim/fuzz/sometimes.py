@@ -66,6 +66,9 @@ SOMETIMES = (
     "a standby took over as a model's controller",
     "a model was cancelled: name-conflict",
     "a model was cancelled: revoked",
+    # executors
+    "a worker was lost with unanswered calls",
+    "an idle worker gave up its slot",
     # disks and time
     "a node started from the rows of a life before",
     "a crash lost rows that were not yet on disk",

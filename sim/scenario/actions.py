@@ -237,6 +237,25 @@ class Infer(_Action, frozen=True, kw_only=True, tag="infer"):
     """Time without an answer after which the frames in flight fail with `time-out`."""
 
 
+class MapCalls(_Action, frozen=True, kw_only=True, tag="map"):
+    """An action that opens an executor at the node `from`, and makes `count` calls at `rate_hz`."""
+
+    source: str = msgspec.field(name="from")
+    count: Annotated[int, Meta(ge=1, le=1_000_000)] = 1
+    rate_hz: Positive = 10.0
+    compute: str = "100ms"
+    """Run time of one call."""
+    workers: Annotated[int, Meta(ge=1, le=256)] = 2
+    on: NodeSelector = ()
+    """The only nodes that may run workers."""
+    retries: Annotated[int, Meta(ge=0)] | None = None
+    """Number of times that a call is rerun after the loss of its worker. Unlimited by default."""
+    idle: str = "0s"
+    """Time for which the executor stays open after its last call has ended."""
+    stateful: bool = False
+    """Whether the worker with index 0 holds state, and so keeps its slot while it is idle."""
+
+
 class Start(_NodeAction, frozen=True, kw_only=True, tag="start"):
     """An action that starts nodes which the scenario lists in `node.asleep`."""
 
@@ -546,6 +565,7 @@ Action: TypeAlias = (
     | ServeModel
     | StopModel
     | Infer
+    | MapCalls
     | Start
     | Bootstrap
     | Kill
@@ -581,7 +601,7 @@ Action: TypeAlias = (
     | Settled
 )
 
-ApplicationAction: TypeAlias = OpenStream | ServeModel | StopModel | Infer
+ApplicationAction: TypeAlias = OpenStream | ServeModel | StopModel | Infer | MapCalls
 """The actions that use the daemon's streams or model serving, which run above the node."""
 
 TemporaryAction: TypeAlias = (
