@@ -1,6 +1,6 @@
 """Rebuilds classes, functions and exceptions. Pickles call these functions while they are loaded.
 
-A class or function that travels by value has a random token, so a process builds it only once.
+A class or function that travels by value has a token, so a process builds it only once.
 Only a call may change one that exists. A result or a stored value defines what is missing.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 import builtins
 import enum
 import functools
+import itertools
 import sys
 import threading
 import uuid
@@ -44,6 +45,9 @@ _CELLS: weakref.WeakValueDictionary[str, Any] = weakref.WeakValueDictionary()
 _SENTINELS: dict[str, object] = {}
 """The one copy of each global of the script that is a plain `object()`."""
 
+_NUMBERS = itertools.count()
+"""The numbers in the tokens of the caller's functions."""
+
 _LOCK = threading.RLock()
 """Guards the creation of tokens and of definitions, since several threads submit and load."""
 
@@ -51,13 +55,20 @@ _COPIED_METACLASSES = ("typing", "typing_extensions")
 """The modules whose metaclasses only compute attributes, which travel with the class."""
 
 
-def identity_of(definition: Any) -> Identity:
-    """Return the identity of a class or a function, and give it one if it has none."""
+def token_of(definition: Any) -> str:
+    """Return the token of a class or a function, and give it one if it has none.
+
+    The caller numbers its functions, so that every run of a script submits the same job. All other
+    tokens are random.
+    """
     with _LOCK:
         if (identity := IDENTITIES.get(definition)) is None:
-            identity = IDENTITIES[definition] = Identity(uuid.uuid4().hex, "")
-            _DEFINITIONS[identity.token] = definition
-        return identity
+            is_numbered = not SCRIPT.is_installed and not isinstance(definition, type)
+            name = getattr(definition, "__qualname__", "")
+            token = f"{name}#{next(_NUMBERS)}" if is_numbered else uuid.uuid4().hex
+            identity = IDENTITIES[definition] = Identity(token, "")
+            _DEFINITIONS[token] = definition
+        return identity.token
 
 
 def named_in(script: dict[str, Any], name: str) -> Any:
@@ -82,8 +93,11 @@ def _define(token: str, name: str, build: Callable[..., Any], *arguments: Any) -
     with _LOCK:
         definition = _DEFINITIONS.get(token)
         if definition is None:
-            definition = _DEFINITIONS[token] = build(*arguments)
+            definition = build(*arguments)
             _UNFINISHED[id(definition)] = definition
+            if "#" in token and not SCRIPT.is_installed:
+                return definition  # Another program's job has returned it, and numbers repeat.
+            _DEFINITIONS[token] = definition
             IDENTITIES[definition] = Identity(token, name)
         elif SCRIPT.is_loading_call and name and not IDENTITIES[definition].name:
             IDENTITIES[definition] = Identity(token, name)

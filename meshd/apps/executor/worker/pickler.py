@@ -171,7 +171,7 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
             return NotImplemented
         name = self._name_of(function)
         if self._is_reference(name):
-            return definitions.find, (definitions.identity_of(function).token, name)
+            return definitions.find, (definitions.token_of(function), name)
         if type(function) is _CACHED or function.__code__ is _DISPATCHER.__code__:
             return self._reduce_wrapper(function, name)
         return self._reduce_function(function, name)
@@ -197,7 +197,7 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         }
         if is_lasting:
             self._lasting.update(map(id, contents.values()))
-        token = definitions.identity_of(function).token if is_lasting else ""
+        token = definitions.token_of(function) if is_lasting else ""
         attributes = {**variables_of(function), **_borrowed_parts(function)}
         labels = {label: slots[label] for label in _LABELS}
         state = (slots["_cloudpickle_submodules"], labels, attributes, contents, used)
@@ -215,14 +215,14 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
             if is_lasting:
                 owner = _CELL_OWNERS.setdefault(id(cell), function)
                 index = [id(each) for each in owner.__closure__].index(id(cell))
-                token = f"{definitions.identity_of(owner).token}.{index}"
+                token = f"{definitions.token_of(owner)}.{index}"
                 substitute = _Step(definitions.shared_cell, token)
             self._cells[id(cell)] = (cell, substitute)
         return self._cells[id(cell)][1]
 
     def _reduce_wrapper(self, wrapper: Any, name: str) -> Any:
         """Reduce a function that `functools` has given a cache or a table of implementations."""
-        arguments = (definitions.identity_of(wrapper).token, name, wrapper.__wrapped__)
+        arguments = (definitions.token_of(wrapper), name, wrapper.__wrapped__)
         attributes = {key: each for key, each in vars(wrapper).items() if key not in _WRAPPER_PARTS}
         attributes |= _borrowed_parts(wrapper)
         self._lasting.add(id(wrapper.__wrapped__))
@@ -249,7 +249,7 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         if cls.__module__ == "builtins" and not cls.__flags__ & _HEAP_TYPE:
             return super().reducer_override(cls)
         name = self._name_of(cls)
-        token = definitions.identity_of(cls).token
+        token = definitions.token_of(cls)
         if self._is_reference(name):
             return definitions.find, (token, name)
         body = {key: vars(cls)[key] for key in _HEADER if key in vars(cls)}

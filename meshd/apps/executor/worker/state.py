@@ -155,12 +155,13 @@ class ScriptState:
         """The globals and all that the initializer has used, by the id of the holder."""
         self._recent: OrderedDict[int, Namespace] = OrderedDict()
         """The other namespaces, with the least recently used one first."""
-        self._is_installed = False
+        self.is_installed = False
+        """Whether this process is a worker."""
 
     def install(self) -> None:
         """Make this namespace the `__main__` module, so that calls can pickle its functions."""
         sys.modules["__main__"] = self.module
-        self._is_installed = True
+        self.is_installed = True
 
     def loads(self, data: bytes) -> Any:
         """Unpickle a function or its arguments, and assign the variables that come with them."""
@@ -184,7 +185,7 @@ class ScriptState:
         key = id(holder)
         if key in self._recent:
             self._recent.move_to_end(key)
-        elif self._is_installed and key not in self._permanent:
+        elif self.is_installed and key not in self._permanent:
             self._recent[key] = Namespace(holder)
             if len(self._recent) > NAMESPACES_MAX:
                 self._recent.popitem(last=False)
