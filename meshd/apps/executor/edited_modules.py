@@ -49,11 +49,11 @@ def is_edited(module: ModuleType, path: str, source: bytes) -> bool:
 
 
 def _process_start() -> int:
-    """Return the Unix time at which this process started, or 0 on a system without /proc."""
+    """Return the Unix time of this process's start, rounded up, or 0 on a system without /proc."""
     with suppress(OSError, AttributeError):
         ticks = int(Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[19])
         booted_at = time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME)
-        return booted_at + ticks * 10**9 // os.sysconf("SC_CLK_TCK")
+        return booted_at + (ticks + 1) * 10**9 // os.sysconf("SC_CLK_TCK")
     return 0
 
 
@@ -86,7 +86,7 @@ def _has_other_constants(module: ModuleType, source: bytes) -> bool:
             case ast.Assign([ast.Name(name)], ast.Constant(value)) | ast.AnnAssign(
                 ast.Name(name), _, ast.Constant(value)
             ) if value is not None and bound.count(name) == 1:
-                loaded = vars(module).get(name)
+                loaded = vars(module).get(name, value)  # The import may still be under way.
                 if type(loaded) is not type(value) or loaded != value:
                     return True
     return False

@@ -16,6 +16,7 @@ from contextlib import suppress
 from functools import cache
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
+from types import ModuleType
 
 from meshd.apps.executor.edited_modules import is_edited
 from meshd.apps.executor.worker.importer import ModuleFiles, ModuleReply
@@ -39,8 +40,8 @@ class OwnModules:
     def __init__(self) -> None:
         self._names: frozenset[str] = frozenset()
         self._seen: tuple[int, list[str]] = (0, [])
-        self._sources: dict[str, bytes] = {}
-        """The source of each module that the caller has imported, by its path."""
+        self._sources: dict[str, tuple[ModuleSpec, bytes]] = {}
+        """The spec and source of each imported module, by its path. A reload makes a new spec."""
         self._replies: dict[str, ModuleFiles] = {}
         self._lock = threading.Lock()
 
@@ -74,18 +75,19 @@ class OwnModules:
         edited = []
         for name, module in dict(sys.modules).items():
             spec = _find(name) if name.partition(".")[0] in names else None
-            path = spec.origin if spec is not None else None
-            if module and path and path.endswith(".py") and path not in self._sources:
+            path = (spec and spec.origin) or ""
+            is_kept = path in self._sources and self._sources[path][0] is spec
+            if spec and isinstance(module, ModuleType) and path.endswith(".py") and not is_kept:
                 with suppress(OSError):
                     source = Path(path).read_bytes()
                     if is_edited(module, path, source):
                         edited.append(name)
                     else:
-                        self._sources.setdefault(path, source)
+                        self._sources[path] = (spec, source)
         return edited
 
     def _read(self, path: str) -> bytes:
-        return self._sources[path] if path in self._sources else Path(path).read_bytes()
+        return self._sources[path][1] if path in self._sources else Path(path).read_bytes()
 
     def _files_of(self, name: str) -> ModuleFiles:
         spec = _find(name)
@@ -98,14 +100,14 @@ class OwnModules:
             paths = dict(_walk(name, Path(folder))) | paths  # The first portion takes precedence.
         files: ModuleFiles = {}
         room = PACKAGE_DATA_BYTES_MAX
-        for size, key in sorted((path.stat().st_size, key) for key, path in paths.items()):
+        for size, key in sorted((_size(path), key) for key, path in paths.items()):
             path = paths[key]
             if key.endswith("/"):
                 files[key] = (str(path), b"")
             elif path.is_dir() or (size > room and path.suffix != ".py"):
                 files[key] = (os.path.relpath(path), None)
             else:
-                with suppress(PermissionError):  # The caller could not use this file either.
+                with suppress(OSError):  # The file is unreadable, or has just been removed.
                     files[key] = (str(path), self._read(str(path)))
                     room -= 0 if path.suffix == ".py" else size
         return files
@@ -138,6 +140,12 @@ def _walk(name: str, package: Path) -> Iterator[tuple[str, Path]]:
                 yield f"{key}/{entry.name}", entry
             elif entry.name != "__pycache__":
                 folders.append((f"{key}/{entry.name}", entry, (*ancestors, folder.resolve())))
+
+
+def _size(path: Path) -> int:
+    with suppress(OSError):
+        return path.stat().st_size
+    return 0
 
 
 def _names_on_path() -> Iterator[str]:

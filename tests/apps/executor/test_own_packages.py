@@ -140,6 +140,17 @@ def test_module_is_refused_only_if_it_was_edited_after_its_import(
         assert "mine was edited" in str(reply())
 
 
+def test_reload_counts_until_a_worker_has_received_the_module(folder: Path) -> None:
+    write(folder, {"mine.py": "X = 1"})
+    module = importlib.import_module("mine")
+    modules = OwnModules()
+    modules.names()
+    for source in ("X = 22", "X = 333"):
+        write(folder, {"mine.py": source})
+        importlib.reload(module)
+        assert modules.source("mine") == {"mine.py": (str(folder / "mine.py"), b"X = 22")}
+
+
 def test_walk_leaves_out_crowded_folders_and_ends_at_a_cycle(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

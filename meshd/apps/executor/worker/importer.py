@@ -27,7 +27,7 @@ ModuleFiles: TypeAlias = dict[str, tuple[str, bytes | None]]
 """The files of a top-level module or package, by their paths below a folder of `sys.path`.
 
 Each has its path on the caller's machine, and its contents. A key that ends in "/" is a folder.
-Data that was left out has no contents, and its path is the one that it has among a job's `files`.
+Data that was left out has no contents, and its path is relative to the caller's working folder.
 """
 
 ModuleReply: TypeAlias = ModuleFiles | str | None
@@ -79,7 +79,7 @@ class CopyImporter(importlib.abc.MetaPathFinder):
             if key.endswith("/"):
                 path.mkdir(exist_ok=True)
             elif contents is None:
-                self._leave_out(path, self._job_folder / origin)
+                self._leave_out(path, [self._job_folder / name for name in (origin, key)])
             else:
                 path.write_bytes(contents)
                 self._origins[str(path)] = origin
@@ -89,15 +89,16 @@ class CopyImporter(importlib.abc.MetaPathFinder):
     def _create_root(self) -> None:
         """Create the folder of the copies, in which the job's `files` appear beside the modules."""
         entries = list(self._job_folder.iterdir())
-        self._root = os.path.realpath(tempfile.mkdtemp(prefix="modules-"))
+        self._root = os.path.realpath(tempfile.mkdtemp(prefix=".modules-"))
         for entry in entries:
             # A link to the job's own temporary folder would make a cycle.
             if entry.suffix != ".py" and not Path(self._root).is_relative_to(entry.resolve()):
                 Path(self._root, entry.name).symlink_to(entry)
         sys.path.append(self._root)  # Processes that `multiprocessing` spawns inherit it.
 
-    def _leave_out(self, path: Path, sent: Path) -> None:
+    def _leave_out(self, path: Path, places: list[Path]) -> None:
         """Link to data among the job's `files`. If it is not there, using it raises an error."""
+        sent = next(filter(Path.exists, places), places[-1])
         path.symlink_to(sent)
         if not sent.exists():
             if not self._left_out:
