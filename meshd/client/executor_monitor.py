@@ -52,7 +52,8 @@ class ExecutorMonitor:
         """Return whether a worker can be replaced unnoticed. The caller must hold the lock."""
         is_idle = self._session.dispatcher.is_idle(link.number)
         has_rested = (link.number, link.batches) in self._idle_since
-        return is_idle and has_rested and not link.has_state and not link.handles
+        is_stateless = link.is_state_known and not link.has_state
+        return is_idle and has_rested and is_stateless and not link.handles
 
     def run(self) -> None:
         """Work until the executor is closed."""

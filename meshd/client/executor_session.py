@@ -316,7 +316,8 @@ class ExecutorSession:
                     link = self.links[worker]
                     link.batches += 1
                     # Calls may change what the initializer has built, which cannot be seen.
-                    link.has_state |= calls[0].worker is not None or self._initializer is not None
+                    if calls[0].worker is not None or self._initializer is not None:
+                        link.has_state = True
                     link.prepare(self._names, needs)
                     link.send(action)
                 case StopCalls(worker=worker, numbers=numbers):

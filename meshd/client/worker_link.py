@@ -57,6 +57,8 @@ class WorkerLink:
         """Whether the worker is being ended because a stopped call did not end."""
         self.has_state = False
         """Whether calls may have left state on the worker that a replacement would lack."""
+        self.is_state_known = True
+        """Whether the worker has reported on its state since its last answer."""
         self.handles: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
         """The `PoolWorker` objects through which the program can still address the worker."""
         self.batches = 0
@@ -117,13 +119,16 @@ class WorkerLink:
                 self._print(*message)
             case FrameKind.RECORD:
                 handle_record(message, self.started.node_name)
-            case FrameKind.STATEFUL:
-                self.has_state = True
+            case FrameKind.STATE:
+                if message:
+                    self.has_state = True
+                self.is_state_known = True
             case FrameKind.IMPORT:
                 self._outbox.put(frame(FrameKind.SOURCE, (message, self._modules.source(message))))
             case FrameKind.PART:
                 self.parts.setdefault(message[0], bytearray()).extend(message[1])
             case _:
+                self.is_state_known &= kind != FrameKind.ANSWERS
                 on_message(self, kind, message)
 
     def _print(self, descriptor: int, data: bytes) -> None:

@@ -15,6 +15,7 @@ from concurrent.futures.process import BrokenProcessPool
 from contextlib import contextmanager, redirect_stdout
 from io import StringIO
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import pytest
@@ -214,6 +215,22 @@ def test_dropped_executor_finishes_its_calls_on_renewed_workers_and_shuts_down(m
     assert first == second != third
     until(lambda: session.is_closed, WITHIN_S)
     assert session.broken is None
+
+
+def test_idle_worker_gives_up_its_slot_unless_a_call_has_left_state(
+    mesh: Mesh, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, "__main__", ModuleType("__main__"))
+    script = vars(sys.modules["__main__"])
+    exec("N = 0\ndef count():\n    global N\n    N += 1\n    return N", script)
+    with mesh.executor(1) as stateful, mesh.executor(1) as stateless:
+        assert stateful.submit(script["count"]).result() == stateless.submit(abs, -1).result()
+        with mesh.executor(1) as third:
+            assert third.submit(abs, -3).result(HUNG_S) == 3
+        (link,) = stateful._session.links.values()
+        until(lambda: link.has_state, WITHIN_S)
+        assert stateful.submit(script["count"]).result() == 2
+        assert stateless.submit(abs, -2).result(HUNG_S) == 2
 
 
 @pytest.mark.extended

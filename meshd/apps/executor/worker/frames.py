@@ -72,8 +72,8 @@ class FrameKind(IntEnum):
     """The name of one of the caller's modules that the worker needs."""
     RECORD = 22
     """The attributes of a `logging.LogRecord`."""
-    STATEFUL = 23
-    """No message. Calls have left state on the worker that a replacement would lack."""
+    STATE = 23
+    """Whether the calls answered so far have left state that a replacement would lack."""
 
 
 class Outcome(IntEnum):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import sys
 
 from .frames import PLAIN_TYPES, FrameKind, LogSettings
 from .pipe import Pipe
@@ -37,11 +36,11 @@ class RecordForwarder(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Send a record with its message and traceback as text, since objects may not pickle."""
+        if self._pipe.is_inherited:  # A forked child cannot use the pipe.
+            logging.StreamHandler().emit(record)
+            return
         try:
-            text = self.format(record)  # This also fills in `message` and `exc_text`.
-            if self._pipe.is_inherited:
-                sys.stderr.write(f"{text}\n")
-                return
+            self.format(record)  # This fills in `message` and `exc_text`.
             fields = vars(record) | {"msg": record.message, "args": None, "exc_info": None}
             plain = {k: v if type(v) in PLAIN_TYPES else f"{v!s}" for k, v in fields.items()}
             self._pipe.send(FrameKind.RECORD, plain)

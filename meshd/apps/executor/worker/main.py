@@ -69,6 +69,8 @@ class CallRunner:
         self._fetching = ""
         self._latest: int | None = None
         """The number of the call that was started last."""
+        self._reported: int | None = None
+        """The number of the last call that a report of the worker's state has covered."""
         self._interrupter = Interrupter()
         self._forwarder = RecordForwarder(pipe)
 
@@ -203,6 +205,7 @@ class CallRunner:
     def watch(self) -> None:
         """Report on the running batch at intervals, for as long as the process lives."""
         while True:
+            latest = self._latest
             time.sleep(WATCH_S)
             self._interrupter.interrupt_if_due()
             for output in self._outputs:
@@ -210,6 +213,14 @@ class CallRunner:
             with self._lock:
                 self._send_answers()
                 self._hand_back_if_overdue()
+                if not self._batches and self._latest == latest:
+                    self._report_state()
+
+    def _report_state(self) -> None:
+        """Tell the caller whether calls have left state, once for each pause between calls."""
+        if self._reported != self._latest:
+            self._reported = self._latest
+            self._pipe.send(FrameKind.STATE, SCRIPT.has_call_state())
 
     def _hand_back_if_overdue(self) -> None:
         batches = self._batches.copy()
