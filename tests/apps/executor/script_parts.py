@@ -264,6 +264,16 @@ def f_N(x): return pickle.loads(pickle.dumps(Outer_N())).heavy + Outer_N().twice
 """,
         ("Outer_N()", "Outer_N.Key(1)", "Outer_N.Key"),
     ),
+    "reducers": Part(
+        """
+Id_N = typing.NewType("Id_N", int)
+class Hops_N:
+    def __init__(self, count): self.count = Id_N(count)
+copyreg.pickle(Hops_N, lambda hops: (Hops_N, (hops.count + NUM,)))
+def hops_N(): return Hops_N(NUM)
+""",
+        steps=("show(pool.submit(hops_N).result().count)",),
+    ),
     "functools": Part(
         """
 @functools.cache
@@ -307,7 +317,7 @@ def fail_all_N(): raise ExceptionGroup("all", [Refused_N(1), OSError(2, "gone", 
 """The parts, by their subjects."""
 
 PRELUDE = '''
-import abc, collections, dataclasses, enum, functools, operator, pickle, types, typing
+import abc, collections, copyreg, dataclasses, enum, functools, operator, pickle, types, typing
 
 def wrapping(function):
     @functools.wraps(function)

@@ -7,6 +7,7 @@ import json
 import pickle
 import random
 import subprocess
+import sys
 import threading
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,7 +24,7 @@ from meshd.apps.executor.pickling import FunctionCache, pack_value, pickled
 from meshd.apps.executor.worker import batch
 from meshd.apps.executor.worker.frames import FrameKind, FrameReader, raw_frame
 from meshd.apps.executor.worker.results import failure_of
-from meshd.apps.executor.worker.state import StoredValues
+from meshd.apps.executor.worker.state import NAMESPACES_MAX, ScriptState, StoredValues
 from meshd.client import Limits, Placement, RemoteError
 from meshd.client.executor_options import worker_job
 from meshd.client.function_job import values_in
@@ -135,6 +136,33 @@ def test_function_that_assigns_its_closure_is_not_reused() -> None:
         return count
 
     assert not FunctionCache().pickled(counter)[1]
+
+
+@pytest.mark.long
+def test_every_run_of_a_script_pickles_its_function_alike() -> None:
+    """A job is idempotent only if its second submission has the same content."""
+    script = (
+        "from meshd.apps.executor.pickling import pickled\n"
+        "def double(n): return 2 * n\n"
+        "def work(n): return double(n)\n"
+        "print(pickled(work).data.hex())"
+    )
+    first, second = (subprocess.check_output([sys.executable, "-c", script]) for _ in range(2))
+    assert first == second
+
+
+def test_worker_forgets_the_oldest_namespace_but_none_of_the_initializer() -> None:
+    script = ScriptState()
+    script.is_installed = True
+    initialized, oldest, newest = ({"x": 0} for _ in range(3))
+    script.keep(initialized)
+    script.own_all()
+    for holder in (oldest, *({} for _ in range(NAMESPACES_MAX - 1)), newest):
+        script.keep(holder)
+    for holder in (initialized, oldest, newest):
+        holder["x"] = 1
+        script.assign(holder, {"x": 2})
+    assert [initialized["x"], oldest["x"], newest["x"]] == [1, 2, 1]
 
 
 def test_stored_arrays_come_back_equal_aligned_and_read_only() -> None:

@@ -7,19 +7,24 @@ Only a call may change one that exists. A result or a stored value defines what 
 from __future__ import annotations
 
 import builtins
+import copyreg
 import enum
 import functools
 import itertools
+import pickle
 import sys
 import threading
 import uuid
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from types import BuiltinFunctionType, CellType, CodeType, FunctionType
+from types import BuiltinFunctionType, CellType, FunctionType
 from typing import Any, NamedTuple
 
 from .state import SCRIPT, VALUES, native_method, set_variable, variables_of
+
+CODES_MAX = 256
+"""Maximum number of code objects that are kept with their pickles, to save time on each call."""
 
 
 class Identity(NamedTuple):
@@ -140,13 +145,6 @@ def stored_value(cid: str, *_uses: object) -> Any:
 # --- globals and functions ------------------------------------------------------------------------
 
 
-def script_globals(package: str | None) -> dict[str, Any]:
-    """Return the globals for a function of the caller's script, which belongs to `package`."""
-    names = vars(SCRIPT.module)
-    names["__package__"] = package
-    return names
-
-
 def assign_globals(*groups: Any) -> None:
     """Assign the script's globals in the last argument, once the other arguments are loaded."""
     _add(vars(SCRIPT.module), groups[-1])
@@ -166,12 +164,28 @@ def shared_cell(token: str) -> Any:
     return cell
 
 
-def make_function(token: str, name: str, code: CodeType, names: Any, closure: Any) -> Any:
-    """Return a function without its state. With an empty token, it is always a new one."""
+def make_function(token: str, name: str, code: bytes, names: Any, closure: Any) -> Any:
+    """Return a function without its state.
+
+    Args:
+        token: Its token, or "" for a function that is always built anew.
+        name: Its qualified name in the script, or "".
+        code: Its pickled code.
+        names: A dictionary of its own globals, or else the `__package__` of the script.
+        closure: Its cells, or None.
+    """
+    if type(names) is not dict:
+        vars(SCRIPT.module)["__package__"] = names
+        names = vars(SCRIPT.module)
     names.setdefault("__builtins__", vars(builtins))
     if not token:
-        return FunctionType(code, names, None, None, closure)
-    return _define(token, name, FunctionType, code, names, None, None, closure)
+        return FunctionType(_load_code(code), names, None, None, closure)
+    return _define(token, name, FunctionType, _load_code(code), names, None, None, closure)
+
+
+@functools.lru_cache(CODES_MAX)
+def _load_code(data: bytes) -> Any:
+    return pickle.loads(data)
 
 
 def finish_function(function: Any, state: tuple[Any, ...]) -> None:
@@ -255,12 +269,14 @@ def _without_subclass_hooks(bases: tuple[type, ...]) -> Iterator[None]:
 
 
 def finish_class(cls: Any, state: tuple[Any, ...]) -> None:
-    """Give a class its data and its virtual subclasses, once its methods are loaded."""
-    *_, data, subclasses = state
+    """Give a class its data, its virtual subclasses and its `copyreg` reducer."""
+    *_, data, subclasses, reducer = state
     fill(cls, data)
     if _UNFINISHED.pop(id(cls), None) is not None or SCRIPT.is_loading_call:
         for subclass in subclasses:
             type(cls).register(cls, subclass)
+        if reducer is not None:
+            copyreg.pickle(cls, reducer)
 
 
 def make_member(cls: Any, name: str | None, bits: int | None, arguments: tuple[Any, ...]) -> Any:

@@ -14,6 +14,7 @@ import functools
 import pickle
 import pkgutil
 import sys
+import typing
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
@@ -104,6 +105,8 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         super().__init__(file, pickle.HIGHEST_PROTOCOL, on_buffer)
         self._package = package
         self._script = script
+        self.uses = ScriptUses([], {})
+        """The parts of the script that have been pickled so far."""
         self._open_classes = 0
         """The number of classes whose methods are being pickled."""
         self._waiting: dict[str, Any] = {}
@@ -112,11 +115,6 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         """The ids of unnamed functions that outlive a call, because a global or class has them."""
         self._cells: dict[int, tuple[CellType, object]] = {}
         """Each closure cell in the pickle and its substitute, by the id of the cell."""
-
-    @functools.cached_property
-    def uses(self) -> ScriptUses:
-        """The parts of the script that have been pickled so far."""
-        return ScriptUses()
 
     def refreshed(self, uses: ScriptUses) -> tuple[object, ...]:
         """Return objects whose loading brings parts of the script up to date on a worker."""
@@ -186,7 +184,7 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         closure = tuple(self._cell(cell, function, is_lasting) for cell in cells) or None
         used = slots["__globals__"]
         if function.__globals__ is self._script:
-            names = self._script_globals
+            names = function.__globals__.get("__package__")
             used = self._due(used)
         elif not is_lasting and not any(type(cell) is _Step for cell in closure or ()):
             return build, (code, names, None, None, closure), reduced[2], *rest
@@ -201,12 +199,8 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         attributes = {**variables_of(function), **_borrowed_parts(function)}
         labels = {label: slots[label] for label in _LABELS}
         state = (slots["_cloudpickle_submodules"], labels, attributes, contents, used)
-        arguments = (token, name, code, names, closure)
+        arguments = (token, name, _pickled_code(code, id(code)), names, closure)
         return definitions.make_function, arguments, state, None, None, definitions.finish_function
-
-    @functools.cached_property
-    def _script_globals(self) -> _Step:
-        return _Step(definitions.script_globals, (self._script or {}).get("__package__"))
 
     def _cell(self, cell: CellType, function: Any, is_lasting: bool) -> object:
         """Return an empty substitute for a cell, the same one for all closures that share it."""
@@ -246,7 +240,7 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
     def _reduce_class(self, cls: Any) -> Any:
         if _is_importable(cls):
             return NotImplemented
-        if cls.__module__ == "builtins" and not cls.__flags__ & _HEAP_TYPE:
+        if not cls.__flags__ & _HEAP_TYPE:
             return super().reducer_override(cls)
         name = self._name_of(cls)
         token = definitions.token_of(cls)
@@ -256,7 +250,8 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         body["__qualname__"] = cls.__qualname__
         methods, data = _attributes_of(cls)
         self._lasting.update(map(id, methods.values()))
-        state = (_Methods(definitions.fill, cls, methods), _EndOfMethods(), data, _registered(cls))
+        steps = (_Methods(definitions.fill, cls, methods), _EndOfMethods())
+        state = (*steps, data, _registered(cls), copyreg.dispatch_table.get(cls))
         arguments = (token, name, type(cls), cls.__name__, cls.__bases__, body)
         return definitions.make_class, arguments, state, None, None, definitions.finish_class
 
@@ -324,12 +319,20 @@ def _reduce_descriptor(_: ScriptPickler, descriptor: Any) -> Any:
     return type(descriptor), (descriptor.func,), kept
 
 
+def _reduce_new_type(_: ScriptPickler, new_type: Any) -> Any:
+    """Reduce a `typing.NewType`, which `pickle` would look up by name in the worker's script."""
+    if _is_importable(new_type):
+        return NotImplemented
+    return typing.NewType, (new_type.__name__, new_type.__supertype__), vars(new_type)
+
+
 _REDUCERS: dict[int, Callable[[ScriptPickler, Any], Any]] = {
     id(_Methods): ScriptPickler._begin_methods,
     id(_EndOfMethods): ScriptPickler._end_methods,
     id(object): ScriptPickler._reduce_object,
     id(functools.cached_property): _reduce_descriptor,
     id(functools.singledispatchmethod): _reduce_descriptor,
+    id(typing.NewType): _reduce_new_type,
     id(type(dataclasses.MISSING)): lambda *_: (getattr, (dataclasses, "MISSING")),
 }
 """The reducers of other objects, by the id of their type."""
@@ -347,6 +350,12 @@ def _is_importable(definition: Any) -> bool:
     return found is definition and not (
         by_value and any(f"{module}.".startswith(f"{each}.") for each in by_value)
     )
+
+
+@functools.lru_cache(definitions.CODES_MAX)
+def _pickled_code(code: object, _id: int) -> bytes:
+    """Pickle a code object. Its id is part of the key, since equal code may be in another file."""
+    return bytes(cloudpickle.dumps(code, pickle.HIGHEST_PROTOCOL))
 
 
 def _borrowed_parts(function: Any) -> dict[str, _Step]:
