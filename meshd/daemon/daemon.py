@@ -66,7 +66,7 @@ from meshd.host.adapters.libp2p.stream import LinkLimits
 from meshd.host.adapters.lost_store import STORE, check_store_exists
 from meshd.host.adapters.packet_auth import PairwiseMac
 from meshd.host.adapters.packet_cipher import PairwiseCipher
-from meshd.host.adapters.processes import raise_file_limit
+from meshd.host.adapters.processes import raise_file_limit, usable_cores
 from meshd.host.adapters.recorder import Recorder
 from meshd.host.adapters.store import Store
 from meshd.host.adapters.user_files import read_user_function
@@ -208,7 +208,7 @@ class DaemonEnvironment:
     def for_config(cls, config: Config) -> DaemonEnvironment:
         """Create an environment whose clock has the epoch and speed set in `config`."""
         epoch, anchor = parse_epoch(config.epoch) if config.epoch else (None, None)
-        pool = WorkerPool(sandbox=Sandbox(config.sandbox))
+        pool = WorkerPool(max(config.slots, usable_cores()), sandbox=Sandbox(config.sandbox))
         return cls(MissionClock(epoch, config.speed, anchor), pool)
 
 

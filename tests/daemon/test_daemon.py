@@ -252,6 +252,12 @@ def test_an_unknown_place_gets_the_nearest_as_a_suggestion(tmp_path: Path) -> No
         Daemon(tmp_path, Config(constellation="irridium"), shared)  # type: ignore[arg-type]
 
 
+def test_a_node_can_run_a_shard_in_each_slot_that_it_advertises() -> None:
+    from meshd.daemon.daemon import DaemonEnvironment
+
+    assert DaemonEnvironment.for_config(Config(slots=1_000)).pool.size == 1_000
+
+
 def test_a_malformed_epoch_is_refused() -> None:
     with pytest.raises(InputError) as refused:
         from meshd.daemon.daemon import DaemonEnvironment
