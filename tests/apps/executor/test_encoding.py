@@ -9,6 +9,7 @@ import random
 import subprocess
 import sys
 import threading
+import weakref
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
@@ -24,7 +25,7 @@ from meshd.apps.executor.pickling import FunctionCache, pack_value, pickled
 from meshd.apps.executor.worker import batch
 from meshd.apps.executor.worker.frames import FrameKind, FrameReader, raw_frame
 from meshd.apps.executor.worker.results import failure_of
-from meshd.apps.executor.worker.state import NAMESPACES_MAX, ScriptState, StoredValues
+from meshd.apps.executor.worker.state import NAMESPACES_MAX, SWEEP_BYTES, ScriptState, StoredValues
 from meshd.client import Limits, Placement, RemoteError
 from meshd.client.executor_options import worker_job
 from meshd.client.function_job import values_in
@@ -163,6 +164,23 @@ def test_worker_forgets_the_oldest_namespace_but_none_of_the_initializer() -> No
         holder["x"] = 1
         script.assign(holder, {"x": 2})
     assert [initialized["x"], oldest["x"], newest["x"]] == [1, 2, 1]
+
+
+def test_worker_releases_large_definitions_unless_a_call_has_changed_them() -> None:
+    script = ScriptState()
+    script.is_installed = True
+    large = pickle.dumps(bytes(SWEEP_BYTES))
+    functions = []
+    for number in range(4):
+
+        def function() -> None: ...
+
+        script.keep(function)
+        script.loads(large)
+        if number == 0:
+            vars(function)["calls"] = 1
+        functions.append(weakref.ref(function))
+    assert [each() is not None for each in functions] == [True, False, False, True]
 
 
 def test_stored_arrays_come_back_equal_aligned_and_read_only() -> None:

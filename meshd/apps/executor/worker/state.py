@@ -15,6 +15,9 @@ from .frames import ALIGNMENT, HEADER
 NAMESPACES_MAX = 16_384
 """Maximum number of classes, functions and cells whose state a worker keeps for later calls."""
 
+SWEEP_BYTES = 16 << 20
+"""Total size of the calls with new definitions after which a worker releases the unused ones."""
+
 _ABSENT = object()
 """The placeholder for a name that a namespace does not have."""
 
@@ -79,6 +82,8 @@ class Namespace:
         self.holder = holder
         self._received = dict(variables_of(holder))
         self._owned: set[str] = set()
+        self.is_used = True
+        """Whether a pickle has contained the holder since the last sweep."""
 
     def update(self, values: Mapping[str, Any]) -> None:
         """Assign the caller's values to the variables that the worker does not own."""
@@ -155,6 +160,8 @@ class ScriptState:
         """The globals and all that the initializer has used, by the id of the holder."""
         self._recent: OrderedDict[int, Namespace] = OrderedDict()
         """The other namespaces, with the least recently used one first."""
+        self._has_grown = False
+        self._unswept_bytes = 0
         self.is_installed = False
         """Whether this process is a worker."""
 
@@ -170,6 +177,22 @@ class ScriptState:
             return pickle.loads(data)
         finally:
             self.is_loading_call = False
+            if self._has_grown:
+                self._sweep(len(data))
+
+    def _sweep(self, size_bytes: int) -> None:
+        """Release the definitions that calls neither use nor have changed (second chance).
+
+        A script may make a new closure or class around a large value for each of its calls.
+        """
+        self._has_grown = False
+        self._unswept_bytes += size_bytes
+        if self._unswept_bytes >= SWEEP_BYTES:
+            self._unswept_bytes = 0
+            for key, namespace in list(self._recent.items()):
+                if not namespace.is_used and not namespace.is_changed():
+                    del self._recent[key]
+                namespace.is_used = False
 
     def loads_value(self, data: memoryview, buffers: list[memoryview]) -> Any:
         """Unpickle a stored value, which defines what is missing and changes nothing else."""
@@ -185,8 +208,10 @@ class ScriptState:
         key = id(holder)
         if key in self._recent:
             self._recent.move_to_end(key)
+            self._recent[key].is_used = True
         elif self.is_installed and key not in self._permanent:
             self._recent[key] = Namespace(holder)
+            self._has_grown = True
             if len(self._recent) > NAMESPACES_MAX:
                 self._recent.popitem(last=False)
         return self._recent.get(key) or self._permanent.get(key)
