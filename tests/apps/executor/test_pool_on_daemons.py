@@ -1,4 +1,4 @@
-"""An executor's pool on real daemons: the pins of its program, and the outage of a satellite."""
+"""An executor's pool on real daemons: its program's pins, idle workers and outages."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from meshd.client import Mesh, executor_options
+from meshd.client import Job, Mesh, executor_options
 from meshd.client.upload import upload
 from meshd.host.config import Config
 from tests.apps.executor.far_ring import NAMES, RING, start_in_a_row
@@ -19,6 +19,9 @@ from tests.daemon.conftest import open_daemons
 from tests.patience import HUNG_S, until
 
 pytestmark = pytest.mark.long
+
+ONE_SLOT = Config(name="ann", allow_command=True, slots=1)
+"""A daemon on which two pieces of work cannot run at once."""
 
 
 async def test_an_executor_starts_although_another_releases_the_program_after_its_upload(
@@ -36,10 +39,24 @@ async def test_an_executor_starts_although_another_releases_the_program_after_it
         with mesh.executor(1) as second:
             return second.submit(abs, -7).result(HUNG_S)
 
-    config = Config(name="ann", allow_command=True, slots=1)
-    async with open_daemons(config, tmp_path) as fleet:
-        node = (await fleet.start("ann", config)).node
+    async with open_daemons(ONE_SLOT, tmp_path) as fleet:
+        node = (await fleet.start("ann", ONE_SLOT)).node
         assert await trio.to_thread.run_sync(open_both, Mesh(fleet.home("ann"))) == 7
+
+
+async def test_an_idle_worker_makes_way_for_a_job_and_returns_for_the_next_call(
+    tmp_path: Path,
+) -> None:
+    def share_one_slot(mesh: Mesh) -> None:
+        with mesh.executor(1) as pool:
+            assert pool.submit(abs, -1).result(HUNG_S) == 1
+            job = mesh.submit(Job(command=["true"], guardians=1))
+            until(lambda: mesh.job(job)["status"] == "completed", HUNG_S)
+            assert pool.submit(abs, -2).result(HUNG_S) == 2
+
+    async with open_daemons(ONE_SLOT, tmp_path) as fleet:
+        await fleet.start("ann", ONE_SLOT)
+        await trio.to_thread.run_sync(share_one_slot, Mesh(fleet.home("ann")))
 
 
 @pytest.mark.extended
