@@ -120,5 +120,5 @@ class _StoppingEvent(threading.Event):
 
 
 def _stop(calls: list[_Waiters]) -> None:
-    for session in {call.session for call in calls}:
+    for session in dict.fromkeys(call.session for call in calls):
         session.stop([call.number for call in calls if call.session is session])

@@ -14,7 +14,7 @@ STOP_SIGNAL = signal.SIGUSR2
 
 
 class Interrupter:
-    """Raises `KeyboardInterrupt` once in each stopped call, and never in the worker's own code."""
+    """The signal handler that interrupts each stopped call once, and never the worker's code."""
 
     def __init__(self) -> None:
         self.running: int | None = None
