@@ -32,14 +32,14 @@ class Identity(NamedTuple):
 
     token: str
     name: str
-    """Its qualified name in the caller's script, or "" if the script has no name for it."""
+    """The qualified name in the caller's script, or "" if the script has no name for it."""
 
 
 IDENTITIES: weakref.WeakKeyDictionary[Any, Identity] = weakref.WeakKeyDictionary()
 """The identity of each definition that this process has sent or received."""
 
 _DEFINITIONS: weakref.WeakValueDictionary[str, Any] = weakref.WeakValueDictionary()
-"""Those definitions, by their tokens."""
+"""The definitions that this process has sent or received, by their tokens."""
 
 _UNFINISHED: dict[int, Any] = {}
 """The definitions whose attributes have not all been loaded, by their ids."""

@@ -110,7 +110,7 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._open_classes = 0
         """The number of classes whose methods are being pickled."""
         self._waiting: dict[str, Any] = {}
-        """The globals of those methods. They follow the methods, since they may be instances."""
+        """The globals that wait for the end of those methods, since they may be instances."""
         self._lasting: set[int] = set()
         """The ids of unnamed functions that outlive a call, because a global or class has them."""
         self._cells: dict[int, tuple[CellType, object]] = {}
