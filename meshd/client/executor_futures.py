@@ -7,15 +7,20 @@ import threading
 from collections.abc import Iterable
 from concurrent.futures import Future
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from meshd.apps.executor.pickling import Pickled, _Named, pickled
 from meshd.apps.executor.worker.frames import PACKAGE
 
-if TYPE_CHECKING:
-    from meshd.client.executor_session import ExecutorSession
-
 T = TypeVar("T")
+
+
+class CallOwner(Protocol):
+    """The executor's session, as its futures see it."""
+
+    def stop(self, numbers: Iterable[int]) -> None:
+        """Cancel or interrupt the calls with these numbers."""
+
 
 _inputs: ContextVar[list[MeshFuture[Any]]] = ContextVar("inputs")
 """The futures that have been found so far, while the arguments of a call are being pickled."""
@@ -30,7 +35,7 @@ class MeshFuture(Future[T]):
 
     _waiters: _Waiters
 
-    def __init__(self, session: ExecutorSession, number: int) -> None:
+    def __init__(self, session: CallOwner, number: int) -> None:
         Future.__init__(self)
         self._waiters = waiters = _Waiters()
         waiters.session = session
@@ -94,7 +99,7 @@ class _Waiters(list[Any]):
 
     __slots__ = ("number", "session")
     number: int
-    session: ExecutorSession
+    session: CallOwner
 
     def append(self, waiter: Any) -> None:
         # The locks of all the waiter's futures are held, so its event has not been set yet.

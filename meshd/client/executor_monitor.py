@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import logging
 import queue
+import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
+from meshd.apps.executor.dispatch import Dispatcher
+from meshd.client.connection import Client
+from meshd.client.worker_link import WorkerLink
 from protocols.errors import MeshError
-
-if TYPE_CHECKING:
-    from meshd.client.executor_session import ExecutorSession
-    from meshd.client.worker_link import WorkerLink
 
 TICK_S = 0.25
 """Interval at which the workers are reviewed."""
@@ -25,10 +25,24 @@ STOP_S = 5.0
 """Time that a stopped call has to end, before its worker is killed."""
 
 
+class MonitoredSession(Protocol):
+    """The parts of an `ExecutorSession` that its monitor reads."""
+
+    id: str
+    client: Client
+    links: dict[int, WorkerLink]
+    changed: threading.Condition
+    dispatcher: Dispatcher
+    is_closed: bool
+
+    def demand(self) -> str:
+        """Return the state of the calls, as the daemon takes it."""
+
+
 class ExecutorMonitor:
     """Runs deferred tasks, reports the demand for workers, and kills those that ignore a stop."""
 
-    def __init__(self, session: ExecutorSession) -> None:
+    def __init__(self, session: MonitoredSession) -> None:
         self._session = session
         self._tasks: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._idle_since: dict[tuple[int, int], float] = {}

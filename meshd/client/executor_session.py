@@ -80,7 +80,7 @@ class ExecutorSession:
     ) -> None:
         self.id = ""
         self.pid = os.getpid()
-        self.client = _UninheritedClient(client)
+        self.client: Client = _UninheritedClient(client)
         self.links: dict[int, WorkerLink] = {}
         self.changed = threading.Condition(threading.RLock())
         """The lock of all state, which is notified when workers change or calls finish."""

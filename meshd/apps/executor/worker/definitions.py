@@ -27,7 +27,7 @@ CODES_MAX = 256
 """Maximum number of code objects that are kept with their pickles, to save time on each call."""
 
 
-class Identity(NamedTuple):
+class DefinitionId(NamedTuple):
     """The identity that a class or a function has in all processes."""
 
     token: str
@@ -35,7 +35,7 @@ class Identity(NamedTuple):
     """The qualified name in the caller's script, or "" if the script has no name for it."""
 
 
-IDENTITIES: weakref.WeakKeyDictionary[Any, Identity] = weakref.WeakKeyDictionary()
+IDENTITIES: weakref.WeakKeyDictionary[Any, DefinitionId] = weakref.WeakKeyDictionary()
 """The identity of each definition that this process has sent or received."""
 
 _DEFINITIONS: weakref.WeakValueDictionary[str, Any] = weakref.WeakValueDictionary()
@@ -71,7 +71,7 @@ def token_of(definition: Any) -> str:
             is_numbered = not SCRIPT.is_installed and not isinstance(definition, type)
             name = getattr(definition, "__qualname__", "")
             token = f"{name}#{next(_NUMBERS)}" if is_numbered else uuid.uuid4().hex
-            identity = IDENTITIES[definition] = Identity(token, "")
+            identity = IDENTITIES[definition] = DefinitionId(token, "")
             _DEFINITIONS[token] = definition
         return identity.token
 
@@ -103,9 +103,9 @@ def _define(token: str, name: str, build: Callable[..., Any], *arguments: Any) -
             if "#" in token and not SCRIPT.is_installed:
                 return definition  # Another program's job has returned it, and numbers repeat.
             _DEFINITIONS[token] = definition
-            IDENTITIES[definition] = Identity(token, name)
+            IDENTITIES[definition] = DefinitionId(token, name)
         elif SCRIPT.is_loading_call and name and not IDENTITIES[definition].name:
-            IDENTITIES[definition] = Identity(token, name)
+            IDENTITIES[definition] = DefinitionId(token, name)
     SCRIPT.keep(definition)
     if SCRIPT.is_loading_call and name.isidentifier():
         _bind(name, definition)
