@@ -35,12 +35,15 @@ from sim.scenario.own_functions import check_names, with_sources
 from sim.scenario.schema import (
     Cable,
     ContactWindow,
+    EmulatorRules,
     LetterFlow,
     LinkRules,
     Liveness,
+    MeasuredLink,
     NodeRules,
     PacketFlow,
     Scenario,
+    SiteProgram,
     Subset,
 )
 
@@ -55,6 +58,7 @@ TABLES: dict[str, type[msgspec.Struct]] = {
     "link": LinkRules,
     "node": NodeRules,
     "liveness": Liveness,
+    "emulator": EmulatorRules,
 }
 """The scenario keys that hold one TOML table, with its type, in the order `to_toml` writes."""
 
@@ -65,6 +69,8 @@ LISTS: dict[str, Any] = {
     "cables": Cable,
     "contacts": ContactWindow,
     "timeline": Action,
+    "programs": SiteProgram,
+    "traces": MeasuredLink,
 }
 """The scenario keys that hold a list of tables, with the item type, in the order
 `to_toml` writes.
@@ -233,6 +239,8 @@ def check_scenario(scenario: Scenario) -> None:
     if scenario.parameters and not scenario.script:
         raise ScenarioError("only a script reads parameters, and there is none", "parameters")
     check_names(scenario)
+    if len(scenario.named_programs) < len(scenario.programs or ()):
+        raise ScenarioError("two programs have the same name", "programs")
     _parse(spacecraft_named, scenario.node.craft, "node.craft")
     _parse(parse_time, scenario.epoch, "epoch")
     for where, text in _durations(scenario):
@@ -282,6 +290,7 @@ def _durations(scenario: Scenario) -> Iterator[tuple[str, str]]:
         yield "epoch_within", scenario.epoch_within
     yield "contact_light", scenario.contact_light
     yield "node.commit", scenario.node.commit
+    yield "emulator.switch", scenario.emulator_rules.switch
     for key in ("packets", "letters"):
         for index, flow in enumerate(getattr(scenario, key)):
             yield f"{key}[{index}].lifetime", flow.lifetime
@@ -303,8 +312,8 @@ def _durations(scenario: Scenario) -> Iterator[tuple[str, str]]:
 
 def _instants(scenario: Scenario) -> Iterator[tuple[str, str]]:
     """Yield the key path and the text of each `at` value, which is a time after the start."""
-    for key in ("timeline", "jobs", "packets", "letters"):
-        for index, item in enumerate(getattr(scenario, key)):
+    for key in ("timeline", "jobs", "packets", "letters", "programs"):
+        for index, item in enumerate(getattr(scenario, key) or ()):
             yield f"{key}[{index}].at", item.at
     if scenario.liveness is not None:
         yield "liveness.at", scenario.liveness.at
@@ -432,10 +441,10 @@ def to_toml(scenario: Scenario) -> str:
     plain = {key: data[key] for key in data if key not in (*TABLES, *LISTS, *numbers)}
     lines += _pairs(plain, defaults)
     for key in TABLES:
-        if data[key] and data[key] != defaults[key]:
+        if data.get(key) and data[key] != defaults.get(key):
             lines += ["", f"[{key}]", *_pairs(data[key], _defaults(getattr(scenario, key)))]
     for key in LISTS:
-        for item, value in zip(getattr(scenario, key), data[key], strict=True):
+        for item, value in zip(getattr(scenario, key) or (), data.get(key, ()), strict=True):
             if key != "timeline":
                 value.pop("do", None)  # [[jobs]] are always `submit`
             lines += ["", f"[[{key}]]", *_pairs(value, _defaults(item))]

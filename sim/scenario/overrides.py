@@ -20,10 +20,10 @@ Override: TypeAlias = tuple[str, str]
 _STEPS = re.compile(r"[^.\[\]]+")
 """A pattern that matches each key or index of a key path such as `packets[0].count`."""
 
-_OPEN_TABLES = ("expect", "liveness")
+_OPEN_TABLES = ("expect", "liveness", "emulator")
 """The tables in which an override may add a key that the scenario does not have yet.
 
-`expect` may name any metric, and `liveness` may be absent. Their keys are validated later, together
+`expect` may name any metric, and the others may be absent. Their keys are validated later, together
 with the changed scenario.
 """
 _UNSET_KEYS = (

@@ -206,6 +206,48 @@ class Liveness(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     within: str = "60s"
 
 
+class SiteProgram(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An unmodified program that the emulator runs at a site, as one of `[[programs]]`."""
+
+    on: Annotated[str, Meta(min_length=1)]
+    """The site that hosts the program: a station, a terminal or a satellite."""
+    run: Annotated[str, Meta(min_length=1)]
+    """The command, which `sh -c` runs."""
+    at: str = "0s"
+    name: Annotated[str, Meta(pattern=r"^[a-z0-9_]{0,40}\Z")] = ""
+    """The name of the program in metrics and in the run folder. Default: `program1` and so on."""
+    background: bool = False
+    """Whether this is a server: the run does not wait for it, and stops it at the end."""
+
+
+class MeasuredLink(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A measured trace that the emulator replays on the links of a site, as one of `[[traces]]`."""
+
+    site: str
+    """The site whose link, to whichever satellite serves it, replays the trace."""
+    file: str
+    """The file or folder of the trace, next to the scenario."""
+    direction: Literal["both", "up", "down"] = "both"
+    """The traffic that the trace applies to: `up` leaves the site, and `down` arrives there."""
+
+
+class EmulatorRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The `[emulator]` table: the path model of `meshsim path`, and what the emulator records."""
+
+    rate: str = "100Mbps"
+    """Maximum data rate of each endpoint, before any rain fade."""
+    loss: Annotated[float, Meta(ge=0, le=0.99)] = 0.0
+    """Fraction of packets lost in each direction of a path."""
+    switch: str = "0ms"
+    """Duration of the outage each time an endpoint switches to another satellite."""
+    queue: Annotated[int, Meta(ge=1, le=1_000_000)] = 1000
+    """Size of the queue of each link, in packets."""
+    rain: tuple[str, ...] = ()
+    """The rain model, written like the values of `--rain`."""
+    pcap: bool = False
+    """Whether to capture the packets of each site that hosts a program."""
+
+
 class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A simulation experiment: the mesh, its workload, its faults and the expected results.
 
@@ -256,6 +298,21 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     A script reads them from `mesh.parameters` or `world.options.parameters`.
     """
+    programs: tuple[SiteProgram, ...] | UnsetType = UNSET
+    """Unmodified programs that exchange real IP packets. They need the emulator."""
+    traces: tuple[MeasuredLink, ...] | UnsetType = UNSET
+    emulator: EmulatorRules | UnsetType = UNSET
+
+    @property
+    def emulator_rules(self) -> EmulatorRules:
+        """The `[emulator]` table, or its defaults if the scenario has none."""
+        return self.emulator or EmulatorRules()
+
+    @property
+    def named_programs(self) -> dict[str, SiteProgram]:
+        """The programs in the order of the file, each under its own or its default name."""
+        numbered = enumerate(self.programs or (), 1)
+        return {each.name or f"program{number}": each for number, each in numbered}
 
     @property
     def start(self) -> Instant:
