@@ -1,0 +1,43 @@
+"""A program's executor works whether the program or its daemon is of release 0.3.0."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.patience import HUNG_S
+from tests.released.mixed_mesh import ROOT, MixedMesh
+
+pytestmark = pytest.mark.long
+
+SCRIPT = """
+import time
+from meshd.client import Mesh
+
+with Mesh().executor(1) as pool:
+    print(sum(pool.map(lambda n: n * n, range(100))))
+    time.sleep(2)  # The worker becomes idle.
+    print(pool.submit(len, pool.put(bytes(2_000_000))).result())
+"""
+"""A program that uses calls, a pause and a stored value."""
+
+
+@pytest.mark.parametrize("is_daemon_released", [False, True])
+def test_a_program_uses_the_daemon_of_the_other_release(
+    tmp_path: Path, is_daemon_released: bool
+) -> None:
+    (tmp_path / "script.py").write_text(SCRIPT)
+    with closing(MixedMesh(tmp_path, "0.3.0")) as mesh:
+        mesh.start("a", "--allow-command", released=is_daemon_released)
+        tree = ROOT if is_daemon_released else mesh.tree
+        variables = os.environ | {"MESHD_HOME": str(tmp_path / "a"), "PYTHONPATH": str(tree)}
+        command = [sys.executable, str(tmp_path / "script.py")]
+        run = subprocess.run(
+            command, env=variables, capture_output=True, text=True, timeout=HUNG_S, check=False
+        )
+    assert run.stdout.split() == ["328350", "2000000"], run.stderr
