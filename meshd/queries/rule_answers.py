@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.queries.answer import RouteAnswer, route_of_hops
-from meshd.queries.timeline import PathInterval, Progress, Timeline, check_step, merge_equal_paths
+from meshd.queries.timeline import (
+    Path,
+    PathInterval,
+    Progress,
+    Timeline,
+    check_step,
+    merge_equal_paths,
+)
+from meshd.routing.overlay import EMPTY, Overlay
 from meshd.routing.own_rule import OwnRule
 from meshd.routing.shortest_path import DELAY
 from protocols.errors import MeshError
@@ -37,17 +45,24 @@ def route_by_rule(
 def timeline_by_rule(
     plan: ContactPlan, rule: OwnRule, ends: tuple[int, int], steps: range, progress: Progress
 ) -> Timeline:
-    """Build a timeline by tracing a packet under a user's rule at each instant in `steps`.
-
-    A packet that does not arrive, or has to wait for a contact, counts as having no path.
-    """
+    """Build a timeline from the result of `path_by_rule` at each instant in `steps`."""
     check_step(steps.step, steps.stop - steps.start)
     intervals = []
     for at in steps:
-        hops, why, _ = rule.follow(ends, at)
-        ready = (at, *(hop.arrive for hop in hops))
-        waits = any(hop.depart > instant for hop, instant in zip(hops, ready, strict=False))
-        path = () if why or waits else (ends[0], *(hop.node for hop in hops))
+        path = path_by_rule(rule, ends, at)
         intervals.append(PathInterval(at, min(at + steps.step, steps.stop), path))
         progress(at)
     return Timeline(plan, *ends, DELAY, merge_equal_paths(intervals))
+
+
+def path_by_rule(
+    rule: OwnRule, ends: tuple[int, int], at: Instant, overlay: Overlay = EMPTY
+) -> Path:
+    """Return the sites that a packet visits under a user's rule, including both ends.
+
+    A packet that does not arrive, or has to wait for a contact, has the empty path.
+    """
+    hops, why, _ = rule.follow(ends, at, overlay)
+    ready = (at, *(hop.arrive for hop in hops))
+    waits = any(hop.depart > instant for hop, instant in zip(hops, ready, strict=False))
+    return () if why or waits else (ends[0], *(hop.node for hop in hops))

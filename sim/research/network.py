@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import chain, pairwise
+from typing import TypeAlias
 
 import numpy as np
 from scipy.sparse import csr_array
@@ -13,6 +14,7 @@ from meshd.orbits.contacts import ContactPlan
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from meshd.orbits.kernels.graph import FAR, BoolArray, Snapshot
 from meshd.orbits.kernels.shortest_path import Labels, bucket_search
+from meshd.orbits.sky import Sky
 from meshd.orbits.sky.stations import zenith
 from meshd.routing.own_rule import OwnRule
 from meshd.routing.shortest_path import NS_PER_KM
@@ -22,6 +24,9 @@ from sim.research.study import Study
 
 PATHS_MAX = 16
 """Maximum number of paths over which one source-target pair may split its traffic."""
+
+Positions: TypeAlias = Callable[[IntArray, IntArray], FloatArray]
+"""A function that returns the inertial position, in km, of each site at its own instant."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -108,14 +113,20 @@ def rain_shares(
 
     Link i connects sites `a[i]` and `b[i]`, and is evaluated at time `instants[i]`.
     """
-    stations = study.sky.stations
     trajectory = study.plan.trajectory
     assert trajectory is not None
-    site = np.maximum(a, b)
-    satellite = np.minimum(a, b)
-    number = site - study.sky.n_satellites
-    here = trajectory.site_positions_km(site, instants)
-    sight = trajectory.site_positions_km(satellite, instants) - here
+    return rain_shares_under(study.sky, trajectory.site_positions_km, rain, (a, b), instants)
+
+
+def rain_shares_under(
+    sky: Sky, positions_km: Positions, rain: Rain, links: tuple[IntArray, IntArray], at: IntArray
+) -> FloatArray:
+    """Return the same fractions as `rain_shares`, for any source of the sites' positions."""
+    stations = sky.stations
+    site = np.maximum(*links)
+    number = site - sky.n_satellites
+    here = positions_km(site, at)
+    sight = positions_km(np.minimum(*links), at) - here
     # A station's zenith has the same longitude as its position, in the inertial frame too.
     sin_latitude = zenith(stations)[number, 2]
     outwards = (sight * here)[:, :2].sum(axis=1) / np.maximum(np.hypot(*here.T[:2]), 1e-9)

@@ -5,6 +5,7 @@ A trace is sampled at fixed time steps and applies to both directions of the pat
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
@@ -16,7 +17,7 @@ from meshd.host.adapters.user_files import read_user_text
 from meshd.orbits.contacts.access_profile import AccessLink, AccessProfile, one_way_loss
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from meshd.queries.rule_answers import timeline_by_rule
-from meshd.queries.timeline import PathInterval, Timeline, samples_of, timeline_of
+from meshd.queries.timeline import PathInterval, Span, Timeline, samples_of, timeline_of
 from meshd.routing.own_rule import rule_of
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
@@ -169,15 +170,24 @@ def _switching_fractions(timeline: Timeline, step: Duration, switch_ns: Duration
     """Return the fraction of each time step lost because an endpoint is switching satellites."""
     edges = np.arange(timeline.start, timeline.end + step, step, dtype=np.int64)
     shares = np.zeros(edges.size - 1)
-    satellites = None
-    until = timeline.start
-    for interval in (each for each in timeline.intervals if each.path):
-        if satellites not in (None, (interval.path[1], interval.path[-2])):
-            begin = max(until, interval.begin)
-            until = interval.begin + switch_ns
-            shares += np.diff(np.clip(edges, begin, until)).astype(np.float64) / step
-        satellites = interval.path[1], interval.path[-2]
+    for outage in switch_outages(timeline.intervals, switch_ns):
+        shares += np.diff(np.clip(edges, *outage)).astype(np.float64) / step
     return np.minimum(shares, 1)
+
+
+def switch_outages(intervals: Iterable[PathInterval], switch_ns: Duration) -> Iterator[Span]:
+    """Yield the times, in order and without overlap, in which an endpoint switches satellites."""
+    until = None
+    for before, after in pairwise(each for each in intervals if each.path):
+        if serving_sites(before.path) != serving_sites(after.path):
+            begin = after.begin if until is None else max(until, after.begin)
+            until = after.begin + switch_ns
+            yield begin, until
+
+
+def serving_sites(path: tuple[int, ...]) -> tuple[int, ...]:
+    """Return the neighbour of each end of a path. A change of either is a handover."""
+    return (path[1], path[-2]) if path else ()
 
 
 def trace_findings(trace: PathTrace, timeline: Timeline) -> Findings:

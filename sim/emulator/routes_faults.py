@@ -1,0 +1,140 @@
+"""The effect of a scenario's timeline on the emulator's links: which are down, which impaired."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+from meshd.orbits.sky import parse_duration
+from protocols.types import Duration, Instant
+from sim.scenario.actions import (
+    Action,
+    Calm,
+    Cut,
+    Destroy,
+    Disturb,
+    Heal,
+    Kill,
+    Mend,
+    Outage,
+    Partition,
+    Recover,
+    Restart,
+    Restore,
+)
+from sim.scenario.errors import ScenarioError
+from sim.scenario.node_selection import as_names
+from sim.scenario.schedule import HOLDER, schedule_of
+from sim.scenario.schema import Scenario
+from sim.scenario.topology import Topology
+
+SUPPORTED_ACTIONS = (
+    *(Outage, Restore, Cut, Mend, Partition, Heal),
+    *(Kill, Restart, Destroy, Disturb, Calm, Recover),
+)
+"""The timeline actions that the emulator performs. They act on links, never on programs."""
+
+_UNSUPPORTED_KEYS = (
+    *("one_way", "warning", "torn"),
+    *("burst", "duplicate", "reorder", "corrupt", "replay", "outbox_bytes"),
+)
+"""The keys of supported actions that have no effect in the emulator, and are therefore refused."""
+
+
+class Disturbance(NamedTuple):
+    """The impairment that a `disturb` action puts on the links of a site."""
+
+    loss: float = 0.0
+    delay_ns: Duration = 0
+    rate_share: float = 1.0
+
+
+CALM = Disturbance()
+"""The state of a link that nothing disturbs."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class LinkFaults:
+    """The faults that are in force between two actions of the timeline, by site index."""
+
+    absent: frozenset[int] = frozenset()
+    """The sites that never return: those destroyed, and those outside the scenario's subset."""
+    killed: frozenset[int] = frozenset()
+    isolated: frozenset[int] = frozenset()
+    """The sites in an outage."""
+    apart: frozenset[int] = frozenset()
+    """The sites on one side of a partition."""
+    cuts: frozenset[tuple[int, int]] = frozenset()
+    """The links that are cut, each with the lower site first."""
+    disturbed: Mapping[int, Disturbance] = field(default_factory=dict)
+
+    @property
+    def down(self) -> frozenset[int]:
+        """The sites that have no links at all."""
+        return self.absent | self.killed | self.isolated
+
+    def disturbance_of(self, sender: int, receiver: int) -> Disturbance:
+        """Return the impairment of a link: the sender's, or else the receiver's."""
+        return self.disturbed.get(sender) or self.disturbed.get(receiver, CALM)
+
+    def after(self, action: Action, index_of: Callable[[str], int]) -> LinkFaults:
+        """Return the faults that are in force after an action whose nodes have exact names."""
+        names = action.between if isinstance(action, Cut | Mend) else getattr(action, "nodes", ())
+        sites = frozenset(map(index_of, as_names(names)))
+        match action:
+            case Outage():
+                return replace(self, isolated=self.isolated | sites)
+            case Restore():
+                return replace(self, isolated=self.isolated - sites)
+            case Kill():
+                return replace(self, killed=self.killed | sites)
+            case Restart():
+                return replace(self, killed=self.killed - sites)
+            case Destroy():
+                return replace(self, absent=self.absent | sites)
+            case Cut():
+                return replace(self, cuts=self.cuts | {(min(sites), max(sites))})
+            case Mend():
+                return replace(self, cuts=self.cuts - {(min(sites), max(sites))})
+            case Partition():
+                return replace(self, apart=sites)
+            case Heal():
+                return LinkFaults(self.absent, self.killed, disturbed=self.disturbed)
+            case Disturb():
+                new = Disturbance(action.loss, parse_duration(action.delay), action.rate)
+                return replace(self, disturbed={**self.disturbed, **dict.fromkeys(sites, new)})
+            case Calm():
+                kept = {site: each for site, each in self.disturbed.items() if site not in sites}
+                return replace(self, disturbed=kept)
+        return LinkFaults(self.absent) if isinstance(action, Recover) else self
+
+
+def faults_over_time(
+    scenario: Scenario, topology: Topology, seed: int, index_of: Callable[[str], int]
+) -> dict[Instant, LinkFaults]:
+    """Return the faults in force from the start, and from each instant at which they change.
+
+    Raises:
+        ScenarioError: If the timeline names an unknown node, or has an action or a key that the
+            emulator does not support.
+    """
+    for number, action in enumerate(scenario.timeline):
+        _check_supported(action, f"timeline[{number}]")
+    planned = topology.plan.names if topology.plan else ()
+    faults = LinkFaults(frozenset(map(index_of, set(planned) - set(topology.names))))
+    history = {scenario.start: faults}
+    for step in schedule_of(scenario, topology, seed):
+        faults = history[step.at] = faults.after(step.action, index_of)
+    return history
+
+
+def _check_supported(action: Action, where: str) -> None:
+    if not isinstance(action, SUPPORTED_ACTIONS):
+        known = ", ".join(str(each.__struct_config__.tag) for each in SUPPORTED_ACTIONS)
+        raise ScenarioError(f"the emulator performs only these actions: {known}", f"{where}.do")
+    if getattr(action, "nodes", None) == HOLDER:
+        raise ScenarioError("the emulator runs no shards: name the nodes", f"{where}.nodes")
+    for key in _UNSUPPORTED_KEYS:
+        if getattr(action, key, None):
+            raise ScenarioError(f"the emulator does not model {key}: remove it", f"{where}.{key}")

@@ -1,0 +1,284 @@
+"""The searches that find the paths of many pairs of sites, in a contact plan or in a lattice."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import pairwise
+from typing import TypeAlias
+
+import numpy as np
+
+from meshd.orbits.contacts import ContactPlan, build_plan, plan_from_contacts
+from meshd.orbits.contacts.plan import FixedLightTimes, plan_with_rows
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
+from meshd.orbits.kernels.graph import FAR, ContactMultigraph, Snapshot, snapshot_at
+from meshd.orbits.kernels.shortest_path import bucket_search
+from meshd.orbits.lattice import Avoid, Lattice, PathFinder
+from meshd.orbits.sky import parse_duration
+from meshd.queries.rule_answers import path_by_rule
+from meshd.queries.timeline import SAMPLE_NS, Path, PathInterval, Span
+from meshd.routing.graph import graph_of
+from meshd.routing.overlay import Overlay
+from meshd.routing.own_rule import OwnRule, rule_of
+from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
+from sim.emulator.routes_faults import LinkFaults
+from sim.research.path_trace import serving_sites
+from sim.scenario.schema import Scenario
+from sim.scenario.topology import Topology
+
+PLAN_NS = 2 * MINUTE
+"""Length of each further contact plan that is computed when a run outlasts the scenario's plan."""
+
+FLIGHT_NS = 5 * SECOND
+"""Time by which a plan must outlast a search, so that a routing rule can follow a packet."""
+
+FOREVER = 2**62
+"""An instant that no run reaches, at which the contact that stands for a cable ends."""
+
+Pair: TypeAlias = tuple[int, int]
+Histories: TypeAlias = dict[Pair, list[PathInterval]]
+"""The consecutive paths of each ordered pair of sites during some span of time."""
+
+
+class PathSearch(ABC):
+    """Finds the paths between sites, and gives the delay and rate of their links."""
+
+    @abstractmethod
+    def histories(self, pairs: Sequence[Pair], span: Span, faults: LinkFaults) -> Histories:
+        """Return the paths of some pairs during a span that lies within one whole second.
+
+        The other methods answer for the links of these paths, until the next call.
+        """
+
+    @abstractmethod
+    def link(self, sender: int, receiver: int, span: Span) -> tuple[Duration, float]:
+        """Return a link's light time in the middle of a span, and its rate in bit/s."""
+
+    @abstractmethod
+    def relays(self, site: int) -> bool:
+        """Return whether a site forwards the packets of others."""
+
+    @abstractmethod
+    def positions_km(self, sites: IntArray, at: IntArray) -> FloatArray:
+        """Return the inertial position of each site at its own instant."""
+
+
+def search_of(scenario: Scenario, topology: Topology, *, times_handovers: bool) -> PathSearch:
+    """Return the search that finds the same paths as the nodes of a scenario would.
+
+    Args:
+        times_handovers: Whether to find the instant of each handover to a millisecond.
+    """
+    if topology.lattice is not None:
+        return LatticeSearch(topology.lattice.lattice)
+    plan = _plan_of_members(scenario, topology) if scenario.members else topology.plan
+    assert plan is not None
+    return PlanSearch(topology, plan, times_handovers)
+
+
+def _plan_of_members(scenario: Scenario, topology: Topology) -> ContactPlan:
+    """Return one endless plan with the contacts and cables of a mesh without orbits."""
+    index = {name: site for site, name in enumerate(topology.names)}
+    cables = {_ordered((index[a], index[b])): light_ns for a, b, light_ns in topology.cables}
+    given = topology.plan
+    rows = [row[:4] for row in given.all_contacts() if row[:2] not in cables] if given else []
+    rows += [(a, b, scenario.start, FOREVER) for a, b in cables]
+    light = FixedLightTimes(parse_duration(scenario.contact_light), cables)
+    plan = plan_from_contacts(topology.kinds, rows, light, (0, FOREVER), topology.names)
+    rates = np.full(plan.n_contacts, scenario.link.isl_rate_bps or plan.rate_bps)
+    return replace(plan, rate_bps=rates, routing=given.routing if given else None)
+
+
+class PlanSearch(PathSearch):
+    """Searches a contact plan, and computes the next plan when the time runs past its end.
+
+    The built-in routing is sampled every 100 ms, like the rows of `meshsim path`, with one
+    shortest-path tree for each source. A user's rule is followed for each pair, once a second and
+    whenever a link of the path ends.
+    """
+
+    def __init__(self, topology: Topology, plan: ContactPlan, times_handovers: bool) -> None:
+        self._topology = topology
+        self._plan = plan
+        self._times_handovers = times_handovers
+        self._faults: LinkFaults | None = None
+        self._overlay = Overlay()
+        """The sites and links of `_plan` that `_faults` take down."""
+        self._graph: ContactMultigraph | None = None
+        """The graph of the links that remain."""
+
+    def histories(self, pairs: Sequence[Pair], span: Span, faults: LinkFaults) -> Histories:
+        self._prepare(span, faults)
+        if rule := rule_of(self._plan):
+            return {pair: list(self._by_rule(rule, pair, span)) for pair in pairs}
+        return _in_both_directions(self._by_delay(sorted(set(map(_ordered, pairs))), span), pairs)
+
+    def link(self, sender: int, receiver: int, span: Span) -> tuple[Duration, float]:
+        contacts = self._plan.contacts_between(sender, receiver)
+        contact = next(each for each in contacts if each.finish > span[0])
+        return self._plan.light_time_ns(sender, receiver, sum(span) // 2), contact.rate_bps
+
+    def relays(self, site: int) -> bool:
+        return self._plan.relays[site]
+
+    def positions_km(self, sites: IntArray, at: IntArray) -> FloatArray:
+        assert self._plan.trajectory is not None
+        return self._plan.trajectory.site_positions_km(sites, at)
+
+    def _prepare(self, span: Span, faults: LinkFaults) -> None:
+        """Make sure that the plan covers a span, and that the graph lacks the failed links."""
+        plan = self._plan
+        if not plan.start <= span[0] < span[1] <= plan.end - FLIGHT_NS:
+            sky = self._topology.sky
+            policy = self._topology.policy
+            assert sky is not None
+            assert policy is not None
+            # A new pair asks for the present, which lies a little before the latest search.
+            plan = build_plan(sky, policy, span[0] - MINUTE // 2, span[0] + PLAN_NS, plan)
+        if plan is self._plan and faults is self._faults:
+            return
+        apart = list(faults.apart)
+        down = list(faults.down)
+        is_cut = np.isin(plan.a, apart) != np.isin(plan.b, apart)
+        for a, b in faults.cuts:
+            is_cut |= (plan.a == a) & (plan.b == b)
+        works = ~(is_cut | np.isin(plan.a, down) | np.isin(plan.b, down))
+        cut = zip(plan.a[is_cut].tolist(), plan.b[is_cut].tolist(), strict=True)
+        self._plan = plan
+        self._faults = faults
+        self._overlay = Overlay(faults.down, frozenset(cut))
+        self._graph = graph_of(plan if works.all() else plan_with_rows(plan, np.flatnonzero(works)))
+
+    def _by_rule(self, rule: OwnRule, pair: Pair, span: Span) -> Iterator[PathInterval]:
+        at, end = span
+        while at < end:
+            path = path_by_rule(rule, pair, at, self._overlay)
+            contacts = (self._plan.open_contact(*link, at) for link in pairwise(path))
+            finish = min([end, *(contact.finish for contact in contacts if contact)])
+            if not path:  # the rule may only be waiting for a contact that is about to begin
+                finish = min(end, at - at % SAMPLE_NS + SAMPLE_NS)
+            yield PathInterval(at, finish, path)
+            at = finish
+
+    def _by_delay(self, pairs: Sequence[Pair], span: Span) -> Histories:
+        begin, end = span
+        trees: dict[int, _Tree] = {}
+        for source, target in pairs:
+            trees.setdefault(source, _Tree(source)).paths[target] = ()
+        changes: dict[Pair, dict[Instant, Path]] = {pair: {begin: ()} for pair in pairs}
+        instants = [begin, *range(begin - begin % SAMPLE_NS + SAMPLE_NS, end, SAMPLE_NS)]
+        if self._times_handovers:
+            instants.append(end)  # only to notice a handover in the last step
+        for before, at in pairwise([begin, *instants]):
+            snapshot = self._snapshot(at)
+            for source, tree in trees.items():
+                for target, old in tree.update(snapshot).items():
+                    new = tree.paths[target]
+                    is_timed = self._times_handovers and serving_sites(old) != serving_sites(new)
+                    since = self._handover((source, target), old, (before, at)) if is_timed else at
+                    changes[source, target][since] = new
+        return {pair: _intervals(paths, end) for pair, paths in changes.items()}
+
+    def _handover(self, pair: Pair, old: Path, span: Span) -> Instant:
+        """Find by bisection when, within a span, an end of the path `old` changes its satellite."""
+        low, high = span
+        tree = _Tree(pair[0])
+        tree.paths[pair[1]] = old
+        while high - low > MILLISECOND:
+            middle = (low + high) // 2
+            tree.update(self._snapshot(middle))
+            if serving_sites(tree.paths[pair[1]]) == serving_sites(old):
+                low = middle
+            else:
+                high = middle
+        return high
+
+    def _snapshot(self, at: Instant) -> Snapshot:
+        assert self._graph is not None
+        return snapshot_at(self._graph, at)
+
+
+class _Tree:
+    """The shortest paths from one source to some targets, as of the latest snapshot."""
+
+    def __init__(self, source: int) -> None:
+        self._source = source
+        self._before: IntArray | None = None
+        """The predecessor of each site, or -1 for a site that cannot be reached."""
+        self.paths: dict[int, Path] = {}
+
+    def update(self, snapshot: Snapshot) -> dict[int, Path]:
+        """Search a snapshot, and return the previous path to each target whose path has changed."""
+        labels = bucket_search(snapshot, self._source)
+        before = np.where(labels.key == FAR, -1, labels.before)
+        is_first = self._before is None
+        moved = set() if is_first else set(np.flatnonzero(before != self._before).tolist())
+        self._before = before
+        previous = {}
+        for target, old in self.paths.items():
+            if is_first or target in moved or not moved.isdisjoint(old):
+                sites = [target]
+                while sites[-1] not in (self._source, -1):
+                    sites.append(before.item(sites[-1]))
+                self.paths[target] = tuple(reversed(sites)) if sites[-1] >= 0 else ()
+                previous[target] = old
+        return previous
+
+
+class LatticeSearch(PathSearch):
+    """Searches a lattice, whose links change only at whole seconds, once for each pair."""
+
+    def __init__(self, lattice: Lattice) -> None:
+        self._lattice = lattice
+        self._finder = PathFinder(lattice)
+
+    def histories(self, pairs: Sequence[Pair], span: Span, faults: LinkFaults) -> Histories:
+        found = {
+            pair: [PathInterval(*span, self._path(pair, span[0], faults))]
+            for pair in sorted(set(map(_ordered, pairs)))
+        }
+        return _in_both_directions(found, pairs)
+
+    def link(self, sender: int, receiver: int, span: Span) -> tuple[Duration, float]:
+        light_ns = self._lattice.light_time_ns(sender, receiver, sum(span) // 2)
+        return light_ns, self._lattice.rate_bps(sender, receiver)
+
+    def relays(self, site: int) -> bool:
+        return not self._lattice.is_station(site)
+
+    def positions_km(self, sites: IntArray, at: IntArray) -> FloatArray:
+        return self._lattice.positions(sites, at)
+
+    def _path(self, pair: Pair, at: Instant, faults: LinkFaults) -> Path:
+        down = faults.down
+        apart = faults.apart
+        if not down.isdisjoint(pair) or (pair[0] in apart) != (pair[1] in apart):
+            return ()
+        if pair[0] in apart:
+            alive = np.zeros(self._lattice.n_sites, np.bool_)
+            alive[list(apart)] = True
+            avoid = Avoid(down, faults.cuts, np.packbits(alive, bitorder="little"))
+        else:
+            avoid = Avoid(down | apart, faults.cuts)
+        return self._finder.find(*pair, at, avoid, lookahead_ns=0).sites
+
+
+def _ordered(pair: Pair) -> Pair:
+    return pair if pair[0] < pair[1] else (pair[1], pair[0])
+
+
+def _intervals(paths: dict[Instant, Path], end: Instant) -> list[PathInterval]:
+    """Convert the path from each instant on to consecutive intervals, which stop at `end`."""
+    spans = pairwise([*paths, end])
+    return [PathInterval(begin, finish, paths[begin]) for begin, finish in spans if begin < finish]
+
+
+def _in_both_directions(found: Histories, pairs: Sequence[Pair]) -> Histories:
+    """Return the histories of `pairs`, reversing those that were found from the other end."""
+    return {
+        (a, b): found.get((a, b))
+        or [PathInterval(each.begin, each.finish, each.path[::-1]) for each in found[b, a]]
+        for a, b in pairs
+    }
