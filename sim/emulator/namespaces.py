@@ -1,0 +1,139 @@
+"""Creates the namespaces that separate an emulation from its host.
+
+A user namespace grants the right to configure networks without root. A PID namespace makes the
+kernel kill every program, even one that has become a daemon, when the supervisor ends. A mount
+namespace replaces the resolver's files. See namespaces(7).
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import struct
+from contextlib import suppress
+from pathlib import Path
+
+from meshd.host.workers.sandbox.mounts import enter_namespace
+from meshd.host.workers.sandbox.syscalls import call
+
+NETWORK = 0x40000000
+"""The `unshare` flag for a new network namespace (linux/sched.h)."""
+
+_HOST_NAME = 0x04000000
+"""The `unshare` flag for a new UTS namespace, which has a host name of its own."""
+
+_USER = 0x10000000
+"""The `unshare` flag for a new user namespace."""
+
+_PID = 0x20000000
+"""The `unshare` flag for a new PID namespace, which only the caller's children enter."""
+
+_BIND = 0x1000
+"""The `mount` flag MS_BIND."""
+
+_PROC_FLAGS = 0x2 | 0x4 | 0x8
+"""The `mount` flags nosuid, nodev and noexec, which /proc usually has."""
+
+_PR_SET_PDEATHSIG = 1
+"""The `prctl` option that sends a process a signal when its parent ends (linux/prctl.h)."""
+
+_AMBIENT_RAISE = (47, 2)
+"""The `prctl` arguments that let a capability survive `execve` (linux/prctl.h)."""
+
+_NETWORK_CAPABILITIES = (10, 12, 13)
+"""CAP_NET_BIND_SERVICE, CAP_NET_ADMIN and CAP_NET_RAW, for low ports, any congestion control
+algorithm and raw sockets. They apply only to the emulator's network namespaces."""
+
+_RESOLVER_SOCKETS = ("/var/run/nscd/socket", "/run/systemd/resolve/io.systemd.Resolve")
+"""Sockets through which the C library would ask the host's daemons to resolve names."""
+
+
+def leave_host() -> None:
+    """Move this single-threaded process to new user and network namespaces, keeping its uid.
+
+    Its next child becomes process 1 of a new PID namespace.
+
+    Raises:
+        OSError: If the kernel refuses.
+    """
+    if os.geteuid() == 0:
+        _enter_as_root()
+    else:
+        enter_namespace("user")
+    call("unshare", NETWORK | _PID)
+
+
+def _enter_as_root() -> None:
+    """Enter a user namespace that maps every user, so that root keeps its access to all files.
+
+    Only a process outside the namespace may write such a map. If user namespaces are turned off,
+    root does without one.
+    """
+    entered, announce = os.pipe()
+    if not (mapper := os.fork()):
+        os.close(announce)
+        try:
+            for name in ("uid_map", "gid_map") if os.read(entered, 1) else ():
+                ranges = map(str.split, Path("/proc/self", name).read_text("ascii").splitlines())
+                identity = "".join(f"{first} {first} {count}\n" for first, _, count in ranges)
+                Path(f"/proc/{os.getppid()}", name).write_text(identity, "ascii")
+        finally:
+            os._exit(0)
+    with suppress(OSError):
+        call("unshare", _USER)
+        os.write(announce, b"1")
+    os.close(announce)
+    os.close(entered)
+    os.waitpid(mapper, 0)
+
+
+def become_init(hosts: str) -> None:
+    """Prepare process 1 of the PID namespace: tie it to its parent, and mount its own files.
+
+    Args:
+        hosts: The content of /etc/hosts inside the emulation.
+    """
+    call("prctl", _PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+    enter_namespace("mount")
+    _replace_resolver_files(hosts)
+    call("mount", b"proc", b"/proc", b"proc", _PROC_FLAGS, None)
+
+
+def _replace_resolver_files(hosts: str) -> None:
+    """Make programs resolve names through /etc/hosts and the DNS server on their own loopback."""
+    switch = ""
+    with suppress(OSError):
+        switch = Path("/etc/nsswitch.conf").read_text("latin-1")
+    contents = {
+        "/etc/hosts": hosts,
+        "/etc/host.conf": "multi on\n",
+        "/etc/resolv.conf": "nameserver 127.0.0.1\n",
+        "/etc/nsswitch.conf": re.sub(r"(?m)^\s*hosts:.*", "", switch) + "\nhosts: files dns\n",
+        "/etc/gai.conf": "precedence ::ffff:0:0/96 100\n",  # Many servers listen only on IPv4.
+        **dict.fromkeys(_RESOLVER_SOCKETS, ""),
+    }
+    # The files live in a tmpfs that is mounted only briefly, so nothing is left on the disk.
+    call("mount", b"meshsim", b"/sys", b"tmpfs", 0, None)
+    for target, content in contents.items():
+        if os.access(target, os.F_OK):
+            file = Path("/sys", Path(target).name)
+            file.write_text(content, "latin-1")
+            file.chmod(0o644)
+            call("mount", bytes(file), target.encode(), None, _BIND, None)
+    call("umount2", b"/sys", 0)
+
+
+def enter_site(network: int, name: str) -> None:
+    """Move a program that is about to start to a site's network namespace, and set its host name.
+
+    The program keeps the caller's uid, because some servers refuse to run as root.
+    """
+    call("setns", network, NETWORK)
+    call("unshare", _HOST_NAME)
+    call("sethostname", name.encode(), len(name))
+    if os.geteuid() != 0:
+        kept = sum(1 << each for each in _NETWORK_CAPABILITIES)
+        call("capset", struct.pack("Ii", 0x20080522, 0), struct.pack("6I", *[kept] * 3, 0, 0, 0))
+        for capability in _NETWORK_CAPABILITIES:
+            call("prctl", *_AMBIENT_RAISE, capability, 0, 0)
