@@ -16,6 +16,9 @@ IPV6_NETWORK = IPv6Network("fd00:5a7::/64")
 SITES_MAX = IPV4_NETWORK.num_addresses - 2
 """Maximum number of sites. The network's own address and its broadcast address are not used."""
 
+GATEWAY_SITE = SITES_MAX - 1
+"""The index whose addresses send "network unreachable". Linux ignores errors from its own."""
+
 _FIRST = {4: int(IPV4_NETWORK[1]), 16: int(IPV6_NETWORK[1])}
 """The address of site 0 as a number, for each length of an address in bytes."""
 

@@ -96,6 +96,8 @@ class LoopTotals(Struct, frozen=True):
     """Longest time for which the first packet of a pair waited for its first route."""
     cpu_ns: Duration = 0
     """CPU time that the loop used."""
+    capture_errors: tuple[str, ...] = ()
+    """A phrase for each pcap file that is incomplete because it could not be written."""
 
     @property
     def kept_up(self) -> bool:
@@ -115,7 +117,8 @@ class LoopTotals(Struct, frozen=True):
             "took an outdated route because routes were computed too slowly": self.late_routes,
             "were dropped because a table of the emulator was full": self.drops.get("overload", 0),
         }
-        return found + [f"{count:,} packets {what}" for what, count in counts.items() if count]
+        found += [f"{count:,} packets {what}" for what, count in counts.items() if count]
+        return [*found, *self.capture_errors]
 
 
 class LatenessHistogram:

@@ -1,0 +1,159 @@
+"""IPv4 and IPv6 headers, and the ICMP messages that the emulator sends (RFC 792 and RFC 4443).
+
+Programs can write any bytes. `addresses_of` accepts them all; the other functions accept every
+packet for which it returns addresses.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Literal, TypeAlias
+
+from sim.emulator.addresses import packed_address
+
+Packet: TypeAlias = bytes | bytearray
+"""An IP packet, from the first byte of its header."""
+
+IcmpError: TypeAlias = Literal["no-route", "ttl", "port"]
+"""The errors that the emulator reports: network unreachable, time exceeded, port unreachable."""
+
+MTU_BYTES = 1500
+"""Size of the largest packet that a link carries."""
+
+TTL_MAX = 255
+"""The largest TTL or hop limit. It never expires here, because a path can have even more hops."""
+
+_ICMP = {4: 1, 6: 58}
+"""The protocol number of ICMP for each IP version."""
+
+_ECHO = {4: (8, 0), 6: (128, 129)}
+"""The ICMP types of an echo request and its reply for each IP version."""
+
+_ERRORS: dict[int, dict[IcmpError, tuple[int, int]]] = {
+    4: {"no-route": (3, 0), "ttl": (11, 0), "port": (3, 3)},
+    6: {"no-route": (1, 0), "ttl": (3, 0), "port": (1, 4)},
+}
+"""The ICMP type and code of each error for each IP version."""
+
+_ERROR_TYPES = {4: (3, 4, 5, 11, 12), 6: range(128)}
+"""The ICMP types that are errors, and so must not cause another, for each IP version."""
+
+_QUOTED_BYTES_MAX = {4: 576 - 28, 6: 1280 - 48}
+"""Maximum length of the packet that an error quotes (RFC 1812 4.3.2.3, RFC 4443 2.4)."""
+
+_IPV6_OPTIONS = (0, 43, 60)
+"""The IPv6 extension headers that state their length: hop-by-hop, routing and destination."""
+
+_IPV6_FRAGMENT = 44
+"""The protocol number of the IPv6 fragment header."""
+
+
+def addresses_of(packet: bytes) -> bytes:
+    """Return the source address followed by the target address, or b"" for an invalid packet."""
+    if 20 <= len(packet) <= MTU_BYTES:
+        if 0x45 <= packet[0] <= 0x4F:
+            return packet[12:20]
+        if packet[0] >> 4 == 6 and len(packet) >= 40:
+            return packet[8:40]
+    return b""
+
+
+def is_multicast(address: bytes) -> bool:
+    """Return whether a packed address is a multicast or broadcast address."""
+    return address[0] >= (224 if len(address) == 4 else 255)
+
+
+def ttl_of(packet: Packet) -> int:
+    """Return the TTL or hop limit."""
+    return packet[8] if packet[0] < 0x60 else packet[7]
+
+
+def forwarded(packet: Packet, routers: int) -> bytearray:
+    """Return a packet with its TTL lowered by a number of routers, which must not exceed it."""
+    result = bytearray(packet)
+    if packet[0] < 0x60:
+        result[8] -= routers
+        checksum = (((packet[10] + routers) << 8) + packet[11]) % 0xFFFF  # RFC 1624
+        result[10] = checksum >> 8
+        result[11] = checksum & 0xFF
+    else:
+        result[7] -= routers
+    return result
+
+
+def icmp_error(packet: Packet, error: IcmpError, site: int) -> bytes | None:
+    """Return the error that `site` sends to a packet's source.
+
+    The result is None if the packet is itself an error, or a fragment other than the first.
+    """
+    version = packet[0] >> 4
+    protocol, offset, is_first = _payload_of(packet)
+    is_icmp = protocol == _ICMP[version]
+    if (
+        not is_first
+        or offset >= len(packet)
+        or (is_icmp and packet[offset] in _ERROR_TYPES[version])
+    ):
+        return None
+    quoted = packet[: _QUOTED_BYTES_MAX[version]]
+    message = bytearray(struct.pack("!BB6x", *_ERRORS[version][error]) + quoted)
+    if version == 4:
+        message[2:4] = _checksum(message)
+        header = bytearray(struct.pack("!BxH4xBB2x", 0x45, 20 + len(message), TTL_MAX, _ICMP[4]))
+        header += packed_address(site, 4) + packet[12:16]
+        header[10:12] = _checksum(header)
+        return bytes(header + message)
+    addresses = packed_address(site, 16) + packet[8:24]
+    message[2:4] = _checksum(addresses + struct.pack("!II", len(message), _ICMP[6]) + message)
+    return struct.pack("!B3xHBB", 0x60, len(message), _ICMP[6], TTL_MAX) + addresses + message
+
+
+def echo_reply(packet: Packet) -> bytes | None:
+    """Return the reply to an echo request, or None for any other packet.
+
+    A fragmented request is answered fragment by fragment, so nothing has to be reassembled.
+    """
+    version = packet[0] >> 4
+    protocol, offset, is_first = _payload_of(packet)
+    request_type, reply_type = _ECHO[version]
+    if protocol != _ICMP[version] or offset >= len(packet):
+        return None
+    reply = bytearray(packet)
+    if is_first:
+        if len(packet) < offset + 8 or packet[offset] != request_type:
+            return None
+        (checksum,) = struct.unpack_from("!H", packet, offset + 2)
+        checksum = (checksum + ((request_type - reply_type) << 8)) % 0xFFFF or 0xFFFF
+        struct.pack_into("!BBH", reply, offset, reply_type, packet[offset + 1], checksum)
+    if version == 4:
+        reply[8] = TTL_MAX
+        reply[10:20] = bytes(2) + packet[16:20] + packet[12:16]
+        reply[10:12] = _checksum(reply[:offset])
+    else:
+        reply[7] = TTL_MAX
+        reply[8:40] = packet[24:40] + packet[8:24]
+    return bytes(reply)
+
+
+def _payload_of(packet: Packet) -> tuple[int, int, bool]:
+    """Return the payload's protocol and offset, and whether this is its first or only fragment."""
+    if packet[0] < 0x60:
+        return packet[9], (packet[0] & 0x0F) * 4, not (packet[6] & 0x1F or packet[7])
+    protocol = packet[6]
+    offset = 40
+    is_first = True
+    while is_first and protocol in (*_IPV6_OPTIONS, _IPV6_FRAGMENT) and offset + 8 <= len(packet):
+        length = 8
+        if protocol == _IPV6_FRAGMENT:
+            is_first = not (packet[offset + 2] or packet[offset + 3] & 0xF8)
+        else:
+            length += 8 * packet[offset + 1]
+        protocol = packet[offset]
+        offset += length
+    return protocol, offset, is_first
+
+
+def _checksum(data: Packet) -> bytes:
+    """Return the Internet checksum (RFC 1071): the sum of 16-bit words is taken modulo 0xFFFF."""
+    number = int.from_bytes(data, "big") << 8 * (len(data) % 2)
+    return (-number % 0xFFFF).to_bytes(2, "big")
