@@ -55,6 +55,8 @@ class PathChange(Struct, frozen=True, array_like=True):
     target: int
     path: tuple[int, ...]
     """The sites on the path, including both ends. It is empty if there is no path."""
+    delay_ns: Duration = 0
+    """The one-way delay of the path at that time, without queues and measured traces."""
 
 
 class Samples(Struct, frozen=True):

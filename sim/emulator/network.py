@@ -232,7 +232,8 @@ class Network:
                 continue
             path = route.sites
             if pair.itinerary is None or path != pair.path:
-                self._path_changes.append(PathChange(route.begin, pair.source, pair.target, path))
+                change = PathChange(route.begin, pair.source, pair.target, path, route.delay_ns)
+                self._path_changes.append(change)
             pair.path = path
             pair.finish = route.finish
             pair.itinerary = Itinerary(route.hops, pair)
