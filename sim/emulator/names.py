@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from meshd.base.names import fold
 from protocols.errors import MeshError
-from sim.emulator.addresses import ipv4_of, ipv6_of, packed_address, site_of
+from sim.emulator.addresses import GATEWAY_SITE, ipv4_of, ipv6_of, packed_address, site_of
 
 _TABLE_SITES_MAX = 100_000
 """Largest sky whose host names are all tabulated. The satellites of larger skies are generated,
@@ -102,7 +102,7 @@ class HostNames:
 def hosts_file(names: Mapping[int, str]) -> str:
     """Return the text of /etc/hosts for the sites with these host names."""
     lines = ["127.0.0.1 localhost", "::1 localhost ip6-localhost ip6-loopback"]
-    for site, name in names.items():
+    for site, name in (*names.items(), (GATEWAY_SITE, "_gateway")):
         lines += [f"{ipv4_of(site)} {name}", f"{ipv6_of(site)} {name}"]
     return "".join(f"{line}\n" for line in lines)
 

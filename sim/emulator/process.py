@@ -7,7 +7,6 @@ sockets that lead to the command: its own, and the supervisor's.
 
 from __future__ import annotations
 
-import gc
 import os
 import resource
 import signal
@@ -111,7 +110,6 @@ def _move_packets(
         pcap = Path(os.fsdecode(plan.pcaps[index])) if index in plan.pcaps else None
         loop.attach(index, site.device, site.statistics, pcap)
     loop.watch(channel.socket.fileno(), on_messages)
-    gc.freeze()
     loop.run()
     channel.send(LoopEnded(loop.close()))
     channel.drain()

@@ -16,7 +16,7 @@ import msgspec
 from sim.emulator.loop import LoopSettings
 from sim.emulator.measurements import LoopTotals, Samples
 from sim.emulator.programs import Program, ProgramExit
-from sim.emulator.schedule import LinkTrace, Route
+from sim.emulator.schedule import Route
 
 
 class _Message(msgspec.Struct, frozen=True, tag=True):
@@ -30,7 +30,6 @@ class SetUp(_Message, frozen=True):
     """The host name of each site that has programs."""
     programs: tuple[Program, ...]
     settings: LoopSettings
-    traces: tuple[LinkTrace, ...]
     pcaps: dict[int, bytes]
     """The path of the capture file of each site that has one."""
     duration_ns: int | None

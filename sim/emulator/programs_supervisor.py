@@ -197,7 +197,7 @@ class ProgramSupervisor:
         try:
             data = os.read(terminal, 65_536)
         except OSError:  # Every writer has closed the terminal.
-            return False
+            data = b""
         self._channel.send(ProgramOutput(index, data))
         return bool(data)
 

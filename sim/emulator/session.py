@@ -86,6 +86,7 @@ def run_session(
     duration_ns: int | None = None,
     queue_packets: int = 1000,
     seed: int = 1,
+    sample_ns: int = SECOND // 10,
     pcaps: Mapping[int, Path] | None = None,
     on_output: Callable[[int, bytes], None] = lambda program, data: None,
     on_time: Callable[[int], None] = lambda elapsed_ns: None,
@@ -98,7 +99,7 @@ def run_session(
         duration_ns: Time after which the emulation ends in any case. None sets no limit.
         pcaps: The capture file to write for each site that should have one.
         on_output: Receives a program's position in `programs`, and bytes that it wrote to standard
-            output or standard error. They need not be whole lines.
+            output or standard error. They need not be whole lines, and are empty at the end.
         on_time: Receives the time since the start, many times a second.
 
     Raises:
@@ -109,10 +110,10 @@ def run_session(
         require_support()
     hosts = HostNames(planner.names, planner.stations, planner.index_of)
     names = {program.site: hosts.name_of(program.site) for program in programs}
-    settings = LoopSettings(sites=len(planner.names), queue_packets=queue_packets, seed=seed)
+    settings = LoopSettings(len(planner.names), queue_packets, seed, sample_ns, planner.traces)
     files = {site: os.fsencode(path) for site, path in (pcaps or {}).items()}
     with ThreadPoolExecutor(1, "routes") as thread, _packet_process() as (packets, supervisor):
-        packets.send(SetUp(names, tuple(programs), settings, planner.traces, files, duration_ns))
+        packets.send(SetUp(names, tuple(programs), settings, files, duration_ns))
         packets.drain()
         _warm_up(planner, list(names))
         if not isinstance(first := supervisor.next_message(), SitesReady):
