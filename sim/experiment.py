@@ -55,7 +55,7 @@ from sim.scenario.files import (
 )
 from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.modes import mode_of
-from sim.scenario.schema import Mode
+from sim.scenario.schema import Mode, Scenario
 from sim.scenario.script_source import script_use, script_use_of
 from sim.scenario.topology import Topology, build_topology
 
@@ -74,7 +74,12 @@ _ANSWERS = (
 )
 """The methods of the mesh that return a record, each with the record's description and type."""
 
-DriverName: TypeAlias = Literal["heap", "full", "real"]
+DriverName: TypeAlias = Literal["heap", "full", "real", "emulator"]
+
+
+def driver_of(scenario: Scenario, chosen: DriverName | None) -> DriverName:
+    """Return the chosen driver, or by default the emulator for programs and otherwise `heap`."""
+    return chosen or ("emulator" if scenario.programs else "heap")
 
 
 def run_experiment(
@@ -219,6 +224,8 @@ def _runner_of(
         from sim.drivers import real_time
 
         return partial(real_time.run_mesh, processes=pace.processes, speed=pace.speed)
+    if driver == "emulator":
+        raise ScenarioError("programs are run by `sim.emulator.driver.emulate`, or `meshsim run`")
     raise ScenarioError(f"no driver is called {driver!r}; choose full, heap or real")
 
 

@@ -15,18 +15,20 @@ ScenarioArgument: TypeAlias = Annotated[
     ),
 ]
 DriverOption: TypeAlias = Annotated[
-    DriverName,
+    DriverName | None,
     typer.Option(
         help="How to run the nodes. heap: discrete-event simulation with modelled links; full: "
-        "complete daemons in simulated time; real: daemons on loopback in real time."
+        "complete daemons in simulated time; real: daemons on loopback in real time; emulator: "
+        "the scenario's programs over real IP. Default: emulator if there are programs, else heap."
     ),
 ]
 AnyDriverOption: TypeAlias = Annotated[
-    Literal["heap", "full", "real", "all"],
+    Literal["heap", "full", "real", "emulator", "all"] | None,
     typer.Option(
         help="How to run the nodes. heap: discrete-event simulation with modelled links; full: "
         "complete daemons in simulated time; real: daemons on loopback in real time; all: run all "
-        "three and compare the results."
+        "three and compare the results; emulator: the scenario's programs over real IP. Default: "
+        "emulator if there are programs, else heap."
     ),
 ]
 NoOut: TypeAlias = Annotated[

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
-from typing import Annotated, Any, get_args
+from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
 import typer
@@ -35,6 +35,7 @@ from sim.experiment import (
     ScriptFailed,
     TimeCallback,
     drawn_for,
+    driver_of,
     open_scenario,
     prepare,
     run_experiment,
@@ -52,12 +53,14 @@ from sim.outcomes.result import (
 )
 from sim.report.atomic import check_writable, drafts_folder, replace_file
 from sim.report.driver_table import driver_rows, parity_rows
+from sim.report.flow_scene import flow_topology
 from sim.report.map_data import map_data_of
 from sim.report.run_folder import (
     REPORT_FILE,
     RESULT_FILE,
     FinishedRun,
     SavedRun,
+    capture_folder,
     check_free,
     default_folder,
     files_of,
@@ -75,7 +78,10 @@ from sim.scenario.topology import Topology
 from sim.scenario.unused_keys import unused_key_warnings
 from sim.sweep.signals import interruptible, undisturbed
 
-DRIVERS: tuple[DriverName, ...] = get_args(DriverName)
+if TYPE_CHECKING:
+    from sim.emulator.driver import OutputCallback
+
+DRIVERS: tuple[DriverName, ...] = ("heap", "full", "real")
 """The drivers that `--driver all` runs, in order. The others are compared with the first."""
 
 Seed = Annotated[
@@ -128,7 +134,7 @@ Speed = Annotated[
 
 def run(
     scenario: ScenarioArgument,
-    driver: AnyDriverOption = "heap",
+    driver: AnyDriverOption = None,
     seed: Seed = 1,
     changes: Changes = None,
     access: Access = None,
@@ -146,12 +152,17 @@ def run(
 
     Example: meshsim run quickstart --driver full --seed 7
     """
-    drivers = DRIVERS if driver == "all" else (driver,)
     try:
         with output_to_stderr() if json else nullcontext():
             document, overrides = _open(scenario, changes or [], access, placement)
+        drivers = DRIVERS if driver == "all" else (driver_of(document.scenario, driver),)
         document = drawn_for(in_full(document) if driver == "all" else document, seed)
         folders = {} if no_out else _folders(document.scenario.name, overrides, drivers, seed, out)
+        if drivers == ("emulator",):
+            if speed != 1:
+                raise InputError("bad-options", "programs run in real time: leave out --speed")
+            run_programs(document, overrides, seed, folders.get("emulator"), json)
+            return
         options = RealTimeOptions(processes, speed)
         stoppable = nullcontext if "real" in drivers else interruptible  # `real` cleans up itself
         with stoppable(), output_to_stderr() if json else nullcontext():
@@ -174,6 +185,66 @@ def run(
         _show_run(document.scenario, *runs[0], json)
     print_status(*(f"report: {folder / REPORT_FILE}" for folder in folders.values()))
     _exit_unless_met(results, parities)
+
+
+def run_document(
+    document: ScenarioFile,
+    seed: int = 1,
+    out: Path | None = None,
+    no_out: bool = False,
+    json: bool = False,
+    on_output: OutputCallback | None = None,
+) -> None:
+    """Run a scenario with programs that was built in memory, as `meshsim run` would."""
+    document = drawn_for(document.with_scenario(document.scenario), seed)
+    folders = {} if no_out else _folders(document.scenario.name, (), ["emulator"], seed, out)
+    try:
+        run_programs(document, (), seed, folders.get("emulator"), json, on_output)
+    except KeyboardInterrupt as error:
+        interrupted(error)
+
+
+def run_programs(
+    document: ScenarioFile,
+    changes: tuple[Override, ...],
+    seed: int,
+    folder: Path | None,
+    json: bool,
+    on_output: OutputCallback | None = None,
+) -> None:
+    """Run a scenario under the emulator, save and print its results, and exit unless it passed.
+
+    Args:
+        on_output: Receives the output of the programs as it comes, in place of a progress line.
+    """
+    from sim.emulator.driver import emulate, prepare_emulation
+
+    scenario = document.scenario
+    files = files_of(document)
+    with (
+        interruptible(),
+        output_to_stderr() if json else nullcontext(),
+        capture_folder(scenario) as captures,
+    ):
+        emulation = prepare_emulation(document, seed)
+        print_warnings(emulation.warnings)
+        print_warnings(unused_key_warnings(scenario, document.folder, "emulator"))
+        is_quiet = on_output or any(each.interactive for each in scenario.programs or ())
+        began = time.perf_counter()
+        with nullcontext() if is_quiet else _clock_progress(scenario, "emulating") as report:
+            outcome, interrupt = emulate(emulation, captures, report, on_output)
+        result = summarize_run(scenario, outcome, time.perf_counter() - began)
+        if folder is not None:
+            topology = flow_topology(scenario, document.folder, outcome)
+            chart = map_data_of(topology, scenario.start, outcome)
+            parts = (document, changes, result, outcome, chart, None, topology, files, captures)
+            _save(folder, FinishedRun(*parts))
+    _show_run(scenario, result, outcome, json)
+    if folder is not None:
+        print_status(f"report: {folder / REPORT_FILE}")
+    if interrupt is not None:
+        raise interrupt
+    _exit_unless_met([result], [])
 
 
 def _exit_unless_met(results: Sequence[RunResult], parities: Sequence[ParityResult]) -> None:
@@ -328,13 +399,17 @@ def progress_of(
 
     Under the heap driver, the progress line also estimates the time remaining.
     """
-    if driver == "heap":
-        with run_progress(scenario, topology, mode) as advance_to:
-            yield advance_to
-        return
+    is_heap = driver == "heap"
+    with run_progress(scenario, topology, mode) if is_heap else _clock_progress(scenario) as report:
+        yield report
+
+
+@contextmanager
+def _clock_progress(scenario: Scenario, doing: str = "simulating") -> Iterator[TimeCallback]:
+    """Show the share of the scenario's duration that has passed."""
     start = scenario.start
     length = max(1, scenario.duration_ns)
-    with working(f"simulating {length / SECOND:.0f} s") as advance:
+    with working(f"{doing} {length / SECOND:.0f} s") as advance:
         yield lambda now: advance((now - start) / length)
 
 

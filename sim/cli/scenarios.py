@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from meshd.cli.output import print_definitions
 from sim.experiment import open_scenario
+from sim.outcomes.flows import FLOW_METRICS, TOTAL_METRICS
 from sim.outcomes.metrics import METRICS
 from sim.scenario.files import bundled_scenarios
 
@@ -23,4 +24,10 @@ def metrics() -> None:
     Use these names in a scenario's `expect` table. A plain name expects an exact value; append
     `_min` or `_max` for a lower or upper bound.
     """
-    print_definitions([(name, meaning) for name, (meaning, _) in METRICS.items()])
+    rows = [(name, meaning) for name, (meaning, _) in METRICS.items()]
+    emulated = {
+        **TOTAL_METRICS,
+        **{f"A>B.{name}": meaning for name, meaning in FLOW_METRICS.items()},
+        "PROGRAM.exit_code": "exit code of the program with this name",
+    }
+    print_definitions([*rows, *((name, f"emulator: {text}") for name, text in emulated.items())])

@@ -27,7 +27,7 @@ from protocols.errors import InputError
 from sim.cli.options import DriverOption, ScenarioArgument
 from sim.cli.output import EXIT_UNMET, interrupted, print_warnings
 from sim.cli.run import prepare_aloud
-from sim.experiment import DriverName, open_scenario
+from sim.experiment import DriverName, driver_of, open_scenario
 from sim.outcomes.metrics import METRICS
 from sim.report.run_folder import REPORT_FILE, files_digest, files_of
 from sim.scenario.unused_keys import unused_key_warnings
@@ -46,7 +46,10 @@ from sim.sweep.runner import (
 from sim.sweep.signals import interruptible
 from sim.sweep.summary import FailedTrial, SettingSummary, SweepSummary
 from sim.sweep.trial import Trial, trials_of
-from sim.sweep.workers import DaskWorkers, LocalWorkers, default_jobs
+from sim.sweep.workers import DaskWorkers, LocalWorkers, Workers, default_jobs
+
+EMULATION_CORES = 2
+"""Number of cores that one emulation keeps busy: one moves packets, and one runs the programs."""
 
 COLUMNS = {
     "packets_delivered": "delivered",
@@ -85,7 +88,10 @@ Changes = Annotated[
 Processes = Annotated[
     int | None,
     typer.Option(
-        min=1, max=1_024, help="Number of local worker processes. Default: one per available core."
+        min=1,
+        max=1_024,
+        help="Number of local worker processes. Default: one per available core, but a single one "
+        "under the emulator, whose runs would disturb each other's timing.",
     ),
 ]
 DaskAddress = Annotated[
@@ -108,7 +114,7 @@ def sweep(
     scenario: ScenarioArgument,
     seeds: Seeds = "0..7",
     changes: Changes = None,
-    driver: DriverOption = "heap",
+    driver: DriverOption = None,
     processes: Processes = None,
     dask: DaskAddress = "",
     out: Out = None,
@@ -133,7 +139,7 @@ def sweep(
             prepared = prepare_sweep(scenario, driver, seeds, changes or [], out)
             folder = prepared.folder
             plan = prepared.plan
-            workers = DaskWorkers(dask) if dask else LocalWorkers(processes or default_jobs())
+            workers = _workers(plan.driver, processes, dask)
             with _progress() as report:
                 failed = run_sweep(prepared, workers, report)
             summary = _sum_up(folder, plan, failed)
@@ -145,8 +151,25 @@ def sweep(
         raise typer.Exit(EXIT_UNMET)
 
 
+def _workers(driver: str, processes: int | None, dask: str) -> Workers:
+    """Choose the workers of a sweep. The emulator runs in real time, so its runs take turns.
+
+    Raises:
+        InputError: "bad-options" if the emulator is to run on a Dask cluster.
+    """
+    if driver != "emulator":
+        return DaskWorkers(dask) if dask else LocalWorkers(processes or default_jobs())
+    if dask:
+        message = "Dask cannot keep a machine idle for the emulator"
+        raise InputError("bad-options", f"{message}: give each machine its own --seeds instead")
+    if (processes or 1) > max(1, default_jobs() // EMULATION_CORES):
+        advice = f"each needs about {EMULATION_CORES} idle cores, and one that falls behind fails"
+        print_warnings([f"{processes} emulations at once may disturb each other: {advice}"])
+    return LocalWorkers(processes or 1)
+
+
 def prepare_sweep(
-    name: str, driver: DriverName, seeds: str, texts: list[str], out: Path | None
+    name: str, driver: DriverName | None, seeds: str, texts: list[str], out: Path | None
 ) -> Sweep:
     """Turn the arguments of `meshsim sweep` into the list of runs and their folder.
 
@@ -161,10 +184,16 @@ def prepare_sweep(
     """
     with output_to_stderr():
         document = open_scenario(name)
+    driver = driver_of(document.scenario, driver)
     axes = parse_axes(texts)
     numbers = parse_seeds(seeds)
     trials = trials_of(document, axes, driver, numbers)
-    prepare_aloud(trials[0].document)
+    if driver == "emulator":
+        from sim.emulator.driver import prepare_emulation
+
+        print_warnings(prepare_emulation(trials[0].document, trials[0].seed).warnings)
+    else:
+        prepare_aloud(trials[0].document)
     settings = {trial.changes: trial.document.scenario for trial in trials}.values()
     unused = (unused_key_warnings(each, document.folder, driver) for each in settings)
     print_warnings(dict.fromkeys(chain.from_iterable(unused)))

@@ -11,8 +11,8 @@ import typer
 from meshd.cli.dashboard import NoOpen, Port, show_page
 from meshd.cli.output import Json
 from meshd.host.adapters.terminal import print_status, working
+from sim.report.flow_scene import scene_of
 from sim.report.run_folder import read_run
-from sim.report.run_scene import RunScene
 
 
 def view(
@@ -44,7 +44,7 @@ def view(
     from meshd.dashboard.server import serve_page
 
     with working("reading the run"):
-        run = RunScene(read_run(folder), run_code)
+        run = scene_of(read_run(folder), run_code)
     print_status(*filter(None, (run.note, "Press Ctrl-C to stop")))
     operations = (
         Operation("GET", "/v1/scene", "", run.scene),

@@ -11,6 +11,7 @@ from typing import Literal, TypeAlias
 from meshd.base.names import did_you_mean
 from meshd.scheduler.jobs.states import JobStatus, Phase
 from protocols.types import MICROSECOND, MILLISECOND, SECOND
+from sim.outcomes.flows import emulator_metric_names
 from sim.outcomes.outcome import Outcome, Sample
 from sim.outcomes.parity import TOLERANCE_NS
 from sim.scenario.errors import ScenarioError
@@ -265,6 +266,8 @@ A function returns NaN if the run has nothing to measure.
 
 def compute_metrics(outcome: Outcome) -> dict[str, float]:
     """Return all built-in metrics of an outcome, its counters and its script's metrics, by name."""
+    if outcome.programs:  # The built-in metrics are about daemons, which the emulator does not run.
+        return {**outcome.counters, **outcome.measured}
     figures = _Figures(outcome)
     return {
         **{name: float(compute(figures)) for name, (_, compute) in METRICS.items()},
@@ -318,6 +321,16 @@ def validate_expectations(scenario: Scenario, use: ScriptUse) -> None:
     for clause in scenario.expect:
         if not clause.startswith(later):
             _clause(clause, dict.fromkeys((*METRICS, *sorted(use.measures)), 0.0))
+
+
+def validate_emulator_expectations(scenario: Scenario) -> None:
+    """Check before an emulation that each clause of `expect` names one of its metrics.
+
+    Raises:
+        ScenarioError: If a clause names an unknown metric.
+    """
+    for clause in scenario.expect:
+        _clause(clause, dict.fromkeys(emulator_metric_names(scenario), 0.0))
 
 
 def _clause(clause: str, values: dict[str, float]) -> tuple[str, Callable[[float, float], bool]]:

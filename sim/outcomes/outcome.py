@@ -174,6 +174,47 @@ class JobOutcome(msgspec.Struct, frozen=True):
     steps: tuple[JobEvent, ...] = ()
 
 
+class ProgramOutcome(msgspec.Struct, frozen=True):
+    """The record of one unmodified program that the emulator ran."""
+
+    name: str
+    site: str
+    command: str
+    started_at: Instant | None
+    """The time at which the program started; None if the run ended before that."""
+    ended_at: Instant | None
+    exit_code: int | None
+    stopped: bool
+    """Whether the emulator stopped the program because the run ended."""
+    output: bytes
+    """The standard output and standard error of the program, merged."""
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the program never started, or ended by itself with an error."""
+        return self.started_at is None or (not self.stopped and self.exit_code != 0)
+
+    @property
+    def ending(self) -> str:
+        """A phrase that says how the program ended."""
+        if self.started_at is None:
+            return "never started"
+        return "stopped at the end" if self.stopped else f"exited with {self.exit_code}"
+
+
+class FlowPath(msgspec.Struct, frozen=True):
+    """The path that the emulator gave the packets from one site to another for some time."""
+
+    source: str
+    destination: str
+    begin: Instant
+    finish: Instant
+    path: tuple[str, ...]
+    """The nodes on the path, including both ends; empty if there was no route."""
+    delay_ns: Duration
+    """The one-way delay of the path without queueing."""
+
+
 class TimelineEvent(msgspec.Struct, frozen=True):
     """A timeline action that was performed, with its time, its name and the nodes it affected."""
 
@@ -225,3 +266,6 @@ class Outcome(msgspec.Struct, frozen=True):
     """The clients' requests and answers. Only the heap driver records them, with `liveness`."""
     results: tuple[Arrival, ...] = ()
     """The results of standing jobs, in the order of their arrival."""
+    programs: tuple[ProgramOutcome, ...] = ()
+    paths: tuple[FlowPath, ...] = ()
+    """The paths of the emulator's flows. Those of one flow are in time order."""

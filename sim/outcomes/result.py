@@ -8,6 +8,7 @@ import msgspec
 
 from meshd.scheduler.jobs.states import Phase
 from protocols.types import SECOND
+from sim.outcomes.flows import BEHIND_COUNTER, behind_warning, lateness_text
 from sim.outcomes.metrics import compute_metrics, evaluate_expectations
 from sim.outcomes.outcome import LATENESS_COUNTER, WHOLE_PEAK_COUNTER, Outcome
 from sim.scenario.schema import Expectation, Scenario
@@ -52,6 +53,8 @@ def lateness_warning(result: RunResult) -> str:
 
     The result is "" if the run passed or kept up with real time.
     """
+    if result.driver == "emulator":
+        return behind_warning(result.metrics) if result.metrics[BEHIND_COUNTER] else ""
     late_ms = result.metrics.get(LATENESS_COUNTER, 0.0)
     if result.met or late_ms <= LATENESS_MAX_MS:
         return ""
@@ -99,6 +102,8 @@ def summarize_failed_run(scenario: Scenario, outcome: Outcome, wall_seconds: flo
 
 def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
     """Format a run's summary for the terminal, as rows of (label, value)."""
+    if outcome.programs:
+        return _emulation_rows(result, outcome)
     got = result.metrics
     lost = ", ".join(f"{count} {code}" for code, count in result.lost.items()) or "none"
     events = got.get("events", 0.0)
@@ -132,17 +137,34 @@ def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
     if LATENESS_COUNTER in outcome.counters:
         late = f"at worst {outcome.counters[LATENESS_COUNTER]:.1f} ms"
         rows.append(("behind real time", f"{late}, when this computer could not keep up"))
-    for at, what, nodes in result.timeline:
-        rows.append((f"at {at:g} s", f"{what} {_few(nodes)}"))
+    rows += _timeline_rows(result)
     hashed = "trace" if result.mode == "full" else "fates"
     return [*rows, (hashed, result.trace_hash)] if result.trace_hash else rows
+
+
+def _timeline_rows(result: RunResult) -> list[tuple[str, str]]:
+    return [(f"at {at:g} s", f"{what} {_few(nodes)}") for at, what, nodes in result.timeline]
+
+
+def _emulation_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
+    got = result.metrics
+    delivered = f"{got['ip_packets_delivered']:,.0f} delivered"
+    return [
+        ("driver, seed", f"{result.driver}, {result.seed}"),
+        ("emulated", f"{result.sim_seconds:.1f} s"),
+        ("packets", f"{delivered}, {got['ip_packets_dropped']:,.0f} dropped"),
+        ("left late by", lateness_text(got)),
+        *((each.name, f"on {each.site}, {each.ending}") for each in outcome.programs),
+        *_timeline_rows(result),
+    ]
 
 
 def measurement_table(measured: dict[str, float]) -> tuple[tuple[str, ...], list[tuple[str, ...]]]:
     """Return the header and rows of the values that a script recorded as `row.column`."""
     rows: dict[str, dict[str, float]] = {}
     for name, value in measured.items():
-        row, dot, column = name.partition(".")
+        is_flow = ">" in name  # The name of a site may contain a dot.
+        row, dot, column = name.rpartition(".") if is_flow else name.partition(".")
         if dot:
             rows.setdefault(row, {})[column] = value
     columns = dict.fromkeys(column for row in rows.values() for column in row)

@@ -11,7 +11,7 @@ from typing import Any, TextIO
 
 from meshd.base.escaping import for_sheet
 from protocols.types import MICROSECOND, MILLISECOND, SECOND, Duration, Instant
-from sim.outcomes.outcome import JobOutcome, Outcome, PacketOutcome
+from sim.outcomes.outcome import FlowPath, JobOutcome, Outcome, PacketOutcome
 
 SAMPLES = ("at_ns", "after_s", "metric", "subject", "value")
 """Column names of `samples.csv`, which has one row per sampled value."""
@@ -26,6 +26,12 @@ PACKETS = (
 
 JOBS = ("job", "name", "node", "at_ns", "after_s", "what", "shard", "holder", "code")
 """Column names of `jobs.csv`, which has one row per event of a job or shard."""
+
+PROGRAMS = ("name", "site", "command", "started_after_s", "ended_after_s", "exit_code", "stopped")
+"""Column names of `programs.csv`, which has one row per program of the emulator."""
+
+PATHS = ("source", "destination", "begin_after_s", "finish_after_s", "delay_ms", "path")
+"""Column names of `paths.csv`, which has one row per period in which a flow kept its path."""
 
 
 def write_tables(folder: Path, outcome: Outcome) -> None:
@@ -43,6 +49,23 @@ def write_tables(folder: Path, outcome: Outcome) -> None:
     write_rows(folder / "packets.csv", PACKETS, (_packet(p, start) for p in outcome.packets))
     steps = (row for job in outcome.jobs for row in _steps(job, start))
     write_rows(folder / "jobs.csv", JOBS, steps)
+    if outcome.programs:
+        write_rows(folder / "programs.csv", PROGRAMS, program_rows(outcome))
+        write_rows(folder / "paths.csv", PATHS, (_path(each, start) for each in outcome.paths))
+
+
+def program_rows(outcome: Outcome) -> Iterable[tuple[Any, ...]]:
+    """Yield the rows of `programs.csv`."""
+    for each in outcome.programs:
+        instants = (each.started_at, each.ended_at)
+        after_s = (None if at is None else (at - outcome.start) / SECOND for at in instants)
+        yield (each.name, each.site, each.command, *after_s, each.exit_code, each.stopped)
+
+
+def _path(span: FlowPath, start: Instant) -> tuple[Any, ...]:
+    after_s = ((at - start) / SECOND for at in (span.begin, span.finish))
+    delay_ms = span.delay_ns / MILLISECOND if span.path else None
+    return (span.source, span.destination, *after_s, delay_ms, " > ".join(span.path))
 
 
 def write_rows(path: Path, header: tuple[str, ...], rows: Iterable[tuple[Any, ...]]) -> None:

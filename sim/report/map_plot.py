@@ -67,7 +67,10 @@ def map_plot(chart: MapData, outcome: Outcome) -> list[Plot]:
         f"{format_time(chart.at)[:19].replace('T', ' ')} UTC, with the {len(chart.links)} links "
         "planned then."
     )
-    if outcome.dormant:
+    if outcome.programs:
+        path = next((span.path for span in outcome.paths if span.path), ())
+        caption = f"The stations and {satellites:,} satellites at the start."
+    elif outcome.dormant:
         caption = f"The stations, and {satellites:,} of the satellites that were whole nodes."
     if path:
         caption += (

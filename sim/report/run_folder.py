@@ -10,10 +10,11 @@ import gzip
 import hashlib
 import platform
 import shlex
+import shutil
 import tempfile
 import zlib
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import cache
 from importlib.metadata import version
 from pathlib import Path
@@ -52,6 +53,15 @@ REPORT_FILE = "report.html"
 
 CATALOG_FOLDER = "catalog"
 """Name of the subfolder that holds a copy of a run's satellite catalogue."""
+
+PROGRAMS_FOLDER = "programs"
+"""Name of the subfolder that holds the output of each of the emulator's programs."""
+
+CAPTURES_FOLDER = "pcap"
+"""Name of the subfolder that holds the emulator's packet capture of each site."""
+
+TRACES_FOLDER = "traces"
+"""Name of the subfolder that holds a copy of the measured traces that a run replayed."""
 
 RUNS = Path("runs")
 """Default parent folder for results, relative to the working directory."""
@@ -94,6 +104,8 @@ class FinishedRun(NamedTuple):
 
     If None, the files are read from disk when the run is saved.
     """
+    captures: Path | None = None
+    """The temporary folder that holds the emulator's packet captures, if it made any."""
 
     @property
     def record(self) -> RunRecord:
@@ -122,7 +134,7 @@ class SavedRun(NamedTuple):
 
 
 def files_of(document: ScenarioFile) -> dict[str, bytes]:
-    """Read a scenario's script and catalogue, keyed by the paths that the scenario gives.
+    """Read a scenario's script, catalogue and traces, keyed by the paths that the scenario gives.
 
     Files that do not exist are omitted.
 
@@ -132,6 +144,10 @@ def files_of(document: ScenarioFile) -> dict[str, bytes]:
     names = filter(None, (document.scenario.script, document.scenario.catalog))
     paths = {name: document.folder / name for name in names}
     try:
+        for trace in document.scenario.traces or ():
+            paths[trace.file] = path = document.folder / trace.file
+            if path.is_dir():
+                paths |= {f"{trace.file}/{each.name}": each for each in path.iterdir()}
         return {name: path.read_bytes() for name, path in paths.items() if path.is_file()}
     except OSError as error:
         message = f"cannot read {error.filename}: {error.strerror}"
@@ -139,8 +155,20 @@ def files_of(document: ScenarioFile) -> dict[str, bytes]:
 
 
 def files_digest(scenario: Scenario, files: Mapping[str, bytes]) -> str:
-    """Return a hash of the contents of a scenario's script and catalogue."""
-    return _digest(b"", files.get(scenario.script, b""), files.get(scenario.catalog, b""))
+    """Return a hash of the contents of a scenario's script, catalogue and measured traces."""
+    own = (scenario.script, scenario.catalog)
+    traces = sorted(files.keys() - own) if scenario.traces else ()
+    return _digest(b"", *(files.get(name, b"") for name in (*own, *traces)))
+
+
+@contextmanager
+def capture_folder(scenario: Scenario) -> Iterator[Path | None]:
+    """Yield a temporary folder for packet captures, or None if the scenario asks for none."""
+    if not scenario.emulator_rules.pcap:
+        yield None
+        return
+    with tempfile.TemporaryDirectory(prefix="meshsim-pcap-") as folder:
+        yield Path(folder)
 
 
 def digest_of(scenario: Scenario, mode: str, files: str) -> str:
@@ -193,7 +221,7 @@ def topology_of(run: SavedRun, run_code: bool = False) -> Topology:
         raise InputError("bad-run", message)
     is_old = result.is_file() and b'"rules":' not in result.read_bytes()
     if scenario.catalog:
-        scenario = msgspec.structs.replace(scenario, catalog=str(_catalog_of(run)))
+        scenario = msgspec.structs.replace(scenario, catalog=str(catalog_of(run)))
     if scenario.link.rules is None and run.record.versions.get("meshd") == "0.1.0":
         # Release 0.2.0 also calls itself 0.1.0, but its results have the key "rules".
         link = msgspec.structs.replace(scenario.link, rules=1 if is_old else 2)
@@ -201,7 +229,7 @@ def topology_of(run: SavedRun, run_code: bool = False) -> Topology:
     return build_topology(scenario, Path())
 
 
-def _catalog_of(run: SavedRun) -> Path:
+def catalog_of(run: SavedRun) -> Path:
     """Find the satellite catalogue that a run used, verifying it by its hash.
 
     It is normally in the run's folder. Release 0.1.0 made no copy, so the search also covers the
@@ -316,15 +344,30 @@ def _write_files(folder: Path, run: FinishedRun, record: RunRecord) -> None:
     if run.document.text:
         (folder / "scenario.toml").write_text(run.document.text, encoding="utf-8")
     for name, data in (run.files or files_of(run.document)).items():
-        place = folder / CATALOG_FOLDER if name == run.document.scenario.catalog else folder
-        place.mkdir(exist_ok=True)
+        place = folder / _subfolder_of(name, run.document.scenario)
+        place.mkdir(exist_ok=True, parents=True)
         (place / Path(name).name).write_bytes(data)
+    for program in run.outcome.programs:
+        (folder / PROGRAMS_FOLDER).mkdir(exist_ok=True)
+        (folder / PROGRAMS_FOLDER / f"{program.name}.txt").write_bytes(program.output)
+    if run.captures is not None:
+        shutil.copytree(run.captures, folder / CAPTURES_FOLDER)
     for file, source in run.document.scenario.link.sources or ():
         (folder / Path(file).name).write_text(source, encoding="utf-8")
     if run.trace is not None:
         run.trace.save_to(folder)
     record = msgspec.structs.replace(record, outcome_bytes=len(packed))
     (folder / RESULT_FILE).write_bytes(msgspec.json.format(msgspec.json.encode(record)) + b"\n")
+
+
+def _subfolder_of(name: str, scenario: Scenario) -> Path:
+    """Return the subfolder of a run that holds the copy of one of the scenario's files."""
+    if name == scenario.catalog:
+        return Path(CATALOG_FOLDER)
+    for index, trace in enumerate(scenario.traces or ()):
+        if name == trace.file or name.startswith(f"{trace.file}/"):
+            return Path(TRACES_FOLDER, str(index))
+    return Path()
 
 
 def rescue_run(run: FinishedRun) -> str:

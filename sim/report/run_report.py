@@ -13,10 +13,13 @@ from meshd.dashboard.page import page_html
 from meshd.orbits.sky import format_time
 from protocols.errors import NotFound
 from protocols.types import SECOND, Instant
+from sim.outcomes.flows import TOTAL_METRICS
 from sim.outcomes.metrics import METRICS
 from sim.outcomes.outcome import WHOLE_PEAK_COUNTER, JobOutcome, Outcome
 from sim.outcomes.result import measurement_table, whole_share
 from sim.report import html
+from sim.report.flow_report import flow_plots, programs_html
+from sim.report.flow_scene import scene_of
 from sim.report.html import Markup
 from sim.report.job_plots import job_plots
 from sim.report.map_data import MapData
@@ -24,7 +27,6 @@ from sim.report.map_plot import map_plot
 from sim.report.packet_plots import packet_plots
 from sim.report.plotting import Plot, TimeAxis
 from sim.report.run_folder import RunRecord, SavedRun
-from sim.report.run_scene import RunScene
 from sim.report.time_plots import mesh_plots, metric_plots, series_of
 from sim.report.units import SHARE, format_number, unit_of
 
@@ -47,6 +49,10 @@ KEY_METRICS = {
     "shards_replaced": "Shards replaced",
     "known_s": "Time until all nodes knew each other",
     "link_utilisation_worst": "Peak link utilisation",
+    "ip_packets_delivered": "IP packets delivered",
+    "ip_packets_dropped": "IP packets dropped",
+    "late_ms_p50": "Packets left late, median",
+    "late_ms_p99": "Packets left late, p99",
 }
 """Headline metrics shown at the top of the report, with their headings."""
 
@@ -75,6 +81,7 @@ def report_of(run: SavedRun) -> str:
         html.key_figures(_key_metrics(record)),
         html.section("Expectations", _expectations(record), _failed_claims(record)),
         html.section("Measurements", html.table(*measurement_table(outcome.measured))),
+        html.section("Programs", programs_html(outcome)),
         html.section("The run", _player(run)),
         html.section("Figures", html.figures(run_plots(outcome, run.chart))),
         html.section("Beyond prediction", _excess(record)),
@@ -91,6 +98,8 @@ def run_plots(outcome: Outcome, chart: MapData) -> list[Plot]:
     """Return all plots for which the run has data, in the order of the report."""
     clock = TimeAxis.of(outcome.start, outcome.finish)
     series = series_of(outcome.samples)
+    if outcome.programs:
+        return [*flow_plots(outcome, series, clock), *map_plot(chart, outcome)]
     return [
         *map_plot(chart, outcome),
         *packet_plots(outcome, clock),
@@ -117,7 +126,7 @@ def _player(run: SavedRun) -> str:
     """Return an iframe with an embedded dashboard that plays back the run."""
     if WHOLE_PEAK_COUNTER in run.outcome.counters:
         return ""  # the player needs a contact plan
-    page = escape(page_html(RunScene(run).answers()))
+    page = escape(page_html(scene_of(run).answers()))
     return f'<iframe title="The run, to play" allow="fullscreen" srcdoc="{page}"></iframe>'
 
 
@@ -226,7 +235,9 @@ def _metrics(record: RunRecord) -> str:
     counters = []
     for name, value in record.metrics.items():
         row = (html.code(name), value, unit_of(name))
-        if name in METRICS:
+        if record.driver == "emulator" and name in TOTAL_METRICS:
+            rows.append((*row, TOTAL_METRICS[name]))
+        elif name in METRICS:
             rows.append((*row, METRICS[name][0]))
         else:
             counters.append(row)
@@ -242,6 +253,11 @@ def _repeat(record: RunRecord) -> str:
         if record.trace_hash
         else "Under this driver, timings depend on the machine, but outcomes should not."
     )
+    if record.driver == "emulator":
+        same = (
+            "The programs run in real time, so their results vary from run to run. Their output "
+            "is in programs/, their exit codes in programs.csv, and the paths in paths.csv."
+        )
     rows = [("versions", versions), ("scenario digest", record.digest)]
     hashed = "trace hash" if record.mode == "full" else "hash of the packet outcomes"
     rows += [(hashed, record.trace_hash)] if record.trace_hash else []

@@ -66,7 +66,7 @@ class RunScene:
         self._start = run.outcome.start
         self._end = run.outcome.finish
         try:
-            self._topology = run.topology or topology_of(run, run_code)
+            self._topology = run.topology or self._rebuilt_topology(run_code)
             if self._topology.is_lazy:
                 raise ScenarioError(f"playing a run needs {ALL_WHOLE}")
         except MeshError as error:
@@ -76,6 +76,19 @@ class RunScene:
         self._plan = self._plan_with_cables()
         self._end = min(self._end, self._plan.end)  # a script may outlast the contact plan
         self._outages = outages_of(run.record.asked, run.outcome)
+
+    def _rebuilt_topology(self, run_code: bool) -> Topology:
+        return topology_of(self._run, run_code)
+
+    def _busiest_pairs(self) -> list[tuple[str, str]]:
+        """Return the pairs of nodes that exchanged traffic, with the busiest first."""
+        pairs = Counter(
+            (min(e.source, e.destination), max(e.source, e.destination))
+            for sent in (self._outcome.packets, self._outcome.letters)
+            for e in sent
+        )
+        busiest = [pair for pair, _ in pairs.most_common()]
+        return busiest or list(pairwise(self._topology.stations[:2]))
 
     def _plan_with_cables(self) -> ContactPlan:
         """Return the run's contact plan, with each cable added as a permanent contact."""
@@ -108,14 +121,6 @@ class RunScene:
                 )
                 if step.shard is None:
                     events.append(SceneEvent(step.at / SECOND, f"job-{step.what}", job.job))
-        pairs = Counter(
-            (min(e.source, e.destination), max(e.source, e.destination))
-            for sent in (outcome.packets, outcome.letters)
-            for e in sent
-        )
-        routes = [pair for pair, _ in pairs.most_common()] or list(
-            pairwise(self._topology.stations[:2])
-        )
         return SceneUpdate(
             title=f"{record.scenario}, seed {record.seed}",
             note=self.note,
@@ -124,7 +129,7 @@ class RunScene:
             end_s=self._end / SECOND,
             sky=self._plan.digest,
             has_orbits=self._run.chart.has_orbits,
-            routes=[] if self.note else routes[:ROUTES_MAX],
+            routes=[] if self.note else self._busiest_pairs()[:ROUTES_MAX],
             states=list(
                 states_of(record.asked, outcome, self._topology, self._outages, history.since(0))
             ),

@@ -15,6 +15,7 @@ _UNITS = {
     "s": "s",
     "bytes": "B",
     "bps": "bit/s",
+    "mbps": "Mb/s",
     "hz": "Hz",
     "km": "km",
     "deg": "°",

@@ -11,6 +11,7 @@ from sim.scenario.actions import (
     Backup,
     Behave,
     Bootstrap,
+    Calm,
     Cancel,
     ClearDisk,
     Cut,
@@ -20,9 +21,14 @@ from sim.scenario.actions import (
     FailCommit,
     Falsify,
     FillDisk,
+    Heal,
     Kill,
+    Mend,
     Outage,
     Partition,
+    Recover,
+    Restart,
+    Restore,
     Retry,
     Revoke,
     Rollback,
@@ -71,10 +77,22 @@ _HEAP_ONLY: dict[type[Action], str] = {
 """The action types that only the heap driver supports, each with the reason to report."""
 
 
+_LINK_FAULTS = (
+    *(Outage, Restore, Cut, Mend, Kill, Restart, Destroy),
+    *(Partition, Heal, Disturb, Calm, Recover),
+)
+"""The action types that the emulator supports. They act on links, and leave programs running."""
+
+_NO_DAEMONS = "it runs no daemons, only programs and the faults of links"
+"""The reason why the emulator does not support the other actions and the workload of daemons."""
+
+
 def unsupported_reason(action: Action, driver: str) -> str:
     """Return the reason why a driver does not support an action, or "" if it does."""
     if driver == "heap":
         return ""
+    if driver == "emulator":
+        return "" if isinstance(action, _LINK_FAULTS) else _NO_DAEMONS
     match action:
         case Kill(torn=True):
             return f"`torn` commits need a modelled disk{_HEAP}"
@@ -111,6 +129,7 @@ def check_supported(scenario: Scenario, driver: str) -> None:
     Raises:
         ScenarioError: For the first action that the driver does not support.
     """
+    _check_programs(scenario, driver)
     for key in ("jobs", "timeline"):
         for index, action in enumerate(getattr(scenario, key)):
             if reason := unsupported_reason(action, driver):
@@ -120,3 +139,19 @@ def check_supported(scenario: Scenario, driver: str) -> None:
     if scenario.liveness is not None and (reason := unsupported_reason(Settled(), driver)):
         message = f"the {driver} driver cannot check that the mesh has recovered: {reason}"
         raise ScenarioError(message, "liveness")
+
+
+def _check_programs(scenario: Scenario, driver: str) -> None:
+    """Check that programs run under the emulator, and that it is given nothing else to run."""
+    if driver != "emulator":
+        if scenario.programs:
+            message = f"the {driver} driver cannot run programs: leave out --driver"
+            raise ScenarioError(message, "programs[0]")
+        return
+    if not scenario.programs:
+        raise ScenarioError("the emulator needs [[programs]] to run, and this scenario has none")
+    for key in ("packets", "letters", "script"):
+        if getattr(scenario, key):
+            raise ScenarioError(f"the emulator driver cannot run {key}: {_NO_DAEMONS}", key)
+    if scenario.node.asleep:
+        raise ScenarioError("the emulator has no daemons to start: use an outage", "node.asleep")

@@ -312,9 +312,11 @@ def _durations(scenario: Scenario) -> Iterator[tuple[str, str]]:
 
 def _instants(scenario: Scenario) -> Iterator[tuple[str, str]]:
     """Yield the key path and the text of each `at` value, which is a time after the start."""
-    for key in ("timeline", "jobs", "packets", "letters", "programs"):
-        for index, item in enumerate(getattr(scenario, key) or ()):
+    for key in ("timeline", "jobs", "packets", "letters"):
+        for index, item in enumerate(getattr(scenario, key)):
             yield f"{key}[{index}].at", item.at
+    for index, program in enumerate(scenario.programs or ()):
+        yield f"programs[{index}].at", program.at or "0s"
     if scenario.liveness is not None:
         yield "liveness.at", scenario.liveness.at
 

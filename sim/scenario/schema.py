@@ -213,11 +213,14 @@ class SiteProgram(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The site that hosts the program: a station, a terminal or a satellite."""
     run: Annotated[str, Meta(min_length=1)]
     """The command, which `sh -c` runs."""
-    at: str = "0s"
+    at: str = ""
+    """The start time. By default, the program starts once the one listed before it is ready."""
     name: Annotated[str, Meta(pattern=r"^[a-z0-9_]{0,40}\Z")] = ""
     """The name of the program in metrics and in the run folder. Default: `program1` and so on."""
     background: bool = False
     """Whether this is a server: the run does not wait for it, and stops it at the end."""
+    interactive: bool = False
+    """Whether the program takes over the terminal, as a shell does. Its output is not kept."""
 
 
 class MeasuredLink(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -17,6 +17,7 @@ from meshd.orbits.contacts import LinkPolicy
 from meshd.orbits.sky import Sky
 from sim.scenario.actions import Disturb, Serve, ServeModel, Standing, Submit
 from sim.scenario.errors import ScenarioError
+from sim.scenario.files import default_sample_every
 from sim.scenario.modes import mode_of
 from sim.scenario.schema import Mode, Scenario
 from sim.scenario.topology import sky_and_policy
@@ -60,6 +61,26 @@ class Rule(NamedTuple):
 
 
 RULES = (
+    Rule(
+        "emulator traces",
+        lambda use: use.driver != "emulator",
+        "only the emulator uses it, in a scenario with [[programs]]",
+    ),
+    Rule(
+        "invariants link.lost_frames node.slots node.ground_slots node.speed node.craft node.commit"
+        " node.crypto node.beats node.blobs node.roster node.operators node.upsets_per_h node.whole"
+        " node.placement",
+        lambda use: use.driver == "emulator",
+        "the emulator runs no daemons",
+    ),
+    Rule(
+        "sample_every",
+        lambda use: (
+            use.driver == "emulator"
+            and use.scenario.sample_every != default_sample_every(use.scenario)
+        ),
+        "the emulator samples its flows ten times a second",
+    ),
     Rule(
         "stations subset.satellites subset.every subset.count_max link.isl link.step link.terminals"
         " link.min_elevation_deg link.cross_plane_latitude_max_deg link.grazing_altitude_km"

@@ -124,7 +124,7 @@ def seed_warnings(groups: Iterable[RunGroup]) -> tuple[str, ...]:
     for group in groups:
         first, *others = group.records
         is_one = others and all(other.asked == first.asked for other in others)
-        if is_one and first.driver != "real" and not do_seeds_matter(first.asked):
+        if is_one and first.driver in ("heap", "full") and not do_seeds_matter(first.asked):
             return (SEEDS_CHANGE_NOTHING,)
     return ()
 

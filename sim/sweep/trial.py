@@ -21,11 +21,14 @@ from meshd.base.intake.functions import output_to_stderr
 from protocols.errors import MeshError
 from sim.experiment import DriverName, ScriptFailed, prepare, run_experiment
 from sim.invariants.checker import Violation
+from sim.outcomes.flows import BEHIND_COUNTER, behind_warning
 from sim.outcomes.outcome import Outcome
 from sim.outcomes.result import summarize_failed_run, summarize_run
+from sim.report.flow_scene import flow_topology
 from sim.report.map_data import MapData, map_data_of
 from sim.report.run_folder import AS_WRITTEN, FinishedRun, RunRecord, files_of, has_files, slug_of
 from sim.scenario.draws import with_drawn_epoch
+from sim.scenario.driver_support import check_supported
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import ScenarioFile
 from sim.scenario.modes import mode_of
@@ -92,6 +95,7 @@ class TrialResult(msgspec.Struct, frozen=True):
     wall_seconds: float = 0.0
     code: str = ""
     message: str = ""
+    captures: Path | None = None
 
     def as_run(self, trial: Trial) -> FinishedRun | None:
         """Return the result as a run that can be saved, or None if there is no outcome."""
@@ -99,9 +103,8 @@ class TrialResult(msgspec.Struct, frozen=True):
             return None
         summarize = summarize_failed_run if self.code else summarize_run
         result = summarize(trial.document.scenario, self.outcome, self.wall_seconds)
-        return FinishedRun(
-            trial.document, trial.changes, result, self.outcome, self.chart, files=trial.files
-        )
+        parts = (trial.document, trial.changes, result, self.outcome, self.chart)
+        return FinishedRun(*parts, files=trial.files, captures=self.captures)
 
 
 def trials_of(
@@ -116,14 +119,16 @@ def trials_of(
     choices = [[(path, value) for value in values] for path, values in axes]
     trials: list[Trial] = []
     seeds = tuple(dict.fromkeys(seeds))
-    contents = dict[tuple[str, str], dict[str, bytes]]()
+    contents = dict[object, dict[str, bytes]]()
     for changes in itertools.product(*choices):
         changed = document.with_scenario(with_overrides(document.scenario, changes))
         scenario = changed.scenario
         mode_of(scenario, document.folder, driver)  # reject a bad setting before any run starts
+        if driver == "emulator" or scenario.programs:
+            _check_programs(changed, driver)
         if len(trials) + len(seeds) > TRIALS_MAX:
             raise ScenarioError(f"a sweep has at most {TRIALS_MAX} runs")
-        if (names := (scenario.script, scenario.catalog)) not in contents:
+        if (names := (scenario.script, scenario.catalog, scenario.traces)) not in contents:
             contents[names] = files_of(changed)
         for seed in seeds:
             drawn = ScenarioFile(changed.path, changed.text, with_drawn_epoch(scenario, seed))
@@ -131,11 +136,48 @@ def trials_of(
     return trials
 
 
-def run_trial(trial: Trial) -> TrialResult:
-    """Execute a trial. An exception is returned as its result, so that other trials continue."""
+def _check_programs(document: ScenarioFile, driver: DriverName) -> None:
+    """Check that the driver can run a scenario's programs, and that none needs a terminal."""
+    try:
+        check_supported(document.scenario, driver)
+        if any(program.interactive for program in document.scenario.programs or ()):
+            raise ScenarioError("a sweep cannot run an interactive program", "programs")
+    except ScenarioError as error:
+        raise document.with_location(error) from None
+
+
+def _emulate(trial: Trial, captures: Path | None) -> TrialResult:
+    """Execute a trial under the emulator.
+
+    A run that fell behind real time gets an error code. It is therefore left out of the
+    summary, and repeated when the sweep is resumed.
+    """
+    from sim.emulator.driver import emulate, prepare_emulation
+
+    began = time.perf_counter()
+    document = trial.document
+    outcome, interrupt = emulate(prepare_emulation(document, trial.seed), captures)
+    if interrupt is not None:
+        raise interrupt
+    topology = flow_topology(document.scenario, document.folder, outcome)
+    chart = map_data_of(topology, outcome.start, outcome)
+    result = TrialResult(outcome, chart, time.perf_counter() - began, captures=captures)
+    if outcome.counters.get(BEHIND_COUNTER):
+        return replace(result, code="fell-behind", message=behind_warning(outcome.counters))
+    return result
+
+
+def run_trial(trial: Trial, captures: Path | None = None) -> TrialResult:
+    """Execute a trial. An exception is returned as its result, so that other trials continue.
+
+    Args:
+        captures: A folder for the emulator's packet captures, which must outlast the result.
+    """
     began = time.perf_counter()
     scenario = trial.document.scenario
     try:
+        if trial.driver == "emulator":
+            return _emulate(trial, captures)
         with _unpacked(trial) as document, output_to_stderr():
             topology = prepare(document)
             code = ""

@@ -27,7 +27,7 @@ from typing import Any, NamedTuple, Protocol
 from meshd.base.distribution import installed_version
 from meshd.host.adapters.processes import usable_cores
 from protocols.errors import InputError
-from sim.report.run_folder import rescue_run, write_run
+from sim.report.run_folder import capture_folder, rescue_run, write_run
 from sim.sweep.folder import aside_of, is_finished, locked, save_run
 from sim.sweep.signals import heeded_signals, undisturbed
 from sim.sweep.trial import Trial, TrialResult, run_trial
@@ -318,7 +318,10 @@ def _carry_out(task: _Task, folder: Path) -> tuple[str, str]:
     with locked(folder, str(trial.folder), wait=task.waits) as is_ours:
         if not is_ours:
             return _BUSY, ""
-        return ("", "") if is_finished(folder, trial) else _save(folder, trial, run_trial(trial))
+        if is_finished(folder, trial):
+            return "", ""
+        with capture_folder(trial.document.scenario) as captures:
+            return _save(folder, trial, run_trial(trial, captures))
 
 
 @contextmanager

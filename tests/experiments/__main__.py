@@ -9,13 +9,16 @@ import sys
 import time
 
 from sim.scenario.files import bundled_scenarios
-from tests.experiments.expectations import unmet
+from tests.experiments.expectations import skip_reason, unmet
 
 
 def main(words: list[str]) -> int:
     """All of them, without names. Exit 1 when one does not."""
     missed, names = 0, [word for word in words if word != "--renew"]
     for name in names or bundled_scenarios():
+        if reason := skip_reason(name):
+            sys.stdout.write(f"{name}: skipped, because {reason}\n")
+            continue
         began = time.process_time()
         found = unmet(name, renews="--renew" in words)
         missed += bool(found)

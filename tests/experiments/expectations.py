@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import json
+import shutil
 from pathlib import Path
 
 from protocols.types import MILLISECOND
 from sim.cli.run import in_full
+from sim.emulator.driver import emulate, prepare_emulation
+from sim.emulator.support import missing_support
 from sim.experiment import open_scenario, run_experiment
 from sim.outcomes.metrics import evaluate_expectations
+from sim.scenario.files import ScenarioFile
 from sim.scenario.modes import mode_of
 from tests.sim.modes.drawn_traffic import differences
 
@@ -31,6 +35,8 @@ def unmet(name: str, renews: bool = False) -> tuple[str, ...]:
     """What of its expectations did not come true with whole nodes under the heap driver, another
     trace, and packets that fare otherwise in the mode that it runs in by itself."""
     document = open_scenario(name)
+    if document.scenario.programs:
+        return _unmet_in_emulator(document)
     outcome = run_experiment(in_full(document), "heap", seed=1)
     clauses = evaluate_expectations(document.scenario, outcome)
     missed = [f"{e.name}: {e.measured:g}, not {e.expected:g}" for e in clauses if not e.met]
@@ -40,4 +46,30 @@ def unmet(name: str, renews: bool = False) -> tuple[str, ...]:
         renew(name, outcome.trace_hash)
     elif outcome.trace_hash != hashes().get(name):
         missed.append(f"trace {outcome.trace_hash}, not {hashes().get(name)}")
+    return (*missed, *outcome.broken)
+
+
+def skip_reason(name: str) -> str:
+    """Return why this computer cannot run a bundled experiment, or "" if it can."""
+    commands = [each.run for each in open_scenario(name).scenario.programs or ()]
+    if not commands:
+        return ""
+    absent = sorted({word for each in commands if not shutil.which(word := each.split()[0])})
+    if absent:
+        return f"{' and '.join(absent)} is not installed"
+    if any("-C bbr" in each for each in commands) and not _may_use_bbr():
+        return "this kernel does not let users choose BBR"
+    return missing_support() or ""
+
+
+def _may_use_bbr() -> bool:
+    available = Path("/proc/sys/net/ipv4/tcp_available_congestion_control")
+    return available.exists() and "bbr" in available.read_text(encoding="ascii").split()
+
+
+def _unmet_in_emulator(document: ScenarioFile) -> tuple[str, ...]:
+    """Run an experiment with programs, which has no trace hash and needs an idle computer."""
+    outcome, _ = emulate(prepare_emulation(document, seed=1))
+    clauses = evaluate_expectations(document.scenario, outcome)
+    missed = [f"{e.name}: {e.measured:g}, not {e.expected:g}" for e in clauses if not e.met]
     return (*missed, *outcome.broken)

@@ -80,7 +80,7 @@ def test_every_bundled_scenario_can_be_set_up_and_opens_with_its_question():
         assert path.read_text(encoding="utf-8").startswith(("# Question:", '"""Question:'))
         assert scenario.question and scenario.method and scenario.expectation
         steps = schedule_of(scenario, build_topology(scenario, document.folder), 1)
-        assert steps or scenario.script
+        assert steps or scenario.script or scenario.programs
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
-from sim.experiment import open_scenario
+from sim.experiment import driver_of, open_scenario
 from sim.scenario.actions import Action
 from sim.scenario.files import bundled_scenarios
 from sim.scenario.schema import Scenario
@@ -18,8 +18,11 @@ from tests.sim.modes.drawn_traffic import run_in, scenario_with
 
 ALWAYS_USED = {
     "": "name question method expectation duration constellation catalog members contacts cables"
-    " subset epoch link node packets letters jobs timeline liveness script sample_every expect mode"
-    " epoch_within parameters",
+    " subset epoch link node packets letters jobs timeline liveness script expect mode"
+    " epoch_within parameters programs",
+    "programs": "on run at name background interactive",
+    "traces": "site file direction",
+    "emulator": "rate loss switch queue rain pcap",
     "link": "routing sources loss access",
     "link.access": "*",
     "node": "craft asleep",
@@ -159,7 +162,7 @@ def test_a_warning_depends_on_the_driver_and_on_the_other_keys(
 
 @pytest.mark.long
 def test_bundled_experiments_have_no_unused_key() -> None:
-    runs = [(name, "heap") for name in bundled_scenarios()]
+    runs = [(name, driver_of(open_scenario(name).scenario, None)) for name in bundled_scenarios()]
     for name, driver in [*runs, ("three-drivers", "full"), ("three-drivers", "real")]:
         document = open_scenario(name)
         assert list(unused_key_warnings(document.scenario, document.folder, driver)) == [], name
