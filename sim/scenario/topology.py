@@ -107,7 +107,7 @@ def build_topology(scenario: Scenario, folder: Path) -> Topology:
         ScenarioError: If the stations, orbits or link policy are invalid, or the mesh is too large.
     """
     placement = placement_of(scenario, folder)
-    return replace(_topology(scenario, folder), placement=placement)
+    return replace(_topology(scenario, folder), placement=placement, folder=folder)
 
 
 def _topology(scenario: Scenario, folder: Path) -> Topology:
