@@ -13,6 +13,7 @@ from meshd.host.adapters.terminal import print_status
 from protocols.errors import MeshError
 from sim.cli import (
     compare,
+    emulate,
     fleet,
     grade,
     history,
@@ -68,7 +69,11 @@ class _Sections(SectionedGroup):
 
 
 for section, kind, commands in (
-    ("Run experiments", _Simulating, (run.run, sweep.sweep, judge.judge, grade.grade)),
+    (
+        "Run experiments",
+        _Simulating,
+        (run.run, sweep.sweep, emulate.emulate, judge.judge, grade.grade),
+    ),
     (
         "Study a constellation",
         _Simulating,
@@ -89,7 +94,12 @@ for section, kind, commands in (
 ):
     _Sections.sections[section] = tuple(command.__name__.rstrip("_") for command in commands)
     for command in commands:
-        app.command(command.__name__.rstrip("_"), cls=kind)(command)
+        # A command with very many options keeps the rest of its help text in a constant.
+        details = getattr(
+            sys.modules[command.__module__], f"{command.__name__.upper()}_DETAILS", None
+        )
+        text = details and f"{command.__doc__}\n\n{details}"
+        app.command(command.__name__.rstrip("_"), cls=kind, help=text)(command)
 
 
 app.callback(cls=_Sections)(program_options)
