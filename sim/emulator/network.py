@@ -96,6 +96,7 @@ class Network:
         if pair is None or pair.source != site:
             pair = self._admit(site, packet, addresses, now)
         if pair is not None:
+            pair.under_way += 1
             self._forward(pair, packet, now)
 
     def advance(self, now: Duration) -> list[Delivery]:
@@ -147,7 +148,7 @@ class Network:
             pair.reset(now)
         for pair in [each for each in self._pairs.values() if each.used_at + PAIR_IDLE_NS <= now]:
             back = self._pairs.get((pair.target, pair.source), pair)
-            if back.used_at + PAIR_IDLE_NS <= now and not pair.held:
+            if back.used_at + PAIR_IDLE_NS <= now and not (pair.under_way or back.under_way):
                 self._forget(pair)
         path_changes = self._path_changes
         self._path_changes = []
@@ -232,7 +233,8 @@ class Network:
                 continue
             path = route.sites
             if pair.itinerary is None or path != pair.path:
-                change = PathChange(route.begin, pair.source, pair.target, path, route.delay_ns)
+                delay_ns = self.links.propagation_ns(route.hops, route.begin)
+                change = PathChange(route.begin, pair.source, pair.target, path, delay_ns)
                 self._path_changes.append(change)
             pair.path = path
             pair.finish = route.finish
@@ -275,6 +277,8 @@ class _Pair(Meter):
     target: int
     used_at: Duration
     """Time of the last sample in which the pair had packets."""
+    under_way: int = 0
+    """Number of packets that have been sent and are in no sample yet."""
     is_wanted: bool = False
     """Whether the pair's routes have been requested."""
     addresses: list[bytes] = field(default_factory=list)
@@ -295,6 +299,7 @@ class _Pair(Meter):
     def reset(self, now: Duration) -> None:
         """Start a new sampling interval."""
         self.used_at = now
+        self.under_way -= self.packets + self.dropped
         self.packets = 0
         self.size_bytes = 0
         self.delay_sum_ns = 0
