@@ -26,9 +26,12 @@ _FORTRAN_D = re.compile(r"[Dd](?<=[\d.].)(?=[+-]?\d{1,3}\b)", re.ASCII)
 _MANTISSA = re.compile(r"(?<![\w.+-])[+-]?(\d*\.\d*|\d,\d+)\Z", re.ASCII)
 """Pattern for a number with a decimal mark at the end of a text."""
 
+_XZ = b"\xfd7zXZ"
+"""The magic bytes of a file that is compressed with xz."""
+
 _OTHER_FILES = {
     b"BZh91AY": "packed with bzip2; unpack it",
-    b"\xfd7zXZ": "packed with xz; unpack it",
+    _XZ: "packed with xz; unpack it",
     b"7z\xbc\xaf": "packed with 7-Zip; unpack it",
     b"\xd0\xcf\x11\xe0": "an Office document; save it as CSV or plain text",
     b"{\\rtf": "rich text; save it as plain text",
@@ -65,7 +68,7 @@ class Document(NamedTuple):
 
 
 def unpack(data: bytes, file: str, bytes_max: int) -> Iterator[tuple[str, bytes]]:
-    """Yield the name and content of each file in a gzip or zip archive, or of the file itself.
+    """Yield the name and content of each file in a gzip, xz or zip archive, or of the file.
 
     Raises:
         InputError: "unreadable-file" if the archive is damaged or an Office document, or if the
@@ -73,7 +76,7 @@ def unpack(data: bytes, file: str, bytes_max: int) -> Iterator[tuple[str, bytes]
     """
     parts = (
         _members(data, file, bytes_max)
-        if data.startswith((b"\x1f\x8b", b"PK\x03\x04"))
+        if data.startswith((b"\x1f\x8b", b"PK\x03\x04", _XZ))
         else [(file, data)]
     )
     size = 0
@@ -89,6 +92,9 @@ def _members(data: bytes, file: str, bytes_max: int) -> Iterator[tuple[str, byte
     import zipfile  # imported lazily because it takes 10 ms
 
     try:
+        if data.startswith(_XZ):
+            yield file, _from_xz(data, bytes_max + 1)
+            return
         if not data.startswith(b"PK"):
             yield file, gzip.GzipFile(fileobj=io.BytesIO(data)).read(bytes_max + 1)
             return
@@ -103,6 +109,18 @@ def _members(data: bytes, file: str, bytes_max: int) -> Iterator[tuple[str, byte
                     yield f"{file}/{name}", member.read(bytes_max + 1)
     except (OSError, EOFError, ValueError, RuntimeError, zlib.error, zipfile.BadZipFile) as error:
         raise InputError("unreadable-file", f"cannot unpack {file}: {error}") from None
+
+
+def _from_xz(data: bytes, size: int) -> bytes:
+    """Return the first `size` bytes of xz data, or raise ValueError if it cannot be unpacked."""
+    try:
+        import lzma
+    except ImportError:
+        raise ValueError("this Python was built without xz; unpack the file") from None
+    try:
+        return lzma.LZMAFile(io.BytesIO(data)).read(size)
+    except lzma.LZMAError as error:
+        raise ValueError(error) from None
 
 
 def decode(data: bytes, file: str) -> Document:
@@ -133,7 +151,7 @@ def decode(data: bytes, file: str) -> Document:
     text = text.lstrip("\ufeff").rstrip("\x00\x1a")  # DOS end-of-file padding
     if "\x00" in text:
         raise InputError(
-            "unreadable-file", f"{file} is not text; only gzip and zip archives are supported"
+            "unreadable-file", f"{file} is not text; only gzip, xz and zip archives are supported"
         )
     return Document(file, re.sub(r"\r\r?\n|\r", "\n", text) if "\r" in text else text, warning)
 
