@@ -30,7 +30,7 @@ from protocols.types import MILLISECOND, SECOND, Duration, Instant
 from sim.emulator.measured import read_link_trace
 from sim.emulator.routes_faults import CALM, LinkFaults, faults_over_time
 from sim.emulator.routes_search import Pair, PathSearch, search_of
-from sim.emulator.schedule import ANY_SITE, Hop, LinkId, LinkTrace, Route
+from sim.emulator.schedule import ANY_SITE, NO_TRACE, Hop, LinkId, LinkTrace, Route
 from sim.research.inputs import parse_rate
 from sim.research.network import rain_shares_under
 from sim.research.path_trace import PathModel, switch_outages
@@ -118,6 +118,7 @@ class RoutePlanner:
         settings = _LinkSettings(model, scenario.link.loss, topology.sky, dishes, replays)
         faults = faults_over_time(scenario, topology, seed, sites.index_of)
         search = search_of(scenario, topology, times_handovers=model.switch_ns > 0)
+        _check_rates(faults.values(), replays, sites)
         return cls(sites, search, settings, faults, traces)
 
     def routes(self, pairs: Iterable[Pair], begin: Duration, finish: Duration) -> list[Route]:
@@ -137,6 +138,7 @@ class RoutePlanner:
             faults = self._faults[self._fault_times[bisect_right(self._fault_times, span[0]) - 1]]
             histories = self._search.histories(apart, span, faults)
             links = _Links(self._search, self._settings, faults, span)
+            links.add(each.path for found in histories.values() for each in found)
             for pair, found in routes.items():
                 intervals = histories.get(pair) or [PathInterval(*span, ())]
                 outages = self._outages(pair, intervals)
@@ -175,9 +177,28 @@ class _Links:
         self._faults = faults
         self._span = span
         self._hops: dict[LinkId, Hop] = {}
+        self._rain_shares: dict[LinkId, float] = {}
         self._ends: dict[tuple[LinkId, LinkId], tuple[Hop, ...]] = {}
         self._access_edges = _access_edges(settings.dishes.values(), span)
         self._access: dict[int, list[tuple[Duration, float]]] = {}
+
+    def add(self, paths: Iterable[Path]) -> None:
+        """Build a hop for each link of some paths, which `pieces` may then be asked about."""
+        links = sorted({link for path in paths for link in pairwise(path)})
+        if not links:
+            return
+        senders, receivers = np.array(links).T
+        light_ns, rates_bps = self._search.links(senders, receivers, self._span)
+        self._rain_shares = self._shares_in_rain(links)
+        for link, delay_ns, rate_bps in zip(
+            links, light_ns.tolist(), rates_bps.tolist(), strict=True
+        ):
+            hop = Hop(link, link[1], delay_ns, rate_bps, self._settings.link_loss)
+            disturbance = self._faults.disturbance_of(*link)
+            if disturbance is not CALM or link in self._rain_shares:
+                hop = _impaired(hop, disturbance.delay_ns, disturbance.loss)
+                hop = _slowed(hop, disturbance.rate_share * self._rain_shares.get(link, 1))
+            self._hops[link] = hop
 
     def pieces(
         self, interval: PathInterval, outages: Sequence[Span]
@@ -189,6 +210,9 @@ class _Links:
             return
         steady = self._steady_hops(path)
         dishes = [end for end in (0, -1) if path[end] in self._settings.dishes]
+        if not (dishes or outages):
+            yield interval.begin, interval.finish, tuple(steady)
+            return
         edges = [edge for outage in outages for edge in outage]
         edges += self._access_edges if dishes else ()
         for begin, finish in _divided((interval.begin, interval.finish), edges):
@@ -201,21 +225,12 @@ class _Links:
 
     def _steady_hops(self, path: Path) -> list[Hop]:
         """Return the hops of a path with everything but handovers and access profiles."""
-        links = list(pairwise(path))
-        hops = [self._hops.get(link) or self._hop(link) for link in links]
+        hops = [self._hops[link] for link in pairwise(path)]
         hops[-1:] = self._with_endpoint(hops[-1], (ANY_SITE, path[-1]))
         hops[:1] = self._with_endpoint(hops[0], (path[0], ANY_SITE))
         if self._settings.model.loss:
             hops[0] = _impaired(hops[0], 0, self._settings.model.loss)
         return hops
-
-    def _hop(self, link: LinkId) -> Hop:
-        light_ns, rate_bps = self._search.link(*link, self._span)
-        disturbance = self._faults.disturbance_of(*link)
-        hop = Hop(link, link[1], light_ns, rate_bps, self._settings.link_loss)
-        hop = _impaired(hop, disturbance.delay_ns, disturbance.loss)
-        self._hops[link] = _slowed(hop, disturbance.rate_share * self._rain_share(link))
-        return self._hops[link]
 
     def _with_endpoint(self, hop: Hop, own: LinkId) -> tuple[Hop, ...]:
         """Return the hops that replace a path's first or last hop to limit the endpoint's rate.
@@ -226,34 +241,34 @@ class _Links:
         if (hop.link, own) in self._ends:
             return self._ends[hop.link, own]
         site = max(own)
-        is_real = ANY_SITE not in hop.link
+        # A station's link carries only its own packets, so one queue may serve for both limits.
+        is_private = ANY_SITE not in hop.link and not self._search.relays(site)
         share = self._faults.disturbed.get(site, CALM).rate_share
-        if is_real and not self._search.relays(site):
-            share *= self._rain_share(hop.link)
-        limit = _slowed(Hop(own, site, 0, self._settings.model.rate_bps), share)
-        if own in self._settings.replays:
-            limit = replace(limit, trace=self._settings.replays[own])
+        if is_private:
+            share *= self._rain_shares.get(hop.link, 1)
+        trace = self._settings.replays.get(own, NO_TRACE)
+        limit = _slowed(Hop(own, site, 0, self._settings.model.rate_bps, trace=trace), share)
         hops: tuple[Hop, ...] = (limit, hop) if own[0] == site else (hop, limit)
-        # A station's link carries only its own packets, so one queue serves if the link is faster.
-        if is_real and not self._search.relays(site):
-            if own in self._settings.replays:  # the measured delay includes the light time
-                delay_ns = self._faults.disturbance_of(*hop.link).delay_ns
-                hops = (replace(hop, link=own, delay_ns=delay_ns, trace=limit.trace),)
-            elif hop.rate_bps >= limit.rate_bps:
-                hops = (replace(hop, link=own, rate_bps=limit.rate_bps),)
-        if is_real:
+        if is_private and trace != NO_TRACE:  # the measured delay includes the light time
+            delay_ns = self._faults.disturbance_of(*hop.link).delay_ns
+            hops = (replace(hop, link=own, delay_ns=delay_ns, trace=trace),)
+        elif is_private and hop.rate_bps >= limit.rate_bps:
+            hops = (replace(hop, link=own, rate_bps=limit.rate_bps),)
+        if ANY_SITE not in hop.link:
             self._ends[hop.link, own] = hops
         return hops
 
-    def _rain_share(self, link: LinkId) -> float:
-        """Return the fraction of its rate that a link keeps in the scenario's rain."""
+    def _shares_in_rain(self, links: list[LinkId]) -> dict[LinkId, float]:
+        """Return the fraction of its rate that each link between ground and space keeps in rain."""
         sky = self._settings.sky
         rain = self._settings.model.rain
-        if rain is None or sky is None or not min(link) < sky.n_satellites <= max(link):
-            return 1.0
-        ends = np.array(link[:1]), np.array(link[1:])
-        at = np.array([sum(self._span) // 2])
-        return float(rain_shares_under(sky, self._search.positions_km, rain, ends, at)[0])
+        if rain is None or sky is None:
+            return {}
+        wet = [link for link in links if min(link) < sky.n_satellites <= max(link)]
+        a, b = np.array(wet, np.int64).reshape(-1, 2).T
+        at = np.full(len(wet), sum(self._span) // 2)
+        shares = rain_shares_under(sky, self._search.positions_km, rain, (a, b), at)
+        return dict(zip(wet, shares.tolist(), strict=True))
 
     def _access_at(self, site: int, at: Instant) -> tuple[Duration, float]:
         """Return the delay and loss that a terminal's access link adds in each direction."""
@@ -324,3 +339,12 @@ def _measured_links(
                     raise ScenarioError(message, f"traces[{number}]")
                 replays[link] = number
     return tuple(traces), replays
+
+
+def _check_rates(faults: Iterable[LinkFaults], replays: Iterable[LinkId], sites: SiteNames) -> None:
+    """Refuse a `disturb` that lowers the rate of a site whose rate a measured trace sets."""
+    for each in faults:
+        for site in map(max, replays):
+            if each.disturbed.get(site, CALM).rate_share < 1:
+                message = f"a trace sets the rate of {sites.names[site]}, so disturb cannot"
+                raise ScenarioError(f"{message}: remove its rate", "timeline")

@@ -16,14 +16,16 @@ from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from meshd.orbits.kernels.graph import FAR, ContactMultigraph, Snapshot, snapshot_at
 from meshd.orbits.kernels.shortest_path import bucket_search
 from meshd.orbits.lattice import Avoid, Lattice, PathFinder
+from meshd.orbits.lattice.lattice import light_times_ns
 from meshd.orbits.sky import parse_duration
 from meshd.queries.rule_answers import path_by_rule
 from meshd.queries.timeline import SAMPLE_NS, Path, PathInterval, Span
 from meshd.routing.graph import graph_of
 from meshd.routing.overlay import Overlay
 from meshd.routing.own_rule import OwnRule, rule_of
-from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
+from protocols.types import MILLISECOND, MINUTE, SECOND, Instant
 from sim.emulator.routes_faults import LinkFaults
+from sim.research.network import light_times_at
 from sim.research.path_trace import serving_sites
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
@@ -40,6 +42,8 @@ FOREVER = 2**62
 Pair: TypeAlias = tuple[int, int]
 Histories: TypeAlias = dict[Pair, list[PathInterval]]
 """The consecutive paths of each ordered pair of sites during some span of time."""
+LinkColumns: TypeAlias = tuple[IntArray, FloatArray]
+"""The delays of some links in nanoseconds, and their rates in bit/s."""
 
 
 class PathSearch(ABC):
@@ -53,8 +57,8 @@ class PathSearch(ABC):
         """
 
     @abstractmethod
-    def link(self, sender: int, receiver: int, span: Span) -> tuple[Duration, float]:
-        """Return a link's light time in the middle of a span, and its rate in bit/s."""
+    def links(self, senders: IntArray, receivers: IntArray, span: Span) -> LinkColumns:
+        """Return the light times of some links in the middle of a span, and their rates."""
 
     @abstractmethod
     def relays(self, site: int) -> bool:
@@ -115,10 +119,16 @@ class PlanSearch(PathSearch):
             return {pair: list(self._by_rule(rule, pair, span)) for pair in pairs}
         return _in_both_directions(self._by_delay(sorted(set(map(_ordered, pairs))), span), pairs)
 
-    def link(self, sender: int, receiver: int, span: Span) -> tuple[Duration, float]:
-        contacts = self._plan.contacts_between(sender, receiver)
-        contact = next(each for each in contacts if each.finish > span[0])
-        return self._plan.light_time_ns(sender, receiver, sum(span) // 2), contact.rate_bps
+    def links(self, senders: IntArray, receivers: IntArray, span: Span) -> LinkColumns:
+        plan = self._plan
+        low = np.minimum(senders, receivers)
+        high = np.maximum(senders, receivers)
+        rows = np.flatnonzero((plan.begin < span[1] + FLIGHT_NS) & (span[0] < plan.finish))
+        keys = plan.a[rows].astype(np.int64) * plan.n_sites + plan.b[rows]
+        known, first = np.unique(keys, return_index=True)
+        rows = rows[first[np.searchsorted(known, low * plan.n_sites + high)]]
+        rates_bps = np.where(senders == low, plan.rate_bps[rows], plan.back_bps[rows])
+        return light_times_at(plan, senders, receivers, sum(span) // 2), rates_bps
 
     def relays(self, site: int) -> bool:
         return self._plan.relays[site]
@@ -164,9 +174,9 @@ class PlanSearch(PathSearch):
 
     def _by_delay(self, pairs: Sequence[Pair], span: Span) -> Histories:
         begin, end = span
-        trees: dict[int, _Tree] = {}
+        trees = {source: _Tree(source) for source, _ in pairs}
         for source, target in pairs:
-            trees.setdefault(source, _Tree(source)).paths[target] = ()
+            trees[source].paths[target] = ()
         changes: dict[Pair, dict[Instant, Path]] = {pair: {begin: ()} for pair in pairs}
         instants = [begin, *range(begin - begin % SAMPLE_NS + SAMPLE_NS, end, SAMPLE_NS)]
         if self._times_handovers:
@@ -241,9 +251,12 @@ class LatticeSearch(PathSearch):
         }
         return _in_both_directions(found, pairs)
 
-    def link(self, sender: int, receiver: int, span: Span) -> tuple[Duration, float]:
-        light_ns = self._lattice.light_time_ns(sender, receiver, sum(span) // 2)
-        return light_ns, self._lattice.rate_bps(sender, receiver)
+    def links(self, senders: IntArray, receivers: IntArray, span: Span) -> LinkColumns:
+        lattice = self._lattice
+        at = sum(span) // 2
+        away_km = lattice.positions(senders, at) - lattice.positions(receivers, at)
+        rates_bps = np.array(list(map(lattice.rate_bps, senders.tolist(), receivers.tolist())))
+        return light_times_ns(np.linalg.norm(away_km, axis=1)), rates_bps
 
     def relays(self, site: int) -> bool:
         return not self._lattice.is_station(site)

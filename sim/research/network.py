@@ -87,12 +87,12 @@ def network_at(study: Study, at: Instant, rain: Rain | None = None) -> Network:
     tail = np.concatenate([a, b])
     head = np.concatenate([b, a])
     order = np.lexsort((head, tail))
-    delay_ns = _light_times_ns(plan, a, b, at)
+    delay_ns = light_times_at(plan, a, b, at)
     both_directions = np.tile(delay_ns, 2)[order], np.tile(capacity, 2)[order]
     return Network(tail[order], head[order], *both_directions, ground)
 
 
-def _light_times_ns(plan: ContactPlan, a: IntArray, b: IntArray, at: Instant) -> IntArray:
+def light_times_at(plan: ContactPlan, a: IntArray, b: IntArray, at: Instant) -> IntArray:
     """Return the propagation delay between sites `a[i]` and `b[i]` at time `at`.
 
     Delays are at least 1 ns so that no link has zero cost, which could otherwise happen in an
@@ -103,6 +103,9 @@ def _light_times_ns(plan: ContactPlan, a: IntArray, b: IntArray, at: Instant) ->
     else:
         positions = plan.trajectory.positions_km(at)
         times = np.linalg.norm(positions[a] - positions[b], axis=1) * NS_PER_KM
+        if plan.fibre:
+            fibre_ns = plan.fibre.delays_ns(a, b)
+            times = np.where(fibre_ns < 0, times, fibre_ns)
     return np.asarray(np.maximum(times.round(), 1), dtype=np.int64)
 
 

@@ -675,6 +675,12 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit("lost pings in a row in a log", "sim.research:LOST_MAX", "", "bad-measurements"),
         Limit("time steps in a path trace", "sim.research:STEPS_MAX", "", "bad-step"),
         Limit("lines in a Mahimahi trace", "sim.research:OPPORTUNITIES_MAX", "", "study-too-large"),
+        Limit(
+            "length of a Mahimahi trace that the emulator replays",
+            "sim.emulator.measured:TRACE_MS_MAX",
+            "ms",
+            "bad-path-trace",
+        ),
     ),
     "Operators": (
         Limit(
