@@ -677,7 +677,7 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit("lines in a Mahimahi trace", "sim.research:OPPORTUNITIES_MAX", "", "study-too-large"),
         Limit(
             "length of a Mahimahi trace that the emulator replays",
-            "sim.emulator.measured:TRACE_MS_MAX",
+            "sim.emulator:TRACE_MS_MAX",
             "ms",
             "bad-path-trace",
         ),
