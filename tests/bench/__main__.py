@@ -14,6 +14,7 @@ from rich.console import Console
 
 from tests.bench import (
     dashboard,
+    emulator,
     executor,
     full,
     kernel,
@@ -69,10 +70,14 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "clients": moving_clients.show,
     "dashboard": dashboard.show,
     "million": million.show,
+    "emulator": emulator.show,
 }
 """The function that measures and prints each subject, in the order in which subjects run."""
 
-SLOW = ("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million")
+SLOW = (
+    *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
+    "emulator",
+)
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
 
