@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
 from itertools import pairwise
@@ -29,7 +29,7 @@ from meshd.queries.timeline import Path, PathInterval, Span
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 from sim.emulator.measured import read_link_trace
 from sim.emulator.routes_faults import CALM, LinkFaults, faults_over_time
-from sim.emulator.routes_search import Pair, PathSearch, search_of
+from sim.emulator.routes_search import Histories, Pair, PathSearch, search_of
 from sim.emulator.schedule import ANY_SITE, NO_TRACE, Hop, LinkId, LinkTrace, Route
 from sim.research.inputs import parse_rate
 from sim.research.network import rain_shares_under
@@ -39,6 +39,9 @@ from sim.scenario.dishes import dishes_of
 from sim.scenario.errors import ScenarioError, at_key
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
+
+LOOK_BACK_NS = 15 * SECOND
+"""Longest time before a pair's first packet in which a handover is looked for."""
 
 
 class SiteNames:
@@ -125,27 +128,44 @@ class RoutePlanner:
         """Return consecutive routes that cover [begin, finish) for each ordered pair of sites.
 
         Times count from the start of the scenario. Pairs that are asked for together share their
-        searches. A handover is noticed only if a pair's windows follow each other without a gap.
+        searches, and windows that follow each other without a gap cost least.
 
         Raises:
             InputError: "bad-function" if the user's routing rule fails.
         """
         assert begin >= 0
-        routes: dict[Pair, list[Route]] = {pair: [] for pair in pairs}
-        apart = [pair for pair in routes if pair[0] != pair[1]]
         start = self._start
+        routes: dict[Pair, list[Route]] = {pair: [] for pair in pairs}
+        self._look_back(routes, start + begin)
         for span in self._spans(start + begin, start + finish):
-            faults = self._faults[self._fault_times[bisect_right(self._fault_times, span[0]) - 1]]
-            histories = self._search.histories(apart, span, faults)
-            links = _Links(self._search, self._settings, faults, span)
+            histories = self._histories(routes, span)
+            links = _Links(self._search, self._settings, self._faults_at(span[0]), span)
             links.add(each.path for found in histories.values() for each in found)
-            for pair, found in routes.items():
-                intervals = histories.get(pair) or [PathInterval(*span, ())]
+            for pair, intervals in histories.items():
                 outages = self._outages(pair, intervals)
                 for interval in intervals:
                     for first, last, hops in links.pieces(interval, outages):
-                        found.append(Route(*pair, first - start, last - start, hops))
+                        routes[pair].append(Route(*pair, first - start, last - start, hops))
         return [route for found in routes.values() for route in found]
+
+    def _histories(self, pairs: Collection[Pair], span: Span) -> Histories:
+        """Return the paths of some pairs during one span. A site has no path to itself."""
+        apart = [pair for pair in pairs if pair[0] != pair[1]]
+        found = self._search.histories(apart, span, self._faults_at(span[0]))
+        return {pair: found.get(pair) or [PathInterval(*span, ())] for pair in pairs}
+
+    def _faults_at(self, at: Instant) -> LinkFaults:
+        return self._faults[self._fault_times[bisect_right(self._fault_times, at) - 1]]
+
+    def _look_back(self, pairs: Iterable[Pair], at: Instant) -> None:
+        """Find the recent handovers of new pairs, whose outages may last beyond `at`."""
+        switch_ns = self._settings.model.switch_ns
+        new = [pair for pair in pairs if pair not in self._recent or self._recent[pair][0] != at]
+        if switch_ns and new:
+            since = max(self._start, at - min(switch_ns + MILLISECOND, LOOK_BACK_NS))
+            for span in self._spans(since, at):
+                for pair, intervals in self._histories(new, span).items():
+                    self._outages(pair, intervals)
 
     def _spans(self, begin: Instant, finish: Instant) -> Iterator[Span]:
         """Divide a window at each whole second and at each change of the faults."""

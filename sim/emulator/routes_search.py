@@ -123,7 +123,7 @@ class PlanSearch(PathSearch):
         plan = self._plan
         low = np.minimum(senders, receivers)
         high = np.maximum(senders, receivers)
-        rows = np.flatnonzero((plan.begin < span[1] + FLIGHT_NS) & (span[0] < plan.finish))
+        rows = np.flatnonzero(span[0] < plan.finish)  # sorted by begin, so the first is current
         keys = plan.a[rows].astype(np.int64) * plan.n_sites + plan.b[rows]
         known, first = np.unique(keys, return_index=True)
         rows = rows[first[np.searchsorted(known, low * plan.n_sites + high)]]

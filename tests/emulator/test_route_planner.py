@@ -103,6 +103,13 @@ def test_handovers_loss_rate_and_rain_are_those_of_meshsim_path() -> None:
     assert lost == pytest.approx(trace.loss, abs=0.011)  # a handover is timed to 1 ms of 100
 
 
+def test_a_flow_that_begins_during_a_handover_waits_for_its_end() -> None:
+    contacts = [{"between": ["a", "d"], "from": "2050ms", "to": "1h"}]
+    planner = planner_of(DIAMOND, contacts=contacts, contact_light="1ms", emulator={"switch": "2s"})
+    losses = [loss_of(route_at(planner, "a", "d", at)) for at in (2.049, 2.051, 4.049, 4.051)]
+    assert losses == [0, 1, 1, 0]
+
+
 def test_an_access_profile_adds_the_delay_and_loss_of_meshsim_path() -> None:
     profile = msgspec.structs.replace(read_access("starlink"), edge_ms=200.0)
     study = open_study(OfflineSource("iridium"), CITIES, None, "20s")
