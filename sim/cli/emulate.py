@@ -67,8 +67,8 @@ new-york. Programs start in order, each once the one before it has opened a netw
 ended. The run ends with the last one. Programs can reach every satellite, the cities that the
 commands mention, and --stations. A shell can reach all built-in cities.
 
-Exit status: 0 if the programs succeed; 1 if one fails or the emulator falls behind; 2 if it cannot
-run; 130 if interrupted.
+Exit status: 0 if the programs succeed; 1 if one fails; 2 if the emulator cannot run or falls
+behind; 130 if interrupted.
 
 Example: meshsim emulate --constellation starlink-1 --on Sydney 'iperf3 -s' --on London 'iperf3 -c
 sydney -C bbr'

@@ -14,6 +14,7 @@ import socket
 import sys
 import time
 import traceback
+from contextlib import suppress
 from pathlib import Path
 
 from sim.emulator.addresses import packed_address
@@ -36,6 +37,9 @@ from sim.emulator.programs_supervisor import ProgramSupervisor
 from sim.emulator.sites import OpenSite, open_site
 from sim.emulator.support import explain
 
+_PROGRAM_NICENESS = 10
+"""The niceness of the programs, so that a busy one does not delay packets or their routes."""
+
 _SUPERVISOR_EXIT_S = 2.0
 """Time that the supervisor gets to restore the terminal and exit, before it is killed."""
 
@@ -49,6 +53,8 @@ def main() -> None:
         return
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    with suppress(OSError):  # Real-time priority needs root, or a limit from `ulimit -r`.
+        os.sched_setscheduler(0, os.SCHED_FIFO | os.SCHED_RESET_ON_FORK, os.sched_param(1))
     try:
         leave_host()
         sites = {
@@ -73,6 +79,7 @@ def main() -> None:
 def _become_supervisor(plan: SetUp, sites: dict[int, OpenSite], channel: MessageChannel) -> None:
     """Run the programs in this forked child, and exit, which kills whatever they left running."""
     try:
+        os.nice(_PROGRAM_NICENESS)
         become_init(hosts_file(plan.names))
         channel.send(SitesReady())
         if isinstance(start := channel.next_message(), StartClock):

@@ -11,10 +11,9 @@ import signal
 import subprocess
 import time
 import tty
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial
-from pathlib import Path
 
 from msgspec.structs import replace
 
@@ -29,11 +28,9 @@ from sim.emulator.process_messages import (
     StopEmulation,
 )
 from sim.emulator.programs import ProgramExit
+from sim.emulator.programs_readiness import ReadinessProbe
 from sim.emulator.programs_terminal import TerminalRelay, take_terminal
 from sim.emulator.sites import OpenSite
-
-READY_WAIT_NS = 10 * SECOND
-"""Time after which a program counts as ready although it has opened no network socket."""
 
 _GRACE_NS = 2 * SECOND
 """Time that programs get to exit after SIGINT, and again after SIGTERM."""
@@ -43,11 +40,6 @@ _TICK_MS = 10
 
 _UNSENT_BYTES_MAX = 1 << 20
 """Amount of output that may wait for the command. Beyond it, programs block when they write."""
-
-_SOCKET_TABLES = {"packet": 8} | {
-    f"{protocol}{version}": 9 for protocol in ("tcp", "udp", "raw", "icmp") for version in ("", "6")
-}
-"""The files in /proc/net that list sockets in use, with the column of the inode in each."""
 
 _UNATTENDED = {"TERM": "dumb", "PAGER": "cat", "GIT_PAGER": "cat"}
 """Environment variables that tell a program that its pseudo-terminal has no reader at the keys."""
@@ -65,7 +57,7 @@ class ProgramSupervisor:
         self._origin_ns = origin_ns
         self._exits = [ProgramExit()] * len(plan.programs)
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
-        self._sockets_seen: dict[int, set[str]] = {}
+        self._probes: dict[int, ReadinessProbe] = {}
         self._poller = select.poll()
         self._readers: dict[int, Callable[[], bool]] = {}
         self._relay: TerminalRelay | None = None
@@ -109,18 +101,9 @@ class ProgramSupervisor:
                 self._start(index)
 
     def _is_ready(self, index: int) -> bool:
-        """Return whether a program has ended or has a network socket in use.
-
-        The socket must be seen twice, so that a brief one, as for a DNS query, does not count.
-        """
-        result = self._exits[index]
-        if result.started_ns is None:
-            return False
-        if result.ended_ns is not None or self._now() - result.started_ns > READY_WAIT_NS:
+        if self._exits[index].ended_ns is not None:
             return True
-        before = self._sockets_seen.get(index, set())
-        self._sockets_seen[index] = _network_sockets(self._processes[index].pid)
-        return bool(before & self._sockets_seen[index])
+        return index in self._probes and self._probes[index].is_ready(self._now())
 
     def _start(self, index: int) -> None:
         """Start a program. It writes to a pseudo-terminal, so that it flushes each line."""
@@ -157,6 +140,7 @@ class ProgramSupervisor:
             preexec_fn=prepare,
         )
         os.close(theirs)
+        self._probes[index] = ReadinessProbe(self._processes[index].pid, self._now())
 
     def _watch(self, descriptor: int, read: Callable[[], bool]) -> None:
         """Call `read` whenever the descriptor is readable, until it returns False."""
@@ -228,20 +212,3 @@ class ProgramSupervisor:
             # Every process has closed its terminal once none is left, so this reads all output.
             while self._channel.is_open and self._now() < deadline and self._step() | self._reap():
                 continue
-
-
-def _network_sockets(session: int) -> set[str]:
-    """Return the inodes of the bound or connected network sockets of a session's processes."""
-    in_use = set()
-    for table, column in _SOCKET_TABLES.items():
-        with suppress(OSError):
-            rows = Path(f"/proc/{session}/net/{table}").read_text("ascii").splitlines()[1:]
-            in_use |= {f"socket:[{row.split()[column]}]" for row in rows}
-    return in_use and in_use.intersection(_open_files(session))
-
-
-def _open_files(session: int) -> Iterator[str]:
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # Processes end and close files meanwhile.
-            if os.getsid(int(process.name)) == session:
-                yield from (str(file.readlink()) for file in (process / "fd").iterdir())

@@ -45,14 +45,14 @@ def missing_support() -> str | None:
 
 def explain(error: OSError) -> str:
     """Return the cause of an error in preparing the namespaces, and what to do about it."""
+    cause = f"{error.filename or 'ioctl'}: {error.strerror}"
+    if error.errno in (errno.EMFILE, errno.ENFILE):
+        return f"too many sites ({cause}); each needs 5 open files, so raise `ulimit -Hn`"
     if error.filename == TUN_PATH:
         remedy = "sudo modprobe tun"
         if error.errno == errno.EACCES:
             remedy = f"sudo chmod 666 {TUN_PATH}"
         return f"cannot open {TUN_PATH} ({error.strerror}); run `{remedy}`, or {_IN_A_CONTAINER}"
-    cause = f"{error.filename or 'ioctl'}: {error.strerror}"
-    if error.errno in (errno.EMFILE, errno.ENFILE):
-        return f"too many sites ({cause}); each needs 5 open files, so raise `ulimit -Hn`"
     if error.errno == errno.ENOSPC:
         return (
             f"this user may create no more namespaces ({cause}); raise user.max_user_namespaces "

@@ -20,6 +20,7 @@ import psutil
 import pytest
 
 from meshd.host.adapters.terminal import NO_PROGRESS_VARIABLE
+from sim.emulator.support import missing_support
 from tests import patience
 from tests.docs.blocks import BLOCKS, ROOT, Block, Step, blocks_in
 
@@ -30,6 +31,7 @@ MARKS = {
     "docs/research/own-algorithms.md": [pytest.mark.extended],
     "docs/research/paper.md": [pytest.mark.extended],
     "docs/simulation/drivers.md": [pytest.mark.extended, pytest.mark.alone],
+    "docs/simulation/emulator.md": [pytest.mark.extended, pytest.mark.alone],
     "docs/simulation/faults.md": [pytest.mark.extended],
     "docs/simulation/scenarios.md": [pytest.mark.extended],
 }
@@ -45,6 +47,8 @@ EXACT = re.compile(
 @pytest.mark.parametrize("page", [pytest.param(page, marks=MARKS.get(page, ())) for page in PAGES])
 def test_a_reader_can_follow_the_page(page: str, tmp_path_factory: pytest.TempPathFactory) -> None:
     blocks = [block for block in BLOCKS if block.page == page]
+    if any("meshsim emulate" in each.text for each in blocks) and (reason := missing_support()):
+        pytest.skip(reason)
     assert faults_of(blocks, tmp_path_factory.mktemp("r")) == []
 
 
