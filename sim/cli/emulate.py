@@ -109,6 +109,8 @@ def emulate(
     scenario = scenario_of(context.params)
     print_warnings(_missing_congestion_control(each.run for each in scenario.programs or ()))
     echo = _Echo([each.on for each in scenario.programs or ()], is_muted=bool(shell), json=json)
+    if shell:
+        print_status(f"meshsim: opening a shell at {shell}; `exit` ends the emulation")
     document = ScenarioFile(Path("scenario.toml"), to_toml(scenario), scenario)
     run_document(document, seed, out, no_out, json, echo.show)
 
@@ -126,6 +128,8 @@ def scenario_of(options: dict[str, Any]) -> Scenario:
     parse_duration(options["switch"])
     parse_duration(options["duration"])
     commands = list(options["on"] or ())
+    if not all(site.strip() and run.strip() for site, run in commands):
+        raise InputError("usage", "--on takes a site and a command, and neither may be empty")
     if options["shell"]:
         commands.append((options["shell"], f"exec {shlex.quote(os.getenv('SHELL') or 'sh')}"))
     traces = options["traces"] or ()

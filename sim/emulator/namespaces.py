@@ -29,11 +29,11 @@ _USER = 0x10000000
 _PID = 0x20000000
 """The `unshare` flag for a new PID namespace, which only the caller's children enter."""
 
-_BIND = 0x1000
-"""The `mount` flag MS_BIND."""
+_BIND = 0x1000 | 0x4000
+"""The `mount` flags MS_BIND and MS_REC, which bind a path with the mounts below it."""
 
 _PROC_FLAGS = 0x2 | 0x4 | 0x8
-"""The `mount` flags nosuid, nodev and noexec, which /proc usually has."""
+"""The `mount` flags nosuid, nodev and noexec, which /proc and /sys usually have."""
 
 _PR_SET_PDEATHSIG = 1
 """The `prctl` option that sends a process a signal when its parent ends (linux/prctl.h)."""
@@ -132,8 +132,18 @@ def enter_site(network: int, name: str) -> None:
     call("setns", network, NETWORK)
     call("unshare", _HOST_NAME)
     call("sethostname", name.encode(), len(name))
+    with suppress(OSError):  # A container may forbid it, and few programs look there.
+        _mount_sysfs()
     if os.geteuid() != 0:
         kept = sum(1 << each for each in _NETWORK_CAPABILITIES)
         call("capset", struct.pack("Ii", 0x20080522, 0), struct.pack("6I", *[kept] * 3, 0, 0, 0))
         for capability in _NETWORK_CAPABILITIES:
             call("prctl", *_AMBIENT_RAISE, capability, 0, 0)
+
+
+def _mount_sysfs() -> None:
+    """Make /sys list the site's interfaces instead of the host's, keeping its cgroups visible."""
+    enter_namespace("mount")
+    groups = os.open("/sys/fs/cgroup", os.O_PATH)
+    call("mount", b"sysfs", b"/sys", b"sysfs", _PROC_FLAGS, None)
+    call("mount", b"/proc/self/fd/%d" % groups, b"/sys/fs/cgroup", None, _BIND, None)

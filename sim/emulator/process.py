@@ -34,7 +34,7 @@ from sim.emulator.process_messages import (
     StopEmulation,
 )
 from sim.emulator.programs_supervisor import ProgramSupervisor
-from sim.emulator.sites import OpenSite, open_site
+from sim.emulator.sites import FILES_PER_SITE, OpenSite, open_site
 from sim.emulator.support import explain
 
 _PROGRAM_NICENESS = 10
@@ -51,8 +51,9 @@ def main() -> None:
     plan = packets.next_message()
     if not isinstance(plan, SetUp):
         return
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    files, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    files = min(files + FILES_PER_SITE * len(plan.programs), files_max)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files, files_max))
     with suppress(OSError):  # Real-time priority needs root, or a limit from `ulimit -r`.
         os.sched_setscheduler(0, os.SCHED_FIFO | os.SCHED_RESET_ON_FORK, os.sched_param(1))
     try:
@@ -69,6 +70,8 @@ def main() -> None:
         packets.socket.close()
         _become_supervisor(plan, sites, programs)
     programs.socket.close()
+    for site in sites.values():
+        site.resolver.close()  # This also frees a descriptor below 1024, as `select` needs.
     try:
         if isinstance(start := packets.next_message(), StartClock):
             _move_packets(plan, sites, packets, start.origin_ns)

@@ -24,6 +24,9 @@ TUN_PATH = "/dev/net/tun"
 DEVICE = "sky"
 """The name of the network interface at every site."""
 
+FILES_PER_SITE = 6
+"""Number of descriptors for a site: those of `OpenSite`, a program's output and a capture."""
+
 _TUNSETIFF = 0x400454CA
 """The `ioctl` request that creates a TUN device (linux/if_tun.h)."""
 

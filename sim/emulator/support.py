@@ -47,7 +47,7 @@ def explain(error: OSError) -> str:
     """Return the cause of an error in preparing the namespaces, and what to do about it."""
     cause = f"{error.filename or 'ioctl'}: {error.strerror}"
     if error.errno in (errno.EMFILE, errno.ENFILE):
-        return f"too many sites ({cause}); each needs 5 open files, so raise `ulimit -Hn`"
+        return f"too many sites ({cause}); raise the limit of open files, `ulimit -Hn`"
     if error.filename == TUN_PATH:
         remedy = "sudo modprobe tun"
         if error.errno == errno.EACCES:

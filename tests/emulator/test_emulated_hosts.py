@@ -9,13 +9,16 @@ import select
 import shlex
 import shutil
 import signal
+import site
 import socket
 import subprocess
 import sys
 import termios
 import uuid
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import psutil
 import pytest
@@ -31,6 +34,7 @@ from tests.emulator.straight_sky import LINK_DELAY_MS, LONDON, SYDNEY, StraightS
 
 ROOT = Path(__file__).parents[2]
 COMMAND = [sys.executable, "-m", "tests.emulator.straight_sky"]
+SITE = site.getsitepackages()
 NOBODY = 65534
 
 pytestmark = pytest.mark.long
@@ -141,19 +145,29 @@ def test_no_process_outlives_the_command(number: signal.Signals, tmp_path: Path)
     assert command.returncode == (130 if number == signal.SIGINT else -number)
 
 
+def without_root() -> tuple[str, dict[str, Any]]:
+    """Return a Python and options of `Popen` with which the emulator runs without root."""
+    options: dict[str, Any] = {"env": os.environ | {"PYTHONPATH": ":".join([str(ROOT), *SITE])}}
+    if os.geteuid() == 0:
+        options |= {"user": NOBODY, "group": NOBODY, "extra_groups": []}
+    for interpreter in (sys.executable, f"/usr/bin/python3.{sys.version_info.minor}"):
+        with suppress(OSError):  # Root's own Python may be in a home that others cannot read.
+            if not subprocess.call([interpreter, "-m", support.__name__], cwd="/", **options):
+                return interpreter, options
+    pytest.skip("a user without root cannot run this Python, or lacks namespaces or TUN")
+
+
 def test_a_user_without_root_keeps_its_uid_and_can_ping_and_choose_an_algorithm() -> None:
     require("ping")
-    user = {"user": NOBODY, "group": NOBODY, "extra_groups": []} if os.geteuid() == 0 else {}
-    probe = shlex.join([sys.executable, "-m", support.__name__])
-    if subprocess.run(probe, shell=True, cwd="/", check=False, **user).returncode:  # type: ignore[call-overload]
-        pytest.skip("a user without root cannot run this Python, or lacks namespaces or TUN")
+    interpreter, options = without_root()
     code = (
         "import socket; server = socket.create_server(('', 443));"
         "names = open('/proc/sys/net/ipv4/tcp_available_congestion_control', 'rb').read().split();"
         "[server.setsockopt(6, socket.TCP_CONGESTION, name) for name in names]"
     )
-    script = f"id -u && ping -c 1 -W 600 sydney && {python(code)}"
-    command = subprocess.Popen([*COMMAND, script], cwd=ROOT, stdout=subprocess.PIPE, **user)  # type: ignore[call-overload]
+    script = f"id -u && ping -c 1 -W 600 sydney && {shlex.join([interpreter, '-c', code])}"
+    words = [interpreter, *COMMAND[1:], script]
+    command = subprocess.Popen(words, cwd=ROOT, stdout=subprocess.PIPE, **options)
     output, _ = patience.communicate(command, 60)
     assert (command.returncode, int(output.split()[0])) == (0, os.geteuid() or NOBODY), output
 
