@@ -261,7 +261,8 @@ def prepare(document: ScenarioFile) -> Topology:
     """
     scenario = document.scenario
     try:
-        validate_expectations(scenario, script_use_of(scenario, document.folder))
+        if not scenario.programs:  # The emulator has other metrics, and the others refuse programs.
+            validate_expectations(scenario, script_use_of(scenario, document.folder))
         return build_topology(scenario, document.folder)
     except ScenarioError as error:
         raise document.with_location(error) from None

@@ -28,6 +28,7 @@ from sim.cli.options import DriverOption, ScenarioArgument
 from sim.cli.output import EXIT_UNMET, interrupted, print_warnings
 from sim.cli.run import prepare_aloud
 from sim.experiment import DriverName, driver_of, open_scenario
+from sim.outcomes.flows import is_detail
 from sim.outcomes.metrics import METRICS
 from sim.report.run_folder import REPORT_FILE, files_digest, files_of
 from sim.scenario.unused_keys import unused_key_warnings
@@ -278,7 +279,7 @@ def _run_name(run: Trial | FailedTrial) -> str:
 def _columns(settings: Sequence[SettingSummary]) -> dict[str, str]:
     """Return the measured metrics with their column headings, a script's own metrics last."""
     names = dict.fromkeys(name for setting in settings for name in setting.metrics)
-    script_metrics = {name: name for name in names if name not in METRICS}
+    script_metrics = {name: name for name in names if name not in METRICS and not is_detail(name)}
     columns = {}
     for name, heading in (COLUMNS | script_metrics).items():
         total = TOTALS.get(name, name)

@@ -7,6 +7,8 @@ runs the programs in real time.
 from __future__ import annotations
 
 import dataclasses
+from bisect import bisect_right
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from math import nan
 from pathlib import Path
@@ -17,6 +19,7 @@ from msgspec.structs import replace
 from meshd.orbits.sky import parse_duration
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.emulator.measurements import LoopTotals, Samples
+from sim.emulator.network import PAIR_IDLE_NS
 from sim.emulator.programs import Program
 from sim.emulator.routes import RoutePlanner
 from sim.emulator.session import SessionResult, run_session
@@ -260,7 +263,14 @@ def _samples(
 def _paths(
     intervals: Sequence[Samples], names: Sequence[str], start: Instant, finish: Instant
 ) -> tuple[FlowPath, ...]:
-    """Return the periods for which each flow kept one path."""
+    """Return the periods for which each flow kept one path.
+
+    The loop forgets an idle flow, so nothing is known about its path until it sends again.
+    """
+    active: dict[frozenset[int], list[Instant]] = defaultdict(list)
+    for interval in intervals:
+        for flow in interval.flows:
+            active[frozenset((flow.source, flow.target))].append(start + flow.at_ns)
     changes = (change for interval in intervals for change in interval.path_changes)
     spans = []
     following: dict[tuple[int, int], Instant] = {}
@@ -268,6 +278,9 @@ def _paths(
         pair = (change.source, change.target)
         begin = start + change.at_ns
         if begin < (end := following.get(pair, finish)):
+            times = active[frozenset(pair)]
+            latest = max([begin, *times[: bisect_right(times, end)][-1:]])
+            end = min(end, latest + PAIR_IDLE_NS)
             ends = (names[change.source], names[change.target])
             path = tuple(names[site] for site in change.path)
             spans.append(FlowPath(*ends, begin, end, path, change.delay_ns))

@@ -64,6 +64,18 @@ def emulator_metric_names(scenario: Scenario) -> list[str]:
     ]
 
 
+def is_detail(metric: str) -> bool:
+    """Return whether this is a flow's metric other than its throughput and round-trip time."""
+    return ">" in metric and not metric.endswith((f".{RATE}", ".rtt_ms"))
+
+
+def meaning_of(metric: str) -> str:
+    """Return the description of one of the emulator's metrics, or "" for any other name."""
+    if ">" in metric:
+        return FLOW_METRICS.get(metric.rpartition(".")[2], "")
+    return TOTAL_METRICS.get(metric, "")
+
+
 def busiest_flows(samples: Iterable[Sample]) -> dict[str, float]:
     """Return the sum of each flow's throughput samples, with the busiest flow first."""
     totals: dict[str, float] = defaultdict(float)

@@ -91,7 +91,7 @@ def _filled(samples: Sequence[Sample], ticks: Sequence[Sample], idle: float) -> 
 
 def programs_html(outcome: Outcome) -> str:
     """Return a table of the programs, followed by the output of each, or "" if there are none."""
-    rows = []
+    rows: list[tuple[str | float, ...]] = []
     for each in outcome.programs:
         instants = (each.started_at, each.ended_at)
         after_s = (nan if at is None else (at - outcome.start) / SECOND for at in instants)

@@ -23,6 +23,7 @@ from meshd.queries.scene.schema import (
     SceneFrame,
     SceneRoute,
 )
+from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.outcomes.flows import busiest_flows, flow_name
 from sim.outcomes.outcome import Outcome
@@ -45,7 +46,7 @@ def flow_topology(scenario: Scenario, folder: Path, outcome: Outcome) -> Topolog
     """
     sky = None
     names = scenario.members
-    kinds: tuple[Kind, ...] = ("satellite",) * len(names)
+    kinds: tuple[Kind, ...] = tuple("satellite" for _ in names)
     if not names:
         plain = replace(scenario, link=LinkRules(rules=scenario.link.rules))
         sky = sky_and_policy(plain, folder)[0].sky
@@ -120,7 +121,7 @@ class FlowScene(RunScene):
                 spans += _idle(covered, each.begin)
                 covered = min(each.finish, end)
                 rtt_ms = 2 * each.delay_ns / MILLISECOND if each.path else None
-                why = "the emulator used this path" if each.path else "there was no route"
+                why = "the flow took this path from then on" if each.path else "there was no route"
                 times = (max(each.begin, begin) / SECOND, covered / SECOND)
                 spans.append(RouteSpan(*times, list(each.path), rtt_ms, rtt_ms, why))
         flow = flow_name(request.a, request.b)
@@ -133,8 +134,8 @@ class FlowScene(RunScene):
         return SceneRoute(spans, "members", measured[:: 1 + len(measured) // 2_000])
 
     def pair(self, request: PairRequest) -> PairReasons:
-        """Explain that the run has recorded nothing about links that it did not use."""
-        return PairReasons("A run of the emulator shows only the links that its flows used.")
+        """Refuse to explain a link, since the run knows nothing of those that it did not use."""
+        raise InputError("bad-run", "a run of the emulator records only the links that it used")
 
 
 def _idle(begin: Instant, finish: Instant) -> list[RouteSpan]:

@@ -13,7 +13,7 @@ from meshd.dashboard.page import page_html
 from meshd.orbits.sky import format_time
 from protocols.errors import NotFound
 from protocols.types import SECOND, Instant
-from sim.outcomes.flows import TOTAL_METRICS
+from sim.outcomes.flows import BEHIND_COUNTER, behind_warning, meaning_of
 from sim.outcomes.metrics import METRICS
 from sim.outcomes.outcome import WHOLE_PEAK_COUNTER, JobOutcome, Outcome
 from sim.outcomes.result import measurement_table, whole_share
@@ -133,13 +133,15 @@ def _player(run: SavedRun) -> str:
 def _header(record: RunRecord, outcome: Outcome) -> str:
     facts = (
         f"{record.driver} driver",
-        f"mode {record.mode}",
+        *([] if outcome.programs else [f"mode {record.mode}"]),
         f"seed {record.seed}",
         f"{record.nodes:,} nodes{whole_share(record)}",
         f"{record.sim_seconds:,g} s of mission time",
         f"from {_utc(outcome.start)} UTC",
     )
     verdict = html.verdict(record.met, "As expected", "Not as expected")
+    if record.metrics.get(BEHIND_COUNTER):
+        verdict = html.verdict(False, "", f"Not valid: {behind_warning(record.metrics)}.")
     return (
         f"<header><h1>{escape(record.scenario)}</h1>"
         f'<p class="facts">{escape(" · ".join(facts))}</p><p class="verdict">{verdict}</p></header>'
@@ -235,8 +237,8 @@ def _metrics(record: RunRecord) -> str:
     counters = []
     for name, value in record.metrics.items():
         row = (html.code(name), value, unit_of(name))
-        if record.driver == "emulator" and name in TOTAL_METRICS:
-            rows.append((*row, TOTAL_METRICS[name]))
+        if record.driver == "emulator" and meaning_of(name):
+            rows.append((*row, meaning_of(name)))
         elif name in METRICS:
             rows.append((*row, METRICS[name][0]))
         else:

@@ -117,7 +117,7 @@ def read_trace(path: Path) -> Iterator[TraceEntry]:
         InputError: "no-trace" if the file does not exist; "bad-trace" if it is damaged.
     """
     if not path.is_file():
-        raise InputError("no-trace", f"{path} does not exist: runs under `real` have no trace")
+        raise InputError("no-trace", f"{path} does not exist: runs in real time have no trace")
     head = struct.Struct(ENTRY_FORMAT)
     names = {0: ""}
     try:

@@ -9,6 +9,7 @@ from typing import NamedTuple
 import msgspec
 
 from protocols.errors import InputError
+from sim.outcomes.flows import RATE
 from sim.outcomes.metrics import METRICS
 from sim.report.run_folder import AS_WRITTEN, RESULT_FILE, RunRecord, read_record, slug_of
 from sim.report.units import unit_of
@@ -82,10 +83,10 @@ def compare_groups(groups: Sequence[RunGroup], everything: bool = False) -> Comp
 def is_counter(name: str, groups: Iterable[RunGroup]) -> bool:
     """Return whether a metric is an internal counter, which summaries hide by default.
 
-    A metric is a counter unless `meshsim metrics` lists it, a script measured it, or a scenario has
-    an expectation on it.
+    A metric is a counter unless it is built in or one of the emulator's main totals, a script
+    measured it, or a scenario has an expectation on it.
     """
-    if name in METRICS:
+    if name in METRICS or name in (RATE, "ip_packets_dropped", "late_ms_p99"):
         return False
     records = [record for group in groups for record in group.records]
     wanted = {key for record in records for key in (*record.asked.expect, *record.measured)}

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from html import escape
 
+from sim.outcomes.flows import meaning_of
 from sim.outcomes.metrics import METRICS
 from sim.report import html
 from sim.report.plotting import BLUE, SERIES, Axes, Plot, legend
@@ -68,7 +69,8 @@ def _plot(sweep: SavedSweep, metric: str) -> Plot:
         (_by_value if sweep.plan.axes else _by_seed)(axes, sweep, metric)
         axes.set_ylabel(unit_of(metric) or "count")
 
-    meaning = METRICS[metric][0] if metric in METRICS else "measured by the script"
+    meaning = METRICS[metric][0] if metric in METRICS else meaning_of(metric)
+    meaning = meaning or "measured by the script"
     return Plot(metric, metric_title(metric), f"{meaning[:1].upper()}{meaning[1:]}.", paint)
 
 

@@ -45,6 +45,7 @@ ALWAYS_USED = {
     "serve-model": "name on over replicas compute stages model_bytes",
     "stop-model": "name",
     "infer": "model count rate_hz size_bytes tokens",
+    "map": "count rate_hz compute workers on retries idle stateful",
     "kill": "torn",
     "partition": "one_way",
     "outage": "warning",
