@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import Counter, deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
-from itertools import accumulate
+from itertools import accumulate, count, repeat
 from operator import mul
 from random import Random
 from typing import TypeAlias
@@ -63,13 +63,16 @@ class Itinerary:
     """Probability that a packet is lost on or before each hop. It is empty if none is ever lost."""
 
 
-Flight: TypeAlias = tuple[int, int, Itinerary, bytes | bytearray, int, int, int, int, int]
+Flight: TypeAlias = tuple[int, int, Itinerary, bytearray, int, int, int, int, int]
 """A packet under way. It is a plain tuple because one is built for each event.
 
 The fields are: the time at which it reaches its next hop, its serial number, its itinerary, its
 bytes, the time at which it was sent, the index of the next hop, the hop on which it will be lost,
 and the hop where it last queued with the time at which it leaves that queue.
 """
+
+_Burst: TypeAlias = Iterable[tuple[bytearray, int, int]]
+"""Packets that reach a hop together, each with its serial number and the hop that will lose it."""
 
 
 class LinkModel:
@@ -84,23 +87,22 @@ class LinkModel:
         self._replays = [_Replay(trace) for trace in traces]
         self._flights: list[Flight] = []
         self._arrived: list[Flight] = []
-        self._serial = 0
+        self._serials = count()
         self._links: dict[LinkId, _Link] = {}
         self._paths: dict[tuple[LinkId, ...], _Path] = {}
         self._unchecked: deque[_Path] = deque()
         self._tidy_at = 0
 
-    def send(self, itinerary: Itinerary, packet: bytes | bytearray, now: Duration) -> None:
-        """Put a packet into the queue of its first hop."""
+    def send(self, itinerary: Itinerary, packets: Sequence[bytearray], now: Duration) -> None:
+        """Put packets into the queue of their first hop."""
         if self._flights and self._flights[0][0] <= now:
             self._run_until(now)
         if not itinerary.path.is_active:
             self._activate(itinerary, now)
-        lost_on = len(itinerary.hops)
+        lost_on: Iterable[int] = repeat(len(itinerary.hops))
         if itinerary.lost_by:
-            lost_on = bisect_right(itinerary.lost_by, self._rng.random())
-        self._serial += 1
-        self._cross((now, self._serial, itinerary, packet, now, 0, lost_on, 0, 0))
+            lost_on = [bisect_right(itinerary.lost_by, self._rng.random()) for _ in packets]
+        self._cross(itinerary, 0, now, now, zip(packets, self._serials, lost_on, strict=False))
 
     def advance(self, now: Duration) -> list[Flight]:
         """Return the packets that have reached the end of their hops by `now`, in order."""
@@ -128,47 +130,54 @@ class LinkModel:
 
     def _run_until(self, now: Duration) -> None:
         flights = self._flights
+        arrived = self._arrived
         while flights and flights[0][0] <= now:
             flight = heappop(flights)
             if flight[5] == len(flight[2].hops):
-                self._arrived.append(flight)
+                arrived.append(flight)
             else:
-                self._cross(flight)
+                at, serial, itinerary, packet, sent_at, hop, lost_on, _, _ = flight
+                self._cross(itinerary, hop, at, sent_at, ((packet, serial, lost_on),))
 
-    def _cross(self, flight: Flight) -> None:
-        """Put a packet through the queue that it has reached, and along the leg behind it."""
-        now, serial, itinerary, packet, sent_at, hop, lost_on, _, _ = flight
-        self.events += 1
-        leg = itinerary.legs.get(hop) if itinerary.version == itinerary.path.version else None
+    def _cross(
+        self, itinerary: Itinerary, hop: int, now: Duration, sent_at: Duration, burst: _Burst
+    ) -> None:
+        """Put packets through the queue that they have reached, and along the leg behind it."""
+        path = itinerary.path
+        leg = itinerary.legs.get(hop) if itinerary.version == path.version else None
         if leg is None:
             leg = self._plan_leg(itinerary, hop, now)
         departures = leg.departures
         while departures and departures[0] <= now:
             departures.popleft()
-        if len(departures) > self._queue_packets:
-            self.drop(itinerary.meter, "queue")
-            return
-        start = departures[-1] if departures else now
+        start = now
+        end = leg.end
+        for packet, serial, lost_on in burst:
+            self.events += 1
+            if len(departures) > self._queue_packets:
+                self.drop(itinerary.meter, "queue")
+                continue
+            start = departures[-1] if departures else now
+            size = len(packet)
+            is_lost = lost_on < end
+            if leg.replay is None:
+                left_at = start + int(size * leg.byte_ns)
+                departures.append(left_at)
+            else:
+                left_at = leg.replay.transmit(start, size)
+                departures.append(left_at)
+                is_lost |= self._rng.random() < leg.replay.loss(left_at)
+                left_at += leg.replay.delay_ns(left_at)
+            at = leg.arrival(left_at, size)
+            if is_lost:
+                self.drop(itinerary.meter, "loss")
+            else:
+                flight = (at, serial, itinerary, packet, sent_at, end, lost_on, hop, left_at)
+                heappush(self._flights, flight)
         if start - now > itinerary.meter.queue_ns:
             itinerary.meter.queue_ns = start - now
-        size = len(packet)
-        if leg.replay is None:
-            left_at = start + int(size * leg.byte_ns)
-            departures.append(left_at)
-        else:
-            left_at = leg.replay.transmit(start, size)
-            departures.append(left_at)
-            if self._rng.random() < leg.replay.loss(left_at):
-                lost_on = hop
-            left_at += leg.replay.delay_ns(left_at)
-        arrival = leg.arrival(left_at, size)
-        if arrival > itinerary.path.busy_until:
-            itinerary.path.busy_until = arrival
-        if lost_on < leg.end:
-            self.drop(itinerary.meter, "loss")
-            return
-        flight = (arrival, serial, itinerary, packet, sent_at, leg.end, lost_on, hop, left_at)
-        heappush(self._flights, flight)
+        if leg.last_arrival[0] > path.busy_until:
+            path.busy_until = leg.last_arrival[0]
 
     def _plan_leg(self, itinerary: Itinerary, begin: int, now: Duration) -> _Leg:
         """Find the leg that starts at a hop, and remember it until the path's queues change."""

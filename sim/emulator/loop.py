@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 from heapq import heappop, heappush
+from io import FileIO
 from itertools import count
 from pathlib import Path
 
@@ -25,7 +26,7 @@ from sim.emulator.schedule import Route
 
 __all__ = ["LoopSettings", "PacketLoop"]
 
-_BATCH_PACKETS_MAX = 32
+_BATCH_PACKETS_MAX = 64
 """Maximum number of packets read from one device before the loop turns to other work."""
 
 _SLEEP_NS_MAX = 2 * MILLISECOND
@@ -62,6 +63,8 @@ class PacketLoop:
         self._callbacks: dict[int, Callable[[], object]] = {}
         self._timers: list[tuple[Duration, int, Callable[[], object]]] = []
         self._timer_ids = count()
+        self._buffer = bytearray(MTU_BYTES + 1)
+        """A longer packet is cut short when it is read, and the extra byte shows that."""
         self._is_stopped = False
         self._looked_at = 0
         """The last time before this turn at which the loop looked for packets or was due to."""
@@ -87,7 +90,8 @@ class PacketLoop:
                 that the kernel dropped.
             pcap: The file in which to capture what the site sends and receives.
         """
-        device = _Device(site, tun_fd, statistics_fd, PcapWriter(pcap) if pcap else None)
+        file = FileIO(tun_fd, closefd=False)
+        device = _Device(site, tun_fd, file, statistics_fd, PcapWriter(pcap) if pcap else None)
         if device.capture:
             device.capture.open()
         device.drops_before = device.kernel_drops()
@@ -179,26 +183,24 @@ class PacketLoop:
 
     def _read(self, device: _Device) -> None:
         now = self.now()
-        send = self._network.send
         waiting_since = self._looked_at if device.backlog_since is None else device.backlog_since
-        device.backlog_since = None
-        packets = 0
+        read_into = device.file.readinto
+        buffer = self._buffer
+        packets: list[bytearray] = []
         try:
-            while packets < _BATCH_PACKETS_MAX:
-                # A longer packet is cut short, and the extra byte shows that it was too long.
-                packet = os.read(device.fd, MTU_BYTES + 1)
-                packets += 1
-                if device.capture:
-                    device.capture.write(packet, self._wall_origin_ns + now)
-                send(device.site, packet, now)
-        except BlockingIOError:
-            pass
+            for _ in range(_BATCH_PACKETS_MAX):
+                if (size := read_into(buffer)) is None:
+                    break
+                packets.append(buffer[:size])
         except OSError:
             self.unwatch(device.fd)  # A program has deleted its device.
-        else:
-            device.backlog_since = waiting_since
+        device.backlog_since = waiting_since if len(packets) == _BATCH_PACKETS_MAX else None
+        if device.capture:
+            for packet in packets:
+                device.capture.write(packet, self._wall_origin_ns + now)
         if packets:
-            self._count_late(self._read_late, now - waiting_since, packets)
+            self._count_late(self._read_late, now - waiting_since, len(packets))
+            self._network.send(device.site, packets, now)
 
     def _write(self, now: Duration) -> None:
         deliveries = self._network.advance(now)
@@ -234,6 +236,7 @@ class _Device:
 
     site: int
     fd: int
+    file: FileIO
     statistics_fd: int | None
     capture: PcapWriter | None
     drops_before: int = 0

@@ -22,11 +22,11 @@ from sim.emulator.packets import (
     TTL_MAX,
     IcmpError,
     Packet,
-    addresses_of,
+    bursts_of,
     echo_reply,
-    forwarded,
     icmp_error,
     is_multicast,
+    lower_ttl,
     ttl_of,
 )
 from sim.emulator.schedule import LinkTrace, Route
@@ -89,15 +89,15 @@ class Network:
         self._errors: list[tuple[Duration, int, bytes]] = []
         self._path_changes: list[PathChange] = []
 
-    def send(self, site: int, packet: bytes, now: Duration) -> None:
-        """Accept whatever bytes a site has written to its device."""
-        addresses = addresses_of(packet)
-        pair = self._by_addresses.get(addresses)
-        if pair is None or pair.source != site:
-            pair = self._admit(site, packet, addresses, now)
-        if pair is not None:
-            pair.under_way += 1
-            self._forward(pair, packet, now)
+    def send(self, site: int, packets: list[bytearray], now: Duration) -> None:
+        """Take over whatever bytes a site has written to its device."""
+        for addresses, burst in bursts_of(packets):
+            pair = self._by_addresses.get(addresses)
+            if pair is None or pair.source != site:
+                pair = self._admit(site, burst, addresses, now)
+            if pair is not None:
+                pair.under_way += len(burst)
+                self._forward(pair, burst, now)
 
     def advance(self, now: Duration) -> list[Delivery]:
         """Return the packets that are due at devices by `now`."""
@@ -119,7 +119,7 @@ class Network:
             elif pair.source in self.hosts:
                 answer = echo_reply(packet) or icmp_error(packet, "port", pair.target)
                 if answer:
-                    self.send(pair.target, answer, now)
+                    self.send(pair.target, [bytearray(answer)], now)
         while self._errors and self._errors[0][0] <= now:
             deliveries.append(heappop(self._errors))
         return deliveries
@@ -154,22 +154,25 @@ class Network:
         self._path_changes = []
         return samples, path_changes
 
-    def _admit(self, site: int, packet: bytes, addresses: bytes, now: Duration) -> _Pair | None:
-        """Return the pair of a packet with unfamiliar addresses, or dispose of the packet."""
+    def _admit(
+        self, site: int, burst: list[bytearray], addresses: bytes, now: Duration
+    ) -> _Pair | None:
+        """Return the pair of a burst with unfamiliar addresses, or dispose of the burst."""
         source_address = addresses[: len(addresses) // 2]
         target_address = addresses[len(addresses) // 2 :]
         if addresses and is_multicast(target_address):
             return None  # The kernel sends router solicitations and the like by itself.
         target = site_of(target_address)
         if site_of(source_address) != site or target == site:
-            self.links.drops["invalid"] += 1
+            self.links.drops["invalid"] += len(burst)
             return None
         if target is None or target >= self._sites:
-            self.links.drops["no-route"] += 1
-            self._report(site, packet, "no-route", GATEWAY_SITE, now)
+            self.links.drops["no-route"] += len(burst)
+            for packet in burst:
+                self._report(site, packet, "no-route", GATEWAY_SITE, now)
             return None
         if (site, target) not in self._pairs and len(self._pairs) + 2 > PAIRS_MAX:
-            self.links.drops["overload"] += 1
+            self.links.drops["overload"] += len(burst)
             return None
         for pair in (self._pair(site, target, now), self._pair(target, site, now)):
             if not pair.is_wanted:
@@ -196,29 +199,32 @@ class Network:
         if pair.is_wanted:
             self._forget_routes(pair.source, pair.target)
 
-    def _forward(self, pair: _Pair, packet: bytes, now: Duration) -> None:
+    def _forward(self, pair: _Pair, burst: list[bytearray], now: Duration) -> None:
         if pair.upcoming and pair.upcoming[0].begin <= now:
             self._follow_routes(pair, now)
         itinerary = pair.itinerary
         if itinerary is None:
-            self._hold(pair, packet, now)
+            for packet in burst:
+                self._hold(pair, packet, now)
             return
         if now >= pair.finish:
-            self.late_routes += 1
+            self.late_routes += len(burst)
         if not itinerary.hops:
-            self.links.drop(pair, "no-route")
-            self._report(pair.source, packet, "no-route", GATEWAY_SITE, now)
+            for packet in burst:
+                self.links.drop(pair, "no-route")
+                self._report(pair.source, packet, "no-route", GATEWAY_SITE, now)
             return
         routers = len(pair.path) - 2
-        ttl = ttl_of(packet) or 1
+        ttl = ttl_of(burst[0]) or 1
         if ttl <= routers:
             if ttl < TTL_MAX:
                 last = [hop.node for hop in itinerary.hops].index(pair.path[ttl])
                 itinerary = _Expiring(itinerary.hops[: last + 1], pair)
             routers = ttl - 1
-        self.links.send(itinerary, forwarded(packet, routers), now)
+        lower_ttl(burst, routers)
+        self.links.send(itinerary, burst, now)
 
-    def _hold(self, pair: _Pair, packet: bytes, now: Duration) -> None:
+    def _hold(self, pair: _Pair, packet: bytearray, now: Duration) -> None:
         if self._held >= HELD_PACKETS_MAX:
             self.links.drop(pair, "overload")
             return
@@ -245,7 +251,7 @@ class Network:
             self._held -= len(held)
             self.held_max_ns = max(self.held_max_ns, now - held[0][0])
             for _, packet in held:
-                self._forward(pair, packet, now)
+                self._forward(pair, [packet], now)
 
     def _report(self, to: int, packet: Packet, error: IcmpError, sender: int, at: Duration) -> None:
         """Deliver an ICMP error about a packet to its source, if the source has a device."""
@@ -289,7 +295,7 @@ class _Pair(Meter):
     finish: Duration = 0
     """End of the present route."""
     upcoming: deque[Route] = field(default_factory=deque)
-    held: list[tuple[Duration, bytes]] = field(default_factory=list)
+    held: list[tuple[Duration, bytearray]] = field(default_factory=list)
     """The packets that wait for the first route, each with the time at which it was sent."""
 
     @property

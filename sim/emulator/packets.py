@@ -1,12 +1,13 @@
 """IPv4 and IPv6 headers, and the ICMP messages that the emulator sends (RFC 792 and RFC 4443).
 
-Programs can write any bytes. `addresses_of` accepts them all; the other functions accept every
-packet for which it returns addresses.
+Programs can write any bytes. `bursts_of` accepts them all; the other functions accept every packet
+for which it returns addresses.
 """
 
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator
 from typing import Literal, TypeAlias
 
 from sim.emulator.addresses import packed_address
@@ -48,14 +49,33 @@ _IPV6_FRAGMENT = 44
 """The protocol number of the IPv6 fragment header."""
 
 
-def addresses_of(packet: bytes) -> bytes:
-    """Return the source address followed by the target address, or b"" for an invalid packet."""
-    if 20 <= len(packet) <= MTU_BYTES:
-        if 0x45 <= packet[0] <= 0x4F:
-            return packet[12:20]
-        if packet[0] >> 4 == 6 and len(packet) >= 40:
-            return packet[8:40]
-    return b""
+def bursts_of(packets: list[bytearray]) -> Iterator[tuple[bytes, list[bytearray]]]:
+    """Split packets into bursts: consecutive packets with the same addresses and TTL.
+
+    Yields:
+        The source address followed by the target address, and the packets. An invalid packet is a
+        burst of its own, with empty addresses.
+    """
+    begin = 0
+    while begin < len(packets):
+        first = packets[begin]
+        end = begin + 1
+        addresses = b""
+        is_ipv4 = 20 <= len(first) <= MTU_BYTES and 0x45 <= first[0] <= 0x4F
+        if is_ipv4 or (40 <= len(first) <= MTU_BYTES and first[0] >> 4 == 6):
+            ttl_at, addresses_at, addresses_end = (8, 12, 20) if is_ipv4 else (7, 8, 40)
+            addresses = bytes(first[addresses_at:addresses_end])
+            for packet in packets[end:]:
+                if not (
+                    packet.startswith(addresses, addresses_at)
+                    and packet[0] == first[0]
+                    and packet[ttl_at] == first[ttl_at]
+                    and len(packet) <= MTU_BYTES
+                ):
+                    break
+                end += 1
+        yield addresses, packets[begin:end]
+        begin = end
 
 
 def is_multicast(address: bytes) -> bool:
@@ -68,17 +88,19 @@ def ttl_of(packet: Packet) -> int:
     return packet[8] if packet[0] < 0x60 else packet[7]
 
 
-def forwarded(packet: Packet, routers: int) -> bytearray:
-    """Return a packet with its TTL lowered by a number of routers, which must not exceed it."""
-    result = bytearray(packet)
-    if packet[0] < 0x60:
-        result[8] -= routers
-        checksum = (((packet[10] + routers) << 8) + packet[11]) % 0xFFFF  # RFC 1624
-        result[10] = checksum >> 8
-        result[11] = checksum & 0xFF
-    else:
-        result[7] -= routers
-    return result
+def lower_ttl(burst: list[bytearray], routers: int) -> None:
+    """Lower the TTL of a burst's packets by a number of routers, which must not exceed it."""
+    if burst[0][0] >= 0x60:
+        for packet in burst:
+            packet[7] -= routers
+        return
+    for packet in burst:
+        packet[8] -= routers
+        high_byte = packet[10] + routers  # The checksum is updated as in RFC 1624.
+        if high_byte < 0xFF:
+            packet[10] = high_byte
+        else:
+            packet[10], packet[11] = divmod(((high_byte << 8) + packet[11]) % 0xFFFF, 256)
 
 
 def icmp_error(packet: Packet, error: IcmpError, site: int) -> bytes | None:

@@ -205,7 +205,7 @@ def many_sites() -> Finding:
 
 
 def findings() -> Iterator[Finding]:
-    """Yield the rows. The ping comes first, so that kernels are compiled before starts are timed."""
+    """Yield the rows. The ping comes first, so kernels are compiled before starts are timed."""
     yield ping_error()
     yield first_reply("starlink-1", "5 s")
     yield first_reply("spacex-odc", "10 s")

@@ -21,6 +21,7 @@ from sim.emulator.addresses import GATEWAY_SITE, ipv4_of, ipv6_of, site_of
 from sim.emulator.loop import PacketLoop
 from sim.emulator.measurements import Lateness, LatenessHistogram, LoopTotals, PathChange
 from sim.emulator.network import PAIR_IDLE_NS, LoopSettings, Network
+from sim.emulator.packets import lower_ttl
 from sim.emulator.schedule import ANY_SITE, Hop, Route
 
 VERSIONS = pytest.mark.parametrize("version", [4, 6])
@@ -81,7 +82,7 @@ class Bench:
         self.network.add_routes(routes, 0)
 
     def send(self, packet: bytes, now: int = 0):
-        self.network.send(0, packet, now)
+        self.network.send(0, [bytearray(packet)], now)
         return self.drain()
 
     def drain(self):
@@ -144,9 +145,33 @@ def test_packet_without_a_path_gets_an_error_that_quotes_it_but_an_error_gets_no
     assert bench.network.links.drops == {"no-route": 2}
 
 
+@VERSIONS
+def test_packets_that_are_read_together_fare_as_if_each_were_read_alone(version):
+    rng = Random(1)
+    packets = [
+        ping(version, 0, rng.choice((1, 1, 1, 2000)), rng.choice((1, 9, 9, 9)), body=bytes(size))
+        for size in rng.choices((0, 0, 1400, 1500), k=200)
+    ]
+    packets[50:50] = [packets[49][:19], b"", packets[49]]
+    together = Bench(route(0, 7, 1))
+    together.network.send(0, [bytearray(packet) for packet in packets], 0)
+    alone = Bench(route(0, 7, 1))
+    for packet in packets:
+        alone.network.send(0, [bytearray(packet)], 0)
+    assert together.drain() == alone.drain()
+    assert together.network.links.drops == alone.network.links.drops
+
+
+def test_header_checksum_stays_right_for_any_number_of_routers():
+    for routers in range(255):
+        packet = bytearray(ping(4, 0, routers * 40_507, 255))
+        lower_ttl([packet], routers)
+        assert parse(packet)[1] == 255 - routers
+
+
 def test_site_cannot_send_with_the_address_of_another():
     bench = Bench(route(1, 7, 5))
-    bench.network.send(1, ping(4, 1, 5), 0)
+    bench.network.send(1, [bytearray(ping(4, 1, 5))], 0)
     bench.send(ping(4, 1, 5))
     assert bench.network.links.drops == {"invalid": 1}
 
@@ -186,7 +211,7 @@ def test_samples_hold_throughput_round_trip_and_path_changes():
 
 def test_idle_pair_is_forgotten_but_not_while_a_packet_is_under_way():
     bench = Bench(route(0, 1, delay_ns=10 * MINUTE))
-    bench.network.send(0, ping(4, 0, 1), 0)
+    bench.network.send(0, [bytearray(ping(4, 0, 1))], 0)
     bench.network.sample(5 * MINUTE)
     bench.drain()
     assert len(bench.network.sample(10 * MINUTE)[0]) == 1

@@ -48,7 +48,7 @@ def carry(model: LinkModel, traffic: Traffic) -> dict[int, int]:
     for number, (at, hops, size) in enumerate(traffic):
         flights += model.advance(at)
         itinerary = itineraries.setdefault(id(hops), Itinerary(hops, Meter()))
-        model.send(itinerary, number.to_bytes(size, "little"), at)
+        model.send(itinerary, [bytearray(number.to_bytes(size, "little"))], at)
     while (deadline := model.next_deadline()) is not None:
         flights += model.advance(deadline)
     return {int.from_bytes(flight[3], "little"): flight[0] for flight in flights}
