@@ -52,6 +52,11 @@ SIMULATION_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "folder-unwritable": ("The folder is not writable.", "Choose another folder with `--out`."),
         "no-run": ("The folder does not contain a run.", "Create one with `meshsim run`."),
+        "no-emulation": (
+            "This computer or user cannot create the emulator's namespaces and TUN devices, or a "
+            "process of the emulator was killed.",
+            "Do what the message says. On macOS, use a Linux virtual machine.",
+        ),
         "no-sweep": ("The folder does not contain a sweep.", "Create one with `meshsim sweep`."),
         "no-trace": (
             "The run has no trace.",

@@ -79,9 +79,9 @@ def test_output_is_shown_by_site_and_a_failed_program_fails_the_command(tmp_path
     if reason := missing_support():
         pytest.skip(reason)
     words = ["--on", "Sydney", "hostname", "--on", "Rome", r"printf 'a\nb'; exit 3"]
+    meshsim = Path(sys.executable).with_name("meshsim")
     command = subprocess.Popen(
-        [Path(sys.executable).with_name("meshsim"), "emulate", "--constellation", "iridium"]
-        + [*words, "--json", "--no-out"],
+        [meshsim, "emulate", "--constellation", "iridium", *words, "--json", "--no-out"],
         cwd=tmp_path,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
