@@ -54,6 +54,9 @@ from sim.scenario.topology import Topology, build_topology
 OutputCallback: TypeAlias = Callable[[int, bytes], None]
 """Receives the index of a program and a piece of its output."""
 
+SAMPLE_MIN_NS = 10 * MILLISECOND
+"""Shortest sampling interval, below which taking samples would delay the packets."""
+
 OUTPUT_BYTES_MAX = 32_000_000
 """Maximum amount of one program's output that a run keeps."""
 
@@ -84,6 +87,8 @@ def prepare_emulation(document: ScenarioFile, seed: int) -> Emulation:
         check_supported(scenario, "emulator")
         mode_of(scenario, document.folder, "emulator")
         validate_emulator_expectations(scenario)
+        if parse_duration(scenario.sample_every) < SAMPLE_MIN_NS:
+            raise ScenarioError("the emulator needs 10ms or more between samples", "sample_every")
         # The planner extends the contact plan as the run goes on, so a short one starts sooner.
         topology = build_topology(replace(scenario, duration="1s"), document.folder)
         topology = dataclasses.replace(topology, folder=document.folder)
@@ -147,6 +152,7 @@ def emulate(
         duration_ns=scenario.duration_ns,
         seed=emulation.seed,
         queue_packets=scenario.emulator_rules.queue,
+        sample_ns=parse_duration(scenario.sample_every),
         pcaps=pcaps,
         on_output=keep,
         on_time=lambda elapsed_ns: tell(start + elapsed_ns) if tell else None,

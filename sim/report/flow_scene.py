@@ -21,7 +21,9 @@ from meshd.queries.scene.schema import (
     PairRequest,
     RouteSpan,
     SceneFrame,
+    SceneRequest,
     SceneRoute,
+    SceneUpdate,
 )
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND, Instant
@@ -96,6 +98,14 @@ class FlowScene(RunScene):
             pair = (ends[flow].source, ends[flow].destination)
             pairs.setdefault(frozenset(pair), pair)
         return list(pairs.values())
+
+    def scene(self, request: SceneRequest) -> SceneUpdate:
+        """Return the run's time span and states, with a note if not all satellites are shown."""
+        scene = super().scene(request)
+        sky = self._topology.sky
+        if sky is not None and sky.n_sites > self._plan.n_sites:
+            scene.note = f"Only a sample of the {sky.n_satellites:,} satellites is shown."
+        return scene
 
     def frame(self, request: InstantRequest) -> SceneFrame:
         """Return the positions of the sites shown, and the links that flows used."""

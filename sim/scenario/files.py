@@ -217,8 +217,11 @@ def scenario_from_mapping(data: dict[str, Any]) -> Scenario:
 def default_sample_every(scenario: Scenario) -> str:
     """Return a second for a run of up to an hour, and otherwise a minute for each day begun.
 
-    At one sample a second, the table of a day would take 30 MB even for two nodes.
+    At one sample a second, the table of a day would take 30 MB even for two nodes. Programs are
+    sampled ten times a second, since congestion control reacts within a few round trips.
     """
+    if scenario.programs:
+        return "100ms"
     hours = scenario.duration_ns / HOUR
     return "1s" if hours <= 1 else f"{math.ceil(hours / 24)}m"
 

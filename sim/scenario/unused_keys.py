@@ -17,7 +17,6 @@ from meshd.orbits.contacts import LinkPolicy
 from meshd.orbits.sky import Sky
 from sim.scenario.actions import Disturb, Serve, ServeModel, Standing, Submit
 from sim.scenario.errors import ScenarioError
-from sim.scenario.files import default_sample_every
 from sim.scenario.modes import mode_of
 from sim.scenario.schema import Mode, Scenario
 from sim.scenario.topology import sky_and_policy
@@ -72,14 +71,6 @@ RULES = (
         " node.placement",
         lambda use: use.driver == "emulator",
         "the emulator runs no daemons",
-    ),
-    Rule(
-        "sample_every",
-        lambda use: (
-            use.driver == "emulator"
-            and use.scenario.sample_every != default_sample_every(use.scenario)
-        ),
-        "the emulator samples its flows ten times a second",
     ),
     Rule(
         "stations subset.satellites subset.every subset.count_max link.isl link.step link.terminals"

@@ -123,6 +123,7 @@ def test_the_new_keys_survive_writing_and_stay_out_of_other_scenarios() -> None:
     [
         (LINE, "needs .*programs"),
         (LINE + PROGRAM.replace('"a"', '"x"'), r"line.toml:12: .*programs\[0\].on"),
+        ('sample_every = "1ms"\n' + LINE + PROGRAM, "10ms or more"),
         (LINE + PROGRAM + 'at = "2m"\n', "after the end"),
         (LINE + PROGRAM + 'name = "../up"\n', r"programs\[0\].name"),
         (LINE + PROGRAM + PROGRAM + 'name = "program1"\n', "same name"),
@@ -235,7 +236,7 @@ def test_a_large_constellation_plays_without_a_contact_plan(session: Any) -> Non
     write_run(Path("run"), finished)
     scene = scene_of(read_run(Path("run")))
     frame = scene.frame(InstantRequest(finished.outcome.start / SECOND))
-    assert not scene.note
+    assert "a sample of the 12,000" in scene.scene(SceneRequest()).note
     assert set(finished.outcome.nodes) < set(frame.names)
     assert len(frame.names) < 5_100
     assert len(frame.knots) == 2 * 6 * 4 * len(frame.names)

@@ -18,7 +18,7 @@ from tests.sim.modes.drawn_traffic import run_in, scenario_with
 
 ALWAYS_USED = {
     "": "name question method expectation duration constellation catalog members contacts cables"
-    " subset epoch link node packets letters jobs timeline liveness script expect mode"
+    " subset epoch link node packets letters jobs timeline liveness script sample_every expect mode"
     " epoch_within parameters programs",
     "programs": "on run at name background interactive",
     "traces": "site file direction",
@@ -108,7 +108,8 @@ def keys_of(table: type[msgspec.Struct], name: str) -> Iterator[tuple[str, str]]
     for field in msgspec.structs.fields(table):
         if not tag or field.encode_name not in OF_EVERY_ACTION:
             yield str(tag or name), field.encode_name
-        for inner in (field.type, *get_args(field.type)):
+        outer = (field.type, *get_args(field.type))
+        for inner in (*outer, *(each for kind in outer for each in get_args(kind))):
             if isinstance(inner, type) and issubclass(inner, msgspec.Struct):
                 yield from keys_of(inner, f"{name}.{field.encode_name}".lstrip("."))
 
