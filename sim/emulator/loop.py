@@ -36,6 +36,8 @@ _SLEEP_NS_MAX = 2 * MILLISECOND
 class PacketLoop:
     """Runs an emulated network on the monotonic clock. None of its callbacks may block.
 
+    It waits with `select`, so a file descriptor below 1,024 must be free when it is created.
+
     Args:
         origin_ns: The value of `time.monotonic_ns()` at the start of the run. All other times
             count from it.
@@ -214,8 +216,9 @@ class PacketLoop:
                     self._network.links.drops["refused"] += 1
                 if device.capture:
                     device.capture.write(packet, self._wall_origin_ns + self.now())
-            # Each packet counts as late as the first was due and the last was written.
-            self._count_late(self._written_late, self.now() - min(batch)[0], len(batch))
+            # Reading the clock once for a batch can only overstate how late its packets were.
+            due_at = min([delivery[0] for delivery in batch])
+            self._count_late(self._written_late, self.now() - due_at, len(batch))
 
     def _count_late(self, histogram: LatenessHistogram, late_ns: Duration, packets: int) -> None:
         histogram.add(late_ns, packets)

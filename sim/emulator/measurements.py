@@ -109,7 +109,8 @@ class LoopTotals(Struct, frozen=True):
     def problems(self) -> list[str]:
         """Return a phrase for each way in which the emulator fell behind."""
         found = []
-        for verb, late in (("left", self.written_late), ("were read", self.read_late)):
+        stages = (("left", self.written_late), ("may have been read", self.read_late))
+        for verb, late in stages:
             if late.p99_ns > LATE_NS:
                 found.append(f"1% of the packets {verb} {_in_ms(late.p99_ns)} late or more")
             elif late.max_ns > STALL_NS:

@@ -210,7 +210,7 @@ def findings() -> Iterator[Finding]:
     yield first_reply("starlink-1", "5 s")
     yield first_reply("spacex-odc", "10 s")
     yield tcp_flow("Paris", 100, "90 Mb/s")
-    yield tcp_flow("Paris", 600, "500 Mb/s")
+    yield tcp_flow("Paris", 550, "500 Mb/s")
     yield shared_link()
     with tempfile.TemporaryDirectory() as folder:
         yield measured_trace(Path(folder))
