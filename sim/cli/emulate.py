@@ -60,6 +60,7 @@ Pcap = Annotated[
     bool, typer.Option("--pcap", help="Capture the packets of each site that has programs.")
 ]
 Limit = Annotated[str, typer.Option("--for", help="Time after which all programs are stopped.")]
+Step = Annotated[str, typer.Option(help="Time between samples of throughput, delay and queues.")]
 
 EMULATE_DETAILS = """Each site gets a network namespace with IPv4, IPv6 and a host name, such as
 new-york. Programs start in order, each once the one before it has opened a network socket or has
@@ -81,6 +82,7 @@ def emulate(
     on: On = None,
     shell: Shell = None,
     duration: Limit = "24h",
+    step: Step = "100ms",
     rate: Rate = "100Mbps",
     loss: Loss = 0.0,
     switch: Switch = "0ms",
@@ -117,10 +119,12 @@ def scenario_of(options: dict[str, Any]) -> Scenario:
     """Return the scenario that the options of `meshsim emulate` describe."""
     from sim.research.inputs import parse_rate
     from sim.research.rain import parse_rain
+    from sim.research.study import parse_step
 
     # These errors would otherwise point into a scenario file that the user has never seen.
     parse_rate(options["rate"])
     parse_rain(options["rain"])
+    parse_step(options["step"])
     parse_duration(options["switch"])
     parse_duration(options["duration"])
     commands = list(options["on"] or ())
@@ -145,6 +149,7 @@ def scenario_of(options: dict[str, Any]) -> Scenario:
             "method": "They run unmodified, each in the network namespace of its site.",
             "expectation": "The programs succeed, and the emulator keeps up with real time.",
             "duration": options["duration"],
+            "sample_every": options["step"],
             **sky,
             "link": link,
             "programs": programs,

@@ -86,6 +86,7 @@ def run_session(
     duration_ns: int | None = None,
     queue_packets: int = 1000,
     seed: int = 1,
+    sample_ns: int = SECOND // 10,
     pcaps: Mapping[int, Path] | None = None,
     on_output: Callable[[int, bytes], None] = lambda program, data: None,
     on_time: Callable[[int], None] = lambda elapsed_ns: None,
@@ -109,7 +110,7 @@ def run_session(
         require_support()
     hosts = HostNames(planner.names, planner.stations, planner.index_of)
     names = {program.site: hosts.name_of(program.site) for program in programs}
-    settings = LoopSettings(len(planner.names), queue_packets, seed, traces=planner.traces)
+    settings = LoopSettings(len(planner.names), queue_packets, seed, sample_ns, planner.traces)
     files = {site: os.fsencode(path) for site, path in (pcaps or {}).items()}
     with ThreadPoolExecutor(1, "routes") as thread, _packet_process() as (packets, supervisor):
         packets.send(SetUp(names, tuple(programs), settings, files, duration_ns))
