@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import msgspec
 import typer
@@ -155,14 +155,11 @@ def run(
     try:
         with output_to_stderr() if json else nullcontext():
             document, overrides = _open(scenario, changes or [], access, placement)
-        drivers = DRIVERS if driver == "all" else (driver_of(document.scenario, driver),)
+        drivers = _drivers(document.scenario, driver, speed)
         document = drawn_for(in_full(document) if driver == "all" else document, seed)
         folders = {} if no_out else _folders(document.scenario.name, overrides, drivers, seed, out)
         if drivers == ("emulator",):
-            if speed != 1:
-                raise InputError("bad-options", "programs run in real time: leave out --speed")
-            run_programs(document, overrides, seed, folders.get("emulator"), json)
-            return
+            return run_programs(document, overrides, seed, folders.get("emulator"), json)
         options = RealTimeOptions(processes, speed)
         stoppable = nullcontext if "real" in drivers else interruptible  # `real` cleans up itself
         with stoppable(), output_to_stderr() if json else nullcontext():
@@ -185,6 +182,20 @@ def run(
         _show_run(document.scenario, *runs[0], json)
     print_status(*(f"report: {folder / REPORT_FILE}" for folder in folders.values()))
     _exit_unless_met(results, parities)
+
+
+def _drivers(
+    scenario: Scenario, chosen: DriverName | Literal["all"] | None, speed: float
+) -> tuple[DriverName, ...]:
+    """Return the drivers that `--driver` selects for a scenario.
+
+    Raises:
+        InputError: "bad-options" if the emulator is given a speed.
+    """
+    drivers = DRIVERS if chosen == "all" else (driver_of(scenario, chosen),)
+    if "emulator" in drivers and speed != 1:
+        raise InputError("bad-options", "programs run in real time: leave out --speed")
+    return drivers
 
 
 def run_document(

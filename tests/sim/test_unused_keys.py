@@ -25,7 +25,7 @@ ALWAYS_USED = {
     "emulator": "rate loss switch queue rain pcap",
     "link": "routing sources loss access",
     "link.access": "*",
-    "node": "craft asleep",
+    "node": "asleep",
     "contacts": "between from to",
     "cables": "between light",
     "packets": "count rate_hz pairs size_bytes at lifetime ping drawn_pairs",
