@@ -189,13 +189,15 @@ def many_sites() -> Finding:
     for city, target in zip(cities, [*cities[1:], cities[0]], strict=True):
         command += ["--on", city, f"ping -q -c 40 -i 0.2 {target.lower()}"]
     peak_bytes = 0
-    with tempfile.TemporaryFile() as output:
-        with psutil.Popen(command, stdout=output, stderr=subprocess.DEVNULL) as process:
+    with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
+        with psutil.Popen(command, stdout=output, stderr=errors) as process:
             while process.poll() is None:
                 with suppress(psutil.Error):
                     family = [process, *process.children(recursive=True)]
                     peak_bytes = max(peak_bytes, sum(p.memory_full_info().pss for p in family))
                 time.sleep(1)
+        errors.seek(0)
+        assert process.returncode in (0, 1) and output.tell(), errors.read()[-2000:].decode()
         output.seek(0)
         metrics = json.load(output)["metrics"]
     verdict = "fell behind" if metrics["fell_behind"] else "kept up"
