@@ -248,6 +248,10 @@ def catalog_of(run: SavedRun) -> Path:
     script = run.path / Path(scenario.script).name
     found = list(filter(Path.is_file, places))
     files = {scenario.script: script.read_bytes()} if script.is_file() else {}
+    for index, trace in enumerate(scenario.traces or ()):
+        for copy in (run.path / TRACES_FOLDER / str(index)).glob("*"):
+            is_alone = copy.name == Path(trace.file).name
+            files[trace.file if is_alone else f"{trace.file}/{copy.name}"] = copy.read_bytes()
     for path in found:
         if has_files(run.path, run.record, {**files, scenario.catalog: path.read_bytes()}):
             return path

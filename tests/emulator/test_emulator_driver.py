@@ -30,7 +30,7 @@ from sim.experiment import open_scenario
 from sim.outcomes.result import summarize_run
 from sim.report.flow_report import programs_html
 from sim.report.flow_scene import scene_of
-from sim.report.run_folder import files_digest, files_of, read_run, write_run
+from sim.report.run_folder import catalog_of, files_digest, files_of, read_run, write_run
 from sim.scenario import driver_support
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import ScenarioFile, parse_scenario, to_toml
@@ -203,6 +203,16 @@ def test_the_digest_covers_a_measured_trace() -> None:
         Path("link/capacity.txt").write_text(text, encoding="ascii")
         digests.add(files_digest(document.scenario, files_of(document)))
     assert len(digests) == 2
+
+
+def test_a_saved_run_finds_its_catalogue_beside_a_measured_trace(session: Any) -> None:
+    (trial,) = trials_of(document_of(LINE + PROGRAM), (), "emulator", [1])
+    finished = run_trial(trial).as_run(trial)
+    assert finished is not None
+    text = 'catalog = "sky.tle"\n' + PROGRAM + '[[traces]]\nsite = "a"\nfile = "link"\n'
+    files = {"sky.tle": b"orbits", "link/capacity.txt": b"1\n"}
+    write_run(Path("run"), finished._replace(document=document_of(text), files=files))
+    assert catalog_of(read_run(Path("run"))) == Path("run/catalog/sky.tle")
 
 
 def test_the_folder_keeps_the_output_and_plays_the_recorded_paths(session: Any) -> None:
