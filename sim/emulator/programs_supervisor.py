@@ -205,6 +205,8 @@ class ProgramSupervisor:
         for index, process in self._processes.items():
             if process.returncode is None:
                 self._exits[index] = replace(self._exits[index], stopped=True)
+                if self._plan.programs[index].interactive:  # A shell ignores SIGINT and SIGTERM.
+                    os.kill(process.pid, signal.SIGHUP)
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGKILL):
             with suppress(ProcessLookupError):
                 os.kill(-1, number)
