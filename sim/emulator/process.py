@@ -22,6 +22,7 @@ from sim.emulator.loop import PacketLoop
 from sim.emulator.names import hosts_file
 from sim.emulator.namespaces import become_init, leave_host
 from sim.emulator.process_messages import (
+    BeginEmulation,
     LoopEnded,
     LoopSampled,
     MessageChannel,
@@ -30,7 +31,6 @@ from sim.emulator.process_messages import (
     SetUp,
     SetUpFailed,
     SitesReady,
-    StartClock,
     StopEmulation,
 )
 from sim.emulator.programs_supervisor import ProgramSupervisor
@@ -73,7 +73,7 @@ def main() -> None:
     for site in sites.values():
         site.resolver.close()  # This also frees a descriptor below 1024, as `select` needs.
     try:
-        if isinstance(start := packets.next_message(), StartClock):
+        if isinstance(start := packets.next_message(), BeginEmulation):
             _move_packets(plan, sites, packets, start.origin_ns)
     finally:
         _reap(supervisor)
@@ -85,7 +85,7 @@ def _become_supervisor(plan: SetUp, sites: dict[int, OpenSite], channel: Message
         os.nice(_PROGRAM_NICENESS)
         become_init(hosts_file(plan.names))
         channel.send(SitesReady())
-        if isinstance(start := channel.next_message(), StartClock):
+        if isinstance(start := channel.next_message(), BeginEmulation):
             ProgramSupervisor(plan, sites, channel, start.origin_ns).run()
     except OSError as error:
         channel.send(SetUpFailed(explain(error)))

@@ -36,7 +36,7 @@ class SetUp(_Message, frozen=True):
 
 
 class SitesReady(_Message, frozen=True):
-    """The supervisor has prepared everything, and waits for `StartClock`."""
+    """The supervisor has prepared everything, and waits for `BeginEmulation`."""
 
 
 class SetUpFailed(_Message, frozen=True):
@@ -45,7 +45,7 @@ class SetUpFailed(_Message, frozen=True):
     reason: str
 
 
-class StartClock(_Message, frozen=True):
+class BeginEmulation(_Message, frozen=True):
     """Starts the emulation. `origin_ns` is its time zero on the monotonic clock."""
 
     origin_ns: int
@@ -105,7 +105,7 @@ EmulatorMessage: TypeAlias = (
     SetUp
     | SitesReady
     | SetUpFailed
-    | StartClock
+    | BeginEmulation
     | StopEmulation
     | RoutesWanted
     | RoutesAhead

@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import permutations
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -28,6 +29,7 @@ from sim.emulator.loop import LoopSettings
 from sim.emulator.measurements import LoopTotals, Samples
 from sim.emulator.names import HostNames
 from sim.emulator.process_messages import (
+    BeginEmulation,
     LoopEnded,
     LoopSampled,
     MessageChannel,
@@ -39,7 +41,6 @@ from sim.emulator.process_messages import (
     SetUp,
     SetUpFailed,
     SitesReady,
-    StartClock,
     StopEmulation,
 )
 from sim.emulator.programs import Program, ProgramExit
@@ -108,7 +109,7 @@ def run_session(
     """
     if sys.platform != "linux":
         require_support()
-    hosts = HostNames(planner.names, planner.stations, planner.index_of)
+    hosts = HostNames(planner.names, planner.stations, partial(_site_of, planner))
     names = {program.site: hosts.name_of(program.site) for program in programs}
     settings = LoopSettings(len(planner.names), queue_packets, seed, sample_ns, planner.traces)
     files = {site: os.fsencode(path) for site, path in (pcaps or {}).items()}
@@ -116,12 +117,7 @@ def run_session(
         packets.send(SetUp(names, tuple(programs), settings, files, duration_ns))
         packets.drain()
         _warm_up(planner, list(names))
-        if not isinstance(first := supervisor.next_message(), SitesReady):
-            raise _failure(first)
-        start = StartClock(time.monotonic_ns())
-        packets.send(start)
-        supervisor.send(start)
-        feeder = _RouteFeeder(planner, packets, start.origin_ns)
+        feeder = _RouteFeeder(planner, packets, _begin(packets, supervisor))
         try:
             totals = thread.submit(feeder.run)
             watch = _ProgramWatch(supervisor, hosts, on_output, lambda: on_time(feeder.now()))
@@ -156,10 +152,30 @@ def _packet_process() -> Iterator[tuple[MessageChannel, MessageChannel]]:
             each.close()
 
 
+def _site_of(planner: RoutePlanner, place: str) -> int:
+    """Return the site that a name refers to, which may be another name of a city, such as `nyc`."""
+    if planner.sky is None:
+        return planner.index_of(place)
+    from meshd.orbits.sky.places import place_in  # A session without orbits needs no numpy.
+
+    found = place_in(planner.sky, place)
+    return found if isinstance(found, int) else planner.index_of(found.name)
+
+
 def _warm_up(planner: RoutePlanner, sites: Sequence[int]) -> None:
     """Search one route before the clock starts, because the first search loads kernels."""
     ends = list(dict.fromkeys([*sites, *planner.stations[:2], 0]))[:2]
     planner.routes(permutations(ends, 2), 0, _WINDOW_NS)
+
+
+def _begin(packets: MessageChannel, supervisor: MessageChannel) -> int:
+    """Wait for the sites, start both processes, and return time zero on the monotonic clock."""
+    if not isinstance(first := supervisor.next_message(), SitesReady):
+        raise _failure(first)
+    start = BeginEmulation(time.monotonic_ns())
+    packets.send(start)
+    supervisor.send(start)
+    return start.origin_ns
 
 
 def _failure(message: object) -> InputError:

@@ -26,6 +26,7 @@ class StraightSky:
     names = ("RELAY 1 (A)", "London", "Sydney", "São Paulo")
     stations = range(1, 4)
     traces = ()
+    sky = None
 
     def index_of(self, name: str) -> int:
         raise NotFound("unknown-site", name)

@@ -78,7 +78,8 @@ def test_a_mistake_is_explained(
 def test_output_is_shown_by_site_and_a_failed_program_fails_the_command(tmp_path: Path) -> None:
     if reason := missing_support():
         pytest.skip(reason)
-    words = ["--on", "Sydney", "hostname", "--on", "Rome", r"printf 'a\nb'; exit 3"]
+    by_other_name = "getent hosts bombay >/dev/null && hostname"
+    words = ["--on", "Mumbai", by_other_name, "--on", "Rome", r"printf 'a\nb'; exit 3"]
     meshsim = Path(sys.executable).with_name("meshsim")
     command = subprocess.Popen(
         [meshsim, "emulate", "--constellation", "iridium", *words, "--json", "--no-out"],
@@ -88,6 +89,6 @@ def test_output_is_shown_by_site_and_a_failed_program_fails_the_command(tmp_path
         text=True,
     )
     output, shown = patience.communicate(command, 120)
-    assert {"Sydney | sydney", "Rome   | a", "Rome   | b"} <= set(shown.splitlines())
+    assert {"Mumbai | mumbai", "Rome   | a", "Rome   | b"} <= set(shown.splitlines())
     assert "program2 on Rome exited with 3" in json.loads(output)["broken"]
     assert command.returncode in (1, 2)  # 2 if the machine stalled as well
