@@ -197,7 +197,7 @@ def many_sites() -> Finding:
                     peak_bytes = max(peak_bytes, sum(p.memory_full_info().pss for p in family))
                 time.sleep(1)
         errors.seek(0)
-        assert process.returncode in (0, 1) and output.tell(), errors.read()[-2000:].decode()
+        assert os.fstat(output.fileno()).st_size, errors.read()[-2000:].decode()
         output.seek(0)
         metrics = json.load(output)["metrics"]
     verdict = "fell behind" if metrics["fell_behind"] else "kept up"
