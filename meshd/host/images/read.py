@@ -1,0 +1,253 @@
+"""Reads an OCI layout, or an archive of `docker save` or `podman save`, and verifies it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from meshd.host.images.config import DOCUMENT_BYTES_MAX, ImageConfig, parse_config, parse_document
+from meshd.host.images.layers import (
+    IMAGE_BYTES_MAX,
+    DigestCheck,
+    ImageBudget,
+    Layer,
+    checked_digest,
+    measure_layers,
+)
+from meshd.host.images.sources import FindFile, open_source
+from meshd.host.images.tar_stream import is_compressed
+from meshd.host.jobfiles.content import Content
+from protocols.errors import InputError
+
+LAYERS_MAX = 128
+"""Maximum number of layers in an image."""
+
+MANIFESTS_MAX = 256
+"""Maximum number of indexes and manifests that are read from one layout or archive."""
+
+_NAME_ANNOTATIONS = ("io.containerd.image.name", "org.opencontainers.image.ref.name")
+"""The annotations in which an index gives the names of an image."""
+
+_CONFIG_TYPES = (
+    "application/vnd.oci.image.config.v1+json",
+    "application/vnd.docker.container.image.v1+json",
+)
+"""The media types of an image's configuration. Signatures and other artifacts have others."""
+
+
+@dataclass(frozen=True, slots=True)
+class ImageFiles:
+    """An image for one platform, as lazy contents that are byte for byte those of its source."""
+
+    config: Content
+    layers: tuple[Content, ...]
+    """The layers, lowest first."""
+    command: tuple[str, ...]
+    """The command that the image runs by default: its `Entrypoint` followed by its `Cmd`."""
+
+
+def read_image(reference: str, folder: Path = Path()) -> dict[str, ImageFiles]:
+    """Read an image, verify its digests, and return its files for each Linux platform.
+
+    Temporary files are removed when the returned contents are no longer referenced.
+
+    Args:
+        reference: The path of a layout or an archive, followed by `:TAG` if it holds several
+            images, or a reference to a registry, which is fetched with skopeo.
+        folder: The folder in which a relative path starts.
+
+    Raises:
+        InputError: "missing-file", "unreadable-file", "image-unavailable", "image-too-large", or
+            "bad-image" if the image is damaged, ambiguous or not for Linux.
+    """
+    find, tag = open_source(reference, folder)
+    try:
+        images = _Catalog(find).images()
+        chosen = _choose(images, tag) if tag is not None else images
+        builds: dict[str, _Build] = {}
+        for image in chosen:
+            for build in image.builds:  # The specification prefers the first match in an index.
+                builds.setdefault(build.config.platform, build)
+        return _verified(builds, find)
+    except InputError as error:
+        raise InputError(error.code, f"{reference}: {error.message}") from None
+
+
+class _Descriptor(msgspec.Struct, rename="camel"):
+    digest: str
+    media_type: str = ""
+    annotations: dict[str, str] | None = None
+
+    @property
+    def path(self) -> str:
+        return "blobs/" + checked_digest(self.digest).replace(":", "/")
+
+
+class _Manifest(msgspec.Struct):
+    """An index, which has `manifests`, or a manifest, which has the other fields."""
+
+    manifests: list[_Descriptor] | None = None
+    config: _Descriptor | None = None
+    layers: list[_Descriptor] | None = None
+
+
+class _SavedImage(msgspec.Struct, rename="pascal"):
+    """An entry in the manifest.json of `docker save`."""
+
+    config: str
+    layers: list[str] | None = None
+    repo_tags: list[str] | None = None
+
+
+class _Build(NamedTuple):
+    """An image for one platform, whose layers have not been read."""
+
+    data: bytes
+    config: ImageConfig
+    layers: tuple[tuple[str, str], ...]
+    """The path of each layer and the digest of its file, or "" if the format gives none."""
+
+
+class _Named(NamedTuple):
+    names: tuple[str, ...]
+    builds: tuple[_Build, ...]
+
+
+class _Catalog:
+    """Lists the images in a layout or an archive from their JSON documents."""
+
+    def __init__(self, find: FindFile) -> None:
+        self._find = find
+        self._manifests = 0
+
+    def images(self) -> list[_Named]:
+        if self._find("index.json") is not None:
+            index = parse_document(self._read("index.json"), _Manifest, "index.json")
+            if index.manifests or self._find("manifest.json") is None:
+                images = map(self._indexed, index.manifests or ())
+                return [image for image in images if image.builds]
+        if self._find("manifest.json") is None:
+            message = "it has no index.json or manifest.json; use `docker save`, not `export`"
+            raise InputError("bad-image", message)
+        saved = parse_document(self._read("manifest.json"), list[_SavedImage], "manifest.json")
+        return [self._saved(image) for image in saved]
+
+    def _indexed(self, descriptor: _Descriptor) -> _Named:
+        annotations = descriptor.annotations or {}
+        names = tuple(annotations[key] for key in _NAME_ANNOTATIONS if key in annotations)
+        return _Named(names, tuple(self._builds(descriptor)))
+
+    def _builds(self, descriptor: _Descriptor, is_nested: bool = False) -> Iterator[_Build]:
+        """Yield the images below an index or a manifest, without attestations and artifacts."""
+        self._count()
+        if not re.search(r"manifest|index|^$", descriptor.media_type):
+            return
+        manifest = parse_document(self._blob(descriptor), _Manifest, descriptor.path)
+        for child in manifest.manifests or ():
+            # `docker save` keeps the whole index, but only the platforms that were pulled.
+            if self._find(child.path) is not None:
+                yield from self._builds(child, is_nested=True)
+        layers = manifest.layers or ()
+        is_image = all(re.search(r"\btar\b|^$", layer.media_type) for layer in layers)
+        if is_image and manifest.config and manifest.config.media_type in _CONFIG_TYPES:
+            if is_nested and self._find(manifest.config.path) is None:
+                return
+            data = self._blob(manifest.config)
+            files = tuple((layer.path, layer.digest) for layer in layers)
+            yield _Build(data, parse_config(data), files)
+
+    def _saved(self, image: _SavedImage) -> _Named:
+        self._count()
+        digest = re.search(r"([0-9a-f]{64})(\.json)?$", image.config)
+        data = self._read(image.config, f"sha256:{digest[1]}" if digest else "")
+        files = tuple((path, "") for path in image.layers or ())
+        return _Named(tuple(image.repo_tags or ()), (_Build(data, parse_config(data), files),))
+
+    def _count(self) -> None:
+        self._manifests += 1
+        if self._manifests > MANIFESTS_MAX:
+            raise InputError("image-too-large", f"it has more than {MANIFESTS_MAX} manifests")
+
+    def _blob(self, descriptor: _Descriptor) -> bytes:
+        return self._read(descriptor.path, descriptor.digest)
+
+    def _read(self, path: str, digest: str = "") -> bytes:
+        content = _required(self._find, path)
+        if content.size > DOCUMENT_BYTES_MAX:
+            message = f"{path} is larger than the limit of {DOCUMENT_BYTES_MAX >> 20} MiB"
+            raise InputError("image-too-large", message)
+        data = bytes(content)
+        if digest:
+            _verify(Content.of(data), digest, path)
+        return data
+
+
+def _choose(images: list[_Named], tag: str) -> list[_Named]:
+    """Return the entries that make up the one image that has `tag`, or the only image."""
+    exact = [image for image in images if tag in image.names]
+    chosen = exact or [image for image in images if not tag or _has_tag(image, tag)]
+    distinct = list({image.builds: image for image in chosen}.values())
+    platforms = [name for image in distinct for name in {b.config.platform for b in image.builds}]
+    # An index may list the platforms of one image directly, all under one name or under none.
+    is_one = len({image.names for image in distinct}) == 1 and len(set(platforms)) == len(platforms)
+    if is_one or not images:
+        return distinct
+    names = ", ".join(image.names[0] if image.names else "one without a tag" for image in images)
+    if not chosen:
+        raise InputError("bad-image", f"it has no image with that tag, only {names[:1000]}")
+    message = f"it holds several images ({names[:1000]}); choose one as PATH:TAG, or save one alone"
+    raise InputError("bad-image", message)
+
+
+def _has_tag(image: _Named, tag: str) -> bool:
+    """Return whether `tag` is a name of the image, or its end, as `app:1` and `1` are."""
+    endings = (f"/{tag}", f":{tag}", f"/{tag}:latest")
+    return any(f"/{name}".endswith(endings) for name in image.names)
+
+
+def _verified(builds: dict[str, _Build], find: FindFile) -> dict[str, ImageFiles]:
+    """Verify the layers of those builds that are for Linux, and whose layers were saved."""
+    linux = {name: build for name, build in builds.items() if name.startswith("linux/")}
+    if not linux:
+        others = f", only for {', '.join(builds)[:200]}" if builds else ""
+        raise InputError("bad-image", f"it holds no complete image for Linux{others}")
+    saved = {
+        name: build for name, build in linux.items() if all(find(path) for path, _ in build.layers)
+    }
+    return {name: _files(build, find) for name, build in (saved or linux).items()}
+
+
+def _files(build: _Build, find: FindFile) -> ImageFiles:
+    diff_ids = build.config.diff_ids
+    if len(build.layers) > LAYERS_MAX:
+        raise InputError("image-too-large", f"it has more than the limit of {LAYERS_MAX} layers")
+    if len(build.layers) != len(diff_ids):
+        message = f"it has {len(build.layers)} layers, but its configuration lists {len(diff_ids)}"
+        raise InputError("bad-image", message)
+    layers = tuple(_required(find, path) for path, _ in build.layers)
+    ImageBudget(IMAGE_BYTES_MAX).spend(sum(layer.size for layer in layers))
+    for layer, (path, digest), diff_id in zip(layers, build.layers, diff_ids, strict=True):
+        if digest or not is_compressed(layer):
+            _verify(layer, digest or diff_id, path)
+        else:
+            measure_layers([Layer(layer, diff_id)])
+    return ImageFiles(Content.of(build.data), layers, build.config.entrypoint + build.config.cmd)
+
+
+def _required(find: FindFile, path: str) -> Content:
+    content = find(path)
+    if content is None:
+        raise InputError("bad-image", f"{path[:200]} is missing; save the image again")
+    return content
+
+
+def _verify(content: Content, digest: str, path: str) -> None:
+    check = DigestCheck(digest)
+    for chunk in content.chunks():
+        check.update(chunk)
+    check.verify(path[:200])
