@@ -69,7 +69,7 @@ V4 = "v4"
 It stands for everything that all such nodes support, because each name lengthens every presence.
 """
 
-V4_FEATURES = frozenset({"job.held_by", "job.input_bytes"})
+V4_FEATURES = frozenset({"job.held_by", "job.image", "job.input_bytes"})
 """The features of the job fields that release 0.4.0 added, for which `V4` stands."""
 
 FILES = "files"
@@ -98,6 +98,9 @@ Since release 0.4.0 a node also lists `python.MAJOR.MINOR.PATCH`, for resolving 
 
 PLATFORM = "platform."
 """Prefix of the feature `platform.NAME`, which says which Python wheels a node can load."""
+
+IMAGE = "image."
+"""Prefix of the feature `image.OS/ARCHITECTURE`, which says which container images a node runs."""
 
 ACCELERATOR = "accelerator."
 """Prefix of the feature `accelerator.NAME`, which says that a node can run models on `NAME`."""

@@ -72,7 +72,7 @@ PythonVersion: TypeAlias = Annotated[str, Meta(max_length=8, pattern=r"\A[0-9]+\
 """A minor version of Python, such as "3.12"."""
 
 PLATFORMS_MAX = 8
-"""Maximum number of platforms for which a job carries wheels."""
+"""Maximum number of platforms for which a job carries wheels or a container image."""
 
 WHEELS_MAX = 256
 """Maximum number of wheels in one Python environment."""
@@ -82,6 +82,27 @@ PythonEnvironments: TypeAlias = Annotated[
     Meta(max_length=PLATFORMS_MAX),
 ]
 """The CIDs of the wheels that make up a Python environment, by platform (see `platforms.py`)."""
+
+LAYERS_MAX = 128
+"""Maximum number of layers in a container image for one platform."""
+
+
+class PlatformImage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A container image for one platform, as the blobs of its configuration and its layers."""
+
+    config: Cid_
+    """The image's configuration: the JSON document of the OCI image specification."""
+    layers: Annotated[tuple[Cid_, ...], Meta(max_length=LAYERS_MAX)]
+    """The layers, lowest first. Each is a tar archive: plain, or compressed by gzip or zstd."""
+
+    @property
+    def cids(self) -> list[Cid]:
+        """The CIDs of the configuration and of the layers."""
+        return [self.config, *self.layers]
+
+
+Image: TypeAlias = Annotated[dict[Name, PlatformImage], Meta(max_length=PLATFORMS_MAX)]
+"""A container image, by OCI platform, such as "linux/amd64" or "linux/arm/v7"."""
 
 PIPE_VARIABLE = "MESHD_PIPE"
 """The environment variable in which a daemon passes on the path of a piped shard's socket."""
@@ -156,6 +177,7 @@ class StageSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     output_bytes: Count = 0
     limits: Limits = Limits()
     env: Environment | UnsetType = UNSET
+    image: Image | UnsetType = UNSET
 
 
 class ShardSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -319,6 +341,8 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Number of times that a failed shard is run again. If omitted, it is `RETRIES`."""
     environments: PythonEnvironments | UnsetType = UNSET
     """The wheels of the environment in which `python` runs, for each platform that may run it."""
+    image: Image | UnsetType = UNSET
+    """The container image in which a command runs. An empty command runs the image's own."""
 
     @property
     def failures_max(self) -> int:
@@ -343,6 +367,7 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         works: list[JobSpec | StageSpec] = [self, *self.stages]
         cids = [work.model for work in works if work.model is not None]
         cids += [file.cid for work in works for file in work.files]
+        cids += [cid for work in works for cid in image_cids(work.image or {})]
         cids += [shard.input for shard in self.shards if shard.input and not shard.held_by]
         return cids + part_cids(self.parts or {}) + wheel_cids(self.environments or {})
 
@@ -362,6 +387,11 @@ def wheel_cids(environments: PythonEnvironments) -> list[Cid]:
     return [cid for cids in environments.values() for cid in cids]
 
 
+def image_cids(image: Image) -> list[Cid]:
+    """Return the CIDs of an image's configurations and layers, for all of its platforms."""
+    return [cid for each in image.values() for cid in each.cids]
+
+
 class RunOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """The job settings added after release 0.1.0 that a node needs in order to run one shard.
 
@@ -377,11 +407,18 @@ class RunOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     archives: Annotated[tuple[Text, ...], Meta(max_length=FILES_MAX)] = ()
     """The paths of those of the shard's files that are archives."""
     environments: PythonEnvironments = {}
+    image: Annotated[dict[Name, PlatformImage], Meta(max_length=1)] = {}
+    """The container image, only for the platform of the node that runs the shard."""
+
+    @property
+    def own_image(self) -> PlatformImage | None:
+        """The container image in which the shard runs, or None if it has none."""
+        return next(iter(self.image.values()), None)
 
     @property
     def cids(self) -> list[Cid]:
-        """The CIDs of the blobs that these options refer to: parts of large files, and wheels."""
-        return part_cids(self.parts) + wheel_cids(self.environments)
+        """The CIDs of the blobs that these options refer to: parts, wheels and layers."""
+        return part_cids(self.parts) + wheel_cids(self.environments) + image_cids(self.image)
 
 
 NO_OPTIONS = RunOptions()

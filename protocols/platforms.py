@@ -1,7 +1,9 @@
-"""Names the platforms for which Python wheels are built, and decides which of them a node can run.
+"""Names the platforms of Python wheels and container images, and decides which a node can run.
 
-A platform is named as uv's `--python-platform` names it, such as "x86_64-manylinux_2_36" or
-"aarch64-apple-darwin". A node advertises its own as the feature `platform.NAME`.
+A wheel's platform is named as uv's `--python-platform` names it, such as "x86_64-manylinux_2_36" or
+"aarch64-apple-darwin". A node advertises its own as the feature `platform.NAME`. An image's
+platform is named as in the OCI specification, such as "linux/amd64", and advertised as
+`image.NAME`.
 """
 
 from __future__ import annotations
@@ -9,10 +11,14 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable
 
-from protocols.features import PLATFORM, PYTHON
+from protocols.features import IMAGE, PLATFORM, PYTHON
+from protocols.jobspec import Image
 
 _MANYLINUX = re.compile(r"(\w+)-manylinux_2_([0-9]{1,3})")
 """Pattern of a Linux platform: its processor architecture and its minor version of glibc."""
+
+_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm/v7", "i686": "386"}
+"""The OCI name of each processor architecture that Linux names differently."""
 
 
 def platform_in(features: Iterable[str]) -> str:
@@ -47,3 +53,19 @@ def best_platform(platforms: Collection[str], own: str) -> str | None:
         if node and match and match[1] == node[1] and int(match[2]) <= int(node[2])
     ]
     return max(usable)[1] if usable else None
+
+
+def image_platform_of(machine: str) -> str:
+    """Return the OCI platform of a Linux machine whose architecture `uname -m` gives."""
+    return f"linux/{_ARCHITECTURES.get(machine, machine)}"
+
+
+def image_platforms_in(features: Iterable[str]) -> list[str]:
+    """Return the platforms whose container images a node with these features runs."""
+    return [name.removeprefix(IMAGE) for name in features if name.startswith(IMAGE)]
+
+
+def image_for(image: Image, features: Iterable[str]) -> Image:
+    """Return the one entry of an image that a node with these features runs, or {} if none."""
+    fitting = [name for name in image_platforms_in(features) if name in image]
+    return {name: image[name] for name in fitting[:1]}

@@ -22,12 +22,16 @@ from meshd.host.adapters.address import in_base58
 from meshd.host.jobfiles import validate
 from meshd.scheduler.jobs.split import SPLIT_BYTES_MAX, is_divisible
 from meshd.scheduler.jobs.verification import rule_of
-from meshd.scheduler.placement.constraints import PlacementConstraints, missing_features
+from meshd.scheduler.placement.constraints import (
+    PlacementConstraints,
+    advertised_by,
+    missing_features,
+)
 from protocols.bounds import SHARDS_MAX
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.features import accelerators_in, best_first, features_of
-from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec
-from protocols.platforms import pythons_in
+from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, StageSpec
+from protocols.platforms import image_platforms_in, pythons_in
 from protocols.record import Beacon
 from protocols.types import SECOND, Cid, Instant, NodeId
 
@@ -140,7 +144,9 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
     for kind in dict.fromkeys(spec.work(shard).kind for shard in spec.shards):
         _check_kind(context, spec, beacons, kind)
     _check_python(context, spec, beacons)
-    return _allowed_nodes(context, spec, beacons)
+    works: list[JobSpec | StageSpec] = [spec, *(stage for stage in spec.stages if stage.image)]
+    allowed = [_allowed_nodes(context, spec, work, beacons) for work in works]
+    return list(dict.fromkeys(node for nodes in allowed for node in nodes))
 
 
 def _check_kind(
@@ -167,15 +173,18 @@ def _check_kind(
 
 
 def _allowed_nodes(
-    context: DaemonContext, spec: JobSpec, beacons: dict[NodeId, Beacon]
+    context: DaemonContext, spec: JobSpec, work: JobSpec | StageSpec, beacons: dict[NodeId, Beacon]
 ) -> list[NodeId]:
-    """Return the working nodes that a job's constraints allow, or raise "no-candidates"."""
+    """Return the working nodes on which a stage of a job is allowed, or raise "no-candidates"."""
     copies = rule_of(spec.verify).copies
     nodes = list(beacons)
-    refused = PlacementConstraints(context.node.router).permanent_reasons(spec, nodes)
+    refused = PlacementConstraints(context.node.router).permanent_reasons(spec, nodes, work)
     able_nodes = [n for n in nodes if n not in refused and beacons[n].slots and beacons[n].kinds]
     if len(refused) == len(nodes) or (features_of(spec) and len(able_nodes) < copies):
-        some = _example_refusal(context, spec, [n for n in nodes if n not in able_nodes], refused)
+        unable = [node for node in nodes if node not in able_nodes]
+        if work.image:  # The platform of a node that runs images says most.
+            unable.sort(key=lambda n: not image_platforms_in(advertised_by(context.node.router, n)))
+        some = _example_refusal(context, spec, unable, refused)
         message = (
             f"{len(able_nodes) or 'none'} of the {len(nodes)} nodes known here may run it ({some})"
         )

@@ -74,6 +74,10 @@ def _stage_faults(spec: JobSpec) -> Iterator[str]:
             yield f"{name} cannot combine checkpoint_s with verify = {spec.verify!r}"
         if work.kind == "onnx" and any(file.archive for file in work.files):
             yield f"{name} is of kind onnx, whose files cannot be archives"
+        if work.image is not UNSET and not (work.image and work.kind == "command"):
+            yield f"{name} has an image, which needs kind command and at least one platform"
+        if work.image and spec.python:
+            yield f"{name} has an image, which cannot be combined with the node's 'python'"
         paths = Counter(file.path for file in work.files)
         yield from (f"{name} has two files {path!r}" for path, n in paths.items() if n > 1)
         folders = [path for path in paths if any(other.startswith(path + "/") for other in paths)]
@@ -106,7 +110,7 @@ def _shard_faults(spec: JobSpec, index: int, shard: ShardSpec) -> Iterator[str]:
         yield "needs both of 'held_by' and 'input_bytes', or neither"
     if shard.held_by and shard.input is None:
         yield "has 'held_by', but no input"
-    if work.kind == "command" and not shard.command:
+    if work.kind == "command" and not (shard.command or work.image):
         yield "is of kind command and needs a command"
 
 

@@ -387,7 +387,7 @@ class JobCoordinator:
             job.shards[number].phase is not Phase.HELD
             or not may_move(job, number, node, now)
             or self.broker.rule is not None
-            or self._constraints.permanent_reasons(spec, (node,))
+            or self._constraints.permanent_reasons(spec, (node,), work)
             or not stages.may_begin(job, number)  # Its inputs may have been lost meanwhile.
             or not self._loads.accepts(node, work.kind, job.sink, now)
         ):

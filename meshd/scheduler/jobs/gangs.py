@@ -24,11 +24,14 @@ def gangs_of(spec: JobSpec) -> dict[int, tuple[int, ...]]:
     """Map each shard that is part of a pipeline to all shards of that pipeline, in order.
 
     The result is empty if the job verifies its results, if its placement depends on time or on
-    other shards (`region`, `sunlit`, `spread`), or if it exceeds `PARTS_MAX`. Each stage is then
-    placed separately once it can start.
+    other shards (`region`, `sunlit`, `spread`), if it exceeds `PARTS_MAX`, or if it has container
+    images, whose stages may suit different nodes. Each stage is then placed separately once it can
+    start.
     """
     placement = spec.placement
     if spec.verify != "none" or placement.region or placement.sunlit or placement.spread:
+        return {}
+    if spec.image or any(stage.image for stage in spec.stages):
         return {}
     groups: dict[int, list[int]] = {}
     for index, first in enumerate(_connected(spec)):

@@ -29,7 +29,7 @@ from meshd.scheduler.jobs.replicated_rows import TERM_BITS, failed_rows
 from meshd.scheduler.jobs.replicator import JobReplicator
 from meshd.scheduler.jobs.states import IDLE, Phase, ShardRow
 from meshd.scheduler.jobs.store import JobStore
-from meshd.scheduler.placement.constraints import PlacementConstraints, regions_of
+from meshd.scheduler.placement.constraints import PlacementConstraints, advertised_by, regions_of
 from meshd.scheduler.placement.estimates import claimed_ns
 from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.messenger import JobMessenger
@@ -139,7 +139,10 @@ class Leases:
         lease_ns = self._deadlines.lease_ns(watch.lease_ns)
         leaders = self._leaders(job.name)
         offer = stages.offer_of(job, shard, self._me, lease_ns, leaders, now)
-        offer = replace(offer, expected_ns=lot.work_ns)
+        options = stages.options_of(
+            job.row.spec, job.spec_of(shard), advertised_by(self._router, node)
+        )
+        offer = replace(offer, expected_ns=lot.work_ns, options=options)
         if self._router.geometry.is_lattice and (regions := regions_of(job.row.spec.placement)):
             # The holder discards the shard before it leaves, however late the shard has started.
             site = self._router.directory.site(node)
@@ -335,7 +338,8 @@ class Leases:
                 return []  # The node sent this before it learned of the new epoch.
             is_orphan = row.phase is Phase.WAITING and job.watches[shard].awaits_claim
             if is_orphan and node not in stages.refused(job, shard):
-                is_excluded = self._constraints.permanent_reasons(job.row.spec, (node,))
+                work = job.row.spec.work(job.spec_of(shard))
+                is_excluded = self._constraints.permanent_reasons(job.row.spec, (node,), work)
                 return [] if is_excluded else self.adopt(job, claim, node, now)
         return self._messenger.answer(node, Release(claim.job, claim.shard, claim.epoch, code), now)
 

@@ -68,6 +68,7 @@ from meshd.scheduler.jobs.sink import Sink
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from meshd.scheduler.jobs.stealing import WorkStealing
 from meshd.scheduler.jobs.store import persist_first
+from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_MAX_NS, BEACON_GAP_NS
 from meshd.scheduler.placement.messenger import JOB_PORT, JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
@@ -92,7 +93,6 @@ from protocols.job import (
     Steal,
     Yield,
 )
-from protocols.platforms import platform_in
 from protocols.record import Beacon, Bookings, Presence
 from protocols.types import Duration, Instant, JobId, NodeId
 
@@ -177,15 +177,10 @@ class Scheduler:
             router.local_health,
             revision,
             lambda node: revision >= 2 and accepts_batches(router, node),
-            self._own_platform,
+            lambda: advertised_by(router, self._me),
             router.outages,
             self.gaps,
         )
-
-    def _own_platform(self) -> str:
-        """Return the platform that this node has announced."""
-        own = self._router.directory.members.get(self._me)
-        return platform_in(own.presence.features if own else ())
 
     def _message_handlers(self) -> dict[type, Callable[[NodeId, Any, Instant], list[Effect]]]:
         """Return the handlers by message type. Any other type is a report on a shard."""

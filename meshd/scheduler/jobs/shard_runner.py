@@ -9,7 +9,7 @@ coordinates the shard's job.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from msgspec import UNSET
@@ -59,7 +59,7 @@ from protocols.job import (
     Release,
     inputs_digest,
 )
-from protocols.platforms import best_platform
+from protocols.platforms import best_platform, image_for, platform_in
 from protocols.receipt import BATCH_SHARDS_MAX, WorkReceipt
 from protocols.record import Beacon
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
@@ -127,12 +127,12 @@ class ShardRunner:
         health: LocalHealth | None = None,
         revision: int = REVISION,
         accepts_batches: Callable[[NodeId], bool] = lambda node: False,
-        platform: Callable[[], str] = str,
+        features: Callable[[], Sequence[str]] = tuple,
         outages: Outages | None = None,
         gaps: Gaps | None = None,
     ) -> None:
-        self._platform = platform
-        """Returns this node's platform for Python wheels, or "" if it has none."""
+        self._features = features
+        """Returns the features that this node advertises, which name its platforms."""
         self._outages = outages or Outages(me)
         self._foreign_quota = max(policy.slots // FOREIGN_SHARE, 1 if revision >= 3 else 0)
         self._accepts_batches = accepts_batches
@@ -212,7 +212,7 @@ class ShardRunner:
             return [self._messenger.send(scheduler, Decline(*lease, "job-id-taken"), now)]
         if known is not None:
             return [accept]
-        if code := self._refusal(scheduler, offer.kind):
+        if code := self._refusal(scheduler, offer.kind) or self._image_refusal(offer):
             return [self._messenger.send(scheduler, Decline(*lease, code), now)]
         expected_ns = expected_run_ns(offer)
         if self._outages.obstacle(self._me, now, expected_ns):
@@ -223,7 +223,7 @@ class ShardRunner:
             late = Decline(*lease, self.supply.shortage, begins or now + UNFORESEEN_NS)
             return [self._messenger.send(scheduler, late, now)]
         run = f"{offer.job}/{offer.shard}/{offer.epoch}"
-        offer = _with_own_wheels(offer, self._platform)
+        offer = _with_own_wheels(offer, self._features)
         shard = HeldShard(scheduler, offer, run, RunState.FETCHING, (), now)
         shard.missing = tuple(dict.fromkeys(cid for cid, _ in shard.blobs))
         self.held[lease] = self._fetching[lease] = shard
@@ -234,6 +234,11 @@ class ShardRunner:
         wanted = [BlobWanted(cid, node, FETCH_NS, offer.priority) for cid, node in shard.blobs]
         # Send `Accept` last: the coordinator may be this node, and may release a result at once.
         return [*wanted, *(self._start(now) if not shard.missing else []), accept]
+
+    def _image_refusal(self, offer: Offer) -> str:
+        """Return the code with which to decline an image that this node cannot run, or ""."""
+        image = offer.options and offer.options.image
+        return "kind-not-allowed" if image and not image_for(image, self._features()) else ""
 
     def on_inputs(self, scheduler: NodeId, ready: InputsReady, now: Instant) -> list[Effect]:
         """Give a waiting pipeline shard its inputs, or update the time when they are expected."""
@@ -637,12 +642,12 @@ class ShardRunner:
         return reports + [self._messenger.send(node, message, now) for node, message in messages]
 
 
-def _with_own_wheels(offer: Offer, platform: Callable[[], str]) -> Offer:
+def _with_own_wheels(offer: Offer, features: Callable[[], Sequence[str]]) -> Offer:
     """Return an offer without the wheels for other platforms, so that they are not fetched."""
     options = offer.options
     if options is None or len(options.environments) < 2:
         return offer
-    best = best_platform(options.environments, platform())
+    best = best_platform(options.environments, platform_in(features()))
     if best is None:
         return offer
     return replace(offer, options=replace(options, environments={best: options.environments[best]}))

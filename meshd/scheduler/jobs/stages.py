@@ -8,8 +8,8 @@ their inputs exist, and start when the inputs do.
 
 from __future__ import annotations
 
-from collections.abc import Container
-from itertools import pairwise
+from collections.abc import Container, Sequence
+from itertools import islice, pairwise
 
 from meshd.core import BlobPushed, Effect
 from meshd.scheduler.jobs.gangs import grouped
@@ -20,7 +20,8 @@ from meshd.scheduler.placement.messenger import PUSHED_MAX
 from protocols.bounds import WORK_NS_MAX
 from protocols.guard import Members
 from protocols.job import Input, Offer, inputs_digest
-from protocols.jobspec import CPU, NO_OPTIONS, JobSpec, RunOptions, ShardSpec, StageSpec
+from protocols.jobspec import CPU, NO_OPTIONS, JobSpec, RunOptions, ShardSpec, StageSpec, image_cids
+from protocols.platforms import image_for
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 SHIFT_MIN_NS = SECOND
@@ -117,7 +118,7 @@ def _lacks_input(job: ActiveJob, shard: int) -> bool:
 def offer_of(
     job: ActiveJob, number: int, home: NodeId, lease_ns: Duration, guardians: Members, now: Instant
 ) -> Offer:
-    """Build the `Offer` message for row `number` of a job.
+    """Build the `Offer` message for row `number` of a job, without its `options`.
 
     Args:
         home: The job's current leader, from which the job's files can be fetched.
@@ -152,19 +153,27 @@ def offer_of(
         waits_ns=wait_ns(job, number, now) if awaits_input else None,
         ran_ns=row.saved_ns,
         sink=None if job.consumers[own] or is_compared else job.sink,
-        options=_options(spec, shard),
     )
 
 
-def _options(spec: JobSpec, shard: ShardSpec) -> RunOptions | None:
+def options_of(spec: JobSpec, shard: ShardSpec, features: Sequence[str]) -> RunOptions | None:
+    """Return the options of a shard's offer to a node with these features, or None if it has none.
+
+    The offer names the image for that node's platform only. If the node has meanwhile stopped
+    advertising one, it names another, so that the node declines and never runs the bare command.
+    """
     work = spec.work(shard)
+    whole = work.image or {}
+    image = image_for(whole, features) or dict(islice(whole.items(), 1))
+    files = (work.model, shard.input, *(file.cid for file in work.files), *image_cids(image))
     options = RunOptions(
         python=spec.python or None,
         environments=spec.environments or {},
         piped=bool(spec.piped),
         env=work.env or {},
         accelerator=spec.accelerator or CPU,
-        parts=spec.parts_of((work.model, shard.input, *(file.cid for file in work.files))),
+        parts=spec.parts_of(files),
+        image=image,
         live_output=bool(spec.live_output),
         archives=tuple(file.path for file in work.files if file.archive),
     )

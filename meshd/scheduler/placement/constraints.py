@@ -21,8 +21,22 @@ from meshd.scheduler.placement.request import PlacementRequest
 from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import ProtocolError
 from protocols.features import ACCELERATOR, PYTHON, features_of, unsupported
-from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, PlacementSpec, RegionSpec
-from protocols.platforms import best_platform, platform_in, pythons_in
+from protocols.jobspec import (
+    ANY_ACCELERATOR,
+    CPU,
+    Image,
+    JobSpec,
+    PlacementSpec,
+    RegionSpec,
+    StageSpec,
+)
+from protocols.platforms import (
+    best_platform,
+    image_for,
+    image_platforms_in,
+    platform_in,
+    pythons_in,
+)
 from protocols.types import Duration, Instant, NodeId
 
 CERTIFICATES_MAX = 16_384
@@ -100,7 +114,8 @@ class PlacementConstraints:
         Eligible candidates are omitted.
         """
         spec = request.spec
-        checks = [*self._fixed_checks(spec), *self._position_checks(spec.placement, now)]
+        checks = list(self._fixed_checks(spec, request.work))
+        checks += self._position_checks(spec.placement, now)
         checks += [self._outage] if self._router.outages.schedules else []
         reasons: dict[NodeId, str] = {}
         for candidate in candidates if checks else ():
@@ -110,9 +125,14 @@ class PlacementConstraints:
                 reasons[candidate.node] = reason
         return reasons
 
-    def permanent_reasons(self, spec: JobSpec, nodes: Sequence[NodeId]) -> dict[NodeId, str]:
-        """Return a reason for each node that violates a constraint unrelated to its position."""
-        checks = list(self._fixed_checks(spec))
+    def permanent_reasons(
+        self, spec: JobSpec, nodes: Sequence[NodeId], work: JobSpec | StageSpec | None = None
+    ) -> dict[NodeId, str]:
+        """Return a reason for each node that violates a constraint unrelated to its position.
+
+        `work` is the stage whose shards the nodes are to run. The default is the first.
+        """
+        checks = list(self._fixed_checks(spec, work or spec))
         reasons = {node: _first_reason(checks, node, 0, 0) for node in nodes}
         return {node: reason for node, reason in reasons.items() if reason}
 
@@ -133,8 +153,8 @@ class PlacementConstraints:
 
     # --- checks ---------------------------------------------------------------------------------
 
-    def _fixed_checks(self, job: JobSpec) -> Iterator[Check]:
-        """Yield the job's checks on features, accelerator, node id, labels and operator."""
+    def _fixed_checks(self, job: JobSpec, work: JobSpec | StageSpec) -> Iterator[Check]:
+        """Yield a stage's checks on features, hardware, node id, labels and operator."""
         spec = job.placement
         if self._router.required_features:
             yield self._encryption
@@ -146,6 +166,8 @@ class PlacementConstraints:
             yield self._python(job.python)
         if job.environments:
             yield self._platform(tuple(job.environments))
+        if image := work.image:
+            yield lambda node, start, end: image_refusal(image, advertised_by(self._router, node))
         if spec.nodes:
             named = frozenset(spec.nodes)
             yield lambda node, start, end: "" if node in named else "it is not in placement.nodes"
@@ -190,8 +212,7 @@ class PlacementConstraints:
 
     def _python(self, version: str) -> Check:
         def check(node: NodeId, start: Instant, end: Instant) -> str:
-            member = self._router.directory.members.get(node)
-            features = member.presence.features if member else ()
+            features = advertised_by(self._router, node)
             if PYTHON + version in features:
                 return ""
             offered = ", ".join(pythons_in(features)) or "none"
@@ -201,8 +222,7 @@ class PlacementConstraints:
 
     def _platform(self, platforms: tuple[str, ...]) -> Check:
         def check(node: NodeId, start: Instant, end: Instant) -> str:
-            member = self._router.directory.members.get(node)
-            own = platform_in(member.presence.features if member else ())
+            own = platform_in(advertised_by(self._router, node))
             is_served = best_platform(platforms, own) is not None
             return "" if is_served else f"the job has no wheels for its platform {own!r}"
 
@@ -253,6 +273,21 @@ def regions_of(placement: PlacementSpec) -> list[RegionSpec]:
     """Return the regions that a node must be in, with sunlight as one of them."""
     regions = [placement.region] if placement.region else []
     return [*regions, find_region(SUNLIT)] if placement.sunlit else regions
+
+
+def advertised_by(router: Router, node: NodeId) -> tuple[str, ...]:
+    """Return the features that a node advertises, which are none if it is unknown."""
+    member = router.directory.members.get(node)
+    return member.presence.features if member else ()
+
+
+def image_refusal(image: Image, features: Sequence[str]) -> str:
+    """Return why a node with these features cannot run a container image, or "" if it can."""
+    if image_for(image, features):
+        return ""
+    if own := image_platforms_in(features):
+        return f"it runs images for {', '.join(own)}, and this one is for {', '.join(image)}"
+    return "it runs no container images; `meshd doctor` on that node says why"
 
 
 def missing_features(router: Router, node: NodeId, wanted: frozenset[str]) -> frozenset[str]:
