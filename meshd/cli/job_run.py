@@ -43,9 +43,18 @@ Completion = Callable[[BuiltJob], None] | None
 """A function that adds to a job what the keys of a job file cannot express."""
 
 Command = Annotated[
-    list[str],
+    Texts,
     typer.Argument(
-        metavar="-- CMD...", help="Program to run and its arguments, after a double dash."
+        metavar="[-- CMD...]", help="Program to run and its arguments, after a double dash."
+    ),
+]
+ImageOption = Annotated[
+    str | None,
+    typer.Option(
+        "--image",
+        metavar="IMAGE",
+        help="Container image to run in: an archive, an OCI layout or a registry reference. "
+        "Without a command, the image's own runs.",
     ),
 ]
 Files = Annotated[
@@ -162,7 +171,8 @@ Radius = Annotated[
 
 
 def run(
-    command: Command,
+    command: Command = None,
+    image: ImageOption = None,
     file: Files = None,
     env: Variables = None,
     stdin: Stdin = False,
@@ -191,11 +201,9 @@ def run(
 
     Example: meshd job run --file slow.py -- python3 slow.py
     """
-    _check_stray_options(command)
-    is_own = command[0].startswith("./") and Path(command[0]).is_file()
+    _check_stray_options(command or [])
     keys = job_keys(env, shards, keep_going, retries, deadline, memory, output_size)
-    keys["command"] = command
-    keys["files"] = [*(file or ()), *command[:is_own]]
+    keys |= program_keys(command, image, file)
     keys["placement"] = placement_keys(node, label, region, radius_km)
     keys |= {"published": published or "", "published_on": published_on or []}
     if published is not None and (stdin or shards != 1 or not published):
@@ -204,6 +212,23 @@ def run(
         del keys["shards"]
     submission = Submission.from_options(name, strict, strict_timeout)
     run_job(Client(home), keys, submission, stdin=stdin, json=json)
+
+
+def program_keys(command: Texts, image: str | None, files: Texts) -> dict[str, Any]:
+    """Return the keys of a job file for a command, its image and its files.
+
+    A program that is given as ./PROGRAM is one of the files.
+
+    Raises:
+        InputError: "usage" if there is neither a command nor an image, or the image is empty.
+    """
+    if image == "":  # An unset shell variable must not run the command on the bare node.
+        raise InputError("usage", "--image needs a path or a registry reference")
+    if not (command or image):
+        raise InputError("usage", "give a command after a double dash, or an --image")
+    words = command or []
+    own = [name for name in words[:1] if name.startswith("./") and Path(name).is_file()]
+    return {"command": words, "image": image or "", "files": [*(files or ()), *own]}
 
 
 def job_keys(
@@ -259,7 +284,7 @@ def _check_stray_options(command: list[str]) -> None:
     """
     words = list(takewhile("--".__ne__, sys.argv))
     words = words[words.index("run") + 1 :] if "run" in words else []
-    if command[0] not in words or sys.argv[len(sys.argv) - len(command) - 1] == "--":
+    if not command or command[0] not in words or sys.argv[len(sys.argv) - len(command) - 1] == "--":
         return
     for word in words[words.index(command[0]) :]:
         advice = f"to pass it to {command[0]}, write: meshd job run -- {command[0]} ..."
@@ -314,7 +339,7 @@ def _submit(
     client: Client, keys: dict[str, Any], submission: Submission, complete: Completion
 ) -> tuple[str, bool]:
     """Submit a job built from job file keys, and return its id and whether its output is live."""
-    title = Path(keys["command"][0]).name[:128]
+    title = Path((keys["command"] or [keys["image"]])[0]).name[:128]
     parsed = check_job(JobDocument(keys, {}), Path(), "the job", title)
     if complete is None:
         built = build_job(parsed, find=held_file_finder(client, print_warning))

@@ -14,6 +14,7 @@ import msgspec
 import typer
 
 from meshd.cli.completion import complete_service
+from meshd.cli.job_run import ImageOption, program_keys
 from meshd.cli.output import (
     Columns,
     Home,
@@ -28,6 +29,7 @@ from meshd.client.connection import Client
 from meshd.client.upload import upload
 from meshd.host.adapters.region_files import read_outline
 from meshd.host.adapters.terminal import print_bytes, print_json, print_line
+from meshd.host.jobfiles.build import BuiltJob
 from protocols.errors import InputError
 
 Name = Annotated[
@@ -72,6 +74,7 @@ def run(
     speed_km_h: Speed = 0.0,
     heading_deg: Heading = 0.0,
     kind: Kind = "command",
+    image: ImageOption = None,
     model: Module = None,
     every: Interval = "10s",
     estimate_s: Estimate = 1.0,
@@ -90,6 +93,8 @@ def run(
         raise InputError("usage", "say where the service should run, such as --region London")
     motion = {"radius_km": radius_km, "speed_km_h": speed_km_h, "heading_deg": heading_deg}
     work = {"kind": kind, "command": command or [], "estimate_s": estimate_s}
+    if image is not None:
+        work["image"] = program_keys(command, image, None)["image"]
     if model is not None:
         work["model"] = str(model.absolute())
     client = Client(home)
@@ -117,8 +122,24 @@ def _turn(
     job = build.build(read.check_job(document, Path(), name, name))
     if region.area and region.area.sunlit:  # Only a region makes a service hand over in time.
         job.spec["placement"] |= {"region": msgspec.to_builtins(region), "sunlit": False}
+    if "image" in job.spec and not work["command"]:
+        job.spec["shards"][0]["command"] = _own_arguments(job)
     upload(client, job.blobs)
     return job.spec
+
+
+def _own_arguments(job: BuiltJob) -> list[str]:
+    """Return the `Cmd` of a service's image, which a request must follow instead of replacing it.
+
+    Raises:
+        InputError: "usage" if it differs between the image's platforms.
+    """
+    configs = (bytes(job.blobs.blobs[each["config"]]) for each in job.spec["image"].values())
+    settings = (msgspec.json.decode(config).get("config") or {} for config in configs)
+    first, *others = (each.get("Cmd") or [] for each in settings)
+    if any(other != first for other in others):
+        raise InputError("usage", "the image's platforms have different commands; give a command")
+    return list(first)
 
 
 def ls(home: Home = None, json: Json = False) -> None:

@@ -10,7 +10,16 @@ from typing import Annotated, Any
 import typer
 
 from meshd.cli.completion import complete_node
-from meshd.cli.job_run import Files, Memory, OutputSize, Retries, Variables, job_keys
+from meshd.cli.job_run import (
+    Files,
+    ImageOption,
+    Memory,
+    OutputSize,
+    Retries,
+    Variables,
+    job_keys,
+    program_keys,
+)
 from meshd.cli.output import (
     Columns,
     Home,
@@ -82,6 +91,7 @@ def run(
     nodes: Nodes,
     command: Command = None,
     existing: Existing = False,
+    image: ImageOption = None,
     model: Model = None,
     file: Files = None,
     env: Variables = None,
@@ -100,17 +110,15 @@ def run(
 
     Example: meshd standing run sizes --published 'images/*' --on 'sat-*' -- wc -c
     """
-    if not command and model is None:
-        raise InputError("usage", "give a command after a double dash, or a --model")
+    if not command and model is None and image is None:
+        raise InputError("usage", "give a command after a double dash, an --image or a --model")
     keys = job_keys(env, 1, False, retries, time_limit, memory, output_size)
     del keys["shards"], keys["keep_going"]
-    keys["files"] = list(file or ())
-    if command:
-        keys["command"] = command
-    if model is not None:
+    if model is None:
+        keys |= program_keys(command, image, file)
+    else:
         keys |= {"kind": "onnx" if model.suffix == ".onnx" else "wasm", "model": str(model)}
-    elif command and command[0].startswith("./") and Path(command[0]).is_file():
-        keys["files"].append(command[0])
+        keys |= {"command": command or [], "image": image or "", "files": file or []}
     client = Client(home)
     client.get("/v1/id")  # Fail before reading any files if no daemon is running.
     job = build_standing(keys, name, print_warning)

@@ -61,6 +61,8 @@ class WorkerOptions(TypedDict, total=False):
     """The number of calls after which a worker is replaced. By default there is no limit."""
     requirements: Sequence[str]
     """Packages for the workers, as pip takes them. The workers then see no other packages."""
+    image: str | os.PathLike[str]
+    """A container image for the workers, whose `python3` must have the caller's minor version."""
     name: str
     """The start of the names of the workers' jobs. The default is the name of the script."""
     labels: Sequence[str]
@@ -148,14 +150,17 @@ def worker_job(options: WorkerOptions) -> BuiltJob:
         TypeError: If an option is unknown.
         InputError: "bad-job-file" if the value of an option is invalid.
     """
-    from meshd.apps.executor.program import COMMAND, PROGRAM_FILE, worker_program
+    from meshd.apps.executor.program import COMMAND, IMAGE_COMMAND, PROGRAM_FILE, worker_program
 
+    if options.get("image") and options.get("requirements"):
+        raise InputError("bad-job-file", "'image' brings its own packages: remove 'requirements'")
     document = JobDocument(_job_document(dict(options)), {})
     job = build(check_job(document, Path.cwd(), "the executor", "executor"))
     program = {"path": PROGRAM_FILE, "cid": job.blobs.add(Content.of(worker_program()))}
     job.spec["files"] = [*job.spec["files"], program]
-    job.spec["shards"][0]["command"] = list(COMMAND)
-    job.spec["python"] = python_version()
+    job.spec["shards"][0]["command"] = list(IMAGE_COMMAND if "image" in job.spec else COMMAND)
+    if "image" not in job.spec:
+        job.spec["python"] = python_version()
     job.spec["piped"] = True
     return job
 

@@ -54,7 +54,7 @@ main(__loader__.get_data("function.pickle"))
 """The source of that application's entry point."""
 
 _REPLACED_KEYS = (
-    *("kind", "wasm", "model", "command", "stages"),
+    *("kind", "wasm", "model", "command", "image", "stages"),
     *("input", "inputs", "published", "range", "split"),
 )
 """The keys of a job whose place `function` and `items` take."""

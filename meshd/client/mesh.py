@@ -735,6 +735,8 @@ def _built_python(client: Client, job: Job, folder: Path, split: int) -> BuiltJo
 
     if split != 1:
         raise InputError("usage", "only an ONNX model can be split into stages")
+    if job.requirements and any(work.image for work in job.works.values()):
+        raise InputError("bad-job-file", "'image' brings its own packages: remove 'requirements'")
     if job.function is not None or job.items is not None:
         built = build_function_job(job, folder)
     elif all(tuple(work.command[:1]) == ("python",) for work in job.works.values()):

@@ -440,10 +440,10 @@ class ExecutorPool:
         """Release the workers that are slow to start on nodes whose beacons do not reach this one.
 
         Such a node seems idle although it holds a worker, which may be queued behind other work.
-        Building a Python environment takes any time, so those workers are left alone.
+        Preparing a Python environment or an image takes any time, so those workers are left alone.
         """
         loads = self._node.scheduler.loads
-        for worker in () if self._spec.environments else starting:
+        for worker in () if self._spec.environments or self._spec.image else starting:
             holder = self._holder_of(worker)
             if holder is not None and now.real > worker.submitted_at + self._unheard_ns:
                 beacon, _ = loads.view(now.mission).get(holder, (None, 0))
@@ -494,6 +494,8 @@ class ExecutorPool:
             busy = "every slot of the nodes that qualify is in use"
             if self._spec.environments:
                 busy = "the nodes are still building its Python environment, or have no free slot"
+            if self._spec.image:
+                busy = "the nodes are still fetching or unpacking its image, or have no free slot"
             message = busy if qualifies else self._reasons(nodes)
             self._effects.append(ExecutorReport("waiting", self.name, message=message))
 

@@ -11,6 +11,7 @@ import cloudpickle
 
 from meshd.apps.executor import worker
 from meshd.apps.executor.worker.frames import PACKAGE
+from meshd.base.python_version import python_version
 
 PROGRAM_FILE = "meshd-worker.pyz"
 """The name of the worker's program among the files of its job."""
@@ -18,8 +19,18 @@ PROGRAM_FILE = "meshd-worker.pyz"
 COMMAND = ("python", PROGRAM_FILE)
 """The command of a worker's shard. The node replaces "python" with the version that is required."""
 
-_MAIN = f"from {PACKAGE}.main import main\nmain()\n"
-"""The source of the zip application's entry point."""
+IMAGE_COMMAND = ("python3", PROGRAM_FILE, python_version())
+"""The command of a worker in a container image, whose Python must have the version given."""
+
+_MAIN = f"""import sys
+own = "%d.%d" % sys.version_info[:2]
+wanted = sys.argv.pop() if sys.argv[1:] else own
+if own != wanted:
+    sys.exit("the image has Python " + own + ", but the caller needs its own version, " + wanted)
+from {PACKAGE}.main import main
+main()
+"""
+"""The source of the zip application's entry point, which any version of Python can parse."""
 
 
 @cache

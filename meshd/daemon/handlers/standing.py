@@ -28,7 +28,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import admit, reclaim_blobs
 from meshd.network.files.names import name_fault
 from meshd.orbits.sky.timescale import format_time
-from meshd.scheduler.placement.constraints import missing_features
+from meshd.scheduler.placement.constraints import advertised_by, image_refusal, missing_features
 from meshd.scheduler.standing.member import is_standing_spec
 from meshd.scheduler.standing.origin import (
     STANDING_JOBS_MAX,
@@ -175,11 +175,13 @@ class StandingApi:
 
     def _check_releases(self, nodes: tuple[NodeId, ...], spec: JobSpec) -> None:
         """Raise "no-candidates" if a node would ignore the order, or could not run the program."""
+        router = self._context.node.router
         for node in nodes:
-            lacking = missing_features(self._context.node.router, node, features_of(spec) | {V4})
-            if lacking:
+            why = image_refusal(spec.image, advertised_by(router, node)) if spec.image else ""
+            if lacking := missing_features(router, node, features_of(spec) | {V4}):
                 why = f"it lacks {', '.join(sorted(lacking))}"
                 why = "its release is older than 0.4.0" if V4 in lacking else why
+            if why:
                 message = f"{self._names.name_of(node)} cannot run this standing job: {why}"
                 raise MeshError("no-candidates", message)
 

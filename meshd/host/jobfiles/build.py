@@ -217,7 +217,27 @@ def _work(
         "output_bytes": work.output_bytes,
         "limits": limits,
         **({"env": {name: str(value) for name, value in work.env.items()}} if work.env else {}),
+        **({"image": _image(work, folder, blobs)} if work.image else {}),
     }
+
+
+def _image(work: WorkSpec, folder: Path, blobs: BlobSet) -> dict[str, Any]:
+    """Read a stage's container image, and return its `PlatformImage` records by platform.
+
+    Raises:
+        InputError: As in `read_image`, or "bad-job" if neither the stage nor the image has a
+            command.
+    """
+    from meshd.host.images.read import read_image
+
+    image = {}
+    for platform, files in read_image(work.image, folder).items():
+        if not (work.command or files.command):
+            message = f"{work.image} has no entrypoint or command for {platform}; give a command"
+            raise InputError("bad-job", message)
+        layers = [blobs.add(layer) for layer in files.layers]
+        image[platform] = {"config": blobs.add(files.config), "layers": layers}
+    return image
 
 
 def _files(

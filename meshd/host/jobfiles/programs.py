@@ -14,6 +14,9 @@ from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.named_files import collect_files, is_unicode
 from meshd.host.jobfiles.schema import WorkSpec
 
+_BESIDE_INPUTS = re.compile(r"in(/(?!([0-9]+|state)(/|\Z)).+)?", re.DOTALL)
+"""Pattern of the folder `in` and of the paths in it that are neither an input nor a checkpoint."""
+
 
 def program_faults(
     work: WorkSpec, folder: Path, files: Collection[str]
@@ -34,8 +37,11 @@ def program_faults(
         return
     from meshd.host.workers.child.run_folder import RESERVED_NAMES
 
+    # In an image, sent files may lie beside the inputs, under names that meshd does not use.
+    beside = work.image and (folder / "in").is_dir()
+    hiding = [path for path in files if not beside or not _BESIDE_INPUTS.fullmatch(path)]
     for name in RESERVED_NAMES:
-        if any(path.partition("/")[0] == name for path in files):
+        if any(path.partition("/")[0] == name for path in hiding):
             yield "files", f"{name!r} would hide the folder {name}/ that each shard has: rename it"
     name = _sent_name(work.command[0]) if work.command else ""
     if work.kind == "command" and name in files and (program := folder / name).is_file():
@@ -46,7 +52,7 @@ def program_faults(
 
 def program_warnings(work: WorkSpec, folder: Path) -> Iterator[str]:
     """Yield a warning for each program or file that a command names but a node may not have."""
-    if work.kind != "command":
+    if work.kind != "command" or not work.command:
         return
     from meshd.host.workers.child.limits import environment
 
@@ -56,6 +62,8 @@ def program_warnings(work: WorkSpec, folder: Path) -> Iterator[str]:
     unsent = [word for word in _words(work.command) if _is_unsent(word, folder, files)]
     for word in unsent:
         yield f"{word!r} is in the job's folder, but is not sent along: add it to 'files'"
+    if work.image:  # Its programs are not those of this machine.
+        return
     folders = search_path.split(os.pathsep)
     is_sent = any(_sent_name(f"{place}/{name}") in files for place in (".", *folders))
     if is_sent or name in unsent or shutil.which(name, path=search_path):

@@ -138,7 +138,7 @@ def _completed(work: _Work, keys: Container[str], folder: Path) -> _Work:
     kind = work.kind
     if "kind" not in keys and (work.wasm or work.model.lower().endswith(".wasm")):
         kind = "wasm"
-    elif "kind" not in keys and work.command and not work.model:
+    elif "kind" not in keys and (work.command or work.image) and not work.model:
         kind = "command"
     inputs = expand_inputs(folder, work.inputs)
     files = expand_wildcards(folder, work.files)
@@ -299,7 +299,7 @@ def _work_faults(work: WorkSpec, label: str) -> Iterator[tuple[str, str]]:
             yield "model", f"{label} needs 'model'"
     elif work.model:
         yield "model", "'model' applies only to kinds onnx and wasm, not to a command"
-    if work.kind == "command" and not work.command:
+    if work.kind == "command" and not (work.command or work.image):
         yield "command", f"{label} needs 'command', a list of arguments"
     if work.kind == "onnx":
         waits = isinstance(work, Stage) and work.after
@@ -334,6 +334,8 @@ def _published_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
 def _kind_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
     if work.wasm and (work.kind, work.model) != ("wasm", work.wasm):
         yield "wasm", "'wasm' already sets the program and its kind: remove 'model' and 'kind'"
+    if work.image and work.kind != "command":
+        yield "image", "'image' applies only to kind command"
     if work.env and work.kind == "onnx":
         yield "env", "'env' applies only to kinds wasm and command"
     if work.limits.fuel and work.kind != "wasm":

@@ -74,7 +74,7 @@ class WorkSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """The settings shared by a job and a stage: the program to run, its input and its limits."""
 
     kind: Kind = "onnx"
-    """The type of program. If omitted, it is inferred from `wasm`, `model` or `command`."""
+    """The type of program. If omitted, it is inferred from the keys that name one."""
     wasm: str = ""
     """Path of the WebAssembly module or component to run."""
     model: str = ""
@@ -106,6 +106,8 @@ class WorkSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """
     command: Annotated[tuple[Argument, ...], Meta(max_length=256)] = ()
     """The program's arguments. {shard}, {shards}, {begin} and {end} are replaced for each shard."""
+    image: Annotated[str, Meta(max_length=4_096)] = ""
+    """The container image in which `command` runs: an archive, a layout or a registry reference."""
     files: tuple[Path_, ...] = ()
     """Files, folders and wildcards inside the job file's folder that are sent to every shard."""
     env: Annotated[dict[VariableName, Argument | int | float], Meta(max_length=64)] = field(

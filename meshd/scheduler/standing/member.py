@@ -46,10 +46,12 @@ from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.sink import FETCH_NS
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.jobs.store import persist_first
+from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.standing.courier import Courier, answer_due
 from protocols.errors import ProtocolError
 from protocols.files import PublishedFile
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
+from protocols.platforms import image_for
 from protocols.standing import (
     MESSAGE_CHARS_MAX,
     ORDER_PORT,
@@ -192,6 +194,7 @@ class StandingMember:
         files: PublishedFiles,
     ) -> None:
         self._me = me
+        self._router = router
         self._scheduler = scheduler
         self._trust = trust
         self._files = files
@@ -325,6 +328,10 @@ class StandingMember:
             code = "standing-full"
         if code:
             return [self._courier.send(origin, StandingReport(order.job, code), now)]
+        if order.spec.image:
+            order = replace(
+                order, spec=_for_platform(order.spec, advertised_by(self._router, self._me))
+            )
         duty = Duty(OrderRow(origin, order), now)
         self._duties[duty.key] = duty
         duty.missing = set(duty.program)
@@ -340,6 +347,8 @@ class StandingMember:
         if not policy.remote and origin != self._me:
             return "remote-not-allowed"
         if spec.kind not in policy.kinds:
+            return "kind-not-allowed"
+        if spec.image and not image_for(spec.image, advertised_by(self._router, self._me)):
             return "kind-not-allowed"
         if not is_standing_spec(spec):
             return "bad-job"
@@ -501,6 +510,12 @@ def is_standing_spec(spec: JobSpec) -> bool:
     is_plain = spec.shards == (ShardSpec(command=spec.shards[0].command),) and not spec.stages
     is_local = spec.verify == "none" and not spec.piped and spec.placement == PlacementSpec()
     return is_plain and is_local and len(spec.env or ()) < 64
+
+
+def _for_platform(spec: JobSpec, features: tuple[str, ...]) -> JobSpec:
+    """Return a job without the layers that a node with these features does not need."""
+    own = replace(spec, image=image_for(spec.image or {}, features), parts=UNSET)
+    return replace(own, parts=spec.parts_of(own.cids) or UNSET)
 
 
 def _job_for(spec: JobSpec, task: FileOutcome, me: NodeId) -> JobSpec:
