@@ -202,6 +202,15 @@ def _sandbox(client: Client, status: dict[str, Any]) -> Iterator[Finding]:
     allows_commands = config.allow_command or "command" in status.get("kinds", ())
     state, advice = judge_sandbox(sandbox, allows_commands=allows_commands)
     yield Finding("sandbox", state, describe_sandbox(sandbox), advice)
+    if allows_commands and "image_obstacle" in sandbox:  # Releases up to 0.3.0 run no images.
+        yield _images(sandbox["image_obstacle"])
+
+
+def _images(obstacle: str) -> Finding:
+    if not obstacle:
+        return Finding("images", "ok", "commands can run in container images")
+    advice = "jobs with an image go to other nodes; they need Linux that allows user namespaces"
+    return Finding("images", "warning", f"container images cannot run here: {obstacle}", advice)
 
 
 def _trust(trust: dict[str, Any]) -> Finding:

@@ -54,4 +54,5 @@ def expected_sandbox(level: SandboxLevel) -> dict[str, str]:
     """Return the `sandbox` that a daemon would report if this process started it at `level`."""
     from meshd.host.workers.sandbox.policy import Sandbox  # most commands do not need ctypes
 
-    return {"level": level, **asdict(Sandbox(level).enforcement)}
+    sandbox = Sandbox(level)
+    return {"level": level, **asdict(sandbox.enforcement), "image_obstacle": sandbox.image_obstacle}

@@ -83,8 +83,8 @@ SETTINGS: dict[str, Any] = {
     "--sandbox. Default: not allowed.",
     "python": "Path of a Python to offer to executors and scripts. Can be repeated. Default: only "
     "the daemon's own Python and those on its PATH.",
-    "environments_max_mb": "Disk space for the cached Python environments of jobs, in MiB. "
-    "Default: 8192.",
+    "environments_max_mb": "Disk space for the cached Python environments and unpacked images of "
+    "jobs, in MiB. Default: 8192.",
     "sandbox": "Limit jobs' reach: basic (all but this daemon's home and other jobs' folders), "
     "strict (only their own folder, and no network) or off. Default: basic, or off in a home of "
     "release 0.1.0 or 0.2.0.",

@@ -89,9 +89,10 @@ from meshd.scheduler.placement.own_rule import check_placement
 from meshd.scheduler.power.spacecraft import spacecraft_named
 from protocols.cipher import Cipher
 from protocols.errors import MeshError
-from protocols.features import ACCELERATOR, PLATFORM, PYTHON
+from protocols.features import ACCELERATOR, IMAGE, PLATFORM, PYTHON
 from protocols.jobspec import CPU
 from protocols.link import Instance
+from protocols.platforms import image_platform_of
 from protocols.types import SECOND, NodeId
 
 if TYPE_CHECKING:
@@ -379,11 +380,13 @@ class Daemon:
         )
 
     def _machine_features(self) -> list[str]:
-        """Return the features for this machine's Pythons, their platform and its accelerators."""
+        """Return the features for this machine's Pythons, platforms and accelerators."""
         features = [PYTHON + version for version in self.interpreters]
         if self.config.allow_command and self.shared.standalone:
             features.append(PLATFORM + python_platform())
             features += [f"{PYTHON}{key}.{each.patch}" for key, each in self.interpreters.items()]
+            if not self.shared.pool.sandbox.image_obstacle:
+                features.append(IMAGE + image_platform_of(os.uname().machine))
         return features + [ACCELERATOR + name for name in self.accelerators]
 
     def _make_recorder(self, node_config: NodeConfig, seed: str | int) -> Recorder | None:

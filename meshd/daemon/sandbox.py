@@ -35,4 +35,6 @@ def runnable_kinds(config: Config, sandbox: Sandbox) -> tuple[str, ...]:
 def sandbox_status(sandbox: Sandbox) -> SandboxStatus:
     """Return the level that was asked for, and the levels that are in force."""
     actual = sandbox.enforcement
-    return SandboxStatus(sandbox.level, actual.commands, actual.runtimes, actual.obstacle)
+    return SandboxStatus(
+        sandbox.level, actual.commands, actual.runtimes, actual.obstacle, sandbox.image_obstacle
+    )

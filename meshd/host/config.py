@@ -148,7 +148,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     PATH. Each takes the place of those with the same minor version.
     """
     environments_max_mb: Annotated[int, Meta(ge=1)] = 8_192
-    """Disk space for cached Python environments, in MiB. The least recently used are evicted."""
+    """Disk space for cached Python environments and unpacked container images, in MiB. The least
+    recently used are evicted."""
     sandbox: SandboxLevel = "basic"
     """Level of the jobs' sandbox. `basic` hides the daemon's home and other jobs' folders, `strict`
     leaves a job only its own folder and no network, and `off` confines nothing. Defaults to `off`

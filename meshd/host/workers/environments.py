@@ -3,6 +3,8 @@
 Building runs none of the wheels' code: uv installs them, offline, and Python compiles them to
 bytecode. The cache is in the daemon's home, which the sandbox hides. A command sees only its own
 environment, and read-only, so no job can change what a later one imports.
+
+Unpacked container images share this cache and its limit (see `node_images.py`).
 """
 
 from __future__ import annotations
@@ -10,28 +12,36 @@ from __future__ import annotations
 import hashlib
 import os
 import re
-import shutil
 import subprocess
 import tempfile
 import time
 import zipfile
 from collections import Counter
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
+from typing import TypeAlias
 from weakref import WeakValueDictionary
 
 import trio
 
 from meshd.host.adapters.disk_space import check_space
 from meshd.host.dependencies.resolve import uv_program
+from meshd.host.images.paths import remove_tree
 from meshd.host.workers.interpreters import Interpreter
 from protocols.errors import MeshError
 from protocols.jobspec import FILE_PATH
 from protocols.types import Cid
 
+Reserve: TypeAlias = Callable[[int], Awaitable[None]]
+"""Makes room in the cache for an entry of the given size in bytes, or raises MeshError."""
+
+Build: TypeAlias = Callable[[Path, Reserve], Awaitable[int]]
+"""Creates the folder of a cache entry, reserving space before it writes, and returns its size."""
+
 ENVIRONMENTS_FOLDER = "environments"
-"""Name of the folder, next to a daemon's blob store, that caches Python environments."""
+"""Name of the folder, next to a daemon's blob store, that caches Python environments and images."""
 
 ENVIRONMENTS_BYTES = 8 << 30
 """Default size limit of the cache. The least recently used environments are evicted."""
@@ -62,65 +72,79 @@ _DIST_INFO = re.compile(r"([^/]+)\.dist-info/METADATA")
 
 
 class EnvironmentCache:
-    """One daemon's cache of virtual environments, each named by a hash of its Python and wheels."""
+    """One daemon's cache of virtual environments and images, each named by a hash of its parts."""
 
     def __init__(self, folder: Path, bytes_max: int = ENVIRONMENTS_BYTES) -> None:
         self.folder = folder
         self._bytes_max = bytes_max
         self._users: Counter[str] = Counter()
         self._reserved: dict[str, int] = {}
-        """The expected size of each environment that is being built."""
+        """The expected size of each entry that is being built."""
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
 
-    @asynccontextmanager
-    async def using(self, python: Interpreter, wheels: Mapping[Cid, Path]) -> AsyncIterator[Path]:
-        """Yield the folder of an environment, which is built if necessary and not evicted in use.
+    def using(
+        self, python: Interpreter, wheels: Mapping[Cid, Path]
+    ) -> AbstractAsyncContextManager[Path]:
+        """Hold the virtual environment that has these wheels, as `holding` does."""
+        identity = ["uv", python.version, python.base_program, *sorted(wheels)]
+        build = partial(_build_environment, python, list(wheels.values()))
+        return self.holding("Python environment", identity, build)
 
-        Concurrent calls for one environment share one build.
+    @asynccontextmanager
+    async def holding(
+        self, noun: str, identity: Sequence[str], build: Build
+    ) -> AsyncIterator[Path]:
+        """Yield the folder of an entry, which is built if necessary and not evicted while in use.
+
+        Concurrent calls for one entry share one build.
+
+        Args:
+            noun: What error messages call the entry.
+            identity: Everything on which the entry's contents depend.
+            build: Creates the entry if the cache lacks it.
 
         Raises:
-            MeshError: "environment-failed" if a wheel is invalid or the cache has no room for the
-                environment, or "disk-full".
+            MeshError: "environment-failed" if the build fails or the cache has no room for the
+                entry, or "disk-full".
         """
-        identity = "\n".join(["uv", python.version, python.base_program, *sorted(wheels)])
-        key = hashlib.sha256(os.fsencode(identity)).hexdigest()[:32]
+        key = hashlib.sha256(os.fsencode("\n".join(identity))).hexdigest()[:32]
         self._users[key] += 1
         try:
             async with self._locks.setdefault(key, trio.Lock()):
                 stamp = self.folder / key / _SIZE_FILE
                 if not os.access(stamp, os.F_OK):
-                    await self._build(key, python, list(wheels.values()))
+                    await self._build(noun, key, build)
                 with suppress(OSError):  # The file system's own clock is too coarse to order uses.
                     os.utime(stamp, ns=(time.time_ns(),) * 2)
             yield self.folder / key
         finally:
             self._users -= Counter([key])
 
-    async def _build(self, key: str, python: Interpreter, wheels: list[Path]) -> None:
-        """Build an environment. It counts as complete only when its size has been written."""
-        target = self.folder / key
+    async def _build(self, noun: str, key: str, build: Build) -> None:
+        """Build an entry. It counts as complete only when its size has been written."""
+        target = self.folder.absolute() / key
+
+        async def reserve(size: int) -> None:
+            await self._make_room(noun, key, size)
+            check_space(self.folder, size)
+
         try:
             self.folder.mkdir(mode=0o700, exist_ok=True)
-            expected = await trio.to_thread.run_sync(_unpacked_bytes, wheels)
-            await self._make_room(key, expected)
-            check_space(self.folder, expected)
-            await trio.to_thread.run_sync(_create, target, python)
-            await _install(target.absolute(), wheels)
-            await _compile(target, python)
-            size = await trio.to_thread.run_sync(_seal, target)
-            await self._make_room(key, size)
+            await trio.to_thread.run_sync(_remove, target)  # A killed daemon may have left a part.
+            size = await build(target, reserve)
+            await self._make_room(noun, key, size)
             (target / _SIZE_FILE).write_text(str(size))
         except (OSError, EOFError, RuntimeError, ValueError, zipfile.BadZipFile) as why:
-            message = f"the node cannot build the Python environment: {why}"
+            message = f"the node cannot build the {noun}: {why}"
             raise MeshError("environment-failed", message) from None
         finally:
             if not os.access(target / _SIZE_FILE, os.F_OK):
                 with trio.CancelScope(shield=True):
-                    await trio.to_thread.run_sync(shutil.rmtree, target, True)
+                    await trio.to_thread.run_sync(_remove, target)
             self._reserved.pop(key, None)
 
-    async def _make_room(self, key: str, size: int) -> None:
-        """Reserve `size` bytes, and evict unused environments, oldest first, until all fit."""
+    async def _make_room(self, noun: str, key: str, size: int) -> None:
+        """Reserve `size` bytes, and evict unused entries, oldest first, until all fit."""
         async with self._locks.setdefault("", trio.Lock()):
             others = [path for path in self.folder.iterdir() if path.name != key]
             usage = {path: _usage(path) for path in others}
@@ -129,7 +153,7 @@ class EnvironmentCache:
             if needed > self._bytes_max:
                 beside = " together with those in use" if needed > size else ""
                 message = (
-                    f"the Python environment needs {-(-needed >> 20):,} MiB{beside}, but the node "
+                    f"the {noun} needs {-(-needed >> 20):,} MiB{beside}, but the node "
                     f"allows {self._bytes_max >> 20:,}; raise its --environments-max-mb"
                 )
                 raise MeshError("environment-failed", message)
@@ -141,7 +165,23 @@ class EnvironmentCache:
                     async with self._locks.setdefault(path.name, trio.Lock()):
                         with suppress(OSError):
                             (path / _SIZE_FILE).unlink()
-                        await trio.to_thread.run_sync(shutil.rmtree, path, True)
+                        await trio.to_thread.run_sync(_remove, path)
+
+
+async def _build_environment(
+    python: Interpreter, wheels: list[Path], target: Path, reserve: Reserve
+) -> int:
+    await reserve(await trio.to_thread.run_sync(_unpacked_bytes, wheels))
+    await trio.to_thread.run_sync(_create, target, python)
+    await _install(target, wheels)
+    await _compile(target, python)
+    return await trio.to_thread.run_sync(_seal, target)
+
+
+def _remove(entry: Path) -> None:
+    """Remove an entry if it exists, including the read-only folders that an image may have."""
+    with suppress(OSError):
+        remove_tree(entry)
 
 
 def _usage(environment: Path) -> tuple[int, int]:
@@ -162,8 +202,7 @@ def _unpacked_bytes(wheels: list[Path]) -> int:
 
 
 def _create(target: Path, python: Interpreter) -> None:
-    """Create an empty virtual environment (PEP 405), in place of an incomplete one."""
-    shutil.rmtree(target, ignore_errors=True)
+    """Create an empty virtual environment (PEP 405)."""
     (target / "lib" / f"python{python.version}" / "site-packages").mkdir(parents=True)
     base = Path(python.base_program).resolve()
     (target / "bin").mkdir()

@@ -38,6 +38,7 @@ from meshd.host.workers.child.run_folder import RunFolder
 from meshd.host.workers.compiled_modules import CompiledModules
 from meshd.host.workers.environments import ENVIRONMENTS_FOLDER, EnvironmentCache
 from meshd.host.workers.interpreters import own_interpreter
+from meshd.host.workers.node_images import unpacked_image
 from meshd.host.workers.pipe import UNLOADABLE, Assignment
 from meshd.host.workers.process import WorkerProcess
 from meshd.host.workers.pythons import NodePythons
@@ -386,8 +387,8 @@ class _Run:
         WebAssembly is compiled first, so the time and memory for that are not the shard's.
         """
         shard = self.shard
-        if shard.kind == "command" and shard.options.python:
-            return await self._assign_python(worker, task)
+        if shard.kind == "command" and (shard.options.python or shard.options.image):
+            return await self._assign_prepared(worker, task)
         if shard.kind == "wasm" and shard.model is not None:
             cids = shard.options.parts.get(shard.model, (shard.model,))
             parts = [Path(task.files[cid]) for cid in cids]
@@ -410,16 +411,21 @@ class _Run:
         await worker.send(task)
         return await self._watch(worker)
 
-    async def _assign_python(self, worker: WorkerProcess, task: Assignment) -> ShardFinished:
-        """Run a command with the Python that it requires, building its environment if necessary."""
+    async def _assign_prepared(self, worker: WorkerProcess, task: Assignment) -> ShardFinished:
+        """Run a command in its image or with its Python, building what the cache lacks."""
+        exposed: tuple[Path, ...] = ()
+        image = None
         async with contextlib.AsyncExitStack() as in_use:
             with trio.CancelScope() as self.scope:
-                if not self.stopped:
+                if self.shard.options.image and not self.stopped:
+                    unpacked = unpacked_image(self.pythons.environments, self.shard, task.files)
+                    shard, image = await in_use.enter_async_context(unpacked)
+                elif not self.stopped:
                     prepared = self.pythons.prepared(self.shard, task.files)
                     shard, exposed = await in_use.enter_async_context(prepared)
             if self.stopped:
                 return self.ended(*_STOPPED)
-            await worker.send(task._replace(shard=shard), exposed)
+            await worker.send(task._replace(shard=shard), exposed, image)
             return await self._watch(worker)
 
     async def _take_archive(self, packed: Path, finished: ShardFinished) -> ShardFinished:

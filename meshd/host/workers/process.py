@@ -37,6 +37,7 @@ from meshd.host.workers.pipe import (
 )
 from meshd.host.workers.sandbox.beneath import open_beneath
 from meshd.host.workers.sandbox.broker import FileBroker
+from meshd.host.workers.sandbox.image_root import ImageRoot
 from meshd.host.workers.sandbox.launcher import worker_command
 from meshd.host.workers.sandbox.policy import Sandbox
 from protocols.errors import MeshError
@@ -136,12 +137,15 @@ class WorkerProcess:
             used_s = processor_seconds(pid)
         return False
 
-    async def send(self, assignment: Assignment, exposed: Iterable[Path] = ()) -> None:
+    async def send(
+        self, assignment: Assignment, exposed: Iterable[Path] = (), image: ImageRoot | None = None
+    ) -> None:
         """Send the worker a shard to run, after resetting its stderr and memory baseline.
 
         Args:
             assignment: The shard and its files.
             exposed: Further folders that the sandbox lets this command read, but not change.
+            image: The container image in which this command runs, if any.
 
         Raises:
             MeshError: If the worker has died, with a code as in `receive`, or "command-not-allowed"
@@ -149,9 +153,11 @@ class WorkerProcess:
         """
         assert self._process is not None and self._process.stdin is not None
         self._shard = assignment.shard
-        if self._for_commands:
+        confinement = None
+        if image is not None:
+            confinement = self._sandbox.for_image(self.run_folder.work, image)
+        elif self._for_commands:
             confinement = self._sandbox.for_command(self.run_folder.work, exposed)
-            assignment = assignment._replace(confinement=confinement)
         elif self._is_confined:
             compiled = [assignment.compiled] if assignment.compiled else []
             self._broker.allow([*assignment.files.values(), *compiled], [assignment.output])
@@ -165,7 +171,9 @@ class WorkerProcess:
             with contextlib.suppress(psutil.Error):  # if it has exited, the send reports that
                 self._base_bytes = self._watched.memory_info().rss
         try:
-            await self._process.stdin.send_all(encode_message(assignment))
+            await self._process.stdin.send_all(
+                encode_message(assignment._replace(confinement=confinement))
+            )
         except trio.BrokenResourceError:
             raise await self._exit_error() from None
 

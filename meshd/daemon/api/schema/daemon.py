@@ -198,6 +198,8 @@ class SandboxStatus(msgspec.Struct):
     """The level at which ONNX models and WebAssembly modules run."""
     obstacle: str
     """The reason that this machine cannot enforce the level in full; empty if it can."""
+    image_obstacle: str
+    """The reason that this machine cannot run commands in container images; empty if it can."""
 
 
 class DaemonStatus(DaemonIdentity):

@@ -16,7 +16,9 @@ from pathlib import Path
 
 import psutil
 
+from meshd.base.telemetry import telemetry_environment
 from meshd.core import RunShard
+from meshd.host.images.paths import resolve_inside
 from meshd.host.workers.child import limits
 from meshd.host.workers.child.capture import OutputCapture, names_stdout
 from meshd.host.workers.child.process_tree import ProcessTree
@@ -24,6 +26,7 @@ from meshd.host.workers.child.python_command import open_stdin
 from meshd.host.workers.child.run_folder import RunFolder, is_program
 from meshd.host.workers.child.watch import SAMPLE_S, FileWatch, MemoryWatch
 from meshd.host.workers.sandbox.confinement import Confinement, confining
+from meshd.host.workers.sandbox.image_root import ImageRoot
 from protocols.errors import MeshError
 
 _SWEEPS_MAX = 500
@@ -98,16 +101,19 @@ def _start(
     confinement: Confinement | None,
 ) -> subprocess.Popen[bytes]:
     """Open a command's streams and start it, or raise MeshError "command-failed"."""
+    image = confinement.image if confinement is not None else None
     try:
         with open_stdin(shard, folder.stdin) as stdin:
-            is_piped = names_stdout(shard.command, folder.work)
+            # Programs in images expect a pipe, and many link their log files to /dev/stdout.
+            is_piped = image is not None or names_stdout(shard.command, folder.work)
             streams = (stdin.fileno(), *capture.open(target, folder.stderr, is_piped=is_piped))
             with confining(confinement, streams) as confine:
-                return _spawn(shard, folder.work, streams, confine)
+                return _spawn(shard, folder.work, streams, confine, image)
     except (OSError, subprocess.SubprocessError, ValueError) as error:
         message = f"cannot run {shard.command[0]!r}: {error}"
         if isinstance(error, FileNotFoundError):
-            message += "; the node lacks the interpreter that the program names"
+            lacks = "image lacks the program, or" if image else "node lacks"
+            message += f"; the {lacks} the interpreter that the program names"
         raise _failure(message, confinement) from None
 
 
@@ -182,7 +188,11 @@ def kill_descendants() -> None:
 
 
 def _spawn(
-    shard: RunShard, folder: Path, streams: tuple[int, int, int], confine: Callable[[], None]
+    shard: RunShard,
+    folder: Path,
+    streams: tuple[int, int, int],
+    confine: Callable[[], None],
+    image: ImageRoot | None,
 ) -> subprocess.Popen[bytes]:
     """Start the command in a process group of its own, in its sandbox and under its rlimits."""
 
@@ -192,12 +202,16 @@ def _spawn(
 
     stdin, stdout, stderr = streams
     rlimits = limits.for_command(shard)
-    environment = limits.environment(folder)
+    environment = telemetry_environment() if image else limits.environment(folder)
     if shard.options.environments:  # The wheels' programs are beside the environment's Python.
         environment["PATH"] = f"{Path(shard.command[0]).parent}{os.pathsep}{environment['PATH']}"
     environment |= shard.options.env
+    if image is None:
+        program = _program(shard, folder, environment["PATH"])
+    else:
+        program = _program_in_image(shard.command[0], folder, environment["PATH"], image)
     return subprocess.Popen(
-        [*_program(shard, folder, environment["PATH"]), *shard.command[1:]],
+        [*program, *shard.command[1:]],
         stdin=stdin,
         stdout=stdout,
         stderr=stderr,
@@ -227,6 +241,20 @@ def _program(shard: RunShard, folder: Path, search_path: str) -> list[str]:
         raise MeshError("command-failed", f"{message}; install it there, or send it in 'files'")
     if name.startswith("/"):
         return [name]
+    return _sent_program(name, folder)
+
+
+def _program_in_image(name: str, folder: Path, search_path: str, image: ImageRoot) -> list[str]:
+    """Return the start of argv, as `_program` does. The child searches the image's PATH itself."""
+    if name.startswith("/") or ".." in name.split("/") or not (folder / name).is_file():
+        return [name]
+    tree = Path(os.fsdecode(image.tree))
+    places = [] if "/" in name else search_path.split(os.pathsep)
+    is_on_path = any((tree / resolve_inside(tree, f"{place}/{name}")).is_file() for place in places)
+    return [name] if is_on_path else _sent_program(name, folder)
+
+
+def _sent_program(name: str, folder: Path) -> list[str]:
     return [f"./{name}"] if is_program(folder / name) else ["/bin/sh", f"./{name}"]  # like execvp
 
 

@@ -192,6 +192,8 @@ class Worker:
         folder = self._run_folder
         folder.prepare(shard, blobs)
         prepared = names_in_work(folder)
+        if assignment.confinement is not None and assignment.confinement.image is not None:
+            prepared |= assignment.confinement.image.provided_names()
         files = FileWatch(shard, folder, output)
         try:
             if shard.kind == "command":

@@ -114,7 +114,8 @@ class RunFolder:
                 continue
             if is_program(file):
                 file.chmod(0o755)
-            if path.partition("/")[0] not in RESERVED_NAMES:
+            top = path.partition("/")[0]
+            if top not in RESERVED_NAMES or (top == "in" and shard.options.image):
                 _duplicate(file, self.work / path)
 
     def _unpack(self, archive: Path, *, is_command: bool) -> None:

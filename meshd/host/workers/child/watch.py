@@ -24,6 +24,7 @@ from meshd.host.workers.child.process_tree import (
     written_bytes,
 )
 from meshd.host.workers.child.run_folder import RunFolder
+from meshd.host.workers.sandbox.image_root import changes_folder
 from protocols.errors import MeshError
 from protocols.jobspec import SCRATCH_MB
 
@@ -50,7 +51,8 @@ class FileWatch:
     """Checks the output, scratch space and open files of one run of a command or a module.
 
     Create it after the run folder has been prepared, because the files that came with the job do
-    not count. Scratch space holds everything else in the working directory, and standard error.
+    not count. Scratch space holds everything else in the working directory, the changes to a
+    container image, and standard error.
     """
 
     def __init__(self, shard: RunShard, folder: RunFolder, stdout: Path) -> None:
@@ -104,7 +106,7 @@ class FileWatch:
             raise MeshError("output-limit", f"its output is larger than its limit of {limit}")
 
     def _check_scratch(self, unnamed_bytes: int) -> None:
-        files, size = _disk_usage(self._folder.work)
+        files, size = _disk_usage(self._folder.work, changes_folder(self._folder.work))
         size += unnamed_bytes + _size(self._folder.stderr) - self._given[1]
         limit = f"scratch_mb = {self._bytes_max >> 20}"
         if size > self._bytes_max:
@@ -158,11 +160,11 @@ def _too_many_open_files() -> MeshError:
     return MeshError("open-files-limit", f"{message} (Too many open files)")
 
 
-def _disk_usage(root: Path) -> tuple[int, int]:
-    """Return the number of files and folders below `root`, and the disk space of the files."""
+def _disk_usage(*roots: Path) -> tuple[int, int]:
+    """Return the number of files and folders below `roots`, and the disk space of the files."""
     count = 0
     sizes: dict[int, int] = {}  # keyed by inode, so that hard links count once
-    folders = [str(root)]
+    folders = list(map(str, roots))
     while folders:
         entries: list[os.DirEntry[str]] = []
         with contextlib.suppress(OSError):  # the program has removed the folder

@@ -9,6 +9,7 @@ Read `policy.py` first, then `confinement.py`.
 | `confinement.py`     | describes what one process may reach, and applies that description      |
 | `mounts.py`          | hides folders and makes others read-only, in a private mount namespace  |
 | `namespace_cache.py` | keeps a worker's mount namespace from one command to the next           |
+| `image_root.py`      | makes a container image the root of a command                           |
 | `landlock.py`        | denies access to all files that are not granted                         |
 | `seccomp.py`         | denies the system calls that reach the network or watch files           |
 | `syscalls.py`        | calls the Linux functions that Python does not wrap                     |

@@ -10,10 +10,12 @@ import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import cache, partial
+from pathlib import Path
 
 import msgspec
 
 from meshd.host.workers.sandbox import landlock
+from meshd.host.workers.sandbox.image_root import ImageMounts, ImageRoot
 from meshd.host.workers.sandbox.mounts import (
     Access,
     Mount,
@@ -42,6 +44,12 @@ They are DAC_READ_SEARCH, SYS_MODULE, SYS_RAWIO, SYS_PTRACE, SYS_ADMIN, MKNOD, P
 CHECKPOINT_RESTORE.
 """
 
+_OWN_FILES = 0b11011
+"""The capabilities of root in an image: CHOWN, DAC_OVERRIDE, FOWNER and FSETID.
+
+In a user namespace they apply only to the files of the daemon's user.
+"""
+
 
 class Confinement(msgspec.Struct, frozen=True):
     """The files and devices that one process and its descendants may reach.
@@ -63,6 +71,8 @@ class Confinement(msgspec.Struct, frozen=True):
     """The devices of accelerators that a strictly confined process may use."""
     may_write: bool = True
     """Whether the process may change its own folder."""
+    image: ImageRoot | None = None
+    """The container image that a command sees in place of the machine's files, if any."""
 
     def exposing(self, *folders: os.PathLike[str] | str) -> Confinement:
         """Return a copy that can also read `folders`, which may be inside the daemon's home."""
@@ -89,7 +99,11 @@ def confining(
     """
     steps: list[Callable[[], None]] = []
     with ExitStack() as cleanup:
-        if confinement is not None:
+        if confinement is not None and confinement.image is not None:
+            load_functions()
+            mounts = ImageMounts(confinement.image, Path(os.fsdecode(confinement.folder)))
+            steps += _image_steps(mounts, streams, is_strict=confinement.strict)
+        elif confinement is not None:
             load_functions()
             if confinement.namespace is not None:
                 steps.append(_namespaces().entrance(confinement.namespace, _mounts(confinement)))
@@ -128,6 +142,26 @@ def _restrictions(
         ruleset = landlock.Ruleset.denying_devices()
         cleanup.callback(ruleset.close)
         steps.append(ruleset.enforce)
+    return steps
+
+
+def _image_steps(
+    mounts: ImageMounts, streams: Sequence[int], *, is_strict: bool
+) -> list[Callable[[], None]]:
+    """Prepare a command's image, and return the steps that confine the command to it."""
+
+    def deny_other_files() -> None:
+        ruleset = landlock.Ruleset.denying_all()
+        ruleset.grant(["/"], landlock.WRITE)  # This root exists only after the fork.
+        for stream in streams:
+            ruleset.grant_open(stream, landlock.WRITE)
+        ruleset.enforce()
+
+    mounts.prepare(has_network=not is_strict)
+    steps: list[Callable[[], None]] = [partial(mounts.enter, is_strict=is_strict)]
+    steps.append(partial(drop_privileges, _OWN_FILES))
+    if is_strict:
+        steps += [deny_other_files, network_filter(for_drivers=False).enforce]
     return steps
 
 

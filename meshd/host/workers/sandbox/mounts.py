@@ -10,6 +10,7 @@ import errno
 import os
 import struct
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 from typing import Literal, NamedTuple, TypeAlias
 
 from meshd.host.workers.sandbox.syscalls import call
@@ -85,17 +86,23 @@ def is_within(path: str, folder: str) -> bool:
     return path == folder or path.startswith(folder.rstrip("/") + "/")
 
 
-def enter_namespace(namespace: Namespace) -> None:
-    """Move this single-threaded process to a private mount namespace, keeping its uid and gid."""
+def enter_namespace(namespace: Namespace, ids: tuple[int, int] | None = None) -> None:
+    """Move this single-threaded process to a private mount namespace.
+
+    Args:
+        namespace: How the process gets the namespace.
+        ids: The uid and gid that it has in a new user namespace. By default it keeps its own.
+    """
     if namespace == "mount":
         call("unshare", _CLONE_NEWNS)
     else:
         user = os.geteuid()
         group = os.getegid()
+        inner_user, inner_group = ids or (user, group)
         call("unshare", _CLONE_NEWUSER | _CLONE_NEWNS)
         _write("/proc/self/setgroups", b"deny")
-        _write("/proc/self/uid_map", b"%d %d 1" % (user, user))
-        _write("/proc/self/gid_map", b"%d %d 1" % (group, group))
+        _write("/proc/self/uid_map", b"%d %d 1" % (inner_user, user))
+        _write("/proc/self/gid_map", b"%d %d 1" % (inner_group, group))
     call("mount", None, b"/", None, _FOLLOW_HOST, None)
 
 
@@ -122,6 +129,13 @@ def apply_mounts(mounts: Sequence[Mount]) -> None:
         elif each.access == "read-only" or each.is_folder:
             _set_read_only(each.path, recursive=each.access == "read-only")
         os.close(sources[each.path])
+
+
+def bind(source: Path, target: Path, *, is_writable: bool) -> None:
+    """Show a file, or a folder with the mounts below it, at the existing path `target`."""
+    call("mount", bytes(source), bytes(target), None, _BIND, None)
+    if not is_writable:
+        _set_read_only(str(target), recursive=True)
 
 
 def _set_read_only(path: str, *, recursive: bool) -> None:

@@ -7,6 +7,7 @@
 | `off`    | everything that the daemon's user can                                               |
 
 The workers that run ONNX and WebAssembly are confined as under `strict`, unless the level is `off`.
+A command with a container image sees that image in place of the machine's files, at every level.
 """
 
 from __future__ import annotations
@@ -26,7 +27,8 @@ from meshd.host.adapters.home_folder import home_folder
 from meshd.host.config import SandboxLevel
 from meshd.host.workers.accelerators import driver_environment
 from meshd.host.workers.sandbox.confinement import Confinement
-from meshd.host.workers.sandbox.support import KernelSupport, kernel_support
+from meshd.host.workers.sandbox.image_root import ImageRoot
+from meshd.host.workers.sandbox.support import KernelSupport, image_obstacle, kernel_support
 from protocols.errors import MeshError
 
 _SYSTEM = (
@@ -86,6 +88,12 @@ class Sandbox:
         """The levels that are in force on this machine."""
         return enforcement_of(self.level, self._support)
 
+    @property
+    def image_obstacle(self) -> str:
+        """The reason that commands cannot run in container images here, or "" if they can."""
+        enforcement = self.enforcement
+        return enforcement.obstacle if enforcement.commands == "refused" else image_obstacle()
+
     def hide(self, *paths: Path) -> None:
         """Hide files or folders from the processes that start from now on."""
         self._hidden |= dict.fromkeys(_resolved(paths))
@@ -130,6 +138,17 @@ class Sandbox:
             is_strict, self._support.namespace, own, (*self._hidden,), readable
         )
         return confinement.exposing(*exposed)
+
+    def for_image(self, folder: Path, image: ImageRoot) -> Confinement:
+        """Return the confinement of a command that runs in an image, with `folder` as its own.
+
+        Raises:
+            MeshError: "command-not-allowed" if this machine cannot run images at this level.
+        """
+        if obstacle := self.image_obstacle:
+            raise MeshError("command-not-allowed", f"this daemon cannot run images: {obstacle}")
+        own = os.fsencode(os.path.realpath(folder))
+        return Confinement(self.level == "strict", "user", own, image=image)
 
     def for_runtime(self, folder: Path, *, may_write: bool = True) -> Confinement | None:
         """Return the confinement of a worker for ONNX or WebAssembly, or None if it has none.

@@ -5,11 +5,14 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import tempfile
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache, partial
 
 from meshd.host.workers.sandbox import landlock, seccomp
-from meshd.host.workers.sandbox.confinement import Confinement, confine_self
+from meshd.host.workers.sandbox.confinement import Confinement, confine_self, confining
+from meshd.host.workers.sandbox.image_root import ImageRoot
 from meshd.host.workers.sandbox.mounts import Namespace
 from meshd.host.workers.sandbox.syscalls import load_functions
 
@@ -52,6 +55,27 @@ def kernel_support() -> KernelSupport:
     return KernelSupport(None, obstacle, _strict_obstacle(None))
 
 
+@cache
+def image_obstacle() -> str:
+    """Enter an empty container image in a child process, and return why that failed, or ""."""
+    if sys.platform != "linux":
+        return "container images run only on Linux"
+
+    def enter_and_exit() -> None:  # The image has no program to run.
+        confine()
+        os._exit(0)
+
+    try:
+        with tempfile.TemporaryDirectory(prefix="meshd-probe-") as scratch:
+            tree = tempfile.mkdtemp(dir=os.fsencode(scratch))
+            folder = tempfile.mkdtemp(dir=os.fsencode(scratch))
+            with confining(Confinement(False, "user", folder, image=ImageRoot(tree))) as confine:
+                failure = _failure_of(enter_and_exit)
+    except OSError as error:
+        return f"the temporary folder cannot be used ({error})"
+    return failure and f"this user may not mount file systems in a user namespace ({failure})"
+
+
 def _strict_obstacle(namespace: Namespace | None) -> str:
     if not landlock.version():
         return "the kernel has no Landlock, or it is turned off"
@@ -65,13 +89,17 @@ def _strict_obstacle(namespace: Namespace | None) -> str:
 
 def _try(confinement: Confinement) -> str:
     """Run an empty shell script under a confinement, and return why that failed, or ""."""
+    return _failure_of(partial(confine_self, confinement))
+
+
+def _failure_of(confine: Callable[[], None]) -> str:
     try:
         ended = subprocess.run(
             ["/bin/sh", "-c", ":"],
             stdin=subprocess.DEVNULL,
             capture_output=True,
             timeout=_PROBE_S,
-            preexec_fn=partial(confine_self, confinement),
+            preexec_fn=confine,
         )
     except (OSError, subprocess.SubprocessError) as error:
         return str(error)
