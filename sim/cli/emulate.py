@@ -117,6 +117,7 @@ def emulate(
 
 def scenario_of(options: dict[str, Any]) -> Scenario:
     """Return the scenario that the options of `meshsim emulate` describe."""
+    from sim.emulator.measured import read_link_trace
     from sim.research.inputs import parse_rate
     from sim.research.rain import parse_rain
     from sim.research.study import parse_step
@@ -133,6 +134,8 @@ def scenario_of(options: dict[str, Any]) -> Scenario:
     if options["shell"]:
         commands.append((options["shell"], f"exec {shlex.quote(os.getenv('SHELL') or 'sh')}"))
     traces = options["traces"] or ()
+    for _, file in traces:
+        read_link_trace(Path(file))
     sky, name_of = _sky_keys(options, [site for site, _ in (*commands, *traces)])
     programs = [{"on": name_of[site], "run": run, "background": True} for site, run in commands]
     programs[-1] |= {"background": False, "interactive": bool(options["shell"])}

@@ -32,6 +32,13 @@ _BATCH_PACKETS_MAX = 64
 _SLEEP_NS_MAX = 2 * MILLISECOND
 """Longest sleep. A TUN device does not timestamp packets, so only a missed timer shows a stall."""
 
+_TURN_NS_MIN = 400_000
+"""Shortest time between two turns in dense traffic.
+
+A turn costs several times as much as a packet. Waking for each packet of a paced flow of 100 Mb/s
+would take most of a core, and leave too little to catch up after a stall.
+"""
+
 
 class PacketLoop:
     """Runs an emulated network on the monotonic clock. None of its callbacks may block.
@@ -70,6 +77,8 @@ class PacketLoop:
         self._is_stopped = False
         self._looked_at = 0
         """The last time before this turn at which the loop looked for packets or was due to."""
+        self._moved_until = 0
+        """The end of the last turn that moved packets."""
         self._written_late = LatenessHistogram()
         self._read_late = LatenessHistogram()
         self._late_max_ns = 0
@@ -155,7 +164,7 @@ class PacketLoop:
         )
 
     def _turn(self) -> None:
-        """Read what has come, write what is due, and sleep if nothing had come."""
+        """Read what has come, write what is due, and sleep until the next turn."""
         polled_at = self.now()
         ready = self._poller.poll(0)
         for fd, _ in ready:
@@ -163,13 +172,22 @@ class PacketLoop:
                 self._callbacks[fd]()
         self._looked_at = polled_at
         now = self.now()
-        self._write(now)
+        has_written = self._write(now)
         if now >= self._sample_at:
             self._sample(now)
         while self._timers and self._timers[0][0] <= now:
             heappop(self._timers)[2]()
-        if not ready and not self._is_stopped:
+        if ready or has_written:
+            self._pause(polled_at)
+        elif not self._is_stopped:
             self._sleep(now)
+
+    def _pause(self, turn_at: Duration) -> None:
+        """Let packets gather after a turn that has moved some, unless traffic is sparse."""
+        is_dense = turn_at - self._moved_until < _TURN_NS_MIN
+        if is_dense and (pause_ns := turn_at + _TURN_NS_MIN - self.now()) > 0:
+            time.sleep(pause_ns / SECOND)
+        self._moved_until = self.now()
 
     def _sleep(self, now: Duration) -> None:
         wake_at = min(now + _SLEEP_NS_MAX, self._sample_at)
@@ -204,7 +222,8 @@ class PacketLoop:
             self._count_late(self._read_late, now - waiting_since, len(packets))
             self._network.send(device.site, packets, now)
 
-    def _write(self, now: Duration) -> None:
+    def _write(self, now: Duration) -> bool:
+        """Write the packets that are due, and return whether there were any."""
         deliveries = self._network.advance(now)
         for first in range(0, len(deliveries), _BATCH_PACKETS_MAX):
             batch = deliveries[first : first + _BATCH_PACKETS_MAX]
@@ -219,6 +238,7 @@ class PacketLoop:
             # Reading the clock once for a batch can only overstate how late its packets were.
             due_at = min([delivery[0] for delivery in batch])
             self._count_late(self._written_late, self.now() - due_at, len(batch))
+        return bool(deliveries)
 
     def _count_late(self, histogram: LatenessHistogram, late_ns: Duration, packets: int) -> None:
         histogram.add(late_ns, packets)

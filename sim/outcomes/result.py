@@ -169,7 +169,7 @@ def measurement_table(measured: dict[str, float]) -> tuple[tuple[str, ...], list
             rows.setdefault(row, {})[column] = value
     columns = dict.fromkeys(column for row in rows.values() for column in row)
     return ("", *columns), [
-        (name, *(f"{cells[column]:.3g}" if column in cells else "-" for column in columns))
+        (name, *(_three_digits(cells[column]) if column in cells else "-" for column in columns))
         for name, cells in rows.items()
     ]
 
@@ -207,3 +207,8 @@ def _spread(metrics: dict[str, float], name: str, unit: str) -> str:
     values = {word: metrics[f"{name}_{word}"] for word in ("p50", "p90", "p99", "worst")}
     known = [f"{word} {value:.3f} {unit}" for word, value in values.items() if value == value]
     return ", ".join(known) or "-"
+
+
+def _three_digits(value: float) -> str:
+    """Round to three significant digits, or write a larger number in full."""
+    return f"{value:,.0f}" if abs(value) >= 999.5 else f"{value:.3g}"

@@ -122,7 +122,10 @@ SIMULATION_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "A terminal's track cannot be parsed.",
             "Fix the point or line that the message names.",
         ),
-        "bad-path-trace": ("`trace.csv` cannot be parsed.", "Regenerate it with `meshsim path`."),
+        "bad-path-trace": (
+            "A `trace.csv`, or a measured trace for the emulator, cannot be parsed.",
+            "Correct the line that is named, or regenerate the trace with `meshsim path`.",
+        ),
         "bad-access": (
             "An access profile is missing or invalid, or there are too few probes to fit one.",
             "See [the access model](../research/access.md).",
