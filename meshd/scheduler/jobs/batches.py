@@ -18,6 +18,7 @@ from meshd.scheduler.placement.candidates import Candidate
 from meshd.scheduler.placement.constraints import PlacementConstraints, missing_features
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.request import PlacementRequest
+from meshd.scheduler.placement.transfer_cost import TransferCosts
 from protocols.features import SHARD_BATCHES
 from protocols.receipt import BATCH_SHARDS_MAX
 from protocols.types import MILLISECOND, Instant, NodeId
@@ -68,7 +69,9 @@ class ShardBatcher:
             candidate = self.loads.candidate(node, job.row.spec.kind, job.sink, now)
             yield from self._batches(job, [candidate] if candidate else [], now)
 
-    def recruit(self, job: ActiveJob, now: Instant) -> Iterator[tuple[NodeId, list[int]]]:
+    def recruit(
+        self, job: ActiveJob, costs: TransferCosts, now: Instant
+    ) -> Iterator[tuple[NodeId, list[int]]]:
         """Yield first batches for idle nodes that can return results before the job is done.
 
         Each call at most doubles the number of nodes that have been given batches.
@@ -79,6 +82,7 @@ class ShardBatcher:
             for each in self.loads.candidates(job.row.spec.kind, job.sink, now)
             if each.node not in job.batch_sizes and not job.unfinished[each.node]
             if not each.wait_ns and 3 * each.to_ns + each.back_ns < left_ns
+            if costs.layers_ns(each.node, job.row.spec.image or {}, now) < left_ns
         ]
         return self._batches(job, idle[: len(job.batch_sizes)], now)
 

@@ -318,15 +318,22 @@ class JobCoordinator:
             return []
         if isinstance(message, ResultStored) and self._is_replicated(job):
             return self._propose_result(job, message, now)
-        row = job.shards[message.shard]
-        is_whole_run = row.phase is not Phase.FINISHED and not row.resumed_ns
-        if isinstance(message, Finished) and message.code == "ok" and is_whole_run:
-            took_ns = self._loads.unslowed_ns(source, message.wall_ns, now)
-            self.broker.learn(job.row.spec, job.spec_of(message.shard), took_ns)
-            job.run_ns = max(1, (7 * (job.run_ns or took_ns) + took_ns) // 8)
+        if isinstance(message, Finished) and message.code == "ok":
+            self._learn(job, source, message, now)
         effects = self._leases.on_message(job, source, message, now)
         effects += self._dispatcher.on_report(job, source, message, now)
         return persist_first([*effects, *self._advance(job, now)])
+
+    def _learn(self, job: ActiveJob, node: NodeId, finished: Finished, now: Instant) -> None:
+        """Learn from a successful run how long such work takes, and which layers its node has."""
+        row = job.shards[finished.shard]
+        shard = job.spec_of(finished.shard)
+        if image := job.row.spec.work(shard).image:
+            self.broker.transfer_costs.learn_layers(node, image)
+        if row.phase is not Phase.FINISHED and not row.resumed_ns:
+            took_ns = self._loads.unslowed_ns(node, finished.wall_ns, now)
+            self.broker.learn(job.row.spec, shard, took_ns)
+            job.run_ns = max(1, (7 * (job.run_ns or took_ns) + took_ns) // 8)
 
     def on_child_report(self, source: NodeId, report: ChildReport, now: Instant) -> list[Effect]:
         """Take the outcomes that the host of a child job reports, unless the child was given up."""

@@ -73,9 +73,10 @@ class ShardDispatcher:
         if self._batcher and is_tiny(job) and any(job.unfinished[n] for n in job.batch_sizes):
             job.place_at = now + NEXT_OFFERS_NS if job.waiting else None
             is_light = self._broker.lot(job.row.spec, job.spec_of(0)).size_bytes <= LIGHT_BYTES
-            return (
-                self._offer_batches(job, self._batcher.recruit(job, now), now) if is_light else []
-            )
+            if not is_light:
+                return []
+            batches = self._batcher.recruit(job, self._broker.transfer_costs, now)
+            return self._offer_batches(job, batches, now)
         effects: list[Effect] = []
         for work, shards in stages.by_work(job, self._due(job, now)):
             job.being_placed.update(shards)

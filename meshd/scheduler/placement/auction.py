@@ -470,6 +470,8 @@ def worth_asking(table: CandidateTable, lots: Sequence[Lot]) -> bool:
     if table.in_contact < 2:
         return False
     mean_ns = sum(lot.work_ns for lot in lots) / len(lots)
+    if table.layers_spread_ns > mean_ns:  # A late bid would rule out the node that has the layers.
+        return False
     return RISK * math.sqrt(table.busy) * mean_ns > 2 * _farthest_ns(table, lots)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 from dataclasses import dataclass, replace
+from functools import partial
 from random import Random
 
 from meshd.core import Effect
@@ -176,6 +177,9 @@ class ResourceBroker:
         forecast.gaps = gaps
         forecast.deadline = request.deadline
         forecast.backlog_ns = request.waiting * self.expect(request.work, request.heaviest)
+        if image := request.work.image:
+            forecast.layer_bytes = partial(self.transfer_costs.lacking_bytes, image=image)
+            table = self.transfer_costs.with_layers(table, image, now)
         return with_forecast(table, forecast)
 
     def move(
@@ -183,7 +187,7 @@ class ResourceBroker:
     ) -> ShardPlacement | None:
         """Place a queued shard on an idle node, or return None if its result would come later.
 
-        The holder has found that the move pays, but knows nothing of gaps or of published inputs.
+        The holder has found that the move pays, but knows nothing of gaps or of what must move.
         """
         shard = request.shards[0]
         lot = self.lot(request.work, request.own[shard])
@@ -191,6 +195,14 @@ class ResourceBroker:
         there = self._loads.candidate(thief, request.work.kind, request.sink, now)
         here = self._loads.candidate(holder, request.work.kind, request.sink, now)
         assert there is not None
+        if image := request.work.image:
+            costs = self.transfer_costs
+            forecast.layer_bytes = partial(costs.lacking_bytes, image=image)
+            stay_ns = max(
+                here.wait_ns if here else 0, lot.work_ns, costs.layers_ns(holder, image, now)
+            )
+            if costs.layers_ns(thief, image, now) > stay_ns:
+                return None
         ready_at = forecast.ready_at(thief, lot, forecast.bookings.get(thief, ()), now)
         run_ns = round(lot.work_ns / there.speed)
         arrives_at = forecast.arrives_at(thief, lot, (), ready_at + run_ns)

@@ -115,6 +115,8 @@ class CandidateTable(NamedTuple):
     """The delay between consecutive stages when a pipeline is being placed, otherwise None."""
     forecast: Forecast | None = None
     """The predictions across gaps in contact, or None to take the present delays as lasting."""
+    layers_spread_ns: Duration = 0
+    """Largest difference between two nodes in the time to fetch the image layers that they lack."""
 
     @property
     def in_contact(self) -> int:

@@ -19,7 +19,7 @@ from protocols.record import BookedRun
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
 
 ASSUMED_RATE_BPS = 1e9
-"""Rate at which a published input is taken to cross a lattice or links without a planned rate."""
+"""Rate at which a published input or a layer is taken to cross links without a known rate."""
 
 UNPLANNED_NS = 24 * HOUR
 """Wait that is assumed after the end of the contact plan, if the plan has no further contact."""
@@ -62,6 +62,8 @@ class Forecast:
     deadline: Instant | None = None
     gaps: Gaps | None = None
     """The node's own predictions, which spare the searches for short shards. Queries give None."""
+    layer_bytes: Callable[[NodeId], int] = lambda node: 0
+    """Returns the size of the layers of the shards' container image that a node lacks."""
     _is_near: dict[NodeId, bool] = field(default_factory=dict)
     _routes: dict[tuple[NodeId, NodeId], Prediction] = field(default_factory=dict)
     _arrivals: dict[tuple[NodeId, NodeId, Instant, int], Instant] = field(default_factory=dict)
@@ -92,9 +94,10 @@ class Forecast:
             backlog_ns: The time that the links to the node need for transfers that are under way.
         """
         offered_at = ready_at = self.arrival(self.me, node, at)
-        if lot.size_bytes > PUSHED_BYTES_MAX:
+        sent_bytes = lot.size_bytes + self.layer_bytes(node)
+        if sent_bytes > PUSHED_BYTES_MAX:
             turn_at, ahead_bytes = self._uplink(node, booked, max(offered_at, at + backlog_ns))
-            ready_at = self._fetched_at(node, self.me, turn_at, lot.size_bytes + ahead_bytes)
+            ready_at = self._fetched_at(node, self.me, turn_at, sent_bytes + ahead_bytes)
         if lot.held_by is not None:
             size_bytes = lot.held_bytes + queued_bytes
             fetched_at = self._fetched_at(node, lot.held_by, offered_at, size_bytes)
