@@ -164,6 +164,18 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The node cannot build the job's Python environment, or has no room for it.",
             "Raise `--environments-max-mb` on the node, or require fewer packages.",
         ),
+        "bad-image": (
+            "The container image is damaged, is not for Linux, or is one of several in its file.",
+            "Save the image again, or choose one as `PATH:TAG`.",
+        ),
+        "image-too-large": (
+            "The container image exceeds a [limit](images.md#limits) of size or number of files.",
+            "Make the image smaller.",
+        ),
+        "image-unavailable": (
+            "The image is not a file, and skopeo is missing or cannot fetch it from a registry.",
+            "Install skopeo and log in, or give the file that `docker save` writes.",
+        ),
         "bad-module": ("The WebAssembly module cannot be started.", "Build it for WASI preview 1."),
         "unknown-import": (
             "The module has imports that WASI preview 1 does not provide.",

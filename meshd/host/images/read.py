@@ -23,9 +23,7 @@ from meshd.host.images.sources import FindFile, open_source
 from meshd.host.images.tar_stream import is_compressed
 from meshd.host.jobfiles.content import Content
 from protocols.errors import InputError
-
-LAYERS_MAX = 128
-"""Maximum number of layers in an image."""
+from protocols.jobspec import LAYERS_MAX
 
 MANIFESTS_MAX = 256
 """Maximum number of indexes and manifests that are read from one layout or archive."""

@@ -64,13 +64,13 @@ def open_source(reference: str, folder: Path) -> tuple[FindFile, str | None]:
 class _Scratch:
     """A temporary folder that is removed when no path from `keeping` is in use any more."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        weakref.finalize(self, _remove_own, folder, os.getpid())
+    def __init__(self) -> None:
+        self.folder = Path(tempfile.mkdtemp(prefix="meshd-image-"))
+        weakref.finalize(self, _remove_own, self.folder, os.getpid())
 
     def keeping(self, path: Path) -> Path:
         kept = _ScratchPath(path)
-        kept.owner = self
+        kept.scratch = self
         return kept
 
     def write(self, name: str, chunks: Iterable[bytes]) -> Content:
@@ -80,11 +80,9 @@ class _Scratch:
 
 
 class _ScratchPath(PosixPath):
-    owner: _Scratch
+    """A path that keeps its temporary folder in existence."""
 
-
-def _new_scratch() -> _Scratch:
-    return _Scratch(Path(tempfile.mkdtemp(prefix="meshd-image-")))
+    scratch: _Scratch
 
 
 def _remove_own(folder: Path, process: int) -> None:
@@ -106,7 +104,7 @@ def _open_archive(path: Path) -> FindFile:
     files: dict[str, Content] = {}
     links: dict[str, str] = {}
     budget = ImageBudget(IMAGE_BYTES_MAX)
-    scratch = _new_scratch() if is_compressed(whole) else None
+    scratch = _Scratch() if is_compressed(whole) else None
     try:
         with (
             reporting_damage(f"{path} is not a tar archive, or"),
@@ -157,7 +155,7 @@ def _fetch(name: str) -> FindFile:
     if skopeo is None:
         message = f"{name} is not a file, and a registry needs skopeo; install skopeo, or {advice}"
         raise InputError("image-unavailable", message)
-    scratch = _new_scratch()
+    scratch = _Scratch()
     lacking = 0
     for architecture in FETCHED_ARCHITECTURES:
         platform = ["--override-os", "linux", "--override-arch", architecture]

@@ -176,5 +176,5 @@ class _Tree:
         else:
             with place.open("xb") as file:
                 file.writelines(chunks)
-            place.chmod(0 if entry.isdev() else mode)
+            place.chmod(mode)
         os.utime(place, (entry.mtime, entry.mtime), follow_symlinks=False)

@@ -15,8 +15,9 @@ from backports import zstd
 
 from meshd.host.images import sources
 from meshd.host.images.config import DOCUMENT_BYTES_MAX, parse_config
-from meshd.host.images.read import LAYERS_MAX, MANIFESTS_MAX, read_image
+from meshd.host.images.read import MANIFESTS_MAX, read_image
 from protocols.errors import InputError
+from protocols.jobspec import LAYERS_MAX
 from tests.host.images.image_builder import (
     OCI,
     Image,
@@ -224,6 +225,7 @@ def skopeo_calls(tmp_path: Path) -> Path:
     return tmp_path / "calls"
 
 
+@pytest.mark.long
 def test_registry_reference_is_fetched_through_skopeo(skopeo_calls, tmp_path, scratch) -> None:
     (tmp_path / "app").mkdir()
     assert layers_of("app:1") == [each.data for each in LAYERS]

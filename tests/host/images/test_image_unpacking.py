@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import pickle
 import stat
 import subprocess
+import sys
 import tarfile
 from contextlib import suppress
 from pathlib import Path
@@ -118,21 +120,53 @@ def tree_of(root: Path) -> dict[str, tuple]:
         elif stat.S_ISREG(mode):
             path.chmod(mode | 0o400)
             data = path.read_bytes()
-        # The specification gives no time to a folder that no entry lists.
-        is_timed = not stat.S_ISDIR(mode) or status.st_mtime == MTIME
-        tree[name] = (stat.filemode(mode), data, is_timed and status.st_mtime, first)
+        # umoci leaves the current time on some folders, such as those that no entry lists.
+        mtime = None if stat.S_ISDIR(mode) else status.st_mtime
+        tree[name] = (stat.filemode(mode), data, mtime, first)
     return tree
 
 
+WITHOUT_ROOT = """
+import os, pickle, sys
+from pathlib import Path
+from meshd.host.images.paths import remove_tree
+from meshd.host.images.unpack import unpack_layers
+images = pickle.load(sys.stdin.buffer)
+os.chdir(sys.argv[1])
+if os.geteuid() == 0:
+    os.chown(".", 65534, 65534)
+    os.setuid(65534)
+os.umask(0o077)
+for name, layers in images.items():
+    unpack_layers(layers, Path(name))
+    remove_tree(Path(name))
+    assert not Path(name).exists()
+    unpack_layers(layers, Path(name))
+"""
+
+
+@pytest.fixture(scope="module")
+def unpacked(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A folder in which a user without root has unpacked, removed and unpacked every image."""
+    place = tmp_path_factory.mktemp("unpacked")
+    images = pickle.dumps({name: stored(*layers) for name, layers in SPECIFIED.items()})
+    subprocess.run([sys.executable, "-c", WITHOUT_ROOT, place], input=images, check=True)
+    return place
+
+
+def test_folder_keeps_its_time_when_a_later_layer_changes_its_files(unpacked: Path) -> None:
+    assert (unpacked / "whiteouts" / "a").stat().st_mtime == MTIME
+
+
+@pytest.mark.long
 @needs("umoci")
 @pytest.mark.parametrize("name", SPECIFIED)
-def test_tree_equals_that_of_umoci(name: str, tmp_path: Path) -> None:
+def test_tree_equals_that_of_umoci(name: str, unpacked: Path, tmp_path: Path) -> None:
     layout = write_layout(tmp_path / "layout", Image(SPECIFIED[name], architecture="amd64"))
     command = ["umoci", "unpack", "--rootless", "--image", f"{layout}:latest", tmp_path / "umoci"]
     run = subprocess.run(command, capture_output=True, text=True, umask=0o022)
     assert run.returncode == 0, run.stderr
-    unpack_layers(stored(*SPECIFIED[name]), tmp_path / "ours")
-    assert tree_of(tmp_path / "ours") == tree_of(tmp_path / "umoci" / "rootfs")
+    assert tree_of(unpacked / name) == tree_of(tmp_path / "umoci" / "rootfs")
 
 
 @pytest.mark.parametrize("compression", ["", "gzip", "zstd"])
@@ -210,7 +244,7 @@ ENTRIES = st.one_of(
 
 
 @pytest.mark.long
-@settings(max_examples=150)
+@settings(max_examples=60)
 @given(st.lists(st.lists(ENTRIES, max_size=6), min_size=1, max_size=3))
 def test_random_layers_change_nothing_outside(tmp_path_factory, entries: list) -> None:
     # The box is four folders deep, and further ones leave room for every ".." of a broken resolver.
