@@ -228,6 +228,57 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "bytes",
         ),
     ),
+    "Container images": (
+        Limit(
+            "size of an image's archive, and of the files in all its layers",
+            "meshd.host.images:IMAGE_BYTES_MAX",
+            "bytes",
+            "image-too-large",
+        ),
+        Limit(
+            "files, folders, links and whiteouts in all layers of an image",
+            "meshd.host.images:IMAGE_ENTRIES_MAX",
+            "",
+            "image-too-large",
+        ),
+        Limit("layers of an image", "protocols:LAYERS_MAX", "", "image-too-large"),
+        Limit(
+            "entries in an image's archive, outside its layers",
+            "meshd.host.images:ARCHIVE_ENTRIES_MAX",
+            "",
+            "image-too-large",
+        ),
+        Limit(
+            "indexes and manifests in a layout or an archive",
+            "meshd.host.images:MANIFESTS_MAX",
+            "",
+            "image-too-large",
+        ),
+        Limit(
+            "size of an index, a manifest or a configuration",
+            "meshd.host.images:DOCUMENT_BYTES_MAX",
+            "bytes",
+            "image-too-large",
+        ),
+        Limit(
+            "length of a path in an image",
+            "meshd.host.images:IMAGE_PATH_BYTES_MAX",
+            "bytes",
+            "bad-image",
+        ),
+        Limit(
+            "symbolic links in one path of a layer",
+            "meshd.host.images:SYMLINKS_MAX",
+            "",
+            "bad-image",
+        ),
+        Limit(
+            "extended tar headers of one entry",
+            "meshd.host.images:HEADER_BYTES_MAX",
+            "bytes",
+            "bad-image",
+        ),
+    ),
     "Executors": (
         Limit("executors on one daemon", "meshd.apps.executor:EXECUTORS_MAX", "", "executors-full"),
         Limit("workers of one executor", "meshd.apps.executor:WORKERS_MAX"),
