@@ -113,7 +113,7 @@ def layer_entries(layer: Layer, budget: ImageBudget) -> Iterator[tuple[TarInfo, 
     """Yield each entry of a layer with the chunks of its data, and finally verify the `diff_id`."""
     digest = DigestCheck(layer.diff_id)
     position = 0
-    paid = budget.size
+    spent_before = budget.size
 
     def read(size: int) -> bytes:
         nonlocal position
@@ -121,7 +121,7 @@ def layer_entries(layer: Layer, budget: ImageBudget) -> Iterator[tuple[TarInfo, 
         digest.update(data)
         position += len(data)
         # Long headers and bytes after the last entry count too, or they could hide a zip bomb.
-        budget.spend(max(0, position - READ_BYTES - (budget.size - paid)))
+        budget.spend(max(0, position - READ_BYTES - (budget.size - spent_before)))
         return data
 
     with decompressed(layer.content) as file:

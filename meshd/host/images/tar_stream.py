@@ -1,8 +1,8 @@
 """Reads untrusted tar archives in one pass and in bounded memory, with gzip, zstd or neither.
 
-`tarfile` decodes each header block, but does not walk the archive. Its reader keeps every member
-in memory, loads extended headers of any size, parses them in quadratic time before Python 3.11.10
-(CVE-2024-6232), and takes a damaged header for the end of the archive.
+The reader of `tarfile` does not suit this. It keeps every member in memory, loads extended headers
+of any size, and takes a damaged header for the end of the archive. It also decodes headers too
+slowly to refuse an image with too many files within seconds.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import gzip
 import io
 import os
 import re
-import sys
+import struct
 import tarfile
 import zlib
 from collections.abc import Callable, Iterator
@@ -32,6 +32,9 @@ _COMPRESSIONS: dict[bytes, Callable[[Any], Any]] = {
 }
 """The function that opens each compressed format, by the pattern of its first bytes."""
 
+_HEADER = struct.Struct("100s 8s 16x 12s 12s 8s c 100s 6s 82x 155s 12x")
+"""A ustar header's name, mode, size, time, checksum, type, link, magic and name prefix."""
+
 _LONG_NAMES = {tarfile.GNUTYPE_LONGNAME: b"path", tarfile.GNUTYPE_LONGLINK: b"linkpath"}
 """The PAX keyword that corresponds to each of GNU tar's extended headers."""
 
@@ -51,7 +54,7 @@ def decompressed(content: Content) -> io.BufferedIOBase:
 @contextmanager
 def reporting_damage(what: str) -> Iterator[None]:
     """Turn the errors of parsing and decompression into "bad-image" errors that name `what`."""
-    damage = (tarfile.TarError, gzip.BadGzipFile, zlib.error, zstd.ZstdError, EOFError)
+    damage = (gzip.BadGzipFile, zlib.error, zstd.ZstdError, EOFError)
     try:
         yield
     except (*damage, ValueError, OverflowError) as error:
@@ -65,12 +68,12 @@ def read_entries(read: Callable[[int], bytes]) -> Iterator[tarfile.TarInfo]:
     without padding or an end marker, and only regular files have data.
 
     Raises:
-        tarfile.TarError, ValueError: If the archive is malformed or has a sparse file.
+        ValueError: If the archive is malformed or has a sparse file.
     """
     fields: dict[bytes, bytes] = {}
     room = HEADER_BYTES_MAX
     while (block := read(tarfile.BLOCKSIZE)).strip(b"\0"):
-        entry = tarfile.TarInfo.frombuf(block, sys.getfilesystemencoding(), "surrogateescape")
+        entry = _decoded(block)
         if entry.type in (tarfile.XHDTYPE, tarfile.XGLTYPE, *_LONG_NAMES):
             room -= tarfile.BLOCKSIZE + entry.size
             if room < 0 or entry.size < 0:
@@ -84,7 +87,8 @@ def read_entries(read: Callable[[int], bytes]) -> Iterator[tarfile.TarInfo]:
             yield _extended(entry, fields)
             fields = {}
             room = HEADER_BYTES_MAX
-        read(-entry.size % tarfile.BLOCKSIZE)
+        if padding := -entry.size % tarfile.BLOCKSIZE:
+            read(padding)
 
 
 def read_data(read: Callable[[int], bytes], size: int) -> Iterator[bytes]:
@@ -95,6 +99,35 @@ def read_data(read: Callable[[int], bytes], size: int) -> Iterator[bytes]:
             raise EOFError("it ends in the middle of a file")
         size -= len(chunk)
         yield chunk
+
+
+def _decoded(block: bytes) -> tarfile.TarInfo:
+    """Verify a header block, and decode those of its fields that an image needs."""
+    if len(block) < _HEADER.size:
+        raise ValueError("it ends in the middle of a header")
+    name, mode, size, mtime, checksum, kind, link, magic, prefix = _HEADER.unpack(block)
+    if _number(checksum) != sum(block.translate(None, b"\0")) - sum(checksum) + 8 * ord(" "):
+        raise ValueError("a header has a wrong checksum")
+    name = name.partition(b"\0")[0]
+    if magic == b"ustar\0" and prefix[0]:
+        name = prefix.partition(b"\0")[0] + b"/" + name
+    entry = tarfile.TarInfo(os.fsdecode(name))
+    entry.type = tarfile.DIRTYPE if kind == tarfile.AREGTYPE and name.endswith(b"/") else kind
+    entry.linkname = os.fsdecode(link.partition(b"\0")[0])
+    entry.mode = _number(mode)
+    entry.size = _number(size)
+    entry.mtime = _number(mtime)
+    return entry
+
+
+def _number(field: bytes) -> int:
+    """Decode a number in octal, or in GNU tar's base 256, which begins with 0x80 or 0xff."""
+    if field[0] in (0x80, 0xFF):
+        return int.from_bytes(field.removeprefix(b"\x80"), signed=field[0] == 0xFF)
+    try:
+        return int(field.strip(b" \0") or b"0", 8)
+    except ValueError:
+        raise ValueError("a header is invalid") from None
 
 
 def _pax_records(data: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -110,12 +143,14 @@ def _pax_records(data: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 def _extended(entry: tarfile.TarInfo, fields: dict[bytes, bytes]) -> tarfile.TarInfo:
     """Apply the fields of extended headers to an entry, and check its type, size and time."""
-    texts = {key: os.fsdecode(value) for key, value in fields.items()}
-    entry.name = texts.get(b"path") or entry.name
-    entry.linkname = texts.get(b"linkpath") or entry.linkname
-    entry.mtime = float(texts.get(b"mtime") or entry.mtime)
-    entry.size = int(texts.get(b"size") or entry.size) if entry.isreg() else 0
-    if entry.type == tarfile.GNUTYPE_SPARSE or any(b"GNU.sparse." in key for key in fields):
+    if fields:
+        entry.name = os.fsdecode(fields.get(b"path") or entry.name)
+        entry.linkname = os.fsdecode(fields.get(b"linkpath") or entry.linkname)
+        entry.mtime = float(fields.get(b"mtime") or entry.mtime)
+        entry.size = int(fields.get(b"size") or entry.size)
+    if not entry.isreg():
+        entry.size = 0
+    if entry.type == tarfile.GNUTYPE_SPARSE or b"GNU.sparse." in b"".join(fields):
         raise ValueError(f"{entry.name[:200]!r} is a sparse file; archive it without --sparse")
     if entry.type not in tarfile.SUPPORTED_TYPES or entry.size < 0 or not abs(entry.mtime) < 1e18:
         raise ValueError(f"{entry.name[:200]!r} has an invalid type, size or time")

@@ -94,7 +94,13 @@ SPECIFIED = {
     ],
     "spellings of paths": [layer(file("/abs"), file("./x//y/../z"), file("../../up"), file("abs"))],
     "PAX names": [layer(*NAMES, file("fraction", mtime=1.5), compression="")],
-    "GNU names": [BuiltLayer(tar_of(*NAMES, format=tarfile.GNU_FORMAT))],
+    "GNU names and numbers": [
+        BuiltLayer(tar_of(*NAMES, file("late", mtime=1 << 33), format=tarfile.GNU_FORMAT)),
+        BuiltLayer(tar_of(file("early", mtime=-5), format=tarfile.GNU_FORMAT)),
+    ],
+    "ustar names and the folders of old archives": [
+        BuiltLayer(tar_of(file(LONG[:180]), entry("d/", b"\0", 0o750), format=tarfile.USTAR_FORMAT))
+    ],
     "no padding or end marker": [BuiltLayer(tar_of(file("f", "abc"))[:515])],
 }
 
@@ -255,6 +261,8 @@ def test_random_layers_change_nothing_outside(tmp_path_factory, entries: list) -
 GOOD = tar_of(file("a", bytes(2000)), file("b"))
 DAMAGED = {
     "ends in the middle": GOOD[:1500],
+    "middle of a header": GOOD[:2600],
+    "header is invalid": b"FROM debian\n" * 99,
     "checksum": GOOD[:2560] + b"?" + GOOD[2561:],
     "ended before": BuiltLayer(GOOD, "gzip").data[:-9],
     "is damaged": BuiltLayer(GOOD, "zstd").data[:-3],
