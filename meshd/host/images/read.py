@@ -190,9 +190,10 @@ def _choose(images: list[_Named], tag: str) -> list[_Named]:
     exact = [image for image in images if tag in image.names]
     chosen = exact or [image for image in images if not tag or _has_tag(image, tag)]
     distinct = list({image.builds: image for image in chosen}.values())
-    platforms = [name for image in distinct for name in {b.config.platform for b in image.builds}]
+    platforms = [{build.config.platform for build in image.builds} for image in distinct]
+    are_disjoint = sum(map(len, platforms)) == len(set().union(*platforms))
     # An index may list the platforms of one image directly, all under one name or under none.
-    is_one = len({image.names for image in distinct}) == 1 and len(set(platforms)) == len(platforms)
+    is_one = len({image.names for image in distinct}) == 1 and are_disjoint
     if is_one or not images:
         return distinct
     names = ", ".join(image.names[0] if image.names else "one without a tag" for image in images)
