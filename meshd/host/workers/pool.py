@@ -8,8 +8,8 @@ codes:
 "ok", "stopped", "wall-limit", "memory-limit", "output-limit", "scratch-limit", "open-files-limit",
 "fuel-limit", "bad-model", "bad-module", "bad-input", "unknown-import", "wasm-failed",
 "out-files-limit", "command-failed", "no-accelerator", "command-not-allowed", "blob-missing",
-"environment-failed", "executor-full" or "crashed". If the output cannot be stored, the code is
-"store-full", "store-failed" or "blob-too-large".
+"environment-failed", "bad-image", "image-too-large", "executor-full" or "crashed". If the output
+cannot be stored, the code is "store-full", "store-failed" or "blob-too-large".
 
 A `_Run` tracks one run from the queue until its output is in the blob store. While a program runs,
 a `CheckpointWatcher` copies the checkpoints that it saves.

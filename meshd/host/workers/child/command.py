@@ -23,7 +23,7 @@ from meshd.host.workers.child import limits
 from meshd.host.workers.child.capture import OutputCapture, names_stdout
 from meshd.host.workers.child.process_tree import ProcessTree
 from meshd.host.workers.child.python_command import open_stdin
-from meshd.host.workers.child.run_folder import RunFolder, is_program
+from meshd.host.workers.child.run_folder import RESERVED_NAMES, RunFolder, is_program
 from meshd.host.workers.child.watch import SAMPLE_S, FileWatch, MemoryWatch
 from meshd.host.workers.sandbox.confinement import Confinement, confining
 from meshd.host.workers.sandbox.image_root import ImageRoot
@@ -103,6 +103,8 @@ def _start(
     """Open a command's streams and start it, or raise MeshError "command-failed"."""
     image = confinement.image if confinement is not None else None
     try:
+        if image is not None:
+            _check_sent_folders(folder.work, image)
         with open_stdin(shard, folder.stdin) as stdin:
             # Programs in images expect a pipe, and many link their log files to /dev/stdout.
             is_piped = image is not None or names_stdout(shard.command, folder.work)
@@ -115,6 +117,16 @@ def _start(
             lacks = "image lacks the program, or" if image else "node lacks"
             message += f"; the {lacks} the interpreter that the program names"
         raise _failure(message, confinement) from None
+
+
+def _check_sent_folders(folder: Path, image: ImageRoot) -> None:
+    """Raise ValueError if a job's folder would hide a link such as /lib, which programs need."""
+    for path in folder.iterdir():
+        covered = image.own_working_dir / path.name
+        if path.name not in RESERVED_NAMES and path.is_dir() and covered.is_symlink():
+            raise ValueError(
+                f"the job's folder {path.name}/ would hide a link of the image; rename it"
+            )
 
 
 def _failure(message: str, confinement: Confinement | None) -> MeshError:

@@ -53,10 +53,20 @@ class ImageRoot(msgspec.Struct, frozen=True):
     user: tuple[int, int] = (0, 0)
     """The uid and gid as which the daemon's user appears to the command."""
 
+    @property
+    def own_working_dir(self) -> Path:
+        """The folder with the files that the image has in the working directory, if it has any."""
+        return Path(os.fsdecode(self.tree), os.fsdecode(self.working_dir))
+
     def provided_names(self) -> set[str]:
         """Return the names in the working directory that the image or its mounts may provide."""
-        folder = Path(os.fsdecode(self.tree), os.fsdecode(self.working_dir))
-        return {"proc", "sys", "dev", "etc", *(path.name for path in folder.glob("*"))}
+        return {
+            "proc",
+            "sys",
+            "dev",
+            "etc",
+            *(path.name for path in self.own_working_dir.glob("*")),
+        }
 
 
 class ImageMounts:
@@ -77,11 +87,6 @@ class ImageMounts:
 
     def prepare(self, *, has_network: bool) -> None:
         """Create the mount points and the other folders that `enter` needs, or raise OSError."""
-        for path in self._folder.iterdir():
-            covered = self._tree / self._working_dir / path.name
-            if covered.is_symlink() and path.is_dir() and any(path.iterdir()):
-                message = f"the job's folder {path.name}/ would hide a link of the image; rename it"
-                raise OSError(message)
         for name in ("root", "upper", "work-root", "work-job"):
             (self._scratch / name).mkdir(mode=0o755, parents=True)
         for path in (Path("proc"), Path("sys"), Path("dev"), self._working_dir):
