@@ -60,7 +60,9 @@ Pcap = Annotated[
     bool, typer.Option("--pcap", help="Capture the packets of each site that has programs.")
 ]
 Limit = Annotated[str, typer.Option("--for", help="Time after which all programs are stopped.")]
-Step = Annotated[str, typer.Option(help="Time between samples of throughput, delay and queues.")]
+Interval = Annotated[
+    str, typer.Option(help="Time between samples of throughput, delay and queues.")
+]
 
 EMULATE_DETAILS = """Each site gets a network namespace with IPv4, IPv6 and a host name, such as
 new-york. Programs start in order, each once the one before it has opened a network socket or has
@@ -82,7 +84,7 @@ def emulate(
     on: On = None,
     shell: Shell = None,
     duration: Limit = "24h",
-    step: Step = "100ms",
+    interval: Interval = "100ms",
     rate: Rate = "100Mbps",
     loss: Loss = 0.0,
     switch: Switch = "0ms",
@@ -125,7 +127,7 @@ def scenario_of(options: dict[str, Any]) -> Scenario:
     # These errors would otherwise point into a scenario file that the user has never seen.
     parse_rate(options["rate"])
     parse_rain(options["rain"])
-    parse_step(options["step"])
+    parse_step(options["interval"])
     parse_duration(options["switch"])
     parse_duration(options["duration"])
     commands = list(options["on"] or ())
@@ -152,7 +154,7 @@ def scenario_of(options: dict[str, Any]) -> Scenario:
             "method": "They run unmodified, each in the network namespace of its site.",
             "expectation": "The programs succeed, and the emulator keeps up with real time.",
             "duration": options["duration"],
-            "sample_every": options["step"],
+            "sample_every": options["interval"],
             **sky,
             "link": link,
             "programs": programs,

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from protocols.types import MILLISECOND, SECOND, Duration
 from sim.emulator.measurements import LatenessHistogram, LoopTotals, Samples
-from sim.emulator.network import LoopSettings, Network, PairCallback
+from sim.emulator.network import IpNetwork, LoopSettings, PairCallback
 from sim.emulator.packets import MTU_BYTES
 from sim.emulator.pcap import PcapWriter
 from sim.emulator.schedule import Route
@@ -61,7 +61,7 @@ class PacketLoop:
         forget_routes: PairCallback,
         report: Callable[[Samples], None],
     ) -> None:
-        self._network = Network(settings, want_routes, forget_routes)
+        self._network = IpNetwork(settings, want_routes, forget_routes)
         self._origin_ns = origin_ns
         self._wall_origin_ns = time.time_ns() - self.now()
         self._report = report

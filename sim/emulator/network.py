@@ -64,7 +64,7 @@ class PairCallback(Protocol):
     def __call__(self, source: int, target: int, /) -> None: ...
 
 
-class Network:
+class IpNetwork:
     """Takes the packets that sites send, and returns them when they are due at other sites.
 
     Args:

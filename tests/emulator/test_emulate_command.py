@@ -30,11 +30,15 @@ def invoke(*words: str, constellation: str = "iridium") -> Any:
     return CliRunner().invoke(app, ["emulate", "--constellation", constellation, *words])
 
 
-def test_sites_and_the_cities_in_commands_become_stations(built: list[Scenario]) -> None:
+def test_sites_and_the_cities_in_commands_become_stations(
+    built: list[Scenario], tmp_path: Path
+) -> None:
+    dish = tmp_path / "dish"
+    dish.write_text("1\n2\n")
     invoke(
         *("--on", "Cape=-33.9,18.4", "serve", "--on", "IRIDIUM-1-1", "serve"),
         *("--on", "nyc", "curl https://sao-paulo/limassol", "--on", "cape", "true"),
-        *("--link", "acquisition=2s", "--access", "starlink", "--trace", "nyc", "dish"),
+        *("--link", "acquisition=2s", "--access", "starlink", "--trace", "nyc", str(dish)),
     )
     (scenario,) = built
     assert scenario.stations[:2] == ("Cape=-33.9,18.4", "nyc")

@@ -20,7 +20,7 @@ from sim.emulator import network as network_module
 from sim.emulator.addresses import GATEWAY_SITE, ipv4_of, ipv6_of, site_of
 from sim.emulator.loop import PacketLoop
 from sim.emulator.measurements import Lateness, LatenessHistogram, LoopTotals, PathChange
-from sim.emulator.network import PAIR_IDLE_NS, LoopSettings, Network
+from sim.emulator.network import PAIR_IDLE_NS, IpNetwork, LoopSettings
 from sim.emulator.packets import lower_ttl
 from sim.emulator.schedule import ANY_SITE, Hop, Route
 
@@ -73,7 +73,7 @@ class Bench:
 
     def __init__(self, *routes: Route) -> None:
         self.wanted = []
-        self.network = Network(
+        self.network = IpNetwork(
             LoopSettings(sites=1000),
             lambda *pair: self.wanted.append(pair),
             lambda *pair: self.wanted.remove(pair),
