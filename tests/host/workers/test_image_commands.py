@@ -50,7 +50,7 @@ ACCOUNTS = (
     file("etc/passwd", "root:x:0:0::/root:/bin/sh\napp:x:1000:100::/home/app:/bin/sh\n"),
     file("etc/group", "root:x:0:\nusers:x:100:\nstaff:x:50:\n"),
 )
-"""The users and groups of the images that are compared with crun."""
+"""The users and groups of the images that are compared with other runtimes."""
 
 
 def shell(script: str, **config: object) -> dict:
@@ -103,7 +103,7 @@ CASES = {
     "named user": (shell("id -u; id -g; echo $HOME", User="app"), (), []),
     "user and group": (shell("id -u; id -g", User="1000:staff"), (), []),
 }
-"""The configuration, the job's command and the upper layers of each image that crun also runs."""
+"""The configuration, the job's command and the upper layers of each image that is compared."""
 
 OUTPUTS = {
     "cmd": "a  b $HOME\n",
@@ -181,8 +181,14 @@ async def node(
     yield ImageHarness(pool, tmp_path)
 
 
-def crun(path: Path, image: Image, command: tuple[str, ...]) -> subprocess.CompletedProcess[str]:
-    """Have umoci convert an image to a bundle, and run that with crun."""
+RUNTIMES = {"crun": ["--cgroup-manager=disabled"], "runc": []}
+"""The options of each runtime. crun does not support machines with both versions of cgroups."""
+
+
+def run_bundle(
+    runtime: str, path: Path, image: Image, command: tuple[str, ...]
+) -> subprocess.CompletedProcess[str]:
+    """Have umoci convert an image to a bundle, and run that with an OCI runtime."""
     path.mkdir()
     layout = write_layout(path / "layout", image)
     options = ["--rootless"] * bool(os.geteuid())
@@ -197,7 +203,7 @@ def crun(path: Path, image: Image, command: tuple[str, ...]) -> subprocess.Compl
     if command:
         settings["process"]["args"] = [*image.config["Entrypoint"], *command]
     (path / "bundle/config.json").write_text(json.dumps(settings))
-    run = ["crun", "--root", path / "state", "--cgroup-manager=disabled", "run", "test"]
+    run = [runtime, "--root", path / "state", *RUNTIMES[runtime], "run", f"meshd-{os.getpid()}"]
     return subprocess.run(
         run, cwd=path / "bundle", input="", capture_output=True, text=True, timeout=patience.HUNG_S
     )
@@ -213,14 +219,15 @@ async def test_output_follows_the_specification(node: ImageHarness) -> None:
     assert outputs == OUTPUTS
 
 
-@needs("crun", "umoci")
-def test_crun_prints_the_same_outputs(tmp_path: Path) -> None:
-    trial = crun(tmp_path / "trial", busybox(Cmd=["true"]), ())
+@pytest.mark.parametrize("runtime", [pytest.param(r, marks=needs(r, "umoci")) for r in RUNTIMES])
+def test_other_runtimes_print_the_same_outputs(runtime: str, tmp_path: Path) -> None:
+    trial = run_bundle(runtime, tmp_path / "trial", busybox(Cmd=["true"]), ())
     if trial.returncode:
-        pytest.skip(f"crun cannot run here: {trial.stderr.strip()}")
+        pytest.skip(f"{runtime} cannot run here: {trial.stderr.strip()}")
     for name, (config, command, _) in CASES.items():
         if "User" not in config or not os.geteuid():  # Without root, umoci ignores the user.
-            assert crun(tmp_path / name, image_of(name), command).stdout == OUTPUTS[name], name
+            run = run_bundle(runtime, tmp_path / name, image_of(name), command)
+            assert run.stdout == OUTPUTS[name], (name, run.stderr)
 
 
 def contents(tree: Path) -> dict[Path, tuple]:
