@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from message_types import WRITTEN_OUT, describe
-from msgspec.inspect import StructType, TupleType, UnionType, VarTupleType, type_info
+from msgspec.inspect import DictType, StructType, TupleType, UnionType, VarTupleType, type_info
 
 import protocols
 from meshd.core.trust.certificates import seal, verify_certificate
@@ -132,13 +132,13 @@ def structs() -> dict[str, Any]:
 
 
 def _records(kind: Any) -> Iterator[Any]:
-    """Yield the struct types that a field's type refers to, looking inside unions and tuples."""
+    """Yield the struct types that a field's type refers to, also in unions, tuples and maps."""
     match kind:
         case StructType(cls=record_type):
             yield record_type
         case UnionType(types=inner) | TupleType(item_types=inner):
             yield from (each for part in inner for each in _records(part))
-        case VarTupleType(item_type=item):
+        case VarTupleType(item_type=item) | DictType(value_type=item):
             yield from _records(item)
 
 
