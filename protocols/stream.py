@@ -13,6 +13,7 @@ from msgspec import Meta
 from protocols import Codec
 from protocols.appended import LastFieldOptional
 from protocols.bounds import Code, Nanoseconds, Text
+from protocols.types import SECOND
 
 SEGMENT_BYTES_MAX = 131_072
 """Maximum number of data bytes in one stream segment (the maximum segment size)."""
@@ -24,6 +25,12 @@ WINDOW_BYTES = 4 << 20
 """A stream's receive window: how far a sender may run ahead of what the receiver has read.
 
 It allows about 160 Mb/s at a round-trip time of 200 ms.
+"""
+
+SILENCE_MAX_NS = 120 * SECOND
+"""Time without any packet from the peer after which a stream times out.
+
+A stream survives any gap between two contacts that is shorter than this.
 """
 
 NO_TICKET = 0

@@ -6,7 +6,7 @@ from collections.abc import Collection, Container
 from dataclasses import dataclass, field
 
 from meshd.apps.executor.schema import ExecutorReport
-from meshd.network.streams.connection import SILENCE_MAX_NS
+from protocols.stream import SILENCE_MAX_NS
 from protocols.types import SECOND, Instant, NodeId
 from sim.engine.host import Host
 from sim.invariants.invariant import require

@@ -679,7 +679,7 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit("unread data in one stream (the receive window)", "protocols:WINDOW_BYTES", "bytes"),
         Limit(
             "time without a response before a stream fails",
-            "meshd.network.streams:SILENCE_MAX_NS",
+            "protocols:SILENCE_MAX_NS",
             "ns",
             "time-out",
         ),

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from meshd.network.streams.connection import SILENCE_MAX_NS
 from meshd.routing.router import Router
+from protocols.stream import SILENCE_MAX_NS
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 PREDICTION_NS = 5 * SECOND

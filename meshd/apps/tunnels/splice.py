@@ -14,9 +14,8 @@ import trio
 
 from meshd.daemon.applications.streams import MeshStream
 from meshd.daemon.tasks import task_group
-from meshd.network.streams.connection import SILENCE_MAX_NS
 from protocols.errors import MeshError
-from protocols.stream import SEGMENT_BYTES_MAX
+from protocols.stream import SEGMENT_BYTES_MAX, SILENCE_MAX_NS
 from protocols.types import SECOND
 
 CONNECTED = b"\x00"

@@ -18,7 +18,7 @@ from meshd.daemon.applications.opening_log import OPENINGS_FILE, OpeningLog
 from meshd.daemon.context import DaemonContext
 from meshd.network.forwarding.batching import SMALL_BYTES
 from meshd.network.streams.admission import Admission, may_reopen
-from meshd.network.streams.connection import SILENCE_MAX_NS, Connection
+from meshd.network.streams.connection import Connection
 from protocols.bounds import DEAD_LINKS_MAX, TEXT_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.errors import MeshError, ProtocolError
@@ -28,6 +28,7 @@ from protocols.priority import Priority
 from protocols.stream import (
     NO_TICKET,
     SEGMENT_BYTES_MAX,
+    SILENCE_MAX_NS,
     STREAM,
     Datagram,
     Reset,

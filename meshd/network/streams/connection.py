@@ -14,7 +14,14 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass
 
-from protocols.stream import NO_TICKET, SEGMENT_BYTES_MAX, WINDOW_BYTES, Segment, Target
+from protocols.stream import (
+    NO_TICKET,
+    SEGMENT_BYTES_MAX,
+    SILENCE_MAX_NS,
+    WINDOW_BYTES,
+    Segment,
+    Target,
+)
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 
 ACK_DELAY_NS = 200 * MILLISECOND
@@ -36,12 +43,6 @@ BACKOFF_MAX_NS = 8 * SECOND
 
 KEEPALIVE_NS = 10 * SECOND
 """Time without sending after which an endpoint sends an empty segment as a keepalive."""
-
-SILENCE_MAX_NS = 120 * SECOND
-"""Time without any packet from the peer after which a stream times out.
-
-A stream survives any gap between two contacts that is shorter than this.
-"""
 
 QUEUE_NS = 50 * MILLISECOND
 """Queueing delay that signals congestion.

@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from meshd.network.streams.connection import SILENCE_MAX_NS, Connection
-from protocols.stream import SEGMENT_BYTES_MAX, WINDOW_BYTES, Segment, Target
+from meshd.network.streams.connection import Connection
+from protocols.stream import SEGMENT_BYTES_MAX, SILENCE_MAX_NS, WINDOW_BYTES, Segment, Target
 from protocols.types import MILLISECOND, SECOND
 
 TARGET = Target("tcp", "localhost", 80)
