@@ -42,7 +42,8 @@ def document(operations: Iterable[Operation]) -> JsonObject:
         },
         "paths": paths,
         "components": {
-            "schemas": components,
+            # The round trip turns defaults that are tuples into the arrays of JSON.
+            "schemas": msgspec.json.decode(msgspec.json.encode(components)),
             "securitySchemes": {"capability": {"type": "http", "scheme": "bearer"}},
         },
         "security": [{}, {"capability": []}],
