@@ -11,6 +11,7 @@ from meshd.network.forwarding.dialing import DialBackoff
 from meshd.network.forwarding.forwarder import Forwarder
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.routing import router as routing
+from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from protocols.priority import Priority
 from protocols.types import HOUR, SECOND
@@ -116,12 +117,12 @@ def no_flight_bound(original):
     return lambda self, node, packet: False
 
 
-@mutant("a link is used until two seconds after its contact", Router, "contact_end")
+@mutant("a link is used until two seconds after its contact", PlanRouter, "contact")
 def contact_end_late(original):
-    def contact_end(self, node, now):
+    def contact(self, node, now):
         return original(self, node, now) or original(self, node, now - 2 * SECOND)
 
-    return contact_end
+    return contact
 
 
 @mutant("a link that came back still counts as down", Router, "_link_changed")
