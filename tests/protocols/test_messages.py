@@ -76,8 +76,8 @@ def values(info: inspect.Type) -> st.SearchStrategy[Any]:  # noqa: C901 - a tabl
             return st.lists(values(item), min_size=low, max_size=min(high, max(low, 3))).map(tuple)
         case inspect.TupleType(item_types=items):
             return st.tuples(*map(values, items))
-        case inspect.DictType(key_type=key, value_type=value):
-            return st.dictionaries(values(key), values(value), max_size=2)
+        case inspect.DictType(key_type=key, value_type=value, max_length=high):
+            return st.dictionaries(values(key), values(value), max_size=min(high or 2, 2))
         case inspect.UnionType(types=kinds):
             return st.one_of(*map(values, kinds))
         case inspect.StructType(cls=cls, fields=fields):
