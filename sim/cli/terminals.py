@@ -24,8 +24,10 @@ from sim.cli.studies import (
     RainRules,
     Start,
     StudyCommand,
+    format_ranges,
     format_value,
     open_access,
+    site_ranges,
     start_study,
 )
 from sim.report.study_folder import Findings
@@ -190,7 +192,8 @@ def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
         findings = study_terminals(study, fleet, model, usage, followed, advance)
     has_cities |= fleet.size > len(fleet.tracks)
     sources = [GEONAMES] * has_cities + [ITU] * bool(rain) + credits_of(options["access"])
-    return replace(findings, credits=sources)
+    ranges = site_ranges(profile, findings.summary["access"]["rtt_ms"]) if profile else {}
+    return findings | Findings({"range_ms": ranges}, credits=sources)
 
 
 def _terminal_places(lists: list[str] | None) -> list[GroundStation]:
@@ -250,6 +253,10 @@ def _show(summary: dict[str, Any]) -> None:
         for name, values in summary["measures"].items()
     ]
     print_table(("", "P50", "P90", "P99", "MAX"), rows, "")
+    if access and summary["served_share"]:
+        percentiles = ", ".join(f"{name} {ms:.1f} ms" for name, ms in access["rtt_ms"].items())
+        print_line("", f"Round trip with the access profile: {percentiles}.")
+        print_line(f"Range between sites: {format_ranges(summary['range_ms'])}.")
 
 
 # --- meshsim rain ---------------------------------------------------------------------------------

@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 
+from meshd.orbits.contacts.access_profile import RANGED
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM
 from protocols.errors import InputError
@@ -123,7 +124,7 @@ def study_terminals(
     if model.profile is None:
         return tally.findings()
     access = {"loss": model.profile.mean_loss, "outage_share": model.profile.outage_share}
-    return tally.findings() | Findings({"access": access})
+    return tally.findings() | Findings({"access": {**access, "rtt_ms": tally.rtt_percentiles()}})
 
 
 class _Tally:
@@ -230,6 +231,11 @@ class _Tally:
             "rtt_after_ms": handovers.rtt_after_ms[own].copy(),
         }
         return {"terminals": terminals, "handovers": changes}
+
+    def rtt_percentiles(self) -> dict[str, float]:
+        """Return those percentiles of the RTT for which an access profile can record a range."""
+        values = self._histograms["rtt_ms"].quantiles([int(name[1:]) / 100 for name in RANGED])
+        return dict(zip(RANGED, values.tolist(), strict=True))
 
     def findings(self) -> Findings:
         terminal_ns = self._fleet.size * (self._study.end - self._study.start)

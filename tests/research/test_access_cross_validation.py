@@ -85,6 +85,20 @@ def test_the_command_says_that_the_baseline_wins_and_saves_a_range_that_predicti
 
 
 @pytest.mark.long
+def test_the_round_trips_of_terminals_come_with_the_range_between_sites(
+    meshsim: Callable[..., Any],
+) -> None:
+    Path("my.toml").write_text("floor_ms = 20\np50_low = 0.5\np50_high = 2")
+    words = ["terminals", "--terminal", "Oslo", *IRIDIUM, "--for", "1m", "--no-out"]
+    words += ["--stations", "London", "--access", "my.toml"]
+    summary = meshsim(*words)
+    median = summary["measures"]["rtt_ms"]["p50"]
+    assert summary["range_ms"] == {"p50": pytest.approx([median / 2, median * 2], rel=1e-3)}
+    text = CliRunner().invoke(app, words, catch_exceptions=False).stdout
+    assert f"Range between sites: p50 {median / 2:.0f} to {median * 2:.0f} ms" in text
+
+
+@pytest.mark.long
 def test_a_fit_to_pings_that_beat_light_warns_whenever_it_is_written_or_used(
     meshsim: Callable[..., Any],
 ) -> None:
