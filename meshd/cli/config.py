@@ -19,6 +19,7 @@ from meshd.base.intake.places import is_station_file, point_with_map_file, split
 from meshd.cli.output import Home, Json, print_table
 from meshd.host.adapters.address import split_address, validate_address
 from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
+from meshd.host.adapters.craft_files import read_craft
 from meshd.host.adapters.home_folder import home_folder
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
 from meshd.host.adapters.user_files import read_user_function, read_user_settings
@@ -33,6 +34,7 @@ from meshd.host.config import (
     read_settings,
     sources_of,
 )
+from meshd.scheduler.power.spacecraft import is_craft_file
 from protocols.errors import InputError, MeshError
 
 NOT_REMEMBERED = ("record", "epoch", "speed", "upsets", "access")
@@ -116,6 +118,8 @@ def _check_value(key: str, values: list[str]) -> None:
                 from meshd.host.adapters.access_files import read_access  # imports NumPy
 
                 read_access(value)
+            case "craft":
+                read_craft(value)
             case "stations":
                 from meshd.host.adapters.sky_files import load_stations
 
@@ -210,6 +214,8 @@ def _changes(config: Config, keys: list[str]) -> dict[str, Any]:
         if key in ("isl", "routing", "placement") and is_function_name(value):
             value = _absolute(value)
         if key == "access" and value not in ("", "starlink"):
+            value = _absolute(value)
+        if key == "craft" and is_craft_file(value):
             value = _absolute(value)
         if key == "link":
             value = list(map(_absolute_rule, value))

@@ -19,6 +19,7 @@ import typer
 from meshd.cli.output import FAILED, Home, Json
 from meshd.cli.sandbox_report import describe_sandbox, expected_sandbox, judge_sandbox
 from meshd.client.connection import Client
+from meshd.host.adapters.craft_files import read_craft
 from meshd.host.adapters.lost_store import RESTORE_ADVICE, STORE, check_store_exists
 from meshd.host.adapters.processes import raise_file_limit
 from meshd.host.adapters.terminal import print_json, print_line
@@ -103,7 +104,7 @@ def _home(client: Client) -> Iterator[Finding]:
 
 def _config(client: Client) -> Iterator[Finding]:
     try:
-        load_config(client.home, {})
+        read_craft(load_config(client.home, {}).craft)
     except MeshError as error:
         yield Finding("configuration", "failed", error.message)
     else:

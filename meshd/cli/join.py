@@ -24,6 +24,7 @@ from meshd.core.trust.certificates import verify_certificate
 from meshd.core.trust.invitations import JoinToken, parse_token
 from meshd.host.adapters.address import validate_address
 from meshd.host.adapters.atomic_file import write_atomically
+from meshd.host.adapters.craft_files import read_craft
 from meshd.host.adapters.home_lock import HomeLock
 from meshd.host.adapters.identity import Identity, load_or_create, verify
 from meshd.host.adapters.libp2p.slim_import import import_libp2p
@@ -62,6 +63,7 @@ def join_and_start(home: Path, text: str, flags: Mapping[str, Any], switches: li
     trusted = load_config(home, {**flags, "api": ""}).trust  # --api is valid only with --trust.
     given = {**flags, "trust": list(dict.fromkeys([*trusted, str(trust)]))}
     config = load_config(home, given)
+    read_craft(config.craft)
     with HomeLock(home):  # Everything that can be checked is checked before the token is spent.
         if "--new-store" not in switches:
             check_store_exists(home)

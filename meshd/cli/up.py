@@ -74,8 +74,8 @@ SETTINGS: dict[str, Any] = {
     "slots": "Number of shards (tasks of jobs) that this node runs at once; 0 runs none. Default: "
     "1.",
     "craft": "Spacecraft whose battery and temperature are simulated: odc (a data centre of 100 "
-    "kW), ai1 (SpaceX's design of 120 kW), cubesat, bench, or none for mains power. Append :cone "
-    "to model the penumbra, as in odc:cone. Default: none.",
+    "kW), ai1 (SpaceX's design of 120 kW), cubesat, bench, a file such as mine.toml, or none for "
+    "mains power. Append :cone to model the penumbra, as in odc:cone. Default: none.",
     "label": "Label that jobs can require of a node, such as gpu. Can be repeated.",
     "accelerator": "Hardware accelerator to offer to jobs, such as cuda. Can be repeated. Default: "
     "every accelerator that works on this machine.",

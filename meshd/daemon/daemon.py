@@ -58,6 +58,7 @@ from meshd.daemon.upset_injector import UpsetInjector, upset_strength
 from meshd.host.adapters.access_files import read_access
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.clock import MissionClock, parse_epoch
+from meshd.host.adapters.craft_files import read_craft
 from meshd.host.adapters.disk_space import blobs_share_bytes
 from meshd.host.adapters.home_lock import HomeLock
 from meshd.host.adapters.identity import Identity, SignatureCache, load_or_create
@@ -87,7 +88,7 @@ from meshd.orbits.sky.places import site_in
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.placement.own_rule import check_placement
-from meshd.scheduler.power.spacecraft import spacecraft_named
+from meshd.scheduler.power.spacecraft import Spacecraft
 from protocols.cipher import Cipher
 from protocols.errors import MeshError
 from protocols.features import ACCELERATOR, IMAGE, PLATFORM, PYTHON
@@ -128,6 +129,8 @@ class DaemonEnvironment:
     """The lattices that the daemons are in, each with the memory for searching it."""
     placement: UserFunction | None = field(default=None, kw_only=True)
     """The placement rule of the daemons whose configuration names none."""
+    crafts: dict[str, Spacecraft] = field(default_factory=dict, kw_only=True)
+    """Spacecraft that the `craft` setting may name besides the built-in ones and files."""
 
     def lattice_of(self, source: PlanSource | None) -> LatticeSearches | None:
         """Return the shared lattice of a constellation, or None if it has contact plans."""
@@ -237,6 +240,7 @@ class Daemon:
         if self.plan_source is not None:  # daemons that share a source must not share its updates
             self.plan_source = replace(self.plan_source, updates=PendingUpdates())
         self.lattice = shared.lattice_of(self.plan_source)
+        self._craft = shared.crafts.get(config.craft) or read_craft(config.craft)
         self.placement = shared.placement
         if config.placement:
             self.placement = check_placement(read_user_function(config.placement))
@@ -354,12 +358,11 @@ class Daemon:
         trust = read_trust_policy(config, self.home)
         check_policy(trust, me, self.site, self.shared.verifier.verify, self.started_at)
         check_satellite_owners(trust, self.plan_source)
-        craft = spacecraft_named(config.craft)
         work = WorkPolicy(
             config.slots,
             runnable_kinds(config, self.shared.pool.sandbox),
             config.accepts_remote_jobs,
-            craft,
+            self._craft,
         )
         lattice = None if self.lattice is None else self.lattice.spec
         return NodeConfig(

@@ -17,6 +17,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.problems import SHOWN_MAX
 from meshd.daemon.security import check_policy, read_trust_policy
 from meshd.host.adapters.clock import format_epoch
+from meshd.host.adapters.craft_files import read_craft
 from meshd.host.adapters.processes import replace_process
 from meshd.host.config import PREFIX, RIVALS, Config, load_config, up_command
 from protocols.errors import MeshError, ProtocolError
@@ -45,11 +46,12 @@ class Restarter:
         """Validate the next start's settings, arrange that start, and return warnings about it.
 
         Raises:
-            MeshError: If the settings or the trust files would keep the daemon from starting.
+            MeshError: If the settings or the files they name would keep the daemon from starting.
         """
         flags = {key: value for key, value in self.unsaved.items() if key != "record"}
         try:
             config = load_config(context.home, flags, self._environment)
+            read_craft(config.craft)
             policy = read_trust_policy(config, context.home)
             if (config.site, config.epoch) == (context.config.site, context.config.epoch):
                 now = context.clock.now()

@@ -21,7 +21,7 @@ from meshd.base.names import did_you_mean
 from meshd.host.adapters.address import host_and_port, split_address
 from meshd.host.adapters.home_age import predates_sandbox
 from meshd.host.adapters.user_files import read_user_settings
-from meshd.scheduler.power.spacecraft import spacecraft_named
+from meshd.scheduler.power.spacecraft import is_craft_file, spacecraft_named
 from protocols.errors import InputError
 from protocols.jobspec import Accelerator
 
@@ -130,8 +130,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     slots: Annotated[int, Meta(ge=0, le=4_096)] = 1
     """Number of shards that this node runs concurrently."""
     craft: Text = "none"
-    """The spacecraft model that simulates this node's battery and radiator; `none` for
-    mains power.
+    """The spacecraft model that simulates this node's battery and radiator: a built-in name, a
+    spacecraft file, or `none` for mains power.
     """
     label: Annotated[tuple[Annotated[str, Meta(max_length=64)], ...], Meta(max_length=16)] = ()
     """Labels of this node, such as `gpu`, which jobs can require for placement."""
@@ -254,7 +254,8 @@ def load_config(
         raise InputError("bad-config", "give either a constellation or a catalog, not both")
     _check_addresses(config)
     _check_api(config)
-    spacecraft_named(config.craft)
+    if not is_craft_file(config.craft):  # a file that is gone must not block `meshd config`
+        spacecraft_named(config.craft)
     if config.satellite and config.city:
         raise InputError("bad-config", "give either a satellite or a city, not both")
     if config.site and not (config.constellation or config.catalog):

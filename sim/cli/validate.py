@@ -1,8 +1,8 @@
-"""`meshsim validate`: compares measured round-trip times with the model's predictions."""
+"""`meshsim validate`: compares measured round-trip times or temperatures with predictions."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -12,6 +12,7 @@ from msgspec.structs import asdict
 from meshd.cli.output import Catalog, Constellation, Json, LinkRules, print_fields, print_table
 from meshd.host.adapters.access_files import credits_of, format_access, read_access
 from meshd.host.adapters.atomic_file import write_atomically
+from meshd.host.adapters.craft_files import read_craft_file
 from meshd.host.adapters.terminal import print_line, print_status, working
 from meshd.orbits.sky import format_time, parse_time
 from meshd.orbits.sky.places import point_of
@@ -31,6 +32,7 @@ from sim.cli.studies import (
     start_study,
     warn_of_wrong_path,
 )
+from sim.cli.validate_craft import CRAFT_OPTIONS, craft_findings, show_craft
 from sim.report.study_folder import Findings
 
 if TYPE_CHECKING:
@@ -38,23 +40,25 @@ if TYPE_CHECKING:
     from sim.research.validation import Observation
 
 File = Annotated[
-    Path,
+    list[Path],
     typer.Argument(
         help="File of measured round-trip times: any table with a time and a round trip, or "
-        "a file of `ping -D`, irtt, LENS, RIPE Atlas, WetLinks or starlink-grpc-tools."
+        "a file of `ping -D`, irtt, LENS, RIPE Atlas, WetLinks or starlink-grpc-tools. "
+        "With --craft, one table of time, load and temperature for each run."
     ),
 ]
 Terminal = Annotated[
-    str,
+    str | None,
     typer.Option(
         help="Location of the user terminal that took the measurements: a city, or LAT,LON in "
-        "degrees, such as 48.46,-123.31."
+        "degrees, such as 48.46,-123.31. Required for round trips."
     ),
 ]
 Pop = Annotated[
-    str,
+    str | None,
     typer.Option(
-        help="Location of the terminal's point of presence (PoP): a city, or LAT,LON in degrees."
+        help="Location of the terminal's point of presence (PoP): a city, or LAT,LON in degrees. "
+        "Required for round trips."
     ),
 ]
 Server = Annotated[
@@ -74,7 +78,8 @@ ColumnNames = Annotated[
         "--columns",
         metavar="TIME,RTT",
         help="Columns of a table that hold the time and the round trip, by name or by number from "
-        "1, with a unit if it is not ms: 1,3 or sent,delay:us. Default: detected.",
+        "1, with a unit if it is not ms: 1,3 or sent,delay:us. With --craft, those of the time, "
+        "the load and the temperature: 1,5:mA,2. Default: detected.",
     ),
 ]
 Fit = Annotated[
@@ -82,7 +87,8 @@ Fit = Annotated[
     typer.Option(
         metavar="FILE.toml",
         help="Fit an access profile to the measurements and write it to this file, for --access. "
-        "A second fit, to the first half alone, is tested on the second half.",
+        "A second fit, to the first half alone, is tested on the second half. With --craft, fit a "
+        "spacecraft, and predict each run from the others.",
     ),
 ]
 Capacity = Annotated[
@@ -92,6 +98,18 @@ Capacity = Annotated[
         help="Make --fit also fit the variation of the data rate to this trace of a link's "
         "capacity, in Mahimahi's format or as a trace.csv.",
     ),
+]
+Craft = Annotated[
+    str | None,
+    typer.Option(
+        metavar="FILE|NAME",
+        help="Compare temperatures instead of round trips, with those of this spacecraft: a file, "
+        "or a built-in one such as cubesat.",
+    ),
+]
+Volts = Annotated[
+    float | None,
+    typer.Option(help="Supply voltage of the computer, if the load for --craft is a current."),
 ]
 From = Annotated[
     str | None,
@@ -123,8 +141,8 @@ ERRORS_MAX = {"p5": 0.1, "p50": 0.15, "p95": 0.3}
 def validate(
     context: typer.Context,
     file: File,
-    terminal: Terminal,
-    pop: Pop,
+    terminal: Terminal = None,
+    pop: Pop = None,
     server: Server = None,
     series: Series = None,
     columns: ColumnNames = None,
@@ -138,21 +156,48 @@ def validate(
     catalog: Catalog = None,
     stations: Gateways = None,
     link: LinkRules = None,
+    craft: Craft = None,
+    volts: Volts = None,
     out: Out = None,
     no_out: NoOut = False,
     json: Json = False,
 ) -> None:
-    """Compare measured round-trip times with predicted ones.
+    """Compare measured round trips or temperatures with predicted ones.
 
-    The command also explains which effects the model lacks, and how large they are in the data.
-    Without --stations, it assumes a single gateway at the point of presence (PoP).
+    For round trips, the command also explains which effects the model lacks, and how large they
+    are. Without --stations, it assumes a single gateway at the point of presence (PoP).
 
     Example: meshsim validate ping.txt --terminal 48.5,-123.3 --pop Seattle --catalog day.tle
 
     Example: meshsim validate ping.txt --terminal Oslo --pop London --catalog day.tle --fit my.toml
+
+    Example: meshsim validate idle.csv busy.csv --craft cubesat --fit mine.toml
     """
+    _check_options(context)
+    if craft is None:
+        context.params["file"] = str(file[0])  # study.json records one file, not a list
     command = start_study(context)
-    command.deliver(_findings(command, context.params), _show)
+    if craft is None:
+        command.deliver(_findings(command, context.params), _show)
+    else:
+        command.deliver(craft_findings(context.params), show_craft)
+
+
+def _check_options(context: typer.Context) -> None:
+    """Check that the options are all for round trips or all for temperatures."""
+    options = context.params
+    if options["craft"] is not None:
+        for each in context.command.params:
+            value = options.get(str(each.name))
+            if each.name not in CRAFT_OPTIONS and value not in (None, (), [], each.default):
+                raise InputError("bad-options", f"{each.opts[0]} has no effect with --craft")
+        if options["fit"]:
+            _check_target(Path(options["fit"]), "--fit", read_craft_file, "a spacecraft")
+    elif not (options["terminal"] and options["pop"]):
+        message = "give --terminal and --pop for round trips, or --craft for temperatures"
+        raise InputError("usage", message)
+    elif len(options["file"]) > 1 or options["volts"] is not None:
+        raise InputError("usage", "several files and --volts are only for --craft")
 
 
 def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
@@ -204,15 +249,20 @@ def _check_fit(options: dict[str, Any]) -> None:
 
 def check_profile_path(path: Path, option: str) -> None:
     """Check before any work that an option can write its file, and would replace only a profile."""
+    _check_target(path, option, read_access, "an access profile")
+
+
+def _check_target(path: Path, option: str, read: Callable[[str], object], kind: str) -> None:
+    """Check that `path` is a new TOML file, or one that `read` accepts as a file of this kind."""
     if path.suffix.lower() != ".toml" or not path.expanduser().parent.is_dir():
         raise InputError(
             "bad-options", f"{option} needs a .toml file in an existing folder: {path}"
         )
     if path.expanduser().exists() and path.expanduser().stat().st_size:
         try:
-            read_access(str(path))
+            read(str(path))
         except InputError:
-            message = f"{path} exists and is not an access profile: give {option} another name"
+            message = f"{path} exists and is not {kind}: give {option} another name"
             raise InputError("bad-options", message) from None
 
 

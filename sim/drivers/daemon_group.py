@@ -24,6 +24,7 @@ from meshd.daemon.daemon import Daemon
 from meshd.daemon.driver import Notification
 from meshd.daemon.planner import PlanSource
 from meshd.demo.fleet import DaemonFleet
+from meshd.host.adapters.craft_files import read_craft
 from meshd.host.config import Config
 from meshd.scheduler.jobs.states import JobView
 from protocols.letter import INBOX
@@ -135,12 +136,15 @@ class LocalDaemonGroup:
         node = self._scenario.node
         satellite = setting.kinds[setting.names.index(name)] == "satellite"
         site = name if setting.is_site(name) else ""
+        craft = read_craft(node.craft, setting.folder) if satellite else None
+        if craft is not None:
+            self.fleet.shared.crafts[craft.name] = craft
         config = Config(
             name=name,
             satellite=site if satellite else "",
             city="" if satellite else site,
             slots=node.slots if satellite else node.ground_slots,
-            craft=node.craft if satellite else "none",
+            craft="none" if craft is None else craft.name,
         )
         source = PlanSource(setting.sky, setting.policy) if setting.sky and setting.policy else None
         self.fleet.shared.placement = setting.placement

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 
 from meshd.core import StandingJobWanted
+from meshd.host.adapters.craft_files import read_craft
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.node.node import work_at
 from meshd.orbits.sky import parse_duration
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
-from meshd.scheduler.power.spacecraft import spacecraft_named
 from protocols.errors import InputError
 from protocols.outage import PlannedOutage
 from protocols.types import Instant
@@ -391,7 +391,7 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
         has_files=_publishes(scenario, setting),
         has_flows=mode == "flows",
     )
-    flying = WorkPolicy(node.slots, craft=spacecraft_named(node.craft))
+    flying = WorkPolicy(node.slots, craft=read_craft(node.craft, setting.folder))
     known = setting.selectable
     asleep = set(select_nodes(known, node.asleep, "node.asleep")) if node.asleep else set()
     if setting.is_lazy and _has_applications(scenario):

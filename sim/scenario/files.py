@@ -22,10 +22,12 @@ import msgspec
 
 from meshd.base.intake.places import is_station_file
 from meshd.base.names import did_you_mean
+from meshd.host.adapters.craft_files import read_craft_file
 from meshd.host.adapters.user_files import expand_station_files, read_user_settings, read_user_text
 from meshd.host.jobfiles.parser import toml_key_lines
 from meshd.orbits.sky import parse_duration, parse_time
-from meshd.scheduler.power.spacecraft import spacecraft_named
+from meshd.scheduler.power.spacecraft import is_craft_file, spacecraft_named
+from meshd.scheduler.power.spacecraft_table import SpacecraftTable
 from protocols.errors import MeshError
 from protocols.types import HOUR
 from sim.scenario.actions import Action, FaultAction, Submit
@@ -100,8 +102,8 @@ class ScenarioFile:
     def with_scenario(self, scenario: Scenario) -> ScenarioFile:
         """Return a copy that holds the given scenario, validated and made self-contained.
 
-        Station files, the access profile and the source of the user's functions are embedded in the
-        scenario, so that its digest covers them and a sweep's workers receive them.
+        Station files, the access profile, the spacecraft and the source of the user's functions are
+        embedded in the scenario, so that its digest covers them and a sweep's workers receive them.
 
         Raises:
             ScenarioError: If a referenced file cannot be read, or the scenario is invalid.
@@ -112,6 +114,7 @@ class ScenarioFile:
             raise self.with_location(ScenarioError(error.message, "stations")) from None
         try:
             scenario = with_access(with_sources(scenario, self.folder), self.folder)
+            scenario = with_craft(scenario, self.folder)
         except ScenarioError as error:
             raise self.with_location(error) from None
         changed = replace(self, scenario=msgspec.structs.replace(scenario, stations=stations))
@@ -135,6 +138,20 @@ class ScenarioFile:
         else:
             key_lines = script_key_lines(read_user_text(self.path))
         return with_location(error, line_of(key_lines, error.where), self.path)
+
+
+def with_craft(scenario: Scenario, folder: Path) -> Scenario:
+    """Return the scenario with the content of its spacecraft file in place of the file's path.
+
+    Raises:
+        ScenarioError: If the file cannot be read from `folder`.
+    """
+    craft = scenario.node.craft
+    if not isinstance(craft, str) or not is_craft_file(craft):
+        return scenario
+    with at_key("node.craft"):
+        node = msgspec.structs.replace(scenario.node, craft=read_craft_file(craft, folder))
+    return msgspec.structs.replace(scenario, node=node)
 
 
 def bundled_scenarios() -> dict[str, Path]:
@@ -244,7 +261,7 @@ def check_scenario(scenario: Scenario) -> None:
     check_names(scenario)
     if len(scenario.named_programs) < len(scenario.programs or ()):
         raise ScenarioError("two programs have the same name", "programs")
-    _parse(spacecraft_named, scenario.node.craft, "node.craft")
+    _check_craft(scenario.node)
     _parse(parse_time, scenario.epoch, "epoch")
     for where, text in _durations(scenario):
         _parse(parse_duration, text, where)
@@ -261,6 +278,12 @@ def check_scenario(scenario: Scenario) -> None:
             raise ScenarioError(
                 "give pairs or drawn_pairs, not both", f"packets[{index}].drawn_pairs"
             )
+
+
+def _check_craft(node: NodeRules) -> None:
+    """Check the name of a built-in spacecraft. A file is checked when `with_craft` reads it."""
+    if isinstance(node.craft, str) and not is_craft_file(node.craft):
+        _parse(spacecraft_named, node.craft, "node.craft")
 
 
 def _check_liveness(liveness: Liveness, scenario: Scenario) -> None:
@@ -360,6 +383,8 @@ def _convert(data: Any, kind: Any, where: str) -> Any:
     if unknown := _UNKNOWN_KEY.search(text):
         key = unknown["key"]
         hint = did_you_mean(key, table.__struct_encode_fields__ if table else ())
+        if place == "node.craft":
+            hint = did_you_mean(key, SpacecraftTable.__struct_fields__)
         raise ScenarioError(f"unknown key {key!r}{hint}", f"{place}.{key}".lstrip("."))
     if invalid := _INVALID_ENUM.search(text):
         value = invalid["value"]

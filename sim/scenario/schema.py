@@ -10,6 +10,7 @@ from msgspec import UNSET, Meta, UnsetType
 from meshd.orbits.contacts.access_profile import AccessProfile
 from meshd.orbits.contacts.link_policy import Ground, Lasers
 from meshd.orbits.sky import parse_duration, parse_time
+from meshd.scheduler.power.spacecraft_table import SpacecraftTable
 from protocols.types import Duration, Instant
 from sim.scenario.actions import Action, LetterSize, NodeSelector, PayloadSize, Positive, Submit
 
@@ -95,8 +96,10 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ground_slots: Slots = 0
     """Number of shards that a ground station can run at a time."""
     speed: Positive = 1.0
-    craft: str = "none"
-    """Power model of the satellites: `odc`, `ai1`, `cubesat`, `bench`; `none` is mains power."""
+    craft: str | SpacecraftTable = "none"
+    """Power model of the satellites: `odc`, `ai1`, `cubesat`, `bench`, a spacecraft file next to
+    the scenario, or a table with such a file's keys. `none` is mains power.
+    """
     commit: str = "0ms"
     """Time that a database commit takes to reach the disk (heap driver only)."""
     crypto: Literal["modelled", "ed25519"] = "modelled"

@@ -154,7 +154,7 @@ _OWN_FILES = {"script", "catalog"}
 def _changed(asked: Scenario, record: RunRecord) -> Scenario | None:
     """Apply a run's overrides to the sweep's scenario, or return None if they are invalid for it.
 
-    If an override names a file of stations or Python code, its contents are taken from the run's
+    If an override names a file, such as one of stations, its contents are taken from the run's
     record, where they were stored inline.
     """
     try:
@@ -167,6 +167,9 @@ def _changed(asked: Scenario, record: RunRecord) -> Scenario | None:
     if {"link", "link.access"}.intersection(paths):
         link = msgspec.structs.replace(scenario.link, access=record.asked.link.access)
         scenario = msgspec.structs.replace(scenario, link=link)
+    if {"node", "node.craft"}.intersection(paths):
+        node = msgspec.structs.replace(scenario.node, craft=record.asked.node.craft)
+        scenario = msgspec.structs.replace(scenario, node=node)
     if {"link", "link.isl", "link.routing", "node", "node.placement"}.intersection(paths):
         link = msgspec.structs.replace(scenario.link, sources=record.asked.link.sources)
         scenario = msgspec.structs.replace(scenario, link=link)

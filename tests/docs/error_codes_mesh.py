@@ -365,8 +365,12 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "List the presets with `meshd constellations`.",
         ),
         "unknown-craft": (
-            "There is no spacecraft model of this name.",
-            "Choose one that the message lists.",
+            "There is no spacecraft model or file of this name.",
+            "Choose one that the message lists, or correct the path.",
+        ),
+        "bad-craft": (
+            "A spacecraft file is invalid.",
+            "See [its keys](../research/spacecraft.md#the-spacecraft-file).",
         ),
         "duplicate-name": ("Two sites or shells have the same name.", "Rename one of them."),
         "bad-time": (

@@ -130,6 +130,10 @@ SIMULATION_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "An access profile is missing or invalid, or there are too few probes to fit one.",
             "See [the access model](../research/access.md).",
         ),
+        "bad-telemetry": (
+            "A table of time, load and temperature is invalid, or no spacecraft fits it.",
+            "See [the tables](../research/spacecraft.md#tables-of-telemetry).",
+        ),
         "bad-measurements": (
             "A file of round-trip times cannot be parsed, or contains several series.",
             "See [the formats](../research/validation.md#formats).",

@@ -3,12 +3,17 @@
 Load and sunlight are piecewise constant, so each interval is solved in closed form. `simulate`
 steps from one change of load or sunlight to the next. `worst_case` forecasts the lowest charge and
 the highest temperature that a set of loads will cause.
+
+Heat follows a Foster network of one or two stages, as in the data sheets of semiconductors. The
+structure takes the whole load and radiates it. If the spacecraft has a `computer_k_w`, its
+computers are warmer than the structure by a rise that follows their own load with a first-order
+lag. This approximates two coupled bodies of which one has a much smaller heat capacity.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import NamedTuple
@@ -19,6 +24,9 @@ from protocols.types import SECOND, Instant
 
 HALVINGS = 48
 """Number of bisection steps in `temperature_after`, enough for a millionth of a kelvin."""
+
+SETTLING = 20
+"""Number of time constants after which a temperature is taken to have settled."""
 
 STEPS_MAX = 1_024
 """Maximum number of changes of load or sunlight that `worst_case` simulates."""
@@ -31,6 +39,9 @@ class PowerState:
     at: Instant
     charge_j: float
     temperature_k: float
+    """The temperature of the computers."""
+    rise_k: float = 0.0
+    """The amount by which the computers are warmer than the structure."""
 
 
 class EnergyFlow(NamedTuple):
@@ -48,6 +59,8 @@ class EnergyFlow(NamedTuple):
     """Energy lost in charging or discharging the battery."""
     drawn_j: float
     """The part of `used_j` that the battery supplied."""
+    peak_k: float = 0.0
+    """The temperature of a peak between the start and the end of the step, or 0 without one."""
 
 
 class PowerLoad(NamedTuple):
@@ -83,8 +96,10 @@ def advance(
         collected = sun_w * seconds
         lost = taken - drawn
         used = collected + drawn
-    temperature = temperature_after(craft, state.temperature_k, load_w, seconds)
-    return EnergyFlow(PowerState(until, charge + stored, temperature), collected, used, lost, drawn)
+    after = PowerState(until, charge + stored, *heat_after(craft, state, load_w, seconds))
+    peak_s = _peak_s(craft, state, load_w, seconds)
+    peak_k = heat_after(craft, state, load_w, peak_s)[0] if peak_s < seconds else 0.0
+    return EnergyFlow(after, collected, used, lost, drawn, peak_k)
 
 
 def simulate(
@@ -111,13 +126,82 @@ def simulate(
         state = flow.state
 
 
+def heat_after(
+    craft: Spacecraft, state: PowerState, load_w: float, seconds: float
+) -> tuple[float, float]:
+    """Return a state's `temperature_k` and `rise_k` after `seconds` under a constant total load."""
+    if not craft.computer_k_w:
+        return temperature_after(craft, state.temperature_k, load_w, seconds), 0.0
+    structure_k = temperature_after(craft, state.temperature_k - state.rise_k, load_w, seconds)
+    settled_k = _settled_rise_k(craft, load_w)
+    left = math.exp(-seconds / craft.computer_lag_s)
+    rise_k = round(settled_k + (state.rise_k - settled_k) * left, 6)
+    return round(structure_k + rise_k, 6), rise_k
+
+
+def seconds_until_hot(craft: Spacecraft, state: PowerState, load_w: float) -> float:
+    """Return the seconds until a constant load heats the computers beyond `hot_k`, or infinity."""
+    if not craft.computer_k_w:
+        return seconds_until(craft, state.temperature_k, load_w, craft.hot_k)
+
+    def is_cool(seconds: float) -> bool:
+        return heat_after(craft, state, load_w, seconds)[0] <= craft.hot_k
+
+    settled_s = SETTLING * max(_balance(craft, load_w)[1], craft.computer_lag_s)
+    peak_s = _peak_s(craft, state, load_w, settled_s)
+    if is_cool(peak_s):
+        return math.inf
+    return _last_second(is_cool, peak_s) if is_cool(0) else 0.0
+
+
+def _settled_rise_k(craft: Spacecraft, load_w: float) -> float:
+    """Return the rise that the computers approach under a total load, which includes the bus."""
+    return craft.computer_k_w * (load_w - craft.bus_w + craft.idle_w)
+
+
+def _peak_s(craft: Spacecraft, state: PowerState, load_w: float, seconds: float) -> float:
+    """Return when the computers' temperature turns from rising to falling, or else `seconds`.
+
+    It can turn only while the computers warm up on a structure that cools. They are the faster of
+    the two bodies, so it turns at most once.
+    """
+    if not craft.computer_k_w:
+        return seconds
+    settled_k = _settled_rise_k(craft, load_w)
+
+    def is_rising(after_s: float) -> bool:
+        temperature_k, rise_k = heat_after(craft, state, load_w, after_s)
+        net_w = load_w + craft.ambient_w - craft.radiance_w_k4 * (temperature_k - rise_k) ** 4
+        # The threshold is above the rounding of temperatures.
+        return settled_k - rise_k + net_w * craft.computer_lag_s / craft.heat_capacity_j_k > 1e-5
+
+    is_cooling = state.temperature_k - state.rise_k > _balance(craft, load_w)[0]
+    if not is_cooling or not is_rising(0) or is_rising(seconds):
+        return seconds
+    return _last_second(is_rising, min(seconds, SETTLING * craft.computer_lag_s))
+
+
+def _last_second(holds: Callable[[float], bool], late_s: float) -> float:
+    """Find by bisection, to 0.1 ms, when a condition that holds now ends before `late_s`."""
+    early_s = 0.0
+    for _ in range(HALVINGS):
+        if late_s - early_s < 1e-4:
+            break
+        middle_s = (early_s + late_s) / 2
+        if holds(middle_s):
+            early_s = middle_s
+        else:
+            late_s = middle_s
+    return round(early_s, 4)
+
+
 def temperature_after(
     craft: Spacecraft, temperature_k: float, load_w: float, seconds: float
 ) -> float:
-    """Return the temperature after `seconds` under a constant load, by solving C dT/dt = P - k T^4.
+    """Return the structure's temperature after `seconds` under a constant load.
 
-    The closed-form solution gives time as a function of temperature (`_time`). It is inverted by
-    bisection, which is stable for an interval of any length.
+    The closed-form solution of C dT/dt = P - k T^4 gives time as a function of temperature
+    (`_time`). It is inverted by bisection, which is stable for an interval of any length.
     """
     balance, unit_s = _balance(craft, load_w)
     near = temperature_k / balance
@@ -136,7 +220,7 @@ def temperature_after(
 
 
 def seconds_until(craft: Spacecraft, temperature_k: float, load_w: float, hot_k: float) -> float:
-    """Return the seconds that a load takes to heat the spacecraft from `temperature_k` to `hot_k`.
+    """Return the seconds that a load takes to heat the structure from `temperature_k` to `hot_k`.
 
     The result is infinite if the equilibrium temperature for that load does not exceed `hot_k`.
     """
@@ -148,7 +232,7 @@ def seconds_until(craft: Spacecraft, temperature_k: float, load_w: float, hot_k:
 
 def _balance(craft: Spacecraft, load_w: float) -> tuple[float, float]:
     """Return the equilibrium temperature for a load, and the thermal time constant in seconds."""
-    balance = math.sqrt(math.sqrt((load_w + craft.infrared_w) / craft.radiance_w_k4))
+    balance = math.sqrt(math.sqrt((load_w + craft.ambient_w) / craft.radiance_w_k4))
     return balance, craft.heat_capacity_j_k / (craft.radiance_w_k4 * balance**3)
 
 
@@ -185,7 +269,7 @@ def worst_case(
         dark = not light.share(state.at)
         state = flow.state
         low = min(low, state.charge_j)
-        high = max(high, state.temperature_k)
+        high = max(high, state.temperature_k, flow.peak_k)
         if dark and state.at >= last and light.share(state.at):
             return WorstCase(low, high)
     return WorstCase(low if light.share(state.at) else 0.0, high)

@@ -20,9 +20,9 @@ from meshd.scheduler.power.energy_model import (
     PowerLoad,
     PowerState,
     WorstCase,
-    seconds_until,
+    heat_after,
+    seconds_until_hot,
     simulate,
-    temperature_after,
     worst_case,
 )
 from meshd.scheduler.power.spacecraft import Spacecraft
@@ -35,6 +35,9 @@ CHARGE_REPORTED_MAX = 15
 
 HEAT_REPORTED_MIN_K = 333
 """Lowest temperature that a node reports. Being cooler does not affect placement."""
+
+HEAT_REPORTED_MAX_K = 1_000
+"""Highest temperature that a node reports, which is the highest that its peers accept."""
 
 AMPLE_POWER = Power(CHARGE_REPORTED_MAX, HEAT_REPORTED_MIN_K)
 """The power report of an idle node.
@@ -242,7 +245,7 @@ class SolarSupply:
         worst = worst_case(craft, state, self._loads(now), light)
         above_floor = 100 * (worst.charge_j - craft.floor_j) / craft.battery_j
         charge = min(CHARGE_REPORTED_MAX, max(0, int(above_floor)))
-        hot = max(HEAT_REPORTED_MIN_K, round(worst.temperature_k))
+        hot = min(HEAT_REPORTED_MAX_K, max(HEAT_REPORTED_MIN_K, round(worst.temperature_k)))
         earliest = self.earliest(USUAL_NS, now)
         begins = now + UNFORESEEN_NS if earliest is None else earliest
         begins = 0 if begins == now else begins - begins % -SECOND
@@ -258,24 +261,30 @@ class SolarSupply:
         if not is_working or (self._saved_at is not None and now < self._saved_at + SAVE_NS):
             return None
         self._saved_at = now
-        return msgspec.msgpack.encode(self.at(now))
+        fields = msgspec.to_builtins(self.at(now))
+        if not self.craft.computer_k_w:
+            del fields["rise_k"]  # traces and recordings hold checksums of a single body's row
+        return msgspec.msgpack.encode(fields)
 
     def restore(self, row: bytes | None, now: Instant) -> None:
         """Restore the state saved in `row` after a restart, with pessimistic assumptions.
 
         The spacecraft is assumed to have worked at full power until the next save was due, and to
         have passed through a whole eclipse. That deduction never takes the charge below the floor.
-        If `row` is None, only the eclipse is deducted, from a full battery.
+        If `row` is None, only the eclipse is deducted, from a full battery. The row may be that of
+        another spacecraft, if the setting or its file has changed.
         """
         craft = self.craft
         last = PowerState(now, craft.battery_j, COLD_K) if row is None else _states.decode(row)
         night_s = (craft.lamp_night_ns or NIGHT_NS) / SECOND
         work_s = 0.0 if row is None else SAVE_NS / SECOND
         used_j = craft.bus_w * night_s + (craft.bus_w + craft.work_w) * work_s
-        least = min(last.charge_j, craft.floor_j)
-        charge = max(least, last.charge_j - used_j / craft.efficiency)
-        heat = temperature_after(craft, last.temperature_k, craft.bus_w + craft.work_w, work_s)
-        self.state = PowerState(now, charge, min(heat, max(craft.hot_k, last.temperature_k)))
+        saved_j = min(last.charge_j, craft.battery_j)
+        charge = max(min(saved_j, craft.floor_j), saved_j - used_j / craft.efficiency)
+        heat_k, rise_k = heat_after(craft, last, craft.bus_w + craft.work_w, work_s)
+        capped_k = min(heat_k, max(craft.hot_k, last.temperature_k))
+        # The cap comes off the rise, so that the structure is never taken to be cooler than it was.
+        self.state = PowerState(now, charge, capped_k, max(0.0, rise_k - (heat_k - capped_k)))
         self.begun_j = charge
 
     # --- forecasts ------------------------------------------------------------------------------
@@ -328,7 +337,7 @@ class SolarSupply:
         missing_j = craft.floor_j - worst.charge_j
         if missing_j <= 0 or (spare_w > 0 and state.charge_j < craft.battery_j):
             excess_k = worst.temperature_k - craft.hot_k + HEAT_RESERVE_K
-            seconds = max(1.0, excess_k * craft.heat_capacity_j_k / craft.work_w)
+            seconds = max(1.0, excess_k * craft.prompt_capacity_j_k / craft.work_w)
             if missing_j > 0:
                 seconds = max(seconds, missing_j / (spare_w * craft.efficiency))
             times.append(state.at + round(seconds * SECOND))
@@ -357,7 +366,7 @@ class SolarSupply:
             left_j = worst_case(craft, state, (), light).charge_j - craft.floor_j
             seconds = left_j * craft.efficiency / missing_w
             times.append(now + round(seconds * SECOND) - OVERRUN_MARGIN_NS)
-        seconds = seconds_until(craft, state.temperature_k, load_w, craft.hot_k)
+        seconds = seconds_until_hot(craft, state, load_w)
         if seconds < math.inf:
             times.append(now + int(seconds * SECOND))
         self._check_at = max(now, min(times)) if times else None

@@ -59,6 +59,21 @@ class Spacecraft:
     """Period of a lamp that replaces the Sun for a node without an orbit. 0 means always lit."""
     lamp_night_ns: Duration = 0
     """Time for which the lamp that replaces the Sun is off at the start of each period."""
+    other_heat_w: float = 0.0
+    """Mean heat that the loads and the Earth's infrared do not explain, such as absorbed sunlight.
+
+    It is negative if power leaves by another path than the radiator.
+    """
+    idle_w: float = 0.0
+    """The part of `bus_w` that the computers draw when they are idle."""
+    computer_k_w: float = 0.0
+    """Thermal resistance from the computers to the structure, in kelvins per watt.
+
+    With 0, the spacecraft is a single body. Otherwise the computers are a second, warmer body, to
+    which `warm_k` and `hot_k` apply.
+    """
+    computer_lag_s: float = 0.0
+    """Time constant with which the computers' temperature follows their load."""
 
     @property
     def battery_j(self) -> float:
@@ -75,9 +90,25 @@ class Spacecraft:
         return self.emissivity * EARTH_INFRARED_W_M2 * EARTH_VIEW_FACTOR * self.radiator_m2
 
     @property
+    def ambient_w(self) -> float:
+        """The heat that the spacecraft receives besides that of its electrical loads."""
+        return self.infrared_w + self.other_heat_w
+
+    @property
     def radiance_w_k4(self) -> float:
         """The coefficient k in the radiator's law `power = k * temperature ** 4`."""
         return self.emissivity * STEFAN_BOLTZMANN_W_M2_K4 * self.radiator_m2
+
+    @property
+    def prompt_capacity_j_k(self) -> float:
+        """The heat capacity that sets how fast the computers warm just after their load rises."""
+        if not self.computer_k_w:
+            return self.heat_capacity_j_k
+        return 1 / (1 / self.heat_capacity_j_k + self.computer_k_w / self.computer_lag_s)
+
+    def time_constant_s(self, temperature_k: float) -> float:
+        """Return the time constant of the structure for small changes around a temperature."""
+        return self.heat_capacity_j_k / (4 * self.radiance_w_k4 * temperature_k**3)
 
     def slot_w(self, slots: int) -> float:
         """Return the power drawn by one shard at full speed on a node with `slots` slots."""
@@ -122,6 +153,11 @@ SPACECRAFT = {
 """The built-in spacecraft by name. The name "none" is not listed: it means mains power."""
 
 
+def is_craft_file(craft: str) -> bool:
+    """Return whether a `craft` setting is the path of a file, which has a dot or a slash."""
+    return "." in craft or "/" in craft
+
+
 def spacecraft_named(name: str) -> Spacecraft | None:
     """Return the built-in spacecraft called `name`, or None for "none" (mains power).
 
@@ -135,6 +171,9 @@ def spacecraft_named(name: str) -> Spacecraft | None:
     kind, _, shadow = name.partition(":")
     if kind not in SPACECRAFT or shadow not in ("", "cone"):
         known = ", ".join(("none", *SPACECRAFT))
-        message = f"unknown spacecraft {name!r}; choose from {known} (add :cone for a penumbra)"
+        message = (
+            f"unknown spacecraft {name!r}; choose from {known} (add :cone for a penumbra), "
+            "or give a file such as mine.toml"
+        )
         raise InputError("unknown-craft", message)
     return replace(SPACECRAFT[kind], name=name, shadow="cone") if shadow else SPACECRAFT[kind]

@@ -1,0 +1,74 @@
+"""Reads and writes spacecraft files, in which users describe their own spacecraft in TOML."""
+
+from __future__ import annotations
+
+import json
+import re
+import tomllib
+from collections.abc import Iterable
+from pathlib import Path
+
+import msgspec
+
+from meshd.base.names import did_you_mean
+from meshd.host.adapters.user_files import read_user_settings
+from meshd.scheduler.power.spacecraft import Spacecraft, is_craft_file, spacecraft_named
+from meshd.scheduler.power.spacecraft_table import SpacecraftTable
+from protocols.errors import InputError
+
+
+def read_craft(craft: str | SpacecraftTable, folder: Path = Path()) -> Spacecraft | None:
+    """Return the spacecraft that a `craft` setting selects, or None for mains power.
+
+    Args:
+        craft: The name of a built-in spacecraft, the path of a file, or a file's content.
+        folder: The folder from which a relative path starts.
+
+    Raises:
+        InputError: "unknown-craft" if there is no such spacecraft, "bad-craft" if the file is
+            invalid, and "unreadable-file" if it cannot be read.
+    """
+    if isinstance(craft, SpacecraftTable):
+        return craft.spacecraft()
+    if is_craft_file(craft):
+        return read_craft_file(craft, folder).spacecraft()
+    return spacecraft_named(craft)
+
+
+def read_craft_file(name: str, folder: Path = Path()) -> SpacecraftTable:
+    """Read a spacecraft file. The suffix ":cone" after its path selects the penumbra.
+
+    Raises:
+        InputError: For the reasons that `read_craft` gives.
+    """
+    path = folder / Path(name.removesuffix(":cone")).expanduser()
+    if not path.exists():
+        advice = "correct the path, or set craft to a built-in spacecraft or to none"
+        raise InputError("unknown-craft", f"there is no spacecraft file {path}: {advice}")
+    fields = msgspec.structs.fields(SpacecraftTable)
+    keys = [field.name for field in fields]
+    try:
+        values = tomllib.loads(read_user_settings(path))
+        for key, value in values.items():
+            if isinstance(value, dict):
+                raise ValueError(f"it has the table [{key}]: write all keys at the top level")
+            if key not in keys:
+                raise ValueError(f"unknown key {key!r}{did_you_mean(key, keys)}")
+        if missing := [each.name for each in fields if each.required and each.name not in values]:
+            raise ValueError(f"it lacks {', '.join(missing)}")
+        if name.endswith(":cone"):
+            values["shadow"] = "cone"
+        return msgspec.convert({"name": path.stem[:64]} | values, SpacecraftTable)
+    except ValueError as error:
+        problem = re.sub(r"(.*) - at `\$\.(\w+)`", r"\2: \1", str(error))
+        raise InputError("bad-craft", f"{path} is not a valid spacecraft: {problem}") from None
+
+
+def format_craft(table: SpacecraftTable, origin: Iterable[str]) -> str:
+    """Return a spacecraft as TOML, below comment lines that say where it comes from."""
+    lines = ["# A spacecraft for --craft, and for node.craft in a scenario."]
+    lines += (f"# {''.join(c if c.isprintable() else '?' for c in line)}" for line in origin)
+    for key, value in msgspec.structs.asdict(table).items():
+        if value:  # zero is the default wherever it is allowed
+            lines.append(f"{key} = {json.dumps(value, ensure_ascii=False)}")
+    return "\n".join(lines) + "\n"

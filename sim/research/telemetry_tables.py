@@ -1,0 +1,237 @@
+"""Reads tables of a computer's telemetry, whose rows each have a time, a load and a temperature."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+
+from meshd.base.intake.tables import TableRow
+from meshd.base.names import fold
+from meshd.host.adapters.user_files import read_user_text
+from meshd.orbits.contacts.trajectory import FloatArray
+from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
+from protocols.types import SECOND
+from sim.research.inputs import (
+    Units,
+    cells_of,
+    is_missing,
+    parse_instant,
+    parse_number,
+    reading,
+    unit_of,
+    with_iso_dates,
+)
+from sim.research.table_layout import open_table
+
+SHORTEST_S = 60
+"""Shortest run that is accepted, in seconds. The times of a shorter one are usually days."""
+
+FEWEST_ROWS = 10
+"""Smallest number of usable rows in a run."""
+
+GAP_STEPS = 10
+"""Number of a table's usual intervals beyond which a pause between two rows is reported."""
+
+_IN_S = Units(
+    dict.fromkeys(("s", "sec", "secs", "second", "seconds"), 1.0)
+    | dict.fromkeys(("min", "mins", "minute", "minutes"), 60.0)
+    | dict.fromkeys(("h", "hr", "hour", "hours"), 3_600.0)
+    | dict.fromkeys(("d", "day", "days"), 86_400.0)
+    | {"ms": 1e-3},
+    "ms, s, min, h or d",
+)
+"""Units of elapsed time, with their sizes in seconds."""
+
+_IN_W = {"w": 1.0, "watt": 1.0, "watts": 1.0, "kw": 1e3, "mw": 1e-3}
+"""Units of power, with their sizes in watts. No computer on a satellite is metered in megawatts."""
+
+_IN_A = {"a": 1.0, "amp": 1.0, "amps": 1.0, "ma": 1e-3}
+"""Units of current, with their sizes in amperes."""
+
+_SCALES = (
+    dict.fromkeys(("c", "degc", "celsius"), (1.0, ZERO_CELSIUS_K))
+    | dict.fromkeys(("k", "kelvin", "kelvins"), (1.0, 0.0))
+    | dict.fromkeys(("f", "degf", "fahrenheit"), (5 / 9, ZERO_CELSIUS_K - 32 * 5 / 9))
+)
+"""The size of a degree and the zero point, both in kelvins, of each unit of temperature."""
+
+_ROLES = {
+    "time": "TIME|DATE|STAMP|EPOCH|UTC|ELAPSED|^(T|SECONDS|MINUTES|HOURS)(_(S|MIN|H))?$",
+    "load": "LOAD|POWER|WATT|CURRENT",
+    "temperature": "TEMP|CELSIUS|KELVIN",
+}
+"""The three columns in the order of `--columns`, each with a pattern for its usual names."""
+
+_ADVICE = "give --columns TIME,LOAD,TEMPERATURE by name or number, such as --columns 1,3:W,2:C"
+"""The remedy for a table whose columns or units are not clear."""
+
+
+class TelemetryRun(NamedTuple):
+    """One run of a computer, in order of time. Each load lasts until the next row."""
+
+    name: str
+    seconds: FloatArray
+    """The time of each row since the first."""
+    load_w: FloatArray
+    """The whole power that the computer draws, including what it draws when idle."""
+    temperature_k: FloatArray
+    notes: tuple[str, ...] = ()
+    """Sentences on how the table was understood, and on what was left out."""
+
+
+class _Column(NamedTuple):
+    """A column that is read, by its normalised name, with the unit that `--columns` gives it."""
+
+    name: str
+    unit: str = ""
+
+
+def read_telemetry(path: Path, columns: str | None, volts: float | None) -> TelemetryRun:
+    """Read a table of time, load and temperature.
+
+    Args:
+        columns: The value of `--columns`. Without it, the columns are found by their names.
+        volts: The supply voltage, if the load is a current.
+
+    Raises:
+        InputError: "bad-telemetry" if a row is invalid or the columns are not clear, and
+            "unreadable-file".
+    """
+    with reading("bad-telemetry", path):
+        table = open_table(with_iso_dates(read_user_text(path)), lambda _: None)
+        rows = list(table.rows) if table else []
+        if table is None or not rows:
+            raise ValueError("it is not a table with a time, a load and a temperature in each row")
+        chosen = list(_named(table.header, columns) if columns else _detected(table.header))
+        if len({column.name for column in chosen}) < len(_ROLES):
+            raise ValueError(f"one column cannot have two meanings: {_ADVICE}")
+        values = list(_values(rows, chosen, volts))
+        used = ", ".join(f"{r} in {c.name.lower()}" for r, c in zip(_ROLES, chosen, strict=True))
+        unused = [name for name in table.header if name and name not in dict(chosen)]
+        notes = [f"{used}; not used: {', '.join(unused).lower()}" if unused else used]
+        if table.lines_above:
+            notes.append(f"lines above the table, left out: {table.lines_above}")
+        if len(values) < len(rows):
+            notes.append(f"rows that lack a value, left out: {len(rows) - len(values)}")
+        return _in_order(str(path), values, notes)
+
+
+def _detected(header: list[str]) -> Iterator[_Column]:
+    for role, pattern in _ROLES.items():
+        names = [name for name in header if re.search(pattern, name.replace("PAYLOAD", ""))]
+        if len(names) != 1:
+            problem = f"{' and '.join(names).lower()} may each" if names else "no column seems to"
+            raise ValueError(f"{problem} be the {role}: {_advice(header)}")
+        yield _Column(names[0])
+
+
+def _named(header: list[str], wanted: str) -> Iterator[_Column]:
+    parts = wanted.split(",")
+    if len(parts) != len(_ROLES):
+        raise ValueError(f"--columns takes three columns: {_advice(header)}")
+    by_word = {str(number): name for number, name in enumerate(header, start=1)}
+    by_word |= {fold(name): name for name in header}
+    for part in parts:
+        word, _, unit = part.partition(":")
+        if fold(word.strip()) not in by_word:
+            raise ValueError(f"there is no column {word!r}: {_advice(header)}")
+        yield _Column(by_word[fold(word.strip())], unit.strip())
+
+
+def _advice(header: list[str]) -> str:
+    return f"{_ADVICE}; the table has {', '.join(header[:30]).lower()}"
+
+
+def _values(
+    rows: list[TableRow], columns: list[_Column], volts: float | None
+) -> Iterator[tuple[int, float, float]]:
+    """Yield the nanoseconds, watts and kelvins of each row that has all three."""
+    time, load, temperature = columns
+    for row in rows:
+        try:
+            cells = cells_of(row)
+            if not any(is_missing(cells.get(column.name, "")) for column in columns):
+                yield _time_ns(row, time), _load_w(row, load, volts), _kelvin(row, temperature)
+        except ValueError as error:
+            raise ValueError(f"line {row.line}: {error}") from None
+
+
+def _with_unit(row: TableRow, column: _Column) -> tuple[str, str]:
+    """Return a cell's number and its unit in lower case, which is "" if nothing names one.
+
+    The unit stands in the cell, in `--columns`, or at the end of the heading, as in `load_w` and
+    `Temperature (°C)`. A last word that is no unit is a part of the name, unless it is in brackets.
+    """
+    cell = row.cells[column.name]
+    found = re.fullmatch(r"(.*\d) ?[°º]?([^\W\d_]+)", cell)
+    if found or column.unit:
+        unit = found[2] if found else column.unit
+        return found[1] if found else cell, unit.lstrip("°º").casefold()
+    heading = row.headings[column.name].casefold()
+    if bracketed := re.search(r"[(\[] ?(?:[°º]|deg(?:rees)? )?(.*?) ?[)\]]", heading):
+        return cell, bracketed[1]
+    last = re.split(r"[\W_]", heading)[-1]
+    return cell, last if last in (*_IN_W, *_IN_A, *_SCALES) else ""
+
+
+def _time_ns(row: TableRow, column: _Column) -> int:
+    cell = row.cells[column.name]
+    if not re.fullmatch(r"[+-]?\d{0,9}(\.\d*)?(e-\d+)?|\d\.\d{12,}e\+\d+", cell):
+        return parse_instant(cell)
+    heading = f"time ({column.unit})" if column.unit else row.headings[column.name]
+    return round(parse_number(cell, "the time") * unit_of(heading, _IN_S, "s") * SECOND)
+
+
+def _load_w(row: TableRow, column: _Column, volts: float | None) -> float:
+    number, unit = _with_unit(row, column)
+    what = f"the load in {column.name.lower()}"
+    if unit not in _IN_W | _IN_A:
+        # A bare "power" or "load" is as often a setting or a percentage as it is watts.
+        raise ValueError(f"{what} needs one of the units W, kW, mW, A and mA: {_ADVICE}")
+    if unit in _IN_A and not volts:
+        raise ValueError(f"{what} is a current: give its voltage with --volts")
+    if unit in _IN_W and volts:
+        raise ValueError(f"{what} is a power, so --volts has no effect: leave it out")
+    return parse_number(number, what, 0, 1e9) * (_IN_A[unit] * volts if volts else _IN_W[unit])
+
+
+def _kelvin(row: TableRow, column: _Column) -> float:
+    number, unit = _with_unit(row, column)
+    if (unit or "c") not in _SCALES:
+        raise ValueError(f"the temperature's unit is {unit!r}, not C, K or F: {_ADVICE}")
+    size, zero_k = _SCALES[unit or "c"]
+    what = f"the temperature in {(unit or 'c').upper()}"
+    least, most = (math.floor((kelvin - zero_k) / size) for kelvin in (150, 450))
+    return zero_k + size * parse_number(number, what, least, most)
+
+
+def _in_order(name: str, values: list[tuple[int, float, float]], notes: list[str]) -> TelemetryRun:
+    """Return the run that the rows make up, with notes on disorder, repeats and gaps."""
+    ordered = sorted(dict.fromkeys(values))
+    if len(ordered) < len(values):
+        notes.append(f"rows that repeat another, left out: {len(values) - len(ordered)}")
+    if ordered != list(dict.fromkeys(values)):
+        notes.append("the rows were sorted by time")
+    if len(ordered) < FEWEST_ROWS:
+        raise ValueError(f"it has {len(ordered)} usable rows, and a run needs {FEWEST_ROWS}")
+    seconds = np.array([(row[0] - ordered[0][0]) / SECOND for row in ordered])
+    steps = np.diff(seconds)
+    if not steps.all():
+        raise ValueError(
+            f"two rows differ at {seconds[np.argmin(steps)]:g} s after the first: give each run "
+            "its own file, and write the times with all their digits"
+        )
+    if seconds[-1] < SHORTEST_S:
+        raise ValueError(
+            f"the run lasts {seconds[-1]:.3g} s, and needs {SHORTEST_S} s; if its times are not "
+            "seconds, give their unit, such as --columns 1:h,3,2"
+        )
+    if gaps := int((steps > GAP_STEPS * np.median(steps)).sum()):
+        notes.append(f"gaps, in which the load is held: {gaps}, of up to {steps.max():,.0f} s")
+    _, load_w, temperature_k = (np.array(each, dtype=float) for each in zip(*ordered, strict=True))
+    return TelemetryRun(name, seconds, load_w, temperature_k, tuple(notes))
