@@ -26,6 +26,7 @@ ALWAYS_USED = {
     "link": "routing sources loss access",
     "link.access": "*",
     "node": "asleep",
+    "node.craft": "*",
     "contacts": "between from to",
     "cables": "between light",
     "packets": "count rate_hz pairs size_bytes at lifetime ping drawn_pairs",
@@ -119,7 +120,9 @@ def test_every_key_has_a_rule_or_always_has_an_effect() -> None:
     keys = {f"{table}.{key}" for table, key in found if ALWAYS_USED.get(table) != "*"}
     used = [f"{table}.{key}" for table, own in ALWAYS_USED.items() for key in own.split()]
     ruled = {key if "." in key else f".{key}" for rule in RULES for key in rule.keys.split()}
-    assert keys == {*ruled, *used} - {"link.access.*"}, "add the key to RULES or to ALWAYS_USED"
+    assert keys == {*ruled, *used} - {"link.access.*", "node.craft.*"}, (
+        "add the key to RULES or to ALWAYS_USED"
+    )
     assert not ruled.intersection(used)
 
 
