@@ -60,6 +60,9 @@ _SCALES = (
 )
 """The size of a degree and the zero point, both in kelvins, of each unit of temperature."""
 
+_ELAPSED = re.compile(r"(?i)[+-]?\d{0,9}(\.\d*)?(e-\d+|e\+?0?[0-8])?|\d\.\d{12,}e\+\d+")
+"""Pattern of a time that is a plain number. It excludes a rounded Unix time, such as 1.69E+09."""
+
 _ROLES = {
     "time": "TIME|DATE|STAMP|EPOCH|UTC|ELAPSED|^(T|SECONDS|MINUTES|HOURS)(_(S|MIN|H))?$",
     "load": "LOAD|POWER|WATT|CURRENT",
@@ -181,7 +184,7 @@ def _with_unit(row: TableRow, column: _Column) -> tuple[str, str]:
 
 def _time_ns(row: TableRow, column: _Column) -> int:
     cell = row.cells[column.name]
-    if not re.fullmatch(r"[+-]?\d{0,9}(\.\d*)?(e-\d+)?|\d\.\d{12,}e\+\d+", cell):
+    if not _ELAPSED.fullmatch(cell):
         return parse_instant(cell)
     heading = f"time ({column.unit})" if column.unit else row.headings[column.name]
     return round(parse_number(cell, "the time") * unit_of(heading, _IN_S, "s") * SECOND)

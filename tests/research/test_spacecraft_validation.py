@@ -77,6 +77,7 @@ def table_with(tmp_path, header, row):
         ("Temp (°F);Time (min);Power (mW)", lambda m: f"{68 + 9 * m};{m};6000", None, None),
         ("utc,load,temp", lambda m: f"2026-01-01T00:{m:02}:00Z,6 W,{20 + 5 * m} °C", None, None),
         ("a,b,c", lambda m: f"{1_688_131_635 + 60 * m},{293.15 + 5 * m},500", "1,c:mA,2:K", 12),
+        ("time_s,load_w,temp_c", lambda m: f"{60 * m:.2E},6E+00,{20 + 5 * m}", None, None),
         ("time_s,load_w,temp_c", lambda m: f"{660 - 60 * m},6,{75 - 5 * m}", None, None),
     ],
 )
@@ -95,6 +96,7 @@ def test_tables_in_other_units_and_orders_give_the_same_run(tmp_path, header, ro
         ("time,load_w,temp", lambda m: f"{60 * m},6,293", "line 2: the temperature in C"),
         ("time,load_w,temp,temp_2", lambda m: f"{60 * m},6,20,21", "may each be the temperature"),
         ("time,load_w,temp", lambda m: f"{60 * (m // 2)},6,{m}", "give each run its own file"),
+        ("time,load_w,temp", lambda m: f"1.{m + 60}E+09,6,20", "all digits"),
         ("time,load_w,temp", lambda m: f"{m / 10},6,20", "give their unit"),
     ],
 )
