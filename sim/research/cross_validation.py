@@ -10,6 +10,7 @@ the light time, unless there is no other.
 from __future__ import annotations
 
 import dataclasses
+import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -30,7 +31,7 @@ from meshd.orbits.contacts.access_profile import (
 from meshd.orbits.contacts.trajectory import FloatArray
 from meshd.orbits.sky import GroundStation, format_time
 from meshd.orbits.sky.places import point_of
-from protocols.errors import InputError
+from protocols.errors import InputError, NotFound
 from protocols.types import HOUR
 from sim.report.study_folder import Findings
 from sim.research.access_fit import fit_access, repeat_probes, rounded, too_fast_share
@@ -99,9 +100,10 @@ def read_trace_list(path: Path) -> list[ListedTrace]:
     """
     traces = []
     spellings: dict[str, str] = {}
-    lines: dict[tuple[Path, str | None, str | None], int] = {}
+    lines: dict[tuple[str, str | None, str | None], int] = {}
     with reading("bad-measurements", path):
-        for row in read_table(read_user_text(path), lambda header: "SITE" in header):
+        text = read_user_text(path)
+        for row in read_table(text, lambda header: "SITE" in header, has_numbers=False):
             with reading("bad-measurements", f"line {row.line}"):
                 cells = {name: cell.strip() for name, cell in cells_of(row).items() if cell.strip()}
                 if unknown := [name for name in cells if name not in _REQUIRED + _OPTIONAL]:
@@ -112,15 +114,24 @@ def read_trace_list(path: Path) -> list[ListedTrace]:
                     raise ValueError(f"give {' and '.join(missing)}")
                 file = path.parent / Path(cells["FILE"]).expanduser()
                 source = file, cells.get("SERIES"), cells.get("COLUMNS")
-                if (first := lines.setdefault(source, row.line)) != row.line:
+                key = os.path.realpath(file), *source[1:]
+                if (first := lines.setdefault(key, row.line)) != row.line:
                     raise ValueError(f"line {first} names the same measurements: remove one")
                 site = spellings.setdefault(fold(cells["SITE"]), cells["SITE"])
-                onwards = [point_of(cells[name]) for name in ("POP", "SERVER") if name in cells]
-                terminal = point_of(cells["TERMINAL"])
+                onwards = [_place(cells[name]) for name in ("POP", "SERVER") if name in cells]
+                terminal = _place(cells["TERMINAL"])
                 traces.append(ListedTrace(site, terminal, onwards, read_measurements(*source)))
         if len(spellings) < 2 and len({day for t in traces for day, _ in _days(t.measured)}) < 2:
             raise ValueError("cross-validation needs at least two sites or two days")
     return traces
+
+
+def _place(cell: str) -> GroundStation:
+    """Return the place in a cell, or raise a `ValueError` to which the caller adds the line."""
+    try:
+        return point_of(cell)
+    except NotFound as error:
+        raise ValueError(f'{error.message}; coordinates need quotes, as in "48.5,-123.4"') from None
 
 
 def _days(measured: RoundTrips) -> Iterator[tuple[str, RoundTrips]]:

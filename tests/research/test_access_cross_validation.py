@@ -114,6 +114,8 @@ def test_a_fit_to_pings_that_beat_light_warns_whenever_it_is_written_or_used(
     [
         ("a,a.csv,Oslo,Oslo,", "at least two sites or two days"),
         ("a,a.csv,Oslo,Oslo,\nb,a.csv,Oslo,Oslo,", "line 3: line 2 names the same measurements"),
+        ("a,a.csv,Oslo,Oslo,\nb,x/../a.csv,Oslo,Oslo,", "line 3: line 2 names the same"),
+        ("a,a.csv,Olso,Oslo,", "list.csv: line 2: no city is called 'Olso'"),
         ("a,a.csv,Oslo,,", "line 2: give pop"),
         ("a,a.csv,Oslo,Oslo,Rome", "unknown column 'sever'"),
     ],
@@ -126,6 +128,18 @@ def test_a_faulty_list_of_traces_is_refused(
     Path("list.csv").write_text(f"site,file,terminal,pop,sever\n{rows}\n")
     with pytest.raises(InputError, match=message):
         read_trace_list(Path("list.csv"))
+
+
+def test_a_comma_between_whole_degrees_is_no_decimal_mark(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    write_pings("a.csv", 40)
+    write_pings("b.csv", 40)
+    rows = 'site,file,terminal,pop\na,a.csv,"48,11",Oslo\nb,b.csv,"35,139",Oslo\n'
+    Path("list.csv").write_text(rows)
+    places = [trace.terminal for trace in read_trace_list(Path("list.csv"))]
+    assert [(each.latitude_deg, each.longitude_deg) for each in places] == [(48, 11), (35, 139)]
 
 
 def test_a_fit_recovers_the_rate_from_a_trace_that_begins_within_a_slot() -> None:

@@ -62,13 +62,16 @@ class TableRow(NamedTuple):
     """Each column's heading as written, keyed like `cells`. Case tells Gb/s from GB/s."""
 
 
-def read_table(text: str, is_header: Callable[[list[str]], bool]) -> Iterator[TableRow]:
+def read_table(
+    text: str, is_header: Callable[[list[str]], bool], *, has_numbers: bool = True
+) -> Iterator[TableRow]:
     """Find the header of a table, and return an iterator over the data rows below it.
 
     Args:
         text: The table, which may start with title lines.
         is_header: Decides whether a line is the header. It receives the line's cells normalised to
             upper case with underscores, such as `MEAN_MOTION`.
+        has_numbers: If false, no comma is taken for a decimal mark, so that `48,11` stays a pair.
 
     Raises:
         InputError: "bad-csv" if there is no header or, during iteration, if the CSV is malformed.
@@ -79,7 +82,8 @@ def read_table(text: str, is_header: Callable[[list[str]], bool]) -> Iterator[Ta
             headings = split_row(line[:HEADER_CHARS_MAX], delimiter)
             if len(headings) > 1 and is_header(_columns(headings)):
                 marks = cache(partial(_decimal_marks, lines.getvalue, lines.tell(), delimiter))
-                return _rows(lines, delimiter, headings, number, is_header, marks)
+                plain = partial(_plain, decimal_marks=marks) if has_numbers else str
+                return _rows(lines, delimiter, headings, number, is_header, plain)
     raise InputError("bad-csv", f"no row names its columns; {describe(text)}")
 
 
@@ -99,7 +103,7 @@ def _rows(
     written: list[str],
     above: int,
     is_header: Callable[[list[str]], bool],
-    decimal_marks: Callable[[], set[str]],
+    plain: Callable[[str], str],
 ) -> Iterator[TableRow]:
     reader = csv.reader(chain(lines, "\n"), delimiter=delimiter, skipinitialspace=True)
     line = above + 1
@@ -108,7 +112,7 @@ def _rows(
     width = _width(header)
     try:
         for row in reader:
-            cells = [_plain(cell.strip(), decimal_marks) for cell in row]
+            cells = [plain(cell.strip()) for cell in row]
             begin = line
             line = above + reader.line_num + 1
             if not any(cells) or _COMMENT.match("".join(cells)):
