@@ -7,6 +7,7 @@ one-way delay, in milliseconds, for 10 ms.
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import numpy as np
@@ -47,7 +48,7 @@ def read_link_trace(path: Path) -> LinkTrace:
             read.
     """
     if not path.is_dir():
-        is_table = "time_s" in read_user_text(path).lower()
+        is_table = re.search(r"time[_ -]s", read_user_text(path).lower())
         return _read_table(path) if is_table else _read_mahimahi(path, None)
     if capacity := _only_file(path, "capacity"):
         return _read_mahimahi(capacity, _only_file(path, "delay"))

@@ -26,9 +26,10 @@ def test_each_line_lets_one_packet_through_in_the_millisecond_that_it_ends(tmp_p
     assert read_link_trace(tmp_path / "capacity.txt.xz").delays_ns == (0,)
 
 
-def test_a_trace_of_meshsim_path_keeps_its_steps_and_losses(tmp_path: Path) -> None:
+@pytest.mark.parametrize("time", ["time_s", "Time S"])
+def test_a_trace_of_meshsim_path_keeps_its_steps_and_losses(time: str, tmp_path: Path) -> None:
     (tmp_path / "trace.csv").write_text(
-        "My path,,,\ntime_s,delay_ms,rate_mbps,loss\n0,20,5,0\n1,30,6,1\n"
+        f"My path,,,\n{time},delay_ms,rate_mbps,loss\n0,20,5,0\n1,30,6,1\n"
     )
     expected = LinkTrace(SECOND, (5e6, 6e6), SECOND, (20_000_000, 30_000_000), (0, 1))
     assert read_link_trace(tmp_path) == read_link_trace(tmp_path / "trace.csv") == expected
