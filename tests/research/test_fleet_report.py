@@ -21,6 +21,7 @@ from meshd.orbits.sky.walker import check_shell
 from protocols.errors import InputError
 from sim.cli import app
 from sim.research.fleet import power
+from sim.research.fleet.answer import rounded
 from sim.research.fleet.assumptions import (
     DEFAULTS,
     AssumptionReader,
@@ -290,14 +291,15 @@ def test_the_petabyte_is_the_transfer_that_the_page_names(meshsim: Callable[...,
 
 
 @pytest.mark.long
-def test_the_verdict_on_a_petabyte_names_its_threshold_and_rates():
+def test_a_petabyte_gets_a_figure_without_a_verdict():
     rates = "[transfer]\nlaser_gbps = 1e5\nground_gbps = 4e4\npaths = 2\nwithin_h = 0.01"
     assumed = AssumptionReader(parse_assumptions(rates, "a.toml"))
-    (claim,) = answer_petabyte(StudiedFleet.from_name("iridium"), assumed).claims
-    assert claim.by == "our reading"
-    assert claim.headline == (
-        "Petabyte transfers: does not hold by the user's threshold of 0.01 h, at the user's ground "
-        "rate of 40,000 Gb/s and the user's laser rate of 100,000 Gb/s"
+    answer = answer_petabyte(StudiedFleet.from_name("iridium"), assumed)
+    assert not answer.claims
+    times = rounded(answer.numbers["duration_s"] / 36)
+    assert f"{times} times the user's reference time of 0.01 h" in answer.text
+    assert answer.figure_label.endswith(
+        "at the user's ground rate of 40,000 Gb/s and the user's laser rate of 100,000 Gb/s"
     )
 
 
@@ -311,8 +313,8 @@ def test_work_goes_on_without_the_ground(meshsim: Callable[..., Any]):
     *in_orbit, from_ground = answer["workloads"]
     assert all(row["done"] == row["due"] > 0 for row in in_orbit)
     assert from_ground["done"] == 0 < from_ground["due"]
-    assert report["claims"][0]["verdict"] == "holds"
-    assert "a stand-in of 14 nodes" in report["claims"][0]["headline"]
+    assert answer["expectations_met"] and report["claims"] == []
+    assert "stand-in" in answer["answer"] and "14 nodes" in answer["answer"]
 
 
 @pytest.mark.long

@@ -10,18 +10,14 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 from sim.report.plotting import Plot
 
 Verdict: TypeAlias = Literal["holds", "holds in part", "does not hold", "undecided"]
-Claimant: TypeAlias = Literal["the filing", "our reading", "its critics", "the user"]
+Claimant: TypeAlias = Literal["the filing", "its critics", "the user"]
 
 CLAIMANTS: dict[Claimant, str] = {
     "the filing": "SpaceX's filing",
-    "our reading": "our paraphrase",
     "its critics": "SpaceX's critics",
     "the user": "this report's user",
 }
 """The name that the terminal and the page show for each source of a claim."""
-
-UNQUOTED = "We know of no such wording or figure in SpaceX's filing."
-"""The sentence that ends the reason of a claim for which no quotation is known."""
 
 
 class Claim(NamedTuple):

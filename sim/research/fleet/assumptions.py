@@ -34,7 +34,7 @@ ORIGIN_LABELS: dict[Origin, str] = {origin: origin for origin in ORIGINS} | {
 }
 """The label of each origin in a report, where "filed" alone could mean another fleet's filing."""
 
-VERDICT_KEYS = ("claims.fleet_gw", "claims.sunlit_share", "transfer.within_h")
+VERDICT_KEYS = ("claims.fleet_gw", "claims.sunlit_share")
 """The keys that change only a verdict, and so have no effect on a fleet that gets none."""
 
 
@@ -130,7 +130,7 @@ _ROWS: dict[str, tuple[tuple[str, float | str, Origin, tuple[float, float], str]
         ("laser_gbps", 100, "reported", (0.001, 1e6), "Rate of a laser link, as on Starlink"),
         ("ground_gbps", 10, "ours", (0.001, 1e6), "Rate of a link between ground and satellite"),
         ("paths", 16, "ours", (1, 16), "Number of paths that may be used at once"),
-        ("within_h", 24, "ours", (0.0, 1e6), "Hours within which the claim counts as met"),
+        ("within_h", 24, "ours", (0.0, 1e6), "Hours with which the time is compared"),
     ),
 }
 """The assumptions of each TOML table, as name, default, origin, bounds and meaning."""

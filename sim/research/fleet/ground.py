@@ -9,7 +9,7 @@ from sim.experiment import open_scenario, run_experiment
 from sim.outcomes.metrics import compute_metrics, evaluate_expectations
 from sim.outcomes.outcome import Outcome
 from sim.report.plotting import BLUE, RED, Axes, Plot, legend
-from sim.research.fleet.answer import UNQUOTED, Answer, AnswerTable, Claim, verdict_of
+from sim.research.fleet.answer import Answer, AnswerTable
 from sim.research.fleet.assumptions import AssumptionReader
 from sim.research.fleet.shells import StudiedFleet
 from sim.scenario.actions import Serve
@@ -46,14 +46,8 @@ def answer_ground(fleet: StudiedFleet, assumed: AssumptionReader) -> Answer:
         f"stand-in, the ring {scenario.constellation}, with {len(outcome.nodes)} nodes."
     )
     stand_in = f"meshd on a stand-in of {len(outcome.nodes)} nodes, not this fleet"
-    claim = Claim(
-        "Service needs nothing on the ground",
-        verdict_of(is_met),
-        f"{reason} {UNQUOTED}",
-        "our reading",
-        f"in orbit for an hour, for {stand_in}",
-    )
     caption = "Each dot is a request from one satellite to the model on another."
+    plot = Plot("outage", "Response time of the served model", caption, partial(_paint, outcome))
     numbers = {
         "scenario": SCENARIO,
         "stand_in": scenario.constellation,
@@ -71,10 +65,9 @@ def answer_ground(fleet: StudiedFleet, assumed: AssumptionReader) -> Answer:
         f"completed in an hour without gateways, by {stand_in}",
         f"{reason} Users on the ground reach nothing until a gateway is back.",
         numbers,
-        [claim],
-        [AnswerTable("During the outage", ("Workload", "Done"), list(shown.items()))],
-        [Plot("outage", "Response time of the served model", caption, partial(_paint, outcome))],
-        NOTES,
+        tables=[AnswerTable("During the outage", ("Workload", "Done"), list(shown.items()))],
+        plots=[plot],
+        notes=NOTES,
     )
 
 

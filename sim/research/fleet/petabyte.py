@@ -6,16 +6,8 @@ import shlex
 from typing import Any
 
 from meshd.host.offline import OfflineSource
-from protocols.errors import InputError, MeshError
-from sim.research.fleet.answer import (
-    UNQUOTED,
-    Answer,
-    AnswerTable,
-    Claim,
-    Verdict,
-    rounded,
-    verdict_of,
-)
+from protocols.errors import MeshError
+from sim.research.fleet.answer import Answer, AnswerTable, rounded
 from sim.research.fleet.assumptions import AssumptionReader
 from sim.research.fleet.shells import StudiedFleet
 from sim.research.transfer import open_transfer, plan_transfer
@@ -45,14 +37,17 @@ def answer_petabyte(fleet: StudiedFleet, assumed: AssumptionReader) -> Answer:
         # A fleet that cannot join the two places still gets the rest of its report.
         text = f"The transfer cannot be planned: {error.message}."
         numbers = {"duration_s": None, "error": error.code}
-        verdict = "undecided" if isinstance(error, InputError) else verdict_of(fully=False)
-        return Answer(QUESTION, "-", "no transfer", text, numbers, [_claim(verdict, text, assumed)])
+        return Answer(QUESTION, "-", "no transfer", text, numbers)
     about = "" if plan["planned_share"] == 1 else "about "
     reason = (
         f"From {plan['from']} to {plan['to']}, a petabyte takes {about}"
         f"{format_span(plan['duration_s'])} at {rounded(plan['mean_gbps'])} Gb/s."
     )
-    verdict = verdict_of(plan["duration_s"] <= within_h * 3_600)
+    if within_h:
+        reason += (
+            f" That is {rounded(plan['duration_s'] / 3_600 / within_h)} times "
+            f"{assumed.whose('transfer.within_h')} reference time of {within_h:g} h."
+        )
     network = f"{'' if fleet.relays else 'without relays, '}at {_rates(assumed)}"
     words = ["meshsim", "transfer", *ends, "--size", "1PB", "--constellation", fleet.name]
     words += ["--paths", str(paths), "--link", rates[0], "--link", rates[1]]
@@ -60,10 +55,9 @@ def answer_petabyte(fleet: StudiedFleet, assumed: AssumptionReader) -> Answer:
         QUESTION,
         _hours_or_days(plan["duration_s"]),
         f"from {plan['from']} to {plan['to']}, {network}",
-        f"{reason} This is {network}. The limit is {plan['limit']['text']}.",
+        f"{reason} The transfer runs {network}. The limit is {plan['limit']['text']}.",
         plan,
-        [_claim(verdict, reason, assumed)],
-        [_table(plan, laser_gbps)],
+        tables=[_table(plan, laser_gbps)],
         notes=_notes(plan, shlex.join(words)),
     )
 
@@ -73,18 +67,6 @@ def _rates(assumed: AssumptionReader) -> str:
     return " and ".join(
         f"{assumed.whose(key)} {link} rate of {assumed[key]:,.12g} Gb/s"
         for link, key in (("ground", "transfer.ground_gbps"), ("laser", "transfer.laser_gbps"))
-    )
-
-
-def _claim(verdict: Verdict, reason: str, assumed: AssumptionReader) -> Claim:
-    key = "transfer.within_h"
-    return Claim(
-        "Petabyte transfers",
-        verdict,
-        f"{reason} {UNQUOTED}",
-        "our reading",
-        f"by {assumed.whose(key)} threshold of {assumed[key]:g} h, at {_rates(assumed)}",
-        ("transfer.",),
     )
 
 
