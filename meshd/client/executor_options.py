@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import operator
 import os
 import sys
@@ -16,11 +15,10 @@ from meshd.apps.executor.schema import WORKERS_MAX
 from meshd.base.names import did_you_mean
 from meshd.base.python_version import python_version
 from meshd.client.connection import Client
+from meshd.client.generated_job import check_generated_job
 from meshd.client.upload import upload
 from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.content import Content
-from meshd.host.jobfiles.parser import JobDocument
-from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.schema import Placement, Region
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import Limits
@@ -155,10 +153,8 @@ def worker_job(options: WorkerOptions) -> BuiltJob:
 
     if options.get("image") and options.get("requirements"):
         raise InputError("bad-job-file", "'image' brings its own packages: remove 'requirements'")
-    document = JobDocument(_job_document(dict(options)), {})
-    parsed = check_job(document, Path.cwd(), "the executor", "executor")
-    for warning in parsed.region_warnings:
-        logging.getLogger("meshd").warning(warning)
+    keys = _job_document(dict(options))
+    parsed = check_generated_job(keys, Path.cwd(), "the executor", "executor")
     job = build(parsed)
     program = {"path": PROGRAM_FILE, "cid": job.blobs.add(Content.of(worker_program()))}
     job.spec["files"] = [*job.spec["files"], program]

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ast
 import io
-import logging
 import pickle
 import re
 import sys
@@ -28,10 +27,9 @@ from meshd.apps.executor.worker.frames import PACKAGE
 from meshd.apps.executor.worker.importer import ModuleReply
 from meshd.base.python_version import python_version
 from meshd.client.executor_options import MEMORY_MB, ONE_CORE, WALL_S
+from meshd.client.generated_job import check_generated_job
 from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.content import Content
-from meshd.host.jobfiles.parser import JobDocument
-from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.schema import Job
 from protocols.errors import InputError
 
@@ -83,9 +81,7 @@ def build_function_job(job: Job, folder: Path) -> BuiltJob:
     if isinstance(count := keys.get("shards", SHARDS), int):
         keys["shards"] = min(count, max(1, len(items)))
     name = str(getattr(job.function, "__name__", "function"))[:128]
-    parsed = check_job(JobDocument(keys, {}), folder, "the job", name)
-    for warning in parsed.region_warnings:
-        logging.getLogger("meshd").warning(warning)
+    parsed = check_generated_job(keys, folder, "the job", name)
     built = build(parsed)
     pickles = [_pickle(job.function, "function")]
     shards = built.spec["shards"]

@@ -19,6 +19,7 @@ from meshd.base.escaping import for_terminal
 from meshd.base.python_version import python_version
 from meshd.client.connection import Client, job_path
 from meshd.client.executor_options import WorkerOptions, open_executor
+from meshd.client.generated_job import check_generated_job
 from meshd.client.out_files import save_out_files, unreported_error
 from meshd.client.published import held_file_finder, list_files, publish_file, remove_files
 from meshd.client.standing import build_standing, follow_results, standing_path, start_standing
@@ -740,10 +741,8 @@ def _built_python(client: Client, job: Job, folder: Path, split: int) -> BuiltJo
     if job.function is not None or job.items is not None:
         built = build_function_job(job, folder)
     elif all(tuple(work.command[:1]) == ("python",) for work in job.works.values()):
-        document = JobDocument(replace(job, requirements=()).to_document(), {})
-        parsed = check_job(document, folder, "the job", "job")
-        for warning in parsed.region_warnings:
-            _log.warning(warning)
+        keys = replace(job, requirements=()).to_document()
+        parsed = check_generated_job(keys, folder, "the job", "job")
         built = build(parsed, find=held_file_finder(client, _log.warning))
     else:
         message = "'requirements' needs a 'function', or a command that starts with \"python\""

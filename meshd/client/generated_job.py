@@ -1,0 +1,21 @@
+"""Validation of the Python jobs that the client builds around a function or its requirements."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+from typing import Any
+
+from meshd.host.jobfiles.parser import JobDocument
+from meshd.host.jobfiles.read import ParsedJob, check_job
+
+
+def check_generated_job(keys: dict[str, Any], folder: Path, source: str, name: str) -> ParsedJob:
+    """Validate a job as `check_job` does, and log the warnings about its region.
+
+    Warnings about the program do not apply, because the client chooses or completes it.
+    """
+    parsed = check_job(JobDocument(keys, {}), folder, source, name)
+    for warning in parsed.region_warnings:
+        logging.getLogger("meshd").warning(warning)
+    return parsed
