@@ -88,7 +88,7 @@ def _input_names(
     for stage, count in shard_counts(job).items():
         work = job.works[stage]
         labels = [file.label for file in held.get(stage, ())]
-        names += labels or work.inputs or [work.input] * count
+        names += labels or work.input_names or [str(work.input)] * count
     length_max = min(255, INPUT_NAMES_CHARS_MAX // len(shards))
     shown = []
     for name, shard in zip(cycle(names), shards):  # Each stage of a split model repeats the names.
@@ -161,7 +161,7 @@ def _pipeline(job: Job, folder: Path, blobs: BlobSet, count: int) -> dict[str, A
         raise InputError("usage", message)
     if job.published:
         raise InputError("usage", "a model is split by the shape of a local input, not 'published'")
-    width = job.shards or len(job.inputs) or 1
+    width = job.shards or len(job.input_names) or 1
     pieces = [data for data in split_inputs(job, width, folder) if data is not None]
     parts = split_model(folder / job.model, count, _shapes(job, folder, width))
     flop = sum(part.flop for part in parts)
@@ -188,7 +188,7 @@ def _shapes(job: Job, folder: Path, shards: int) -> dict[str, tuple[int, ...]]:
     """Return the shapes of the first shard's arrays by name. The array of an .npy is named ""."""
     from meshd.host.workers.child import arrays
 
-    first = arrays.read(folder / (job.input or job.inputs[0]), mapped=True)
+    first = arrays.read(folder / (job.input or job.input_names[0]), mapped=True)
     if job.input and job.split != "whole":
         first = split_for_model(first, shards, folder / job.model)[0]
     return {name: array.shape for name, array in first.items()}
@@ -232,7 +232,7 @@ def _image(work: WorkSpec, folder: Path, blobs: BlobSet) -> dict[str, Any]:
     from meshd.host.images.read import read_image
 
     image = {}
-    for platform, files in read_image(work.image, folder).items():
+    for platform, files in read_image(str(work.image), folder).items():
         if not (work.command or files.command):
             message = f"{work.image} has no entrypoint or command for {platform}; give a command"
             raise InputError("bad-job", message)
@@ -247,7 +247,7 @@ def _files(
     """Return the `File` records of a stage: one for each file, or one for an archive of all."""
     if model is not None and model.weights.size:  # an ONNX model reads no other files
         return [{"path": WEIGHTS_FILE, "cid": blobs.add(model.weights)}]
-    found, faults = collect_files(folder, work.files)
+    found, faults = collect_files(folder, work.file_names)
     if faults:
         raise InputError("unreadable-file", f"the job's files have just changed: {faults[0]}")
     entries = found.values()

@@ -29,7 +29,7 @@ def program_faults(
         return
     if any("\0" in str(text) for text in (*work.command, *work.env.values())):
         yield "command", "arguments and environment variables cannot contain a NUL character"
-    for key, texts in (("command", work.command), ("env", map(str, work.env.values()))):
+    for key, texts in (("command", work.arguments), ("env", map(str, work.env.values()))):
         for text in texts:
             if not is_unicode(text):
                 yield key, f"{os.fsencode(text)!r} is not valid UTF-8; match it with a wildcard"
@@ -43,7 +43,7 @@ def program_faults(
     for name in RESERVED_NAMES:
         if any(path.partition("/")[0] == name for path in hiding):
             yield "files", f"{name!r} would hide the folder {name}/ that each shard has: rename it"
-    name = _sent_name(work.command[0]) if work.command else ""
+    name = _sent_name(work.arguments[0]) if work.command else ""
     if work.kind == "command" and name in files and (program := folder / name).is_file():
         line = bytes(Content.of(program).between(0, 256)).partition(b"\n")[0]
         if line.startswith(b"#!") and line.endswith(b"\r"):
@@ -56,10 +56,10 @@ def program_warnings(work: WorkSpec, folder: Path) -> Iterator[str]:
         return
     from meshd.host.workers.child.limits import environment
 
-    files, _ = collect_files(folder, work.files)
-    name = work.command[0]
+    files, _ = collect_files(folder, work.file_names)
+    name = work.arguments[0]
     search_path = str(work.env.get("PATH", environment(folder)["PATH"]))
-    unsent = [word for word in _words(work.command) if _is_unsent(word, folder, files)]
+    unsent = [word for word in _words(work.arguments) if _is_unsent(word, folder, files)]
     for word in unsent:
         yield f"{word!r} is in the job's folder, but is not sent along: add it to 'files'"
     if work.image:  # Its programs are not those of this machine.
@@ -77,7 +77,7 @@ def program_warnings(work: WorkSpec, folder: Path) -> Iterator[str]:
 
 def placeholder_warnings(work: WorkSpec) -> Iterator[str]:
     """Yield a warning for each use of {shard} and the like that cannot do what it seems to."""
-    text = "\n".join(work.command)
+    text = "\n".join(work.arguments)
     if work.range is not None and not re.search(r"\{(begin|end)\}", text):
         yield "'range' has no effect, because the command has neither {begin} nor {end}"
     if work.range is None and "{begin}" in text and "{end}" in text:

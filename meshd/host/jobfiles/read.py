@@ -122,7 +122,7 @@ def check_job(document: JobDocument, folder: Path, source: str, name: str) -> Pa
     if isinstance(data, dict):
         known = {fault.place for fault in faults}
         job = msgspec.convert(_without(data, known), Job)
-        patterns = tuple(name for work in job.works.values() for name in work.inputs)
+        patterns = tuple(name for work in job.works.values() for name in work.input_names)
         stages = {
             key: _completed(stage, data["stages"][key], folder) for key, stage in job.stages.items()
         }
@@ -144,12 +144,12 @@ def _completed(work: _Work, keys: Container[str], folder: Path) -> _Work:
     inferred.
     """
     kind = work.kind
-    if "kind" not in keys and (work.wasm or work.model.lower().endswith(".wasm")):
+    if "kind" not in keys and (work.wasm or str(work.model).lower().endswith(".wasm")):
         kind = "wasm"
     elif "kind" not in keys and ("command" in keys or work.image) and not work.model:
         kind = "command"
-    inputs = expand_inputs(folder, work.inputs)
-    files = expand_wildcards(folder, work.files)
+    inputs = expand_inputs(folder, work.input_names)
+    files = expand_wildcards(folder, work.file_names)
     return replace(work, kind=kind, model=work.model or work.wasm, inputs=inputs, files=files)
 
 
@@ -371,13 +371,17 @@ def _count_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
             yield "shards", f"{work.shards} shards for a range of {end - begin} numbers"
         if abs(begin) > 1 << 62 or abs(end) > 1 << 62:
             yield "range", "the bounds of a range must be between -2^62 and 2^62"
-    if len(work.inputs) > SPLIT_SHARDS_MAX:
+    inputs = len(work.input_names)
+    if inputs > SPLIT_SHARDS_MAX:
         yield "inputs", f"there are more than {SPLIT_SHARDS_MAX} inputs, and each is one shard"
-    if work.inputs and work.shards not in (None, len(work.inputs)):
-        yield "shards", f"{work.shards} shards for {len(work.inputs)} inputs: each is one shard"
+    if inputs and work.shards not in (None, inputs):
+        yield (
+            "shards",
+            f"{work.shards} shards for {inputs} inputs: each is one shard",
+        )
     if isinstance(work.estimate_s, tuple):
         estimates = len(work.estimate_s)
-        shards = work.shards or len(work.inputs) or 1
+        shards = work.shards or inputs or 1
         if estimates != shards:
             message = (
                 f"{estimates} estimates for {shards} shards: give one for all, or one for each"
@@ -423,7 +427,7 @@ def shard_counts(job: Job) -> dict[str, int]:
     A job without stages has a single entry, whose key is the empty string.
     """
     if not job.stages:
-        return {"": job.shards or len(job.inputs) or 1}
+        return {"": job.shards or len(job.input_names) or 1}
     return _stage_shard_counts(job.stages, topological_order(job.stages)[0])
 
 
@@ -438,7 +442,7 @@ def _stage_shard_counts(stages: Mapping[str, Stage], order: list[str]) -> dict[s
         stage = stages[name]
         before = [counts[other] for other in stage.after if other in counts]
         follows = before[0] if before and stage.takes == "each" else 1
-        counts[name] = stage.shards or len(stage.inputs) or follows
+        counts[name] = stage.shards or len(stage.input_names) or follows
     return counts
 
 
@@ -496,7 +500,8 @@ def _absence(path: Path, key: str) -> str:
 
 def _named_files(work: WorkSpec) -> Iterator[tuple[str, str]]:
     """Yield (key, file name) for the model and for each input file of a job or stage."""
-    for key, names in (("model", (work.model,)), ("input", (work.input,)), ("inputs", work.inputs)):
+    named = {"model": (str(work.model),), "input": (str(work.input),), "inputs": work.input_names}
+    for key, names in named.items():
         yield from ((key, name) for name in names if name)
 
 
@@ -524,7 +529,7 @@ def _file_faults(work: WorkSpec, folder: Path) -> Iterator[tuple[str, str]]:
     if work.output_bytes > work.limits.output_mb << 20:
         message = f"{work.output_bytes} bytes exceed limits.output_mb = {work.limits.output_mb}"
         yield "output_bytes", message
-    files, faults = collect_files(folder, work.files)
+    files, faults = collect_files(folder, work.file_names)
     yield from (("files", message) for message in faults)
     if work.kind == "onnx" and not fits_file_list(files.values()):
         yield "files", f"a model may have at most {FILES_MAX} files, with plain names"

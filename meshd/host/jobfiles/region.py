@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshd.host.adapters.region_files import read_outline
-from meshd.host.jobfiles.schema import Placement, Region
+from meshd.host.jobfiles.schema import Placement, Region, StrPath
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import RegionSpec
 
@@ -55,12 +55,12 @@ def region_warnings(placement: Placement, folder: Path) -> list[str]:
     """Return the warnings about the GeoJSON file of a valid placement's region, if it has one."""
     warnings: list[str] = []
     if placement.region is not None and (region := _as_table(placement.region)).place:
-        read_outline(region.place, region.radius_km, folder, warnings.append)
+        read_outline(str(region.place), region.radius_km, folder, warnings.append)
     return warnings
 
 
-def _as_table(region: Region | str) -> Region:
-    return Region(place=region) if isinstance(region, str) else region
+def _as_table(region: Region | StrPath) -> Region:
+    return region if isinstance(region, Region) else Region(place=region)
 
 
 def _resolved(region: Region, folder: Path) -> RegionSpec:
@@ -70,7 +70,7 @@ def _resolved(region: Region, folder: Path) -> RegionSpec:
             find_region,  # imports NumPy, so load it only when needed
         )
 
-        name, outline = read_outline(region.place, region.radius_km, folder)
+        name, outline = read_outline(str(region.place), region.radius_km, folder)
         found = find_region(name, region.radius_km, outline)
     else:
         found = RegionSpec(region.latitude_deg or 0.0, region.longitude_deg or 0.0)

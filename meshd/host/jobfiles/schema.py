@@ -31,7 +31,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from typing import Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeAlias
 
 import msgspec
 from msgspec import Meta, field
@@ -53,7 +53,17 @@ Seconds = Annotated[float, Meta(gt=0, le=86_400)]
 Shards = Annotated[int, Meta(ge=1, le=SPLIT_SHARDS_MAX)]
 Bytes = Annotated[int, Meta(ge=0)]
 Path_ = Annotated[str, Meta(min_length=1, max_length=4_096)]
-Argument = Annotated[str, Meta(max_length=1_024)]
+
+# Python callers may pass paths, which `Job.to_document` turns into strings. msgspec, which then
+# validates the document, supports no union with `os.PathLike`.
+if TYPE_CHECKING:
+    StrPath: TypeAlias = str | os.PathLike[str]
+    StrPaths: TypeAlias = StrPath | Sequence[StrPath]
+else:
+    StrPath = str
+    StrPaths = tuple[Path_, ...]
+
+Argument = Annotated[StrPath, Meta(max_length=1_024)]
 
 FLOP_PER_S = 10e9
 """Assumed operations per second of a slot at speed 1, used to convert `work_flop` to seconds."""
@@ -75,13 +85,13 @@ class WorkSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
     kind: Kind = "onnx"
     """The type of program. If omitted, it is inferred from the keys that name one."""
-    wasm: str = ""
+    wasm: StrPath = ""
     """Path of the WebAssembly module or component to run."""
-    model: str = ""
+    model: StrPath = ""
     """Path of the ONNX model to run or, for kind "wasm", of the WebAssembly module."""
-    input: str = ""
+    input: StrPath = ""
     """Path of a single input file, which is divided into `shards` pieces as set by `split`."""
-    inputs: tuple[Path_, ...] = ()
+    inputs: StrPaths = ()
     """One input file per shard, instead of `input`. Wildcards and folders are expanded."""
     published: str = ""
     """A pattern of published files, instead of `input`. Each match is the input of one shard."""
@@ -106,9 +116,9 @@ class WorkSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """
     command: Annotated[tuple[Argument, ...], Meta(max_length=256)] = ()
     """The program's arguments. {shard}, {shards}, {begin} and {end} are replaced for each shard."""
-    image: Annotated[str, Meta(max_length=4_096)] = ""
+    image: Annotated[StrPath, Meta(max_length=4_096)] = ""
     """The container image in which `command` runs: an archive, a layout or a registry reference."""
-    files: tuple[Path_, ...] = ()
+    files: StrPaths = ()
     """Files, folders and wildcards inside the job file's folder that are sent to every shard."""
     env: Annotated[dict[VariableName, Argument | int | float], Meta(max_length=64)] = field(
         default_factory=dict
@@ -123,6 +133,21 @@ class WorkSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     output_bytes: Bytes = 0
     """Expected size of one shard's output, which placement uses to estimate transfer times."""
     limits: Limits = Limits()
+
+    @property
+    def arguments(self) -> tuple[str, ...]:
+        """The entries of `command` as strings."""
+        return _names(self.command)
+
+    @property
+    def input_names(self) -> tuple[str, ...]:
+        """The entries of `inputs` as strings."""
+        return _names(self.inputs)
+
+    @property
+    def file_names(self) -> tuple[str, ...]:
+        """The entries of `files` as strings."""
+        return _names(self.files)
 
     @property
     def seconds(self) -> float:
@@ -170,7 +195,7 @@ class Region(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     `heading_deg`, starting when the job is submitted.
     """
 
-    place: str = ""
+    place: StrPath = ""
     latitude_deg: Annotated[float, Meta(ge=-90, le=90)] | None = None
     longitude_deg: Annotated[float, Meta(ge=-180, le=360)] | None = None
     radius_km: Annotated[float, Meta(ge=0, le=20_040)] = 1_000.0
@@ -186,7 +211,7 @@ class Placement(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     operator: Annotated[str, Meta(max_length=128)] = ""
     nodes: Annotated[tuple[Annotated[str, Meta(max_length=128)], ...], Meta(max_length=256)] = ()
     """Names or ids of the only nodes that may run the job. If empty, any node may."""
-    region: Region | str | None = None
+    region: Region | StrPath | None = None
     """The region that a node must be over. A string is short for `Region(place=...)`."""
     spread: Literal["", "planes", "operators"] = ""
     sunlit: bool = False
@@ -234,7 +259,8 @@ class Job(WorkSpec, frozen=True, kw_only=True):
     def to_document(self) -> dict[str, Any]:
         """Return the job as the dict that a job file would hold, omitting default values.
 
-        A `Path` becomes a string, wherever it stands.
+        A `Path` becomes a string, wherever it stands. One string or path as `inputs` or `files`
+        becomes a list of one.
         """
         document = _without_defaults(self)
         if self.stages:
@@ -247,10 +273,15 @@ class Job(WorkSpec, frozen=True, kw_only=True):
     """An alias of `to_document`, kept for compatibility with release 0.1.0."""
 
 
+def _names(paths: StrPaths) -> tuple[str, ...]:
+    listed = [paths] if isinstance(paths, str | os.PathLike) else paths
+    return tuple(os.fspath(path) for path in listed)
+
+
 def _without_defaults(work: WorkSpec) -> dict[str, Any]:
     defaults = msgspec.to_builtins(type(work)())
     values = msgspec.to_builtins(work, enc_hook=os.fspath)
     for key in ("inputs", "files"):
-        if isinstance(getattr(work, key), os.PathLike):  # one file or folder instead of a list
+        if isinstance(getattr(work, key), str | os.PathLike):  # one name instead of a list
             values[key] = [values[key]]
     return {key: value for key, value in values.items() if value != defaults[key]}

@@ -19,7 +19,7 @@ from protocols.errors import InputError, MeshError
 def split_inputs(work: WorkSpec, count: int, folder: Path) -> list[Content | None]:
     """Return the input of each of `count` shards. Each entry is None if the work has no input."""
     if work.inputs:
-        return [Content.of(folder / name) for name in work.inputs]
+        return [Content.of(folder / name) for name in work.input_names]
     if not work.input:
         return [None] * count
     path = folder / work.input
@@ -196,7 +196,7 @@ def shard_command(work: WorkSpec, shard: int, shards: int) -> tuple[str, ...]:
         length = work.range[1] - work.range[0]
         numbers["begin"] = begin + length * shard // shards
         numbers["end"] = begin + length * (shard + 1) // shards
-    command = list(work.command)
+    command = list(work.arguments)
     for name, number in numbers.items():
         command = [part.replace(f"{{{name}}}", str(number)) for part in command]
     return tuple(command)

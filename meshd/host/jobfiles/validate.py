@@ -173,8 +173,8 @@ def _array_faults(
     """
     from meshd.host.workers.child import arrays
 
-    named = [("input", work.input)] if work.input else [("inputs", name) for name in work.inputs]
-    for key, name in named:
+    key = "input" if work.input else "inputs"
+    for name in [str(work.input)] if work.input else work.input_names:
         path = folder / name
         if not _is_readable(path):
             continue

@@ -2,6 +2,7 @@
 
 import json
 import logging
+from pathlib import Path
 
 import pytest
 
@@ -41,10 +42,11 @@ def test_a_command_job_that_is_split_is_told_of_shards(tmp_path):
         build(checked({"command": ["ls"]}, tmp_path), 2)
 
 
-def test_one_path_stands_for_a_list_of_files(tmp_path):
+@pytest.mark.parametrize("kind", [Path, str])
+def test_one_path_stands_for_a_list_of_files(tmp_path, kind):
     for name in "ab":
         (tmp_path / name).write_text(name)
-    job = Job(command=("cat",), inputs=tmp_path, files=(tmp_path / "a").relative_to(tmp_path))
+    job = Job(command=("cat",), inputs=kind(tmp_path), files=kind("a"))
     parsed = checked(job.to_document(), tmp_path).job
     assert len(parsed.inputs) == 2 and parsed.files == ("a",)
 
