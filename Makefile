@@ -93,12 +93,8 @@ mutants: setup ## Check that the swarm catches every planted bug within 200 seed
 soak: setup ## Run real daemons under churn and kills (ARGS='--minutes 5 --kills 20' for a short form)
 	$(BIN)/python -m tests.soak $(ARGS)
 
-long: test-long test-extended ## Also run all bundled experiments, 5,000 seeds and the search for mutants
-	$(BIN)/python -m tests.experiments
-	MESHD_PARITY_SEEDS=50 $(BIN)/python -m pytest -n 2 tests/parity
-	$(BIN)/meshsim swarm --seeds 5000 --processes 2
-	$(BIN)/python -m tests.mutants --seeds 200
-	$(BIN)/python -m tests.odd_peers 1 2
+long: setup ## Run what CI leaves out, within two hours; resumes after Ctrl-C (ARGS=--list shows the steps)
+	OPENBLAS_NUM_THREADS=1 $(BIN)/python -m tests.long $(ARGS)
 
 PIN := UV_PYTHON_DOWNLOADS=never UV_SYSTEM_CERTS=1 $(BIN)/uv pip compile --quiet --universal \
   --generate-hashes --no-header --no-annotate --python-version 3.11 pyproject.toml

@@ -29,7 +29,7 @@ from tests.mutants.hunt import MUTANTS
 @pytest.mark.extended
 @pytest.mark.long
 def test_every_promise_holds_in_drawn_meshes():
-    """Run the first 40 seeds. `make long` runs 5,000."""
+    """Run the first 40 seeds. `make long` runs more."""
     campaign = run_campaign(range(40), 2, lambda campaign: None)
     assert [(result.seed, result.details) for result in campaign.failed] == []
     assert campaign.seeds == 40
