@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import shutil
 from pathlib import Path
@@ -26,9 +27,11 @@ def hashes() -> dict[str, str]:
 
 
 def renew(name: str, trace_hash: str) -> None:
-    """Keep another hash: who changes what nodes do calls this, `python -m tests.experiments`."""
-    kept = dict(sorted({**hashes(), name: trace_hash}.items()))
-    HASHES_FILE.write_text(json.dumps(kept, indent=2) + "\n", encoding="utf-8")
+    """Store an experiment's new trace hash, after a deliberate change to what nodes do."""
+    with HASHES_FILE.open("rb") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # `make long` runs several experiments at once
+        kept = dict(sorted({**hashes(), name: trace_hash}.items()))
+        HASHES_FILE.write_text(json.dumps(kept, indent=2) + "\n", encoding="utf-8")
 
 
 def unmet(name: str, renews: bool = False) -> tuple[str, ...]:

@@ -35,9 +35,9 @@ SEEDS_PER_STEP = 20
 PYTEST = (sys.executable, "-m", "pytest", "-rfEs", "--durations", "5")
 
 
-def all_steps() -> list[Step]:
+def all_steps(renews: bool) -> list[Step]:
     """Return every step, with those that need the processors for themselves last."""
-    steps = [*_extended_tests(), *_experiments(), *_random_scenarios()]
+    steps = [*_extended_tests(), *_experiments(renews), *_random_scenarios()]
     return sorted(steps, key=lambda step: step.alone)
 
 
@@ -53,10 +53,11 @@ def _extended_tests() -> Iterator[Step]:
     yield Step("tests-alone", (*PYTEST, "-m", "alone"), alone=True)
 
 
-def _experiments() -> Iterator[Step]:
+def _experiments(renews: bool) -> Iterator[Step]:
+    flags = ("--renew",) if renews else ()
     for name in bundled_scenarios():
         is_emulated = bool(open_scenario(name).scenario.programs)
-        command = (sys.executable, "-m", "tests.experiments", name)
+        command = (sys.executable, "-m", "tests.experiments", *flags, name)
         yield Step(f"experiment-{name}", command, alone=is_emulated)
 
 
@@ -86,8 +87,9 @@ def main() -> int:
     parser.add_argument("patterns", nargs="*", metavar="STEP", help="a name, such as 'swarm-*'")
     parser.add_argument("--list", action="store_true", help="list the steps, and run none")
     parser.add_argument("--again", action="store_true", help="forget which steps have passed")
+    parser.add_argument("--renew", action="store_true", help="store the experiments' trace hashes")
     options = parser.parse_args()
-    steps = all_steps()
+    steps = all_steps(options.renew)
     for pattern in options.patterns:
         if not any(fnmatch(step.name, pattern) for step in steps):
             parser.error(f"no step is called {pattern}; --list shows their names")
