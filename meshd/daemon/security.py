@@ -13,6 +13,7 @@ from meshd.daemon.api.schema import CertificateInfo, OperatorInfo, TrustStatus
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import PlanSource
 from meshd.host.adapters.address import validate_address
+from meshd.host.adapters.clock import MissionClock
 from meshd.host.adapters.trust_files import CERTIFICATE, read_trust
 from meshd.host.config import Config
 from meshd.orbits.sky.timescale import format_time
@@ -20,7 +21,10 @@ from meshd.scheduler.jobs.ledger import Submitter
 from protocols.certificate import Certificate, decode_certificate
 from protocols.errors import InputError, MeshError, ProtocolError
 from protocols.record import Verifier
-from protocols.types import Instant, NodeId
+from protocols.types import MINUTE, Instant, NodeId
+
+_CLOCK_OFFSET_NS = MINUTE
+"""Offset of the mission clock from real time beyond which a certificate is signed with `--at`."""
 
 
 def read_trust_policy(config: Config, home: Path) -> TrustPolicy:
@@ -47,6 +51,8 @@ def check_policy(
     how = f"ask an operator to run: meshd operator sign {me}" + (
         f" --site {site!r}" if site else ""
     )
+    if abs(now - MissionClock().now()) > _CLOCK_OFFSET_NS:
+        how += f" --at {format_time(now)}"
     try:
         certificate = verify_certificate(policy.certificate, me, policy, verifier)
     except ProtocolError as error:

@@ -163,6 +163,8 @@ async def test_a_daemon_without_a_valid_certificate_does_not_start(fast_group: D
     with pytest.raises(MeshError) as refused:
         await start_alone(fast_group, "b", Config(trust=(card,)))
     assert refused.value.code == "certificate-expired"
+    # A certificate that is signed at the real time would be refused by this mission clock too.
+    assert f"meshd operator sign {node} --at {format_time(START)[:11]}" in refused.value.message
 
 
 async def start_alone(group: DaemonGroup, name: str, config: Config) -> None:
