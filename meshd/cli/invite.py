@@ -18,7 +18,7 @@ from meshd.cli.operator import At, Folder, Roles, Site, folder_of, parse_lifetim
 from meshd.cli.output import Home, Json, format_duration, print_outcome, print_result
 from meshd.client.connection import Client
 from meshd.host.adapters.address import split_address
-from meshd.host.adapters.terminal import live_progress, print_status, print_warning
+from meshd.host.adapters.terminal import can_redraw, live_progress, print_status, print_warning
 from meshd.host.config import is_loopback
 from protocols.bounds import ADDRESSES_MAX
 from protocols.client import Failure
@@ -181,7 +181,7 @@ def _await_request(client: Client, updates: Iterator[Any], token: JoinToken, sit
     """
     from meshd.core.trust.invitations import join_refusal
 
-    with live_progress(_time_left(token)) if sys.stderr.isatty() else nullcontext():
+    with live_progress(_time_left(token)) if can_redraw() else nullcontext():
         for update in updates:
             now = time.time_ns()
             request = update["request"] and JOIN_STREAM.decode(b64decode(update["request"]))

@@ -8,7 +8,6 @@ response to one API request.
 from __future__ import annotations
 
 import re
-import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -43,6 +42,7 @@ from meshd.client.connection import Client, job_path
 from meshd.client.published import held_file_finder
 from meshd.client.upload import STRICT_TIMEOUT_S, submit_job
 from meshd.host.adapters.terminal import (
+    can_redraw,
     live_progress,
     print_json,
     print_line,
@@ -548,7 +548,7 @@ def _job_progress(*, silent: bool) -> Iterator[Callable[[dict[str, Any]], None]]
     Yields a function to call with each new state of the job. The elapsed time keeps advancing
     between calls.
     """
-    if silent or not sys.stderr.isatty():
+    if silent or not can_redraw():
         yield lambda _state: None
         return
     began = time.monotonic()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
@@ -17,6 +16,7 @@ from meshd.base.distribution import installed_version
 from meshd.base.intake.functions import output_to_stderr
 from meshd.cli.output import Json, format_duration, table_lines
 from meshd.host.adapters.terminal import (
+    can_redraw,
     live_progress,
     print_json,
     print_line,
@@ -237,7 +237,7 @@ def _progress() -> Iterator[ProgressCallback]:
 
     A terminal gets one line that is redrawn. A file or pipe gets a line for each finished run.
     """
-    is_terminal = sys.stderr.isatty()
+    is_terminal = can_redraw()
     began = time.perf_counter()
     done_before = 0
     status = "sweep ..."

@@ -47,6 +47,7 @@ def _show_progress_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def use_terminal(monkeypatch: pytest.MonkeyPatch, columns: int) -> FakeTerminal:
     screen = FakeTerminal()
+    monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setattr(sys, "stderr", screen)
     monkeypatch.setattr(os, "get_terminal_size", lambda *_: os.terminal_size((columns, 24)))
     return screen
@@ -60,6 +61,14 @@ def test_progress_advances_between_events_and_is_erased(monkeypatch: pytest.Monk
         until(lambda: len(set(line.findall(screen.getvalue()))) > 1, 10)
     assert screen.getvalue().endswith(CLEAR)
     assert "\n" not in screen.getvalue()
+
+
+def test_a_dumb_terminal_gets_whole_lines_and_no_escapes(monkeypatch: pytest.MonkeyPatch) -> None:
+    screen = use_terminal(monkeypatch, 80)
+    monkeypatch.setenv("TERM", "dumb")
+    with terminal.ProgressLine() as line:
+        line.show("copying")
+    assert screen.getvalue() == "copying\n"
 
 
 @pytest.mark.parametrize(

@@ -77,6 +77,14 @@ def print_bytes(data: bytes) -> None:
         sys.stdout.buffer.flush()
 
 
+def can_redraw() -> bool:
+    """Return whether stderr is a terminal on which a progress line can be erased.
+
+    A terminal with TERM=dumb, such as that of a program in the emulator, knows no escape sequences.
+    """
+    return sys.stderr.isatty() and os.environ.get("TERM") != "dumb"
+
+
 def _write(stream: TextIO, text: str, *, transient: bool = False) -> None:
     """Erase any progress line, and then write and flush text.
 
@@ -140,7 +148,7 @@ class ProgressLine:
         now = time.monotonic()
         if self._quiet or now < self._next_at:
             return
-        terminal = sys.stderr.isatty()
+        terminal = can_redraw()
         self._next_at = now + (REDRAW_S if terminal else LOG_EVERY_S)
         line = for_terminal(text)
         _write(sys.stderr, _cut_to_terminal(line) if terminal else f"{line}\n", transient=terminal)
@@ -174,7 +182,7 @@ def live_progress(describe: Callable[[], str]) -> Iterator[None]:
 
     def tick() -> None:
         with suppress(OSError), ProgressLine() as line:
-            ended.wait(0 if sys.stderr.isatty() else LOG_QUIET_S)
+            ended.wait(0 if can_redraw() else LOG_QUIET_S)
             while not ended.wait(REDRAW_S):
                 if _tasks[-1] is ended:
                     line.show(describe())
