@@ -25,6 +25,7 @@ COVERS = ("jobs", "retries of jobs", "workers of executors")
 EXCLUDES = (
     "runs that failed or were stopped (they have no receipt)",
     "jobs that other daemons accepted",
+    "standing jobs",
     "services",
     "served models",
     "letters, blobs and tunnels",
