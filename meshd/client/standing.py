@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
+import tempfile
 from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, count
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -87,17 +90,51 @@ def _save(client: Client, row: dict[str, Any], folder: Path) -> Path:
     """
     label = re.sub(r"[^\w.-]", "_", f"{row['node_name'][:64]}-{row['file'][-128:]}", flags=re.ASCII)
     stem = f"{row['number']:06d}-{label}"
-    path = folder / f"{stem}.{'out' if row['cid'] else 'error'}"
-    failure = f"{row['code']}: {row['message']}\n".encode()
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        others = []
-        if row["files_cid"]:
-            others = save_archive(client, row["files_cid"], folder / f"{stem}.files")
-        with replacing_file(path) as file:
-            file.writelines(client.blob_chunks(row["cid"]) if row["cid"] else [failure])
-        for written in (*others, *{each.parent for each in others}, path, folder):
-            fsync_path(written)
+        stems = chain([stem], (f"{stem}~{number}" for number in count(2)))
+        stem = next(each for each in stems if _is_free(client, row, folder, each))
+        return _write(client, row, folder, stem)
     except OSError as error:
-        raise unwritable_error(path, error) from None
+        raise unwritable_error(_result_path(row, folder, stem), error) from None
+
+
+def _is_free(client: Client, row: dict[str, Any], folder: Path, stem: str) -> bool:
+    """Return whether a result can be saved under `stem` without replacing another result.
+
+    Numbers repeat between jobs, and after a daemon is restored from a backup. What an interrupted
+    follower has left of this same result does not count, so that it is not saved twice.
+    """
+    if not (saved := _digests(folder, stem)):
+        return True
+    with tempfile.TemporaryDirectory(prefix=".meshd-", dir=folder) as scratch:
+        _write(client, row, Path(scratch), stem)
+        return saved.items() <= _digests(Path(scratch), stem).items()
+
+
+def _digests(folder: Path, stem: str) -> dict[Path, bytes]:
+    """Return the hash of each file of the result that is saved under `stem`, by relative path."""
+    paths = [folder / f"{stem}.out", folder / f"{stem}.error"]
+    digests = {}
+    for path in filter(Path.is_file, chain(paths, (folder / f"{stem}.files").rglob("*"))):
+        with path.open("rb") as file:
+            digests[path.relative_to(folder)] = hashlib.file_digest(file, "sha256").digest()
+    return digests
+
+
+def _write(client: Client, row: dict[str, Any], folder: Path, stem: str) -> Path:
+    """Download a result and its other files, flush them to disk, and return the result's path."""
+    path = _result_path(row, folder, stem)
+    failure = f"{row['code']}: {row['message']}\n".encode()
+    others = []
+    if row["files_cid"]:
+        others = save_archive(client, row["files_cid"], folder / f"{stem}.files")
+    with replacing_file(path) as file:
+        file.writelines(client.blob_chunks(row["cid"]) if row["cid"] else [failure])
+    for written in (*others, *{each.parent for each in others}, path, folder):
+        fsync_path(written)
     return path
+
+
+def _result_path(row: dict[str, Any], folder: Path, stem: str) -> Path:
+    return folder / f"{stem}.{'out' if row['cid'] else 'error'}"

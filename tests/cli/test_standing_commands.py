@@ -64,6 +64,30 @@ def test_results_and_failures_are_moved_to_a_folder_once(mesh: Homes, tmp_path: 
     Mesh(mesh["carol"]).unpublish("photos")
 
 
+def test_a_saved_result_is_not_replaced_by_another(mesh: Homes, tmp_path: Path) -> None:
+    alice = Mesh(mesh["alice"])
+    Mesh(mesh["carol"]).publish("same/1", b"")
+    # The last result equals the second, as does one that an interrupted follower gets again.
+    for number, (output, other) in enumerate(["ax", "ay", "bx", "ay"]):
+        job = Job(command=["sh", "-c", f"echo {output}; echo {other} >out/map"])
+        alice.start_standing(f"same{number}", job, "same/1", ["carol"], existing=True)
+        next(alice.follow(f"same{number}", tmp_path))
+        alice.stop_standing(f"same{number}")
+        assert list(alice.follow(f"same{number}", tmp_path)) == []
+        assert standing(mesh, "rm", f"same{number}").code == 0
+    Mesh(mesh["carol"]).unpublish("same")
+    saved = {
+        path.stem: (path.read_text() + (path.with_suffix(".files") / "map").read_text()).split()
+        for path in tmp_path.glob("*.out")
+    }
+    stem = "000001-carol-same_1"
+    assert saved == {stem: ["a", "x"], f"{stem}~2": ["a", "y"], f"{stem}~3": ["b", "x"]}
+
+
+def test_the_usage_report_says_that_it_leaves_standing_jobs_out(mesh: Homes) -> None:
+    assert "standing jobs" in meshd("usage", "--json", home=mesh["alice"]).json["excludes"]
+
+
 def test_a_model_runs_on_existing_files_from_python(mesh: Homes) -> None:
     alice = Mesh(mesh["alice"])
     image = io.BytesIO()
