@@ -90,7 +90,7 @@ swarm: setup ## Simulate random meshes under random faults: make swarm SEEDS=500
 mutants: setup ## Check that the swarm catches every planted bug within 200 seeds
 	$(BIN)/python -m tests.mutants --seeds 200
 
-soak: setup ## Run real daemons under churn and kills (ARGS='--minutes 5 --kills 20' for a short form)
+soak: setup ## Run real daemons under churn, kills and partitions (short form: ARGS='--minutes 5 --kills 20')
 	$(BIN)/python -m tests.soak $(ARGS)
 
 long: setup ## Run what CI leaves out, within two hours; resumes after Ctrl-C (ARGS=--list shows the steps)

@@ -142,7 +142,7 @@ def _run_request(connection: socket.socket) -> None:
     os.environ.clear()
     os.environ.update(request["environment"])
     if network := os.environ.pop(NETWORK, ""):
-        _enter(network)
+        enter_network(network)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     for number, name in ((1, "out"), (2, "err")):
         os.dup2(os.open(Path(request["folder"], name), os.O_WRONLY | os.O_CREAT), number)
@@ -165,8 +165,8 @@ def _run_request(connection: socket.socket) -> None:
     os._exit(code)
 
 
-def _enter(network: str) -> None:
-    """Enter a network namespace, as `ip netns exec` does."""
+def enter_network(network: str) -> None:
+    """Move the calling thread into a network namespace, as `ip netns exec` does."""
     with Path("/run/netns", network).open("rb") as file:
         if ctypes.CDLL(None).setns(file.fileno(), CLONE_NEWNET):
             raise OSError(f"cannot enter {network}")

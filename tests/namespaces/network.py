@@ -8,12 +8,17 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
+import socket
 import subprocess
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
 from tests import patience
+from tests.cli.forks import enter_network
 
 PORT = 4001
 
@@ -49,6 +54,25 @@ class Network:
     def inside(self, host: int) -> tuple[str, ...]:
         """The first words of a command that is to run on a host."""
         return ("ip", "netns", "exec", self.name(host))
+
+    def tcp_socket(self, host: int) -> socket.socket:
+        """Return a new TCP socket that belongs to a host's network."""
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(enter_network, self.name(host)).result()
+            return thread.submit(socket.socket).result()
+
+    def kill_processes(self) -> None:
+        """Kill every process on these hosts, and wait until none is left."""
+        patience.until(lambda: not sum(map(self._kill_on, range(self.count))), 30.0)
+
+    def _kill_on(self, host: int) -> int:
+        """Send SIGKILL to the processes on a host, and return their number."""
+        command = ["ip", "netns", "pids", self.name(host)]
+        pids = subprocess.run(command, check=False, capture_output=True).stdout.split()
+        for pid in map(int, pids):
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        return len(pids)
 
     def part(self, away: Sequence[int]) -> None:
         """These hosts reach each other alone, and so do the others."""
