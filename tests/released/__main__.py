@@ -13,6 +13,7 @@ import trio
 
 from meshd.base.distribution import installed_version
 from meshd.cli import app as meshd
+from meshd.client import Job, Mesh
 from meshd.examples import DIGITS
 from sim.cli import app as meshsim
 from sim.drivers.clocks import SimClock
@@ -72,14 +73,22 @@ def module_names() -> list[str]:
 
 
 def write_home(target: Path) -> None:
-    """Write the home of a stopped daemon with a served model, an exposed port and a small blob."""
+    """Write the home of a stopped daemon.
+
+    It has a served model, an exposed port, a small blob, a published file, and a standing job whose
+    result for that file has not been released.
+    """
     with tempfile.TemporaryDirectory() as scratch:
         home = Path(scratch, "home")
-        command("up", "--name", "frozen", "--detach", home=home)
+        command("up", "--name", "frozen", "--allow-command", "--detach", home=home)
         try:
             command("serve", str(DIGITS / "digits.onnx"), home=home)
             command("expose", "8080", home=home)
             command("blob", "put", str(HERE / "three.toml"), home=home)
+            mesh = Mesh(home)
+            mesh.start_standing("shout", Job(command=["tr", "a-z", "A-Z"]), "notes/*", ["frozen"])
+            mesh.publish("notes/1", b"before")
+            next(mesh.follow("shout"))
         finally:
             command("down", home=home)
         shutil.copytree(home, target, ignore=shutil.ignore_patterns(*TRANSIENT))

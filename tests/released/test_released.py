@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 
 import numpy as np
@@ -36,6 +37,9 @@ RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/surface.
 
 HOMES = sorted(Path(__file__).parent.glob("*/home"))
 OWN_ALGORITHMS = sorted(Path(__file__).parent.glob("*/own-algorithms"))
+
+BEFORE_V4 = {"0.1.0", "0.2.0", "0.3.0"}
+"""The releases without end-to-end encryption, published files and standing jobs."""
 
 cli = CliRunner()
 
@@ -134,11 +138,14 @@ def test_a_link_policy_and_a_routing_rule_give_the_same_results(frozen, tmp_path
     assert cli.invoke(meshd, [*OWN_TOPOLOGY, "--save", "today.plan"]).exit_code == 0
     assert Path("today.plan").read_bytes() == Path("plan").read_bytes()
     assert cli.invoke(meshsim, ["run", "mine.toml", "--out", "today"]).exit_code == 0
+    today, released = (read_run(Path(name)).outcome for name in ("today", "run"))
+    assert len(released.packets) == 20
+    if frozen.parent.name not in BEFORE_V4:
+        assert today.packets == released.packets
+        return
     monkeypatch.setattr(World, "features", tuple(each for each in NODE_FEATURES if each != V4))
     assert cli.invoke(meshsim, ["run", "mine.toml", "--out", "plain"]).exit_code == 0
-    today, plain, released = (read_run(Path(name)).outcome for name in ("today", "plain", "run"))
-    assert len(released.packets) == 20
-    assert plain.packets == released.packets
+    assert read_run(Path("plain")).outcome.packets == released.packets
     # An encrypted packet is a few bytes longer, and so takes nanoseconds more to send.
     for new, old in zip(today.packets, released.packets, strict=True):
         assert (new.path, new.predicted_at) == (old.path, old.predicted_at)
@@ -147,7 +154,7 @@ def test_a_link_policy_and_a_routing_rule_give_the_same_results(frozen, tmp_path
 
 @pytest.mark.long
 @pytest.mark.parametrize("frozen", HOMES, ids=lambda path: path.parent.name)
-def test_a_home_keeps_its_served_model_exposed_port_and_small_blob(frozen: Path, tmp_path: Path):
+def test_a_home_keeps_all_that_its_daemon_stored(frozen: Path, tmp_path: Path):
     home = shutil.copytree(frozen, tmp_path / "home")
     (home / "identity.key").chmod(0o600)  # git does not keep this mode
     up(home)
@@ -159,5 +166,15 @@ def test_a_home_keeps_its_served_model_exposed_port_and_small_blob(frozen: Path,
         assert "8080" in command("expose", home=home).out
         small = (frozen.parents[1] / "three.toml").read_bytes()
         assert Client(home).blob(cid_of(small)) == small
+        if frozen.parent.name not in BEFORE_V4:
+            check_standing_job(mesh)
     finally:
         command("down", home=home)
+
+
+def check_standing_job(mesh: Mesh) -> None:
+    """Check that the published file and its result are kept, and that the job takes new files."""
+    assert [file["name"] for file in mesh.files()["files"]] == ["notes/1"]
+    mesh.publish("notes/2", b"after")
+    results = islice(mesh.follow("shout"), 2)
+    assert [result["data"] for result in results] == [b"BEFORE", b"AFTER"]
