@@ -12,7 +12,13 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
-REASONS = ("installs", "starts the tests", "over a minute", "another machine")
+REASONS = (
+    "installs",
+    "starts the tests",
+    "over a minute",
+    "another machine",
+    "needs an idle machine",
+)
 
 FENCE = re.compile(
     r"^(?:<!-- not run: (?P<not_run>[^\n]+) -->\n|<!-- file: (?P<file>\S+) -->\n)?"

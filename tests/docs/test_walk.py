@@ -50,7 +50,8 @@ INHERITED = ("PYTHONPATH", "NUMBA_CACHE_DIR")
 @pytest.mark.parametrize("page", [pytest.param(page, marks=MARKS.get(page, ())) for page in PAGES])
 def test_a_reader_can_follow_the_page(page: str, tmp_path_factory: pytest.TempPathFactory) -> None:
     blocks = [block for block in BLOCKS if block.page == page]
-    if any("meshsim emulate" in each.text for each in blocks) and (reason := missing_support()):
+    emulates = any("meshsim emulate" in each.text and not each.not_run for each in blocks)
+    if emulates and (reason := missing_support()):
         pytest.skip(reason)
     # With an incomplete cache, a command would print a notice and leave a compiler running.
     compile_kernels(print)
