@@ -18,6 +18,7 @@ REASONS = (
     "over a minute",
     "another machine",
     "needs an idle machine",
+    "needs the data",
 )
 
 FENCE = re.compile(
