@@ -13,7 +13,7 @@ import signal
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -37,7 +37,7 @@ from sim.history.operations import Operations
 from tests.cli.conftest import up
 from tests.cli.forks import NETWORK
 from tests.namespaces.network import Network
-from tests.patience import until
+from tests.patience import HUNG_S, until
 from tests.soak.host_clients import EXPOSED_PORT, FORWARDED_PORT, REFUSALS, Clients
 
 FOUNDERS = 5
@@ -181,11 +181,13 @@ def _running(network: Network, clients: Clients) -> Iterator[Callable[[], None]]
             futures += map(threads.submit, (*tasks, *others))
             futures.append(threads.submit(clients.accept_streams, listeners))
             yield check
+            clients.stop.set()
+            hanging = wait(futures, HUNG_S / 2).not_done
+            assert not hanging, f"{len(hanging)} clients hang; see the history's open operations"
         except BaseException:
             clients.stop.set()
             network.kill_processes()  # This ends the requests for which the threads wait.
             raise
-        clients.stop.set()
     check()
 
 
