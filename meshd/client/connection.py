@@ -198,8 +198,9 @@ class Client:
     def duplex(self, path: str) -> Iterator[DuplexRequest]:
         """Open a full-duplex POST request, whose response can be read while its body is written.
 
-        The request is first sent with an empty body to surface errors, because the daemon sends an
-        error response only after the body has ended.
+        The request is first sent with an empty body to surface errors, because a daemon up to
+        release 0.3.0 sends an error response only after the body has ended. A refusal that arises
+        between the two requests is raised by `DuplexRequest.read`.
         """
         self.request("POST", path, b"")
         connection, headers = self._connection(None)

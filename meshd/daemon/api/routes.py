@@ -15,6 +15,7 @@ generates its document from the same table.
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from dataclasses import dataclass
@@ -22,6 +23,7 @@ from functools import cached_property
 from inspect import isawaitable, signature
 from typing import Any, TypeAlias
 
+import trio
 from starlette.applications import Starlette
 from starlette.background import BackgroundTask
 from starlette.exceptions import HTTPException
@@ -32,6 +34,7 @@ from starlette.routing import Route
 
 from meshd.daemon.api import schema
 from meshd.daemon.api.http import (
+    Duplex,
     discard,
     disconnected_response,
     error_response,
@@ -48,6 +51,12 @@ from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import MeshError
 
 Handler: TypeAlias = Callable[..., Any]
+
+DUPLEX_DISCARD_S = 1.0
+"""Maximum time for which the refusal of a full-duplex request waits for the end of its body.
+
+Its client may send no body before it has the response's headers, so both would wait forever.
+"""
 
 _BODIES = (bytes, AsyncIterator[bytes])
 """The annotations that mark a handler parameter as the raw request body."""
@@ -153,7 +162,9 @@ def _endpoint(
             if isawaitable(answer):
                 answer = await answer
         except MeshError:
-            await discard(body)
+            is_duplex = operation.types["return"] is Duplex
+            with trio.move_on_after(DUPLEX_DISCARD_S if is_duplex else math.inf):
+                await discard(body)
             raise
         background = None if then is None else BackgroundTask(then)
         return response_of(answer, operation.status, request, background)
