@@ -9,5 +9,6 @@ contains:
 - `map.json`: node positions and links at the start.
 - `trace.gz`: every event and effect (heap and full drivers only).
 - `scenario.toml`: the scenario file, with its script next to it if it has one.
+- `repeat.toml`: the scenario as it was run, which refers to the copies in the folder.
 - `report.html`: the report, built by `run_report.py`.
 """

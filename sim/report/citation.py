@@ -20,7 +20,11 @@ _BIBTEX = """\
 
 
 def write_citation(
-    folder: Path, command: str, versions: Mapping[str, str], credits: Iterable[str] = ()
+    folder: Path,
+    command: str,
+    versions: Mapping[str, str],
+    credits: Iterable[str] = (),
+    from_folder: str = "",
 ) -> None:
     """Write `CITATION.md` into a result folder.
 
@@ -28,10 +32,15 @@ def write_citation(
         command: The command that reproduces the results.
         versions: Software versions by package name, which must include "meshd".
         credits: References to third-party data and methods that the results depend on.
+        from_folder: A command that reproduces the results from the files in `folder`.
     """
-    parts = [
-        "# Repeat",
-        _fenced(command, "sh"),
+    parts = ["# Repeat", _fenced(command, "sh")]
+    if from_folder:
+        parts += [
+            "Or without the original files, if RUN is this folder:",
+            _fenced(from_folder, "sh"),
+        ]
+    parts += [
         f"Made with {', '.join(f'{name} {value}' for name, value in versions.items())}.",
         "# Cite",
         _fenced(_BIBTEX.format(version=versions["meshd"]), "bibtex"),

@@ -21,8 +21,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
+from msgspec import UNSET
+from msgspec.structs import replace
 
 from meshd.base.distribution import installed_version
+from meshd.base.intake.functions import is_function_name, split_function_name
 from protocols.errors import InputError
 from sim.outcomes.outcome import Outcome
 from sim.outcomes.result import RunResult
@@ -31,7 +34,7 @@ from sim.report.atomic import replace_file, replacing
 from sim.report.citation import write_citation
 from sim.report.map_data import MapData
 from sim.report.trace_file import TraceFile
-from sim.scenario.files import EXPERIMENTS, ScenarioFile
+from sim.scenario.files import EXPERIMENTS, ScenarioFile, to_toml
 from sim.scenario.overrides import Override
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology, build_topology
@@ -50,6 +53,12 @@ MAP_FILE = "map.json"
 
 REPORT_FILE = "report.html"
 """Name of the HTML report in the folder of a run or sweep."""
+
+REPEAT_FILE = "repeat.toml"
+"""Name of the scenario as it was run, with its overrides, which reads only the run's own folder."""
+
+FUNCTIONS_FOLDER = "functions"
+"""Name of the subfolder for the copy of a function file whose name another copy has taken."""
 
 CATALOG_FOLDER = "catalog"
 """Name of the subfolder that holds a copy of a run's satellite catalogue."""
@@ -176,7 +185,7 @@ def digest_of(scenario: Scenario, mode: str, files: str) -> str:
 
     Runs with the same hash, seed, driver and meshd version are identical.
     """
-    text = msgspec.json.encode(msgspec.structs.replace(scenario, mode=mode), order="sorted")
+    text = msgspec.json.encode(replace(scenario, mode=mode), order="sorted")
     return _digest(text, files.encode())
 
 
@@ -221,11 +230,11 @@ def topology_of(run: SavedRun, run_code: bool = False) -> Topology:
         raise InputError("bad-run", message)
     is_old = result.is_file() and b'"rules":' not in result.read_bytes()
     if scenario.catalog:
-        scenario = msgspec.structs.replace(scenario, catalog=str(catalog_of(run)))
+        scenario = replace(scenario, catalog=str(catalog_of(run)))
     if scenario.link.rules is None and run.record.versions.get("meshd") == "0.1.0":
         # Release 0.2.0 also calls itself 0.1.0, but its results have the key "rules".
-        link = msgspec.structs.replace(scenario.link, rules=1 if is_old else 2)
-        scenario = msgspec.structs.replace(scenario, link=link)
+        link = replace(scenario.link, rules=1 if is_old else 2)
+        scenario = replace(scenario, link=link)
     return build_topology(scenario, Path())
 
 
@@ -344,34 +353,75 @@ def _write_files(folder: Path, run: FinishedRun, record: RunRecord) -> None:
     packed = gzip.compress(msgspec.msgpack.encode(run.outcome), compresslevel=5, mtime=0)
     (folder / OUTCOME_FILE).write_bytes(packed)
     csv_tables.write_tables(folder, run.outcome)
-    write_citation(folder, record.command, record.versions)
+    options = f"--driver {record.driver} --seed {record.seed}"
+    from_folder = f"meshsim run RUN/{REPEAT_FILE} {options}"
+    write_citation(folder, record.command, record.versions, from_folder=from_folder)
+    files = run.files or files_of(run.document)
+    (folder / REPEAT_FILE).write_text(to_toml(_with_copies(record.asked, files)), encoding="utf-8")
     if run.document.text:
         (folder / "scenario.toml").write_text(run.document.text, encoding="utf-8")
-    for name, data in (run.files or files_of(run.document)).items():
-        place = folder / _subfolder_of(name, run.document.scenario)
-        place.mkdir(exist_ok=True, parents=True)
-        (place / Path(name).name).write_bytes(data)
+    for name, data in files.items():
+        copy = folder / _copy_of(name, record.asked)
+        copy.parent.mkdir(exist_ok=True, parents=True)
+        copy.write_bytes(data)
     for program in run.outcome.programs:
         (folder / PROGRAMS_FOLDER).mkdir(exist_ok=True)
         (folder / PROGRAMS_FOLDER / f"{program.name}.txt").write_bytes(program.output)
     if run.captures is not None:
         shutil.copytree(run.captures, folder / CAPTURES_FOLDER)
     for file, source in run.document.scenario.link.sources or ():
-        (folder / Path(file).name).write_text(source, encoding="utf-8")
+        copy = folder / _copy_of(file, record.asked)
+        copy.parent.mkdir(exist_ok=True, parents=True)
+        copy.write_text(source, encoding="utf-8")
     if run.trace is not None:
         run.trace.save_to(folder)
-    record = msgspec.structs.replace(record, outcome_bytes=len(packed))
+    record = replace(record, outcome_bytes=len(packed))
     (folder / RESULT_FILE).write_bytes(msgspec.json.format(msgspec.json.encode(record)) + b"\n")
 
 
-def _subfolder_of(name: str, scenario: Scenario) -> Path:
-    """Return the subfolder of a run that holds the copy of one of the scenario's files."""
+def _copy_of(name: str, scenario: Scenario) -> Path:
+    """Return the path, within a run's folder, of the copy of one of the scenario's files."""
+    base = Path(name).name
     if name == scenario.catalog:
-        return Path(CATALOG_FOLDER)
+        return Path(CATALOG_FOLDER, base)
     for index, trace in enumerate(scenario.traces or ()):
         if name == trace.file or name.startswith(f"{trace.file}/"):
-            return Path(TRACES_FOLDER, str(index))
-    return Path()
+            return Path(TRACES_FOLDER, str(index), base)
+    code = [scenario.script, *(file for file, _ in scenario.link.sources or ())]
+    earlier = code[: code.index(name)] if name in code else []
+    if any(Path(other).name == base for other in earlier):
+        return Path(FUNCTIONS_FOLDER, str(len(earlier)), base)
+    return Path(base)
+
+
+def _with_copies(scenario: Scenario, files: Mapping[str, bytes]) -> Scenario:
+    """Return the scenario with the paths of the copies in its run's folder, for `REPEAT_FILE`.
+
+    Args:
+        files: The files that are copied, as `files_of` returns them.
+    """
+
+    def path(name: str) -> str:
+        copy = _copy_of(name, scenario)
+        is_folder = any(other.startswith(f"{name}/") for other in files)
+        return name and str(copy.parent if is_folder else copy)
+
+    def function(text: Any) -> Any:
+        if not is_function_name(text):
+            return text
+        file, name = split_function_name(text)
+        return f"{path(file)}:{name}" if name else path(file)
+
+    link = scenario.link
+    return replace(
+        scenario,
+        script=path(scenario.script),
+        catalog=path(scenario.catalog),
+        traces=scenario.traces
+        and tuple(replace(trace, file=path(trace.file)) for trace in scenario.traces),
+        link=replace(link, isl=function(link.isl), routing=function(link.routing), sources=UNSET),
+        node=replace(scenario.node, placement=function(scenario.node.placement)),
+    )
 
 
 def rescue_run(run: FinishedRun) -> str:

@@ -465,7 +465,7 @@ def to_toml(scenario: Scenario) -> str:
     default values.
     """
     data: dict[str, Any] = msgspec.to_builtins(scenario, order=None)
-    defaults = _defaults(scenario)
+    defaults = _defaults(scenario) | {"sample_every": default_sample_every(scenario)}
     lines = [f"# Question: {' '.join(scenario.question.split())}"]
     numbers = ("parameters", "expect")
     plain = {key: data[key] for key in data if key not in (*TABLES, *LISTS, *numbers)}
@@ -495,10 +495,15 @@ def _defaults(table: msgspec.Struct) -> dict[str, Any]:
 def _pairs(values: dict[str, Any], defaults: dict[str, Any]) -> list[str]:
     """Format the values that differ from their defaults as TOML `key = value` lines."""
     return [
-        f"{key} = {_toml_value(value)}"
+        f"{_toml_key(key)} = {_toml_value(value)}"
         for key, value in values.items()
         if value is not None and value != defaults.get(key, ...)
     ]
+
+
+def _toml_key(key: str) -> str:
+    """Quote a key unless TOML allows it bare. A metric such as `row.column` needs quotes."""
+    return key if re.fullmatch("[A-Za-z0-9_-]+", key) else _toml_value(key)
 
 
 def _toml_value(value: Any) -> str:
@@ -508,4 +513,6 @@ def _toml_value(value: Any) -> str:
     """
     if isinstance(value, dict):
         return "{" + ", ".join(_pairs(value, {})) + "}"
+    if isinstance(value, float):
+        return repr(value)  # JSON spells infinity differently
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
