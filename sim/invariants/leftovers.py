@@ -115,6 +115,8 @@ class Leftovers:
         scheduler = node.scheduler
         wanted = Counter(cid for row in scheduler.sink.rows.values() for cid in row.cids)
         wanted.update(file.cid for file in node.files.view())
+        wanted.update(cid for job in node.standing.jobs.values() for cid in job.pins)
+        wanted.update(cid for duty in node.standing_member.view() for cid in duty.pins)
         for service in node.services.view():
             wanted.update(() if service.row.stopped else service.row.spec.cids)
         for cid, count in sorted(node.blobs.pins.counts.items()):
