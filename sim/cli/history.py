@@ -16,7 +16,7 @@ from sim.cli.output import EXIT_UNMET, print_verdict
 from sim.fuzz.generator import generate_scenario
 from sim.fuzz.histories import history_of_run
 from sim.history.checker import check_history
-from sim.history.entries import Entry, History, parse_history, to_json_lines
+from sim.history.entries import Entry, History, InjectFault, parse_history, to_json_lines
 from sim.report.run_folder import read_outcome
 from sim.scenario.files import read_scenario
 
@@ -64,6 +64,11 @@ def history(source: Source = None, seed: Seed = 1, json: JsonLines = False) -> N
             print_verdict("broken", str(anomaly), good=False)
         if not anomalies:
             print_verdict("every promise held", good=True)
+    if all(isinstance(entry.value, InjectFault) for entry in entries):
+        print_status(
+            "meshsim: warning: the history has only faults, so nothing was checked. It does not "
+            "record packets or standing jobs, which the invariants of `meshsim run` check"
+        )
     if anomalies:
         raise typer.Exit(EXIT_UNMET)
 

@@ -133,6 +133,11 @@ def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
     if not math.isnan(got["job_s_p50"]):
         times = f"p50 {got['job_s_p50']:.3f} s, worst {got['job_s_worst']:.3f} s"
         rows.append(("job time", times))
+    if outcome.results or any(what == "standing" for _, what, _ in result.timeline):
+        urgent = sum(each.urgent for each in outcome.results)
+        failed = sum(each.code != "ok" for each in outcome.results)
+        counts = f"{len(outcome.results)} collected, of which {urgent} urgent and {failed} failed"
+        rows.append(("standing results", counts))
     rows += _application_rows(got)
     if LATENESS_COUNTER in outcome.counters:
         late = f"at worst {outcome.counters[LATENESS_COUNTER]:.1f} ms"
