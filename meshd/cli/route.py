@@ -294,13 +294,16 @@ def _print_path(answer: dict[str, Any]) -> None:
     beyond = "beyond the end of the plan"
     if answer.get("basis") == "lattice":
         beyond = "more than an hour later"
+    until = answer["valid_until"] or beyond
+    if until == answer["at"] and "arrive" not in answer:  # as under a user's routing rule
+        until = "not predicted; --timeline shows when the path changes"
     rows: list[tuple[str, object]] = [
         ("path", " > ".join(answer["path"])),
         ("hops", answer["hops"]),
         ("at", answer["at"]),
         ("one way", format_ms(answer["one_way_ms"])),
         ("round trip", format_ms(answer["rtt_ms"])),
-        ("holds until", answer["valid_until"] or beyond),
+        ("holds until", until),
     ]
     if "arrive" in answer:
         rows += [("arrives", answer["arrive"]), ("why", answer["why"])]

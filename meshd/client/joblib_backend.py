@@ -77,7 +77,12 @@ class MeshBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
     """The name of `submit` before joblib 1.5."""
 
     def retrieve_result_callback(self, out: Future[Any]) -> Any:
-        return out.result()
+        try:
+            return out.result()
+        except ModuleNotFoundError as error:
+            if error.name == "joblib":
+                error.add_note('Workers need joblib too: add "joblib" to the `requirements`.')
+            raise
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
         """Stop the unfinished tasks, after an error or Ctrl-C."""

@@ -17,11 +17,14 @@ from typer.testing import CliRunner
 
 import protocols
 from meshd.base.intake.functions import UserFunction
+from meshd.cli.route import _print_path
 from meshd.host.adapters.user_files import read_user_function
 from meshd.network.forwarding.handshake import check_functions
 from meshd.orbits.contacts import ContactPlan, build_plan, policy_with
 from meshd.orbits.sky import parse_time, sky_from_preset
 from meshd.orbits.sky.cities import find_city
+from meshd.queries.answer import route_json
+from meshd.queries.rule_answers import route_by_rule
 from meshd.routing.earliest_arrival import earliest_arrival
 from meshd.routing.own_rule import OwnRule, check_rule
 from protocols.errors import InputError, ProtocolError
@@ -275,3 +278,11 @@ def test_grades_count_undelivered_packets(folder: Path) -> None:
     assert [same[name] for name in figures] == [delay[name] for name in figures]
     assert (delay["delivered"], half["delivered"], half["stretch_p95"]) == (1, 0.5, None)
     assert half["route_changes_per_pair_hour"] == 240
+
+
+def test_a_route_by_a_rule_does_not_claim_to_end_at_once(folder: Path, capsys) -> None:
+    (folder / "own.py").write_text("def rule(view, here, to): return view.shortest_path(here, to)")
+    plan = plan_by(routing=read_user_function("own.py:rule"))
+    route = route_by_rule(plan, OwnRule(plan, plan.routing), (LONDON, TOKYO), NOON)
+    _print_path(route_json(route))
+    assert "not predicted" in capsys.readouterr().out

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from concurrent.futures import Future
+
 import joblib
 import pytest
 
+from meshd.client.joblib_backend import MeshBackend
 from meshd.client.joblib_hook import offer_to_joblib
 
 
@@ -15,3 +18,13 @@ def test_an_unsupported_version_is_named(version: str, monkeypatch):
     monkeypatch.delitem(joblib.parallel.BACKENDS, "meshd", raising=False)
     with pytest.raises(RuntimeError, match=f"does not work with joblib {version}"):
         joblib.parallel_config(backend="meshd")
+
+
+@pytest.mark.parametrize("module", ["joblib", "other"])
+def test_a_worker_without_joblib_is_explained(module: str):
+    future: Future[None] = Future()
+    future.set_exception(ModuleNotFoundError(f"No module named {module!r}", name=module))
+    with pytest.raises(ModuleNotFoundError) as caught:
+        MeshBackend().retrieve_result_callback(future)
+    notes = "".join(getattr(caught.value, "__notes__", ()))
+    assert ("`requirements`" in notes) == (module == "joblib")
