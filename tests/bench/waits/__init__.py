@@ -1,7 +1,8 @@
 """Measures the waits that users feel, in this checkout and in the latest release.
 
-Each script of this package is a probe. It runs in the source tree of either release, imports
-nothing from `tests`, and prints a JSON list of its figures as its last line.
+Each script of this package is a probe, as is `tests/bench/whole.py`. A probe runs in the source
+tree of either release, imports nothing from `tests`, and prints a JSON list of its figures as its
+last line.
 """
 
 from __future__ import annotations
@@ -22,8 +23,8 @@ from tests.released.mixed_mesh import released_tree
 RELEASE = "0.3.0"
 """The release that this checkout is compared with."""
 
-PROBES = ("first_minute", "one_shard", "searches", "whole_nodes", "large_inputs")
-"""Names of the probes, in the order of the table."""
+PROBES = ("waits/first_minute", "waits/one_shard", "waits/searches", "whole", "waits/large_inputs")
+"""Paths of the probes below `tests/bench`, without `.py`, in the order of the table."""
 
 _HIGHER_IS_BETTER = ("/s", "x")
 """The units of figures that should be at least their goal. All others should be at most that."""
@@ -73,7 +74,7 @@ def _run(probe: str, tree: Path) -> list[Figure]:
     """Run a probe on the source in `tree`, and return its figures."""
     sys.stderr.write(f"measuring {probe} in {tree}\n")
     process = subprocess.run(
-        [sys.executable, str(Path(__file__).with_name(f"{probe}.py"))],
+        [sys.executable, "-P", str(ROOT / "tests" / "bench" / f"{probe}.py")],
         cwd=tree,
         env={**os.environ, "PYTHONPATH": str(tree)},
         capture_output=True,
