@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import trio
 from starlette.responses import Response
 
-from meshd.daemon.api.http import OCTETS
+from meshd.daemon.api.http import OCTETS, cancel_on_disconnect
 from meshd.host.adapters.terminal import print_status
 from protocols.errors import MeshError
 
@@ -36,7 +36,7 @@ class Relay(Response):
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async with self._source() as chunks, trio.open_nursery() as nursery:
-            nursery.start_soon(_cancel_on_disconnect, receive, nursery.cancel_scope)
+            nursery.start_soon(cancel_on_disconnect, receive, nursery.cancel_scope)
             headers = [(b"content-type", OCTETS.encode())]
             await send({"type": "http.response.start", "status": 200, "headers": headers})
             try:
@@ -47,9 +47,3 @@ class Relay(Response):
             else:
                 await send({"type": "http.response.body"})
             nursery.cancel_scope.cancel()
-
-
-async def _cancel_on_disconnect(receive: Receive, scope: trio.CancelScope) -> None:
-    while (await receive())["type"] != "http.disconnect":
-        pass
-    scope.cancel()

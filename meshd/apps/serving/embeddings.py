@@ -20,10 +20,11 @@ from meshd.apps.serving.chat import Chats
 from meshd.apps.serving.frames import FrameStream
 from meshd.apps.serving.gateway import Gateway, ModelClient
 from meshd.apps.serving.model_calls import EncodeForEmbedding
-from meshd.apps.serving.openai_protocol import cancel_on_disconnect, error_response
+from meshd.apps.serving.openai_protocol import error_response
 from meshd.apps.serving.openai_requests import NO_EFFECT
 from meshd.apps.serving.schema import FrameAnswer, FramesRequest
 from meshd.apps.serving.worker.tensors import unpack_tensors
+from meshd.daemon.api.http import cancel_on_disconnect
 from meshd.daemon.tasks import task_group
 from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MALFORMED, InputError, MeshError

@@ -18,6 +18,7 @@ from meshd.apps.serving.openai_requests import (
     CompletionRequest,
     parse_request,
 )
+from meshd.daemon.api.http import cancel_on_disconnect
 from meshd.daemon.tasks import task_group
 from protocols.errors import InputError, MeshError, NotFound
 
@@ -44,13 +45,6 @@ def openai_error(error: MeshError) -> tuple[int, dict[str, Any]]:
     code = _CODES.get(error.code, error.code)
     kind = _TYPES.get(status, "server_error")
     return status, {"error": {"message": error.message, "type": kind, "param": None, "code": code}}
-
-
-async def cancel_on_disconnect(receive: Receive, scope: trio.CancelScope) -> None:
-    """Cancel a scope as soon as the HTTP client disconnects."""
-    while (await receive())["type"] != "http.disconnect":
-        pass
-    scope.cancel()
 
 
 def error_response(error: MeshError) -> Response:

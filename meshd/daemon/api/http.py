@@ -106,6 +106,13 @@ class Duplex(Response):
 # --- requests -------------------------------------------------------------------------------------
 
 
+async def cancel_on_disconnect(receive: Receive, scope: trio.CancelScope) -> None:
+    """Cancel a scope as soon as the HTTP client disconnects."""
+    while (await receive())["type"] != "http.disconnect":
+        pass
+    scope.cancel()
+
+
 def parse_query(request: Request, records: dict[str, Any]) -> dict[str, Any]:
     """Parse a request's query string into one or more records.
 
