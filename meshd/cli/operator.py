@@ -330,7 +330,7 @@ def revoke(
         record, revoked = authority.revoke(name, _instant(at))
     published = True
     try:
-        publish_records(Client(home), [record])
+        _publish_revocation(Client(home), record)
     except MeshError as error:
         if error.code != "no-daemon":
             raise
@@ -346,6 +346,24 @@ def revoke(
     else:
         print_status(
             "NOT PUBLISHED: no daemon runs here; run this again with --home of a daemon of the mesh"
+        )
+
+
+def _publish_revocation(client: Client, record: Any) -> None:
+    """Publish a revocation list, and warn of the nodes that it cannot reach.
+
+    The daemon closes its link to a revoked node at once, so a node that lies only behind that one
+    goes on trusting it. Revoked nodes themselves are no longer listed.
+    """
+    before = {row["node"] for row in client.get("/v1/nodes") if row["reachable"]}
+    publish_records(client, [record])
+    rows = client.get("/v1/nodes")
+    if cut_off := [row["name"] for row in rows if row["node"] in before and not row["reachable"]]:
+        more = f" and {len(cut_off) - 10} more" if len(cut_off) > 10 else ""
+        print_warning(
+            f"the only path to {', '.join(cut_off[:10])}{more} led through a revoked node, which "
+            "may still be trusted there; give that part of the mesh another link with "
+            "`meshd connect`, or run this command again at one of its daemons"
         )
 
 

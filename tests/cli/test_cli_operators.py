@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.conftest import Homes, meshd
+from tests.cli.conftest import WITHIN_S, Homes, meshd, up
+from tests.patience import until
 
 NODE = "12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB"
 """A valid node id that belongs to none of the test daemons."""
@@ -38,6 +39,32 @@ def test_certificates_are_signed_shown_and_revoked(acme: Path, tmp_path: Path) -
     assert "revoked" in operator(acme, "show")[1]
     assert "[unknown-certificate]" in operator(acme, "revoke", "9", *home)[2]
     assert "[bad-node-id]" in operator(acme, "sign", "alice")[2]
+
+
+@pytest.mark.long
+def test_revoking_the_only_relay_names_the_nodes_behind_it(acme: Path, tmp_path: Path) -> None:
+    near, relay, far = homes = [tmp_path / name for name in ("near", "relay", "far")]
+    try:
+        for home in homes:
+            node = meshd("id", home=home).out.split()[0]
+            assert operator(acme, "sign", node, "--out", str(home / "node.cert"))[0] == 0
+            up(home, "--name", home.name, "--trust", str(acme / "operator.toml"))
+        address = meshd("id", "--address", home=relay).out.strip()
+        for home in (near, far):
+            assert meshd("connect", address, home=home).code == 0
+
+        def reachable(home: Path) -> list[str]:
+            rows = meshd("nodes", "--json", home=home).json
+            return sorted(row["name"] for row in rows if row["reachable"])
+
+        until(lambda: len(reachable(near)) == 3, WITHIN_S)
+        code, _, err = operator(acme, "revoke", address, "--home", str(near))
+        assert code == 0 and "the only path to far led through a revoked node" in err
+        assert operator(acme, "revoke", address, "--home", str(far))[0] == 0
+        until(lambda: reachable(far) == ["far"], WITHIN_S)
+    finally:
+        for home in homes:
+            meshd("down", home=home)
 
 
 def test_a_key_that_others_may_read_is_not_used(acme: Path) -> None:
