@@ -698,11 +698,14 @@ def receipt(job: JobName, home: Home = None, json: Json = False) -> None:
         energy = f"{format_energy(answer['energy_j'])}, {battery} from batteries"
     runs = f"{format_count(len(rows), 'run')} for {format_count(answer['shards'], 'shard')}"
     reassigned = f"{format_count(answer['replaced'], 'time')}; earlier runs are not counted"
+    missing = answer["shards"] - len({row["shard"] for row in rows})
+    uncounted = f"{format_count(missing, 'shard')} without a receipt at this node"
     print_line("")
     print_fields(
         [
             ("job", f"{answer['job']}  {answer['name']}"),
             ("results", f"{runs} on {format_count(answer['nodes'], 'node')}"),
+            *([("not counted", uncounted)] if missing else []),
             *([("reassigned", reassigned)] if answer["replaced"] else []),
             ("run time", format_duration(answer["wall_ms"] / 1e3)),
             ("energy", energy),

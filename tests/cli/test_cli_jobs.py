@@ -59,6 +59,7 @@ def test_command_job_runs_where_it_is_allowed(mesh: Homes, tmp_path: Path) -> No
     assert cost["byte_hops"] >= sum(row["output_bytes"] for row in cost["receipts"]) > 0
     receipts = meshd("job", "receipt", job["job"], home=mesh["bob"]).out
     assert "3 runs for 3 shards" in receipts and "the nodes do not measure it" in receipts
+    assert "without a receipt" not in receipts
     table = meshd("job", "ls", home=mesh["bob"]).out
     assert f"{job['job']}  echo  command  completed  3/3" in table
     refused = meshd("job", "cancel", job["job"], home=mesh["bob"])
@@ -137,6 +138,8 @@ def test_running_job_can_be_cancelled(mesh: Homes, tmp_path: Path) -> None:
     assert meshd("job", "result", job, home=mesh["bob"]).err.endswith("[not-finished]\n")
     cancelled = meshd("job", "cancel", job, "--json", home=mesh["bob"])
     assert cancelled.json["status"] == "cancelled"
+    receipts = meshd("job", "receipt", job, home=mesh["bob"]).out
+    assert "not counted" in receipts and "without a receipt" in receipts
     detail = meshd("job", "show", job, home=mesh["bob"]).out
     assert "stopped" in detail and "held" not in detail  # no node runs it any more
     assert meshd("job", "watch", job, home=mesh["bob"]).code == 6
