@@ -85,6 +85,8 @@ class Clients:
         self.members: list[int] = []
         """The hosts that have joined and are not lost for good. Their daemons may be down."""
         self.lost_disks: set[int] = set()
+        self.names: dict[str, str] = {}
+        """The hosts' names by node id. A daemon shows the id of a node that it has not heard of."""
         self.in_step = [Lock() for _ in range(network.count)]
         """Held during each step of a host's client. A daemon starts only between steps, so that
         the number of a letter that one daemon has shown is never confirmed at the next.
@@ -217,7 +219,7 @@ class Clients:
             answered(
                 replace(
                     start,
-                    guardians=tuple(row["guardians"]),
+                    guardians=self._guardians(row),
                     guardians_wanted=row["guardians_wanted"],
                     durable=row["durable"],
                 )
@@ -234,7 +236,7 @@ class Clients:
             if retries:
                 retry = replace(start, attempt=2)
                 with self._request(host, retry) as retried:
-                    retried(replace(retry, guardians=tuple(mesh.retry(start.job)["guardians"])))
+                    retried(replace(retry, guardians=self._guardians(mesh.retry(start.job))))
 
     def _is_running(self, host: int, job: str) -> bool:
         """Read a job and its results so far, and return whether it should be read again."""
@@ -258,9 +260,11 @@ class Clients:
         row = Mesh(self.home(host)).job(read.job)
         shards = row["shard_list"] if row["status"] == "completed" else ()
         outputs = {shard["shard"]: shard["output"] for shard in shards if shard["output"]}
-        return ReadJob(
-            read.job, row["name"], row["attempt"], row["status"], row["sink_name"], outputs
-        )
+        sink = self.names[row["sink"]]
+        return ReadJob(read.job, row["name"], row["attempt"], row["status"], sink, outputs)
+
+    def _guardians(self, row: dict[str, Any]) -> tuple[str, ...]:
+        return tuple(self.names.get(node, node) for node in row["guardians"])
 
     def _results(self, host: int, read: ReadResults) -> ReadResults:
         client = self.client(host)
@@ -271,7 +275,7 @@ class Clients:
     def read_guardians(self, host: int) -> None:
         """Record the guardians of every job that a host knows."""
         for row in self.client(host).get("/v1/jobs"):
-            self.log.instant(f"h{host}", ReadGuardians(row["job"], tuple(row["guardians"])))
+            self.log.instant(f"h{host}", ReadGuardians(row["job"], self._guardians(row)))
 
     # --- streams --------------------------------------------------------------------------------
 

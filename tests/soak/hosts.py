@@ -315,6 +315,7 @@ class Nemesis:
         with self._clients.in_step[host]:
             facts = up(home, *flags, "--accept-jobs", "yes", "--allow-command", **inside)
         self._daemons[host] = psutil.Process(facts["pid"])
+        self._clients.names[facts["id"]] = f"h{host}"
         self._addresses[host] = facts["addresses"][0]
 
     def _kill(self, host: int) -> None:
