@@ -22,6 +22,7 @@ from meshd.cli.old_spellings import OLD_COMMANDS, OLD_OPTIONS
 from meshd.host.adapters.trust_files import read_trust
 from meshd.host.config import Config
 from meshd.host.jobfiles.schema import Job
+from meshd.scheduler.power.spacecraft_table import SpacecraftTable
 from sim.research.fleet.assumptions import parse_assumptions
 from sim.scenario.files import parse_scenario
 from tests.docs.blocks import BLOCKS, FENCE, PAGES, REASONS, ROOT
@@ -151,6 +152,8 @@ def test_files_are_valid(text: str, tmp_path: Path) -> None:
         parse_scenario(f'name = "part"\nmembers = ["a", "b"]\n{text}')
     elif "spacecraft" in document:
         parse_assumptions(text, "assumptions.toml")
+    elif "array_w" in document:
+        msgspec.convert(document, SpacecraftTable)
     elif "operator" in document:
         (tmp_path / "operator.toml").write_text(text, encoding="utf-8")
         assert read_trust((str(tmp_path / "operator.toml"),), None).operators
