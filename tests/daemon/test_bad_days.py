@@ -128,6 +128,19 @@ async def test_a_sender_hears_of_a_full_port(
     assert [letter.body for letter in await run_sync(Mesh(b.home).read)] == [b"second"]
 
 
+async def test_a_confirmation_is_answered_only_once_it_is_on_disk(
+    group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(driver, "STORE_TIMEOUT_S", 0.1)
+    _, b = await pair(group)
+    with closing(sqlite3.connect(b.store.path, isolation_level=None)) as other:
+        b.store._connection.execute("PRAGMA busy_timeout = 10")
+        other.execute("BEGIN IMMEDIATE")
+        with pytest.raises(MeshError) as refusal:
+            await b.api.letters.take(1)
+        assert refusal.value.code == "not-stored"
+
+
 async def test_refused_messages_are_counted_by_author(group: DaemonGroup) -> None:
     a, b = await pair(group)
     for port in ("job", "guard", "blob", "letter", "report", "parcel"):

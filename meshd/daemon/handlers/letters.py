@@ -248,12 +248,12 @@ class LettersApi:
 
         Raises:
             NotFound: "unknown-letter" if the mailbox has no letter with this number.
+            MeshError: "not-stored" if the deletion cannot be written to disk yet.
         """
         if self._letters.mailbox.find(number) is None:
             message = f"letter {number} is not in the mailbox: it was taken, or never came"
             raise NotFound("unknown-letter", message)
-        self._driver.post(LetterTaken(number))
-        await self._driver.wait_until(lambda: self._letters.mailbox.find(number) is None)
+        await self._driver.submit(LetterTaken(number))  # A crash must not undo the answer.
         return LetterTakenAnswer(taken=number)
 
 
