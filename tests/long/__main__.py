@@ -37,7 +37,7 @@ PYTEST = (sys.executable, "-m", "pytest", "-rfEs", "--durations", "5")
 
 def all_steps(renews: bool) -> list[Step]:
     """Return every step, with those that need the processors for themselves last."""
-    steps = [*_extended_tests(), *_experiments(renews), *_random_scenarios()]
+    steps = [*_experiments(renews), *_extended_tests(), *_random_scenarios()]
     return sorted(steps, key=lambda step: step.alone)
 
 
