@@ -24,7 +24,7 @@ from meshd.client import CallStopped, Mesh, executor_monitor
 from meshd.client.executor import MeshExecutor
 from meshd.client.executor_futures import MeshFuture
 from tests.cli.conftest import meshd, up
-from tests.patience import HUNG_S, until
+from tests.patience import HUNG_S, LOOK_S, until
 
 pytestmark = pytest.mark.long
 
@@ -69,11 +69,20 @@ def interrupted_while_waiting() -> Iterator[None]:
 
     def interrupt() -> None:
         until(lambda: sys._current_frames()[thread].f_code in waits, WITHIN_S)
-        signal.pthread_kill(thread, signal.SIGINT)
+        # A signal that comes just before the thread blocks in its lock does not wake it.
+        while not handled:
+            signal.pthread_kill(thread, signal.SIGINT)
+            time.sleep(LOOK_S)
+
+    def raise_once(number: int, frame: object) -> None:
+        if not handled:
+            handled.append(number)
+            raise KeyboardInterrupt
 
     waits = []
+    handled = []
     helper = threading.Thread(target=interrupt)
-    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    previous = signal.signal(signal.SIGINT, raise_once)
     helper.start()  # This waits for a condition variable too.
     try:
         with pytest.raises(KeyboardInterrupt):
