@@ -93,7 +93,7 @@ mutants: setup ## Check that the swarm catches every planted bug within 200 seed
 soak: setup ## Run real daemons under churn, kills and partitions (short form: ARGS='--minutes 5 --kills 20')
 	$(BIN)/python -m tests.soak $(ARGS)
 
-long: setup ## Run what CI leaves out, within two hours; resumes after Ctrl-C (ARGS=--list shows the steps)
+long: setup ## Run what CI leaves out; resumes after Ctrl-C (ARGS=--list shows the steps)
 	OPENBLAS_NUM_THREADS=1 $(BIN)/python -m tests.long $(ARGS)
 
 PIN := UV_PYTHON_DOWNLOADS=never UV_SYSTEM_CERTS=1 $(BIN)/uv pip compile --quiet --universal \
