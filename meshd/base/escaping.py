@@ -61,6 +61,11 @@ def for_xml(text: str) -> str:
     return escaped.translate({code: f"&#{code};" for code in b"\t\n\r"})
 
 
+def for_comment(text: str) -> str:
+    """Return the text as one comment line of TOML, with "?" for each unprintable character."""
+    return "# " + "".join(each if each.isprintable() else "?" for each in text)
+
+
 def for_sheet(cell: str) -> str:
     """Prefix a cell with an apostrophe if a spreadsheet would evaluate it as a formula.
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import difflib
 import unicodedata
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from itertools import islice
 
 from protocols.errors import NotFound
@@ -61,6 +61,12 @@ def did_you_mean(name: str, known: Iterable[str], count_max: int = 1) -> str:
     if near := nearest(name, names, count_max):
         return f"; did you mean {' or '.join(near)}?"
     return f"; known names: {', '.join(sorted(names))}" if 0 < len(names) <= LISTED_MAX else ""
+
+
+def check_key(key: str, known: Collection[str]) -> None:
+    """Raise a `ValueError` with a hint if a key of a user's file is not a known one."""
+    if key not in known:
+        raise ValueError(f"unknown key {key!r}{did_you_mean(key, known)}")
 
 
 def not_found(code: str, kind: str, name: str, known: Iterable[str]) -> NotFound:

@@ -8,7 +8,7 @@ from typing import Annotated
 import msgspec
 import typer
 
-from meshd.host.adapters.terminal import print_bytes, print_line, print_status
+from meshd.host.adapters.terminal import print_bytes, print_line, print_status, print_warning
 from meshd.host.adapters.user_files import read_user_text
 from protocols.errors import InputError
 from protocols.types import SECOND, Instant
@@ -65,9 +65,9 @@ def history(source: Source = None, seed: Seed = 1, json: JsonLines = False) -> N
         if not anomalies:
             print_verdict("every promise held", good=True)
     if all(isinstance(entry.value, InjectFault) for entry in entries):
-        print_status(
-            "meshsim: warning: the history has only faults, so nothing was checked. It does not "
-            "record packets or standing jobs, which the invariants of `meshsim run` check"
+        print_warning(
+            "the history has only faults, so nothing was checked. It does not record packets or "
+            "standing jobs, which the invariants of `meshsim run` check"
         )
     if anomalies:
         raise typer.Exit(EXIT_UNMET)

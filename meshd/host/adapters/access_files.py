@@ -8,7 +8,8 @@ from pathlib import Path
 
 import msgspec
 
-from meshd.base.names import did_you_mean
+from meshd.base.escaping import for_comment
+from meshd.base.names import check_key
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.orbits.contacts.access_profile import AccessProfile
 from protocols.errors import InputError
@@ -55,8 +56,7 @@ def read_access(name: str, folder: Path = Path()) -> AccessProfile:
         values = tomllib.loads(read_user_settings(path))
         keys = AccessProfile.__struct_fields__
         for key in values:
-            if key not in keys:
-                raise ValueError(f"unknown key {key!r}{did_you_mean(key, keys)}")
+            check_key(key, keys)
         if not values:
             raise ValueError("it has no keys, such as floor_ms")
         return msgspec.convert(values, AccessProfile)
@@ -75,7 +75,7 @@ def format_access(profile: AccessProfile, origin: Iterable[str]) -> str:
     Groups of keys that are all 0 are left out.
     """
     lines = ["# An access profile for --access: what a round trip takes beyond its light time."]
-    lines += (f"# {''.join(c if c.isprintable() else '?' for c in line)}" for line in origin)
+    lines += map(for_comment, origin)
     groups: list[dict[str, float]] = []
     for key, value in msgspec.structs.asdict(profile).items():
         if key in _COMMENTS:

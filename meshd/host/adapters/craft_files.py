@@ -10,7 +10,8 @@ from pathlib import Path
 
 import msgspec
 
-from meshd.base.names import did_you_mean
+from meshd.base.escaping import for_comment
+from meshd.base.names import check_key
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.scheduler.power.spacecraft import Spacecraft, is_craft_file, spacecraft_named
 from meshd.scheduler.power.spacecraft_table import SpacecraftTable
@@ -52,8 +53,7 @@ def read_craft_file(name: str, folder: Path = Path()) -> SpacecraftTable:
         for key, value in values.items():
             if isinstance(value, dict):
                 raise ValueError(f"it has the table [{key}]: write all keys at the top level")
-            if key not in keys:
-                raise ValueError(f"unknown key {key!r}{did_you_mean(key, keys)}")
+            check_key(key, keys)
         if missing := [each.name for each in fields if each.required and each.name not in values]:
             raise ValueError(f"it lacks {', '.join(missing)}")
         if name.endswith(":cone"):
@@ -67,7 +67,7 @@ def read_craft_file(name: str, folder: Path = Path()) -> SpacecraftTable:
 def format_craft(table: SpacecraftTable, origin: Iterable[str]) -> str:
     """Return a spacecraft as TOML, below comment lines that say where it comes from."""
     lines = ["# A spacecraft for --craft, and for node.craft in a scenario."]
-    lines += (f"# {''.join(c if c.isprintable() else '?' for c in line)}" for line in origin)
+    lines += map(for_comment, origin)
     for key, value in msgspec.structs.asdict(table).items():
         if value:  # zero is the default wherever it is allowed
             lines.append(f"{key} = {json.dumps(value, ensure_ascii=False)}")

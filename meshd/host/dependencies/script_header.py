@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from packaging.specifiers import InvalidSpecifier, SpecifierSet
 
-from meshd.base.names import did_you_mean
+from meshd.base.names import check_key
 from protocols.errors import InputError
 
 _KEYS = ("dependencies", "requires-python", "tool")
@@ -71,8 +71,7 @@ def _header_text(source: str) -> str:
 
 def _checked(table: dict[str, object]) -> ScriptHeader:
     for key in table:
-        if key not in _KEYS:
-            raise ValueError(f"unknown key {key!r}{did_you_mean(key, _KEYS)}")
+        check_key(key, _KEYS)
     tool = table.get("tool")
     if isinstance(tool, dict) and tool.get("uv"):
         raise ValueError(

@@ -375,10 +375,7 @@ def _count_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
     if inputs > SPLIT_SHARDS_MAX:
         yield "inputs", f"there are more than {SPLIT_SHARDS_MAX} inputs, and each is one shard"
     if inputs and work.shards not in (None, inputs):
-        yield (
-            "shards",
-            f"{work.shards} shards for {inputs} inputs: each is one shard",
-        )
+        yield "shards", f"{work.shards} shards for {inputs} inputs: each is one shard"
     if isinstance(work.estimate_s, tuple):
         estimates = len(work.estimate_s)
         shards = work.shards or inputs or 1
