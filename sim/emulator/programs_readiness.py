@@ -27,6 +27,9 @@ _SOCKET_TABLES = {"packet": 8} | {
 }
 """The files in /proc/net that list sockets in use, with the column of the inode in each."""
 
+_DNS_PORT = f":{53:04X}"
+"""The end of the remote address, in those files, of a socket that is connected to a name server."""
+
 
 class ReadinessProbe:
     """Watches the session whose leader is a program that has just started."""
@@ -41,8 +44,9 @@ class ReadinessProbe:
     def is_ready(self, now: int) -> bool:
         """Look once, and return whether the program has a bound or connected network socket.
 
-        The socket must be seen twice, so that a brief one, as for a DNS query, does not count. A
-        program that has waited long enough without one is ready too.
+        The socket must be seen twice, so that a brief one does not count. Nor does that of a DNS
+        query, however long the answer takes. A program that has waited long enough without a socket
+        is ready too.
         """
         processes = list(_processes_beside(self._leader))
         if not any(state in "RD" for _, state, _ in processes):
@@ -67,7 +71,7 @@ def _processes_beside(leader: int) -> Iterator[tuple[Path, str, int]]:
 
 
 def _network_sockets(folders: list[Path]) -> set[str]:
-    """Return the bound or connected network sockets of some processes at one site."""
+    """Return the bound or connected network sockets of some processes, except DNS queries."""
     files = set()
     for folder in folders:
         with suppress(OSError):
@@ -77,6 +81,7 @@ def _network_sockets(folders: list[Path]) -> set[str]:
     in_use = set()
     for table, column in _SOCKET_TABLES.items():
         with suppress(OSError):
-            rows = (folders[0] / "net" / table).read_text("ascii").splitlines()[1:]
-            in_use |= {f"socket:[{row.split()[column]}]" for row in rows}
+            lines = (folders[0] / "net" / table).read_text("ascii").splitlines()[1:]
+            rows = map(str.split, lines)
+            in_use |= {f"socket:[{row[column]}]" for row in rows if not row[2].endswith(_DNS_PORT)}
     return in_use & files

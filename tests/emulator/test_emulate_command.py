@@ -78,21 +78,34 @@ def test_a_mistake_is_explained(
     assert message in result.output
 
 
-@pytest.mark.long
-def test_output_is_shown_by_site_and_a_failed_program_fails_the_command(tmp_path: Path) -> None:
+def start_emulation(words: list[str], folder: Path) -> subprocess.Popen[str]:
     if reason := missing_support():
         pytest.skip(reason)
-    by_other_name = "getent hosts bombay >/dev/null && hostname"
-    words = ["--on", "Mumbai", by_other_name, "--on", "Rome", r"printf 'a\nb'; exit 3"]
     meshsim = Path(sys.executable).with_name("meshsim")
-    command = subprocess.Popen(
+    return subprocess.Popen(
         [meshsim, "emulate", "--constellation", "iridium", *words, "--json", "--no-out"],
-        cwd=tmp_path,
+        cwd=folder,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
     )
+
+
+@pytest.mark.long
+def test_output_is_shown_by_site_and_a_failed_program_fails_the_command(tmp_path: Path) -> None:
+    by_other_name = "getent hosts bombay >/dev/null && hostname"
+    words = ["--on", "Mumbai", by_other_name, "--on", "Rome", r"printf 'a\nb'; exit 3"]
+    command = start_emulation(words, tmp_path)
     output, shown = patience.communicate(command, 120)
     assert {"Mumbai | mumbai", "Rome   | a", "Rome   | b"} <= set(shown.splitlines())
     assert "program2 on Rome exited with 3" in json.loads(output)["broken"]
     assert command.returncode in (1, 2)  # 2 if the machine stalled as well
+
+
+@pytest.mark.long
+def test_a_slow_dns_query_does_not_start_the_next_program(tmp_path: Path) -> None:
+    query = "bash -c 'exec 3<>/dev/udp/127.0.0.1/53; sleep 1; echo resolved >state'"
+    words = ["--on", "Mumbai", query, "--on", "Rome", "cat state"]
+    command = start_emulation(words, tmp_path)
+    _, shown = patience.communicate(command, 120)
+    assert "Rome   | resolved" in shown.splitlines()
