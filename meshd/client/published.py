@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 from urllib.parse import urlencode
@@ -13,6 +14,15 @@ from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.published import HeldFile, HeldFileFinder
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import InputError, MeshError, NotFound
+
+MATCH_WAIT_S = 1.0
+"""Time for which a job waits for a match, because news of a node's first file travels by gossip."""
+
+LIST_WAIT_S = 5.0
+"""Time for which a job waits for a node's first list. A new link takes 2 s a hop to be known."""
+
+POLL_S = 0.2
+"""Interval at which a job looks for its files during those waits."""
 
 
 def publish_file(client: Client, name: str, content: Content) -> dict[str, Any]:
@@ -49,7 +59,7 @@ def held_file_finder(client: Client, warn: Callable[[str], None]) -> HeldFileFin
     """
 
     def find(pattern: str, nodes: Sequence[str]) -> list[HeldFile]:
-        found = list_files(client, pattern, nodes)
+        found = _list_when_settled(client, pattern, nodes)
         if found["nearby_only"]:
             message = "a node in a lattice knows only its neighbourhood, so name the nodes that"
             raise InputError("bad-job", f"{message} hold the files: published_on or --published-on")
@@ -73,3 +83,15 @@ def held_file_finder(client: Client, warn: Callable[[str], None]) -> HeldFileFin
         ]
 
     return find
+
+
+def _list_when_settled(client: Client, pattern: str, nodes: Sequence[str]) -> dict[str, Any]:
+    """List files, and retry briefly if the result may lack some that were only just published."""
+    began = time.monotonic()
+    while True:
+        found = list_files(client, pattern, nodes)
+        lacks_list = any(not node["as_of"] and not node["gone"] for node in found["nodes"])
+        is_overdue = time.monotonic() - began >= (LIST_WAIT_S if lacks_list else MATCH_WAIT_S)
+        if is_overdue or (found["files"] and not lacks_list):
+            return found
+        time.sleep(POLL_S)

@@ -9,12 +9,14 @@ import pytest
 from meshd.client.published import held_file_finder
 from protocols.errors import MeshError
 
+AS_OF = "2026-01-01T00:00:00.000Z"
+
 
 def find(*nodes: str, gone: str = "", nearby_only: bool = False) -> tuple[list[str], list[str]]:
     """Look up a file that the nodes a and b both have, and return the holders and the warnings."""
     answer = {
         "files": [{"name": "x", "cid": "", "bytes": 1, "node": n, "node_name": n} for n in "ab"],
-        "nodes": [{"node": node, "gone": node in gone} for node in "ab"],
+        "nodes": [{"node": node, "gone": node in gone, "as_of": AS_OF} for node in "ab"],
         "nearby_only": nearby_only,
         "warnings": ["a list is old"],
     }
@@ -39,3 +41,33 @@ def test_a_job_is_refused_if_all_holders_or_a_named_one_are_gone(nodes, gone):
 def test_a_job_in_a_lattice_must_name_the_nodes_to_search():
     with pytest.raises(MeshError, match="published_on"):
         find(nearby_only=True)
+
+
+def find_during_gossip(monkeypatch, known_s: float, listed_s: float) -> list[str]:
+    """Look up a file of node c, whose presence and list arrive at these times of a fake clock."""
+    slept: list[float] = []
+    clock = SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append)
+    monkeypatch.setattr("meshd.client.published.time", clock)
+
+    def get(path):
+        is_listed = sum(slept) >= listed_s
+        file = {"name": "x", "cid": "", "bytes": 1, "node": "c", "node_name": "c"}
+        node = {"node": "c", "gone": False, "as_of": AS_OF if is_listed else None}
+        return {
+            "files": [file] if is_listed else [],
+            "nodes": [node] if sum(slept) >= known_s else [],
+            "nearby_only": False,
+            "warnings": [],
+        }
+
+    return [file.node for file in held_file_finder(SimpleNamespace(get=get), print)("x", ())]
+
+
+def test_a_job_finds_the_first_file_of_a_node_that_has_only_just_linked(monkeypatch):
+    assert find_during_gossip(monkeypatch, known_s=0.3, listed_s=4) == ["c"]
+
+
+@pytest.mark.parametrize(("known_s", "listed_s"), [(2, 2), (0, 6)])
+def test_a_job_waits_only_briefly_for_its_files(monkeypatch, known_s, listed_s):
+    with pytest.raises(MeshError, match="no published file matches"):
+        find_during_gossip(monkeypatch, known_s, listed_s)
