@@ -19,10 +19,13 @@ from meshd.scheduler.placement.gaps import GAP_NS
 from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import PUSHED_BYTES_MAX
-from protocols.types import Duration, NodeId
+from protocols.types import SECOND, Duration, NodeId
 
 ELSEWHERE_MAX = 8
 """Number of nodes, besides the coordinator and the sink, to which a published file may move."""
+
+TIE_NS = SECOND // 2
+"""Difference below which two results that wait for a pass count as arriving together."""
 
 
 class AcrossPasses(EarliestFinish):
@@ -81,12 +84,24 @@ class AcrossPasses(EarliestFinish):
         while (row := super().choose(work_ns, ends_ns, last_ns)) is not None:
             if row in self._checked:
                 is_late = row in self._corrected and ends_ns[row] > self._patience_ns()
-                return None if is_late else row
+                return None if is_late else self._without_queueing(row, ends_ns)
             is_plain = self._lot.held_by is None
             if is_plain and self._forecast.is_connected(self._nodes[row], int(ends_ns[row])):
                 return row
             self._correct(row, ends_ns)
         return None
+
+    def _without_queueing(self, row: int, ends_ns: Longs) -> int:
+        """Return `row`, or a node that runs the shard sooner for a result in the same pass.
+
+        All results that wait for one pass arrive together, so a queue seems to cost nothing. But
+        idle nodes would steal from it, without regard to their batteries.
+        """
+        is_queued = self._now + int(self._begin[row]) > self._checked[row].ready_at
+        if not is_queued or row not in self._corrected or self._lot.held_by is not None:
+            return row
+        tied = [each for each in sorted(self._corrected) if ends_ns[each] <= ends_ns[row] + TIE_NS]
+        return min(tied, key=lambda each: self._checked[each].ends_at + int(self._cost_ns[each]))
 
     def _correct(self, row: int, ends_ns: Longs) -> None:
         """Replace the estimate for one candidate by the forecast, if that is clearly later."""

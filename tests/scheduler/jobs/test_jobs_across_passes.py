@@ -109,6 +109,21 @@ def test_satellites_out_of_contact_get_what_they_can_bring_down_in_time() -> Non
     assert ended_s(world, job) == 800
 
 
+def test_shards_do_not_queue_beside_idle_nodes_while_their_sink_is_out_of_contact() -> None:
+    names = ["ground", "a", "b", "c", "sink"]
+    rows = [*((0, site, 0, HOUR) for site in (1, 2, 3)), (0, 4, 300 * SECOND, HOUR)]
+    plan = plan_from_contacts(("satellite",) * len(names), rows, MILLISECOND, (0, HOUR), names)
+    world = World(1, plan, physics=WorldOptions(roster="all"))
+    for name in names:
+        world.add(name, name, WorkPolicy(0 if name in ("ground", "sink") else 1))
+    world.start()
+    run_to(world, 5)
+    job = submit(world, 3, 20, sink=world.host("sink").id)
+    run_to(world, 310)
+    assert sorted(steps(world, job, "offered")) == [(5, "a"), (5, "b"), (5, "c")]
+    assert ended_s(world, job) == 300
+
+
 def test_a_satellite_of_an_earlier_release_gets_no_shard_that_ends_in_a_gap() -> None:
     world = fleet({"ground": 0}, old=100, new=200)
     job = submit(world, 1, 250)
