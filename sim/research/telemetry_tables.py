@@ -63,6 +63,9 @@ _SCALES = (
 _ELAPSED = re.compile(r"(?i)[+-]?\d{0,9}(\.\d*)?(e-\d+|e\+?0?[0-8])?|\d\.\d{12,}e\+\d+")
 """Pattern of a time that is a plain number. It excludes a rounded Unix time, such as 1.69E+09."""
 
+_NUMBER_AND_UNIT = re.compile(r"(.*\d) ?[°º]?([^\W\d_]+)")
+"""Pattern of a cell that names its own unit, such as `35 °C`."""
+
 _ROLES = {
     "time": "TIME|DATE|STAMP|EPOCH|UTC|ELAPSED|^(T|SECONDS|MINUTES|HOURS)(_(S|MIN|H))?$",
     "load": "LOAD|POWER|WATT|CURRENT",
@@ -171,7 +174,7 @@ def _with_unit(row: TableRow, column: _Column) -> tuple[str, str]:
     `Temperature (°C)`. A last word that is no unit is a part of the name, unless it is in brackets.
     """
     cell = row.cells[column.name]
-    found = re.fullmatch(r"(.*\d) ?[°º]?([^\W\d_]+)", cell)
+    found = _NUMBER_AND_UNIT.fullmatch(cell)
     if found or column.unit:
         unit = found[2] if found else column.unit
         return found[1] if found else cell, unit.lstrip("°º").casefold()
@@ -184,6 +187,9 @@ def _with_unit(row: TableRow, column: _Column) -> tuple[str, str]:
 
 def _time_ns(row: TableRow, column: _Column) -> int:
     cell = row.cells[column.name]
+    found = _NUMBER_AND_UNIT.fullmatch(cell)
+    if found and (size_s := _IN_S.sizes.get(found[2].casefold())) and _ELAPSED.fullmatch(found[1]):
+        return round(parse_number(found[1], "the time") * size_s * SECOND)
     if not _ELAPSED.fullmatch(cell):
         return parse_instant(cell)
     heading = f"time ({column.unit})" if column.unit else row.headings[column.name]

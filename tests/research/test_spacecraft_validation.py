@@ -76,6 +76,7 @@ def table_with(tmp_path, header, row):
         ("time_s,load_w,temp_c", lambda m: f"{60 * m},6,{20 + 5 * m}", None, None),
         ("Temp (°F);Time (min);Power (mW)", lambda m: f"{68 + 9 * m};{m};6000", None, None),
         ("utc,load,temp", lambda m: f"2026-01-01T00:{m:02}:00Z,6 W,{20 + 5 * m} °C", None, None),
+        ("time,load,temp", lambda m: f"{m} min,6 W,{20 + 5 * m} °C", None, None),
         ("a,b,c", lambda m: f"{1_688_131_635 + 60 * m},{293.15 + 5 * m},500", "1,c:mA,2:K", 12),
         ("time_s,load_w,temp_c", lambda m: f"{60 * m:.2E},6E+00,{20 + 5 * m}", None, None),
         ("time_s,load_w,temp_c", lambda m: f"{660 - 60 * m},6,{75 - 5 * m}", None, None),
