@@ -381,4 +381,6 @@ def _refusal(response: HTTPResponse) -> MeshError:
     except (msgspec.DecodeError, KeyError, TypeError):
         code = "bad-answer"
         message = f"the daemon answered {response.status} without a reason"
+    if code == "unknown-path":
+        message += "; if the daemon runs an earlier release (see `meshd status`), upgrade it"
     return _KINDS.get(response.status, MeshError)(code, message)

@@ -28,6 +28,8 @@ def test_standing_jobs_and_urgent_results_pass_a_node_of_0_3_0(tmp_path: Path) -
             until(lambda at=name: sum(bool(n["slots"]) for n in mesh[at].nodes()) == 3, WITHIN_S)
         with pytest.raises(MeshError, match="old cannot run this standing job: its release"):
             mesh["ground"].start_standing("fires", Job(command=URGENT), "*", ["old", "camera"])
+        with pytest.raises(MeshError, match="if the daemon runs an earlier release"):
+            mesh["old"].start_standing("fires", Job(command=URGENT), "*", ["camera"])
         mesh["ground"].start_standing("fires", Job(command=URGENT), "*", ["camera"])
         mesh["camera"].publish("picture", b"smoke")
         result = next(mesh["ground"].follow("fires"))
