@@ -146,8 +146,8 @@ def ls(home: Home = None, json: Json = False) -> None:
 
 
 def _states(row: dict[str, Any]) -> str:
-    """Count a job's nodes by state, as in "205 running, 2 ordered", and any skipped files."""
-    counts = Counter(node["state"] for node in row["nodes"])
+    """Count a job's nodes by problem or state, as in "205 running", and any skipped files."""
+    counts = Counter(node["code"] or node["state"] for node in row["nodes"])
     counts["files skipped"] = sum(node["skipped"] for node in row["nodes"])
     return ", ".join(f"{count} {state}" for state, count in counts.most_common() if count)
 

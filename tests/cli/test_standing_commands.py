@@ -14,7 +14,7 @@ from meshd.client import Job, Mesh
 from meshd.client.connection import Client
 from meshd.examples import DIGITS
 from protocols.errors import MeshError
-from tests.cli.conftest import WITHIN_S, CommandRun, Homes, meshd
+from tests.cli.conftest import WITHIN_S, CommandRun, Homes, meshd, up
 from tests.patience import until
 
 pytestmark = pytest.mark.long
@@ -134,3 +134,24 @@ def test_a_bad_request_starts_nothing(mesh: Homes, change: dict, code: str) -> N
         client.post("/v1/standing", **body | {"spec": spec | change.get("spec", {})})
     assert refused.value.code == code
     assert body["name"] not in [row["name"] for row in client.get("/v1/standing")]
+
+
+def test_a_node_that_is_gone_or_revoked_is_not_counted_as_running(tmp_path: Path) -> None:
+    operator, ground, sat = (tmp_path / name for name in ("operator", "ground", "sat"))
+    assert meshd("operator", "init", str(operator)).code == 0
+    signer = ("--operator", str(operator))
+    try:
+        for home in (ground, sat):
+            node = meshd("id", home=home).out.strip()
+            meshd("operator", "sign", node, *signer, "--out", str(home / "node.cert"))
+            facts = up(home, "--allow-command", "--trust", str(operator / "operator.toml"))
+        assert meshd("connect", facts["addresses"][0], home=ground).code == 0
+        Mesh(ground).start_standing("sizes", Job(command=["wc"]), "*", [node])
+        until(lambda: "1 running" in meshd("standing", "ls", home=ground).out, WITHIN_S)
+        meshd("down", home=sat)
+        until(lambda: "1 holder-gone" in meshd("standing", "ls", home=ground).out, WITHIN_S)
+        assert meshd("operator", "revoke", node, *signer, home=ground).code == 0
+        assert "certificate-revoked" in meshd("standing", "show", "sizes", home=ground).out
+    finally:
+        for home in (ground, sat):
+            meshd("down", home=home)

@@ -194,8 +194,17 @@ class StandingApi:
             waiting=member.waiting,
             uncollected=member.uncollected,
             skipped=member.row.skipped,
-            code=member.code,
+            code=self._problem(member),
         )
+
+    def _problem(self, member: MemberProgress) -> str:
+        """Return why a member's results do not arrive, which its last report cannot say, or ""."""
+        if member.state != "stopped":
+            if self._context.node.trust.is_revoked(member.row.node):
+                return "certificate-revoked"
+            if self._context.node.router.directory.is_gone(member.row.node):
+                return "holder-gone"
+        return member.code
 
     def _result(self, result: CollectedResult) -> StandingResult:
         outcome = result.outcome

@@ -45,7 +45,7 @@ class StandingNode(msgspec.Struct):
     skipped: int
     """Number of files that got no run, because the node's backlog was full."""
     code: str
-    """The reason why the node's latest result could not be collected; empty if it was."""
+    """The reason why the node's results cannot be collected, such as `holder-gone`, or empty."""
 
 
 class StandingSummary(msgspec.Struct):
