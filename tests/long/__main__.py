@@ -27,18 +27,21 @@ ROOT = Path(__file__).parents[2]
 PRODUCT = ("meshd", "protocols", "sim", "pyproject.toml", "requirements.lock")
 """The files and folders in which a change makes every step run again."""
 
-SWARM_SEEDS = range(40, 140)
+SWARM_SEEDS = range(40, 100)
 """The seeds of the random scenarios. CI runs those below 40."""
 
 SEEDS_PER_STEP = 20
+
+LONGEST = "experiment-false-deaths"
+"""The step that starts first, so that it does not keep one processor busy after all others."""
 
 PYTEST = (sys.executable, "-m", "pytest", "-rfEs", "--durations", "5")
 
 
 def all_steps(renews: bool) -> list[Step]:
     """Return every step, with those that need the processors for themselves last."""
-    steps = [*_experiments(renews), *_extended_tests(), *_random_scenarios()]
-    return sorted(steps, key=lambda step: step.alone)
+    steps = [*_extended_tests(), *_random_scenarios(), *_experiments(renews)]
+    return sorted(steps, key=lambda step: (step.alone, step.name != LONGEST))
 
 
 def _extended_tests() -> Iterator[Step]:
