@@ -11,6 +11,7 @@ import trio
 from meshd.apps.executor import pool as pools
 from meshd.apps.executor import pool_driver
 from meshd.client import Job, Mesh
+from meshd.client.connection import Client
 from protocols.errors import MeshError
 from protocols.types import SECOND
 from tests.apps.executor.far_ring import NAMES, RING, node_of_a_call, place_below, start_in_a_row
@@ -47,5 +48,8 @@ async def test_a_worker_leaves_a_far_node_that_turns_out_to_be_busy(
         await until(lambda: bool(fleet.daemons[NAMES[5]].node.scheduler.runner.held))
         region = {"place": place_below(fleet, 5, 6), "radius_km": 2_500}
         mesh = Mesh(fleet.home(NAMES[0]))
+        # Otherwise the executor's search may find the idle node first.
+        client = Client(fleet.home(NAMES[0]))
+        await trio.to_thread.run_sync(partial(client.post, "/v1/ping", node=NAMES[5]))
         assert await trio.to_thread.run_sync(node_of_a_call, mesh, region) == NAMES[6]
         assert len(fleet.daemons[NAMES[0]].node.scheduler.jobs()) > 1
