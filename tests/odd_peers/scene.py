@@ -193,7 +193,9 @@ def frame_with(sample: Sample, data: bytes, source: Host, to: Host, now: Instant
             now + MINUTE,
             tuple(itertools.starmap(Row, rows.items())),
         )
-        kind, data = AppendRows, encode(AppendRows(JobId(f"odd-{number}"), *state))
+        # A member that is not listed as absent concludes that it has lost its disk, and waits.
+        append = AppendRows(JobId(f"odd-{number}"), *state, absent=(to.id,))
+        kind, data = AppendRows, encode(append)
     if kind is WorkReceipt:
         real, signed = sample.message, SignedReceipt(data, source.sign(receipt.DOMAIN + data))
         result = ("ok", "", real.output, real.output_bytes, real.wall_ns, signed)

@@ -24,7 +24,7 @@ from protocols.jobspec import JobSpec, ShardSpec
 from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.world import World, WorldOptions
-from tests.odd_peers.scene import TYPES, altered, busy_world, samples, trial
+from tests.odd_peers.scene import TYPES, altered, busy_world, deliver, samples, trial
 from tests.sim.sample_worlds import START, WORKER, cabled, submit
 
 SEED = 1
@@ -46,6 +46,20 @@ def test_no_alteration_of_a_message_ends_a_node(kind: type) -> None:
     order = Random(SEED).sample(list(taken), len(taken))
     trial(sample, [*order, *refused], SEED)
     trial(sample, order[::-1], SEED, stranger=True)
+
+
+@pytest.mark.long
+def test_the_rows_of_the_trials_reach_a_coordinator() -> None:
+    sample = samples(SEED)[states.JobRow]
+    world = busy_world(SEED)
+    world.run_until(sample.at)
+    deliver(world, sample, encode(sample.message))
+    world.run_for(4 * SECOND)
+    world.kill(sample.source)
+    world.run_for(12 * SECOND)
+    scheduler = world.node(sample.destination).scheduler
+    (job,) = [name for name in scheduler.replicator.names() if name.startswith("odd-")]
+    assert scheduler.coordinator.find(job) is not None
 
 
 @pytest.mark.long

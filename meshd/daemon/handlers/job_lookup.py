@@ -46,7 +46,10 @@ def find_results(context: DaemonContext, name: str) -> tuple[JobId, JobView | No
     if len(own or origins) > 1:
         raise _ambiguous(context, name, own or origins)
     (job,) = own or origins
-    return job, scheduler.latest_attempt(job)
+    view = scheduler.latest_attempt(job)
+    if view is None and not scheduler.sink.results_of(job):  # A peer's `retry_of` may be wrong.
+        raise _unknown(job)
+    return job, view
 
 
 def visible_id(context: DaemonContext, job: str) -> str:
