@@ -131,7 +131,7 @@ def test_only_the_ends_of_a_line_can_be_lost() -> None:
 @pytest.mark.long
 def test_lasting_faults_occur_in_every_kind_of_mesh_and_never_cut_it_apart() -> None:
     kinds: dict[str, Counter[str]] = {"lattice": Counter(), "sky": Counter(), "graph": Counter()}
-    for seed in range(200):
+    for seed in range(500):  # Only about one seed in 120 is a lattice with an announced outage.
         drawn = generate_scenario(seed)
         kinds.get(drawn.shape, kinds["graph"]).update(drawn.faults)
         assert not drawn.scenario.members or count_components(drawn.scenario) == 1
