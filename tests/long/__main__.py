@@ -27,7 +27,7 @@ ROOT = Path(__file__).parents[2]
 PRODUCT = ("meshd", "protocols", "sim", "pyproject.toml", "requirements.lock")
 """The files and folders in which a change makes every step run again."""
 
-SWARM_SEEDS = range(40, 100)
+SWARM_SEEDS = range(40, 140)
 """The seeds of the random scenarios. CI runs those below 40."""
 
 SEEDS_PER_STEP = 20
