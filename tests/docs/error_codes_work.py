@@ -266,7 +266,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "See `meshd file ls`. A node that is out of contact lists new files at its next pass.",
         ),
         "holder-gone": (
-            "The matching files are on a node that has left or has been declared dead.",
+            "A node with matching files or a standing job has left or has been declared dead.",
             "Start that node again, or search other nodes.",
         ),
         "being-written": (
