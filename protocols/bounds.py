@@ -213,7 +213,10 @@ WorkNanoseconds: TypeAlias = Annotated[int, Meta(ge=0, le=WORK_NS_MAX)]
 Nanoseconds: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 62)]
 """A point in time or a duration, in nanoseconds."""
 
-Epoch: TypeAlias = Annotated[int, Meta(ge=1, le=1 << 41)]
+EPOCH_LIMIT = 1 << 41
+"""Highest epoch of a lease, which is twice what the leader of the last Raft term starts from."""
+
+Epoch: TypeAlias = Annotated[int, Meta(ge=1, le=EPOCH_LIMIT)]
 """The fencing token of a shard's lease, which increases with every new lease of the shard.
 
 Its high bits hold the Raft term of the job's leader.

@@ -16,6 +16,7 @@ from meshd.scheduler.jobs import coordinator, replicated_rows, states
 from meshd.scheduler.jobs.replicator import JobReplicator
 from meshd.scheduler.jobs.states import JobStatus
 from protocols import features, record
+from protocols.bounds import Epoch
 from protocols.forward import Hop, Packet, authentic
 from protocols.gossip import Records
 from protocols.guard import AppendRows, Row
@@ -69,6 +70,15 @@ def test_a_bid_may_list_more_idle_slots_than_the_beacon_of_its_node() -> None:
     (bid,) = [data for data, what in altered(sample, 2)[0].items() if what == "Bid.free_ns x 16"]
     assert decode(bid, type=Bid).free_ns.count(0) > WORKER.slots
     trial(sample, [bid], 2)  # raises if a node fails
+
+
+def test_a_row_whose_counters_are_at_their_bound_stays_readable_when_they_grow() -> None:
+    most = states.TALLY_LIMIT
+    row = states.ShardRow(states.Phase.DELIVERED, epoch=most, replaced=most, failures=most)
+    again = row.unassigned(row.replaced + 1).offered("node").failed("exit", "status 1")
+    stored = states.read_shard_row(encode(again))
+    assert (stored.replaced, stored.failures) == (most, most)
+    assert msgspec.convert(stored.epoch, Epoch) == 1 << 41
 
 
 def line() -> World:

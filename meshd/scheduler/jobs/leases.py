@@ -178,8 +178,7 @@ class Leases:
     def _assign(
         self, job: ActiveJob, shard: int, node: NodeId, now: Instant, **changes: object
     ) -> None:
-        row = job.shards[shard]
-        job.put(shard, row.to(Phase.OFFERED, epoch=row.epoch + 1, holder=node, **changes))
+        job.put(shard, job.shards[shard].offered(node, **changes))
         self._extend(job, shard, now)
 
     def _extend(self, job: ActiveJob, shard: int, now: Instant, at_most: Instant = 0) -> None:
@@ -529,8 +528,7 @@ class Leases:
         dropped = self.checkpoints.drop(job, shard) if is_stuck else []
         if code in stages.INPUT_ERRORS and job.spec_of(shard).takes:
             return [*dropped, *self._on_missing_input(job, shard, code, now)]
-        row = job.shards[shard]
-        row = replace(row, failures=row.failures + 1, code=code, message=finished.message)
+        row = job.shards[shard].failed(code, finished.message)
         job.put(shard, row)
         if row.failures < job.row.spec.failures_max:
             return [*dropped, *self.reclaim(job, shard, code, now)]

@@ -183,9 +183,9 @@ class Splitter:
         epochs = {}
         for shard in shards:
             if shard in job.waiting:
-                row = job.shards[shard]
-                epochs[shard] = row.epoch + 1
-                job.put(shard, row.to(Phase.OFFERED, epoch=row.epoch + 1, holder=host))
+                row = job.shards[shard].offered(host)
+                epochs[shard] = row.epoch
+                job.put(shard, row)
         name = JobId(f"{untagged(job.name)[:23]}{CHILD_MARK}{self._rng.getrandbits(64):016x}")
         poll_at = now + POLL_NS * self._pace
         split.children[name] = ChildJob(name, host, shards, epochs, now, poll_at)

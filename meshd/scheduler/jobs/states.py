@@ -14,7 +14,7 @@ import msgspec
 
 from meshd.scheduler.placement.forecast import Booking
 from protocols.appended import LastFieldOptional
-from protocols.bounds import Job_, Nanoseconds, Node_, ShardIndex
+from protocols.bounds import EPOCH_LIMIT, Job_, Nanoseconds, Node_, ShardIndex
 from protocols.guard import InputsDigest
 from protocols.job import OutFiles, ResultStored
 from protocols.jobspec import JobSpec, Kind
@@ -31,10 +31,14 @@ SHARD_ROW = "shard/"
 RESULT_ROW = "result/"
 """Prefix of the storage key of a `ResultRow`. The job id and the shard number follow it."""
 
-Tally: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
-"""A counter that is bounded so that incrementing it cannot overflow 64 bits.
+TALLY_LIMIT = 1 << 62
+"""Highest value of a counter in a shard's row."""
 
-The bound is checked on decoding, because rows also arrive from other nodes.
+Tally: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=TALLY_LIMIT)]
+"""A saturating counter, whose bound is checked on decoding.
+
+A row from another node may already be at the bound. Only the methods of `ShardRow` increment these
+counters, so that a node never writes a row that it cannot read.
 """
 
 
@@ -153,10 +157,21 @@ class ShardRow(LastFieldOptional, frozen=True):
         assert phase in MOVES[self.phase], (self.phase, phase)
         return msgspec.structs.replace(self, phase=phase, **changes)
 
+    def offered(self, holder: NodeId, **changes: object) -> ShardRow:
+        """Return a copy of the row that is offered to `holder` under the next epoch."""
+        return self.to(
+            Phase.OFFERED, epoch=min(self.epoch + 1, EPOCH_LIMIT), holder=holder, **changes
+        )
+
+    def failed(self, code: str, message: str) -> ShardRow:
+        """Return a copy of the row that counts one more failed run, and gives its cause."""
+        failures = min(self.failures + 1, TALLY_LIMIT)
+        return msgspec.structs.replace(self, failures=failures, code=code, message=message)
+
     def unassigned(self, replaced: int) -> ShardRow:
         """Return a copy of the row that waits for a node again, without a holder or an output."""
         made = {"output": None, "receipt": None, "byte_hops": 0, "sketch": None, "out_files": None}
-        return self.to(Phase.WAITING, holder=None, replaced=replaced, **made)
+        return self.to(Phase.WAITING, holder=None, replaced=min(replaced, TALLY_LIMIT), **made)
 
     def delivered(self, stored: ResultStored) -> ShardRow:
         """Return a copy of the row that is marked as delivered, with the output the sink stored."""
