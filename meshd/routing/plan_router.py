@@ -285,6 +285,18 @@ class PlanRouter(Router):
         there = earliest_arrival(self.plan, here, now, intact, far).arrival(far)
         return there is None or earliest_arrival(self.plan, far, there, intact).hops(here) is None
 
+    def is_gap_planned(self, node: NodeId, at: Instant) -> bool:
+        index = self.node_index
+        far = index.vertex.get(node)
+        if far is None or not self.has_failures:
+            return True
+        intact = Overlay(index.absent, frozenset(), self.overlay.standing)
+        tree = earliest_arrival(self.plan, index.vertex[self._me], at, intact, far)
+        arrives_at = tree.arrival(far)
+        if arrives_at is None:
+            return True
+        return arrives_at - at > sum(hop.arrive - hop.depart for hop in tree.path(far))
+
     def has_gaps(self, now: Instant) -> bool:
         if self.plan is None:
             return False

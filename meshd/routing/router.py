@@ -538,6 +538,10 @@ class Router(ABC):
         """Return whether the plan has no round trip to a live node, even if no link had failed."""
         return False
 
+    def is_gap_planned(self, node: NodeId, at: Instant) -> bool:
+        """Return whether a node that is out of contact at `at` would be so without any failure."""
+        return True
+
     def has_gaps(self, now: Instant) -> bool:
         """Return whether any live node is out of contact at one of a few times in the plan."""
         return False

@@ -503,7 +503,7 @@ class JobReplicator:
     def _add(self, name: JobId) -> ReplicatedJob:
         replica = ReplicatedJob(RaftNode(self._me, name, self._trip_ns, RecordCheck().faults))
         replica.raft.readmits = lambda leader: not self.runs_earlier_release(leader)
-        replica.raft.gaps = GapWaits(self._gap_ns)
+        replica.raft.gaps = GapWaits(self._gap_ns, self._router.is_gap_planned)
         self.replicas[name] = self.live[name] = replica
         return replica
 

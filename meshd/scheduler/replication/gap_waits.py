@@ -21,10 +21,19 @@ It takes the time at which the first message is sent, and includes the waits of 
 
 
 class GapWaits:
-    """Tracks the messages of one Raft member that wait for a contact, at most one for each peer."""
+    """Tracks the messages of one Raft member that wait for a contact, at most one for each peer.
 
-    def __init__(self, gap_ns: GapTime = lambda node, at: 0) -> None:
+    Args:
+        is_planned: Tells whether a gap at the given time is in the plan, or is due to failures.
+    """
+
+    def __init__(
+        self,
+        gap_ns: GapTime = lambda node, at: 0,
+        is_planned: Callable[[NodeId, Instant], bool] = lambda node, at: True,
+    ) -> None:
         self._gap_ns = gap_ns
+        self._is_planned = is_planned
         self._until: dict[NodeId, Instant] = {}
 
     def excused_until(self, node: NodeId) -> Instant:
@@ -49,11 +58,11 @@ class GapWaits:
         self._until.pop(node, None)
 
     def recent_gap_end(self, node: NodeId, window_ns: Duration, now: Instant) -> Instant:
-        """Return the end of the latest gap towards a node in the past `window_ns`, or 0 if none.
+        """Return the end of the latest planned gap towards a node in the past `window_ns`, or 0.
 
         The gap may still last. The window is sampled once a second.
         """
         for at in range(now, now - window_ns, -SECOND):
-            if gap_ns := self._gap_ns(node, at):
+            if (gap_ns := self._gap_ns(node, at)) and self._is_planned(node, at):
                 return at + gap_ns
         return 0

@@ -638,12 +638,16 @@ class RaftNode:
         return timeout_ns + self._trip_ns(leader, now + LEADER_HEARTBEAT_NS)
 
     def _leader_excused_until(self, now: Instant) -> Instant:
-        """Return when the election timeout expires if it restarts after the latest gap."""
+        """Return when the election timeout expires if it restarts after the latest gap.
+
+        A gap that outlasts the job's deadline is no excuse, since waiting would fail the job.
+        """
         leader = self.hard_state.voice
         if leader is None or leader == self.me:
             return 0
         gap_end = self.gaps.recent_gap_end(leader, ELECTION_TIMEOUT_NS, now)
-        return gap_end + self._election_timeout_ns(now) if gap_end else 0
+        is_excused = 0 < gap_end < self.hard_state.ends_at
+        return gap_end + self._election_timeout_ns(now) if is_excused else 0
 
     def _rank(self) -> int:
         return sorted({*self.hard_state.voters, self.me}).index(self.me)

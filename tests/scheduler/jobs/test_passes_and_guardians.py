@@ -152,6 +152,36 @@ def test_a_leader_that_misses_its_pass_is_replaced_at_that_pass(
     assert world.recorder.jobs[job].reports["taken-over"] == 1
 
 
+@pytest.mark.parametrize("deadline_s", [200, 10_000])
+def test_a_leader_that_a_failure_cuts_off_until_a_later_contact_is_replaced(
+    deadline_s: int,
+) -> None:
+    """The relay `r` joins the leader to the others, which it meets directly in ten minutes."""
+    later = [(10 * MINUTE, 4 * HOUR)]
+    world = mesh(
+        {"ar": ALWAYS, "rb": ALWAYS, "bc": ALWAYS, "cd": ALWAYS, "de": ALWAYS, "ab": later}
+    )
+    shards = (ShardSpec(command=("1",)),)
+    settings = {"estimate_s": 30, "deadline_s": deadline_s, "guardians": 5}
+    job = world.submit("a", JobSpec("name", "onnx", shards, sink=world.host("c").id, **settings))
+    world.run_for(2 * SECOND)
+    assert guardians(world, "a", job) == "abcdr"
+    world.kill("r")
+    world.run_for(90 * SECOND)
+    assert world.recorder.jobs[job].reports["taken-over"] == 1
+    assert is_completed(world, job)
+
+
+@pytest.mark.parametrize(("deadline_s", "takeovers"), [(300, 1), (10_000, 0)])
+def test_guardians_wait_for_their_leader_only_if_it_returns_before_the_deadline(
+    sent: list[tuple[Instant, str, str]], deadline_s: int, takeovers: int
+) -> None:
+    world = mesh({"ab": [(0, 40 * SECOND), (10 * MINUTE, HOUR)], "bc": ALWAYS})
+    job = submit(world, "a", 50, deadline_s)
+    world.run_until(MINUTE)
+    assert world.recorder.jobs[job].reports["taken-over"] == takeovers
+
+
 def test_a_candidate_asks_a_voter_behind_a_gap_once(sent: list[tuple[Instant, str, str]]) -> None:
     world = mesh({"ab": ALWAYS, "bc": [(0, 40 * SECOND), (5 * MINUTE, HOUR)]})
     job = submit(world, "a", 50)
