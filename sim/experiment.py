@@ -283,6 +283,7 @@ async def run_script(script: Callable[..., Any], runner: ScenarioRunner) -> None
     elif isinstance(runner.mesh, NodeMesh):
         lives = runner.mesh.world.recorder.lives
         lives.clear()
+        runner.report_from_event_queue(runner.mesh.world)
         runner.measured.update(script(runner.mesh.world) or {})
         runner.timeline += [TimelineEvent(at, what, (name,)) for at, what, name in lives]
     else:

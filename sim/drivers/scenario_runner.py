@@ -29,6 +29,7 @@ from sim.scenario.node_selection import as_names
 from sim.scenario.schedule import HOLDER, ScheduledAction, schedule_of
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
+from sim.world import World
 
 UNLOGGED_ACTIONS = (Send, Ping, Submit, Publish)
 """The actions left out of a run's timeline, because they are numerous and have outcomes."""
@@ -83,7 +84,7 @@ class ScenarioRunner:
             await advance(stop)
             if stops_at_arrival and mesh.recorder.arrivals:
                 return
-            self._report_time(stop)
+            self._report_time(min(mesh.now, at))
             if stop == self._sample_at:
                 await self.mesh.sample()
                 self._sample_at += self._sample_ns
@@ -91,6 +92,13 @@ class ScenarioRunner:
                 await self.act(self._steps.popleft().action)
             if stop == at:
                 return
+
+    def report_from_event_queue(self, world: World) -> None:
+        """Report progress from now on, even while a script advances the world by itself."""
+        self._report_time(world.now)
+        if world.now < self.scenario.end:
+            at = self._next_report(self.scenario.end)
+            world.schedule(min(at, self.scenario.end), self.report_from_event_queue, (world,))
 
     def _next_report(self, at: Instant) -> Instant:
         """Return the latest time at which to pause the run for a progress report.

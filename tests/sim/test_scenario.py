@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 from protocols.errors import InputError
 from protocols.types import SECOND
 from sim.cli import app
-from sim.experiment import open_scenario
+from sim.experiment import open_scenario, run_experiment
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import bundled_scenarios, find_scenario, parse_scenario, read_scenario
 from sim.scenario.overrides import with_overrides
@@ -327,6 +327,17 @@ def test_a_plain_function_gets_the_world(tmp_path: Path):
     )
     result = cli.invoke(app, ["run", "--no-out", str(path)])
     assert result.exit_code == 0, result.stdout + result.stderr
+
+
+def test_progress_advances_while_a_plain_function_runs_the_world(tmp_path: Path):
+    path = tmp_path / "plain.py"
+    text = SCRIPT[: SCRIPT.index("async def")].replace('"waited_s_min": 10, ', "")
+    path.write_text(f"{text}\ndef experiment(world):\n    world.run_for({5 * SECOND})\n")
+    document = open_scenario(str(path))
+    reported: list[int] = []
+    run_experiment(document, "heap", 1, reported.append)
+    seconds = [(at - document.scenario.start) // SECOND for at in reported]
+    assert seconds == sorted(seconds) and set(range(6)) <= set(seconds)
 
 
 @pytest.mark.parametrize(
