@@ -21,6 +21,7 @@ from pathlib import Path
 from sim.experiment import open_scenario
 from sim.scenario.files import bundled_scenarios
 from tests.long.runner import Runner, Step
+from tests.odd_peers.scene import TYPES as ALTERED_TYPES
 
 ROOT = Path(__file__).parents[2]
 
@@ -31,6 +32,9 @@ SWARM_SEEDS = range(40, 140)
 """The seeds of the random scenarios. CI runs those below 40."""
 
 SEEDS_PER_STEP = 20
+
+ODD_PEER_STEPS = 6
+"""Number of steps over which the types of altered messages are spread."""
 
 LONGEST = "experiment-false-deaths"
 """The step that starts first, so that it does not keep one processor busy after all others."""
@@ -68,7 +72,10 @@ def _random_scenarios() -> Iterator[Step]:
     for first in SWARM_SEEDS[::SEEDS_PER_STEP]:
         seeds = ("--first-seed", str(first), "--seeds", str(SEEDS_PER_STEP), "--processes", "1")
         yield Step(f"swarm-{first}", (sys.executable, "-m", "sim.cli", "swarm", *seeds))
-    yield Step("odd-peers", (sys.executable, "-m", "tests.odd_peers", "1"))
+    names = [kind.__name__ for kind in ALTERED_TYPES]
+    for part in range(ODD_PEER_STEPS):
+        only = ("--only", *names[part::ODD_PEER_STEPS])
+        yield Step(f"odd-peers-{part + 1}", (sys.executable, "-m", "tests.odd_peers", "1", *only))
     yield Step(
         "parity", ("env", "MESHD_PARITY_SEEDS=50", *PYTEST, "-m", "not extended", "tests/parity")
     )
