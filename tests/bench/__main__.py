@@ -71,6 +71,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "clients": moving_clients.show,
     "dashboard": dashboard.show,
     "million": million.show,
+    "filing": million.show_filing,
     "emulator": emulator.show,
     "waits": waits.show,
 }
@@ -78,7 +79,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
 
 SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
-    *("emulator", "waits"),
+    *("filing", "emulator", "waits"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 

@@ -199,9 +199,17 @@ PARTS: tuple[Callable[[], Iterator[Figure]], ...] = (
     path_rows,
     baseline_rows,
     gossip_rows,
-    harness_rows,
 )
 """The functions that measure the rows of the table, in order."""
+
+
+def show_filing(console: Console) -> None:
+    """Run the experiment `filing-1m` and print its table."""
+    compile_lattice_kernels(lambda line: None)
+    table = Table("on spacex-odc", "meshd", box=None)
+    for row in harness_rows():
+        table.add_row(row.what, row.measured)
+    console.print(table)
 
 
 def show(console: Console) -> None:
