@@ -37,7 +37,7 @@ TALLY_LIMIT = 1 << 62
 Tally: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=TALLY_LIMIT)]
 """A saturating counter, whose bound is checked on decoding.
 
-A row from another node may already be at the bound. Only the methods of `ShardRow` increment these
+A row from another node may already be at the bound. The methods of `ShardRow` therefore cap these
 counters, so that a node never writes a row that it cannot read.
 """
 
