@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import psutil
 from rich.console import Console
@@ -24,6 +24,22 @@ BUDGET_S = 1.2
 
 ROOT = Path(__file__).parents[2]
 """Root folder of the checkout."""
+
+PEAK_UNIT_MB = (1 if sys.platform == "darwin" else 1_024) / 1e6
+"""The unit of `ru_maxrss` in getrusage(2)."""
+
+LAUNCHER = """
+import os, subprocess, sys, time
+began = time.perf_counter()
+_, status, usage = os.wait4(subprocess.Popen(sys.argv[1:]).pid, 0)
+print()  # The output may lack its last newline.
+print(time.perf_counter() - began, usage.ru_utime + usage.ru_stime, usage.ru_maxrss)
+sys.exit(os.waitstatus_to_exitcode(status))
+"""
+"""A program that runs a command, and then prints its duration, CPU time and peak memory.
+
+Linux counts a parent's memory toward the peak of its child, so the parent has to be small.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,13 +108,29 @@ def show_rows(console: Console, rows: list[Row]) -> None:
     console.print(table)
 
 
+class Measured(NamedTuple):
+    """The JSON output, wall-clock time, CPU time and peak resident memory of a process."""
+
+    output: Any
+    seconds: float
+    cpu_s: float
+    peak_mb: float
+
+
+def measure_process(*arguments: object, statuses: tuple[int, ...] = (0,)) -> Measured:
+    """Run Python with some arguments, and measure that process. It must print JSON."""
+    words = [str(argument) for argument in arguments]
+    command = [sys.executable, "-c", LAUNCHER, sys.executable, *words]
+    process = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert process.returncode in statuses, f"{' '.join(words)} failed: {process.stderr[-2_000:]}"
+    output, _, usage = process.stdout.rstrip().rpartition("\n")
+    seconds, cpu_s, peak = map(float, usage.split())
+    return Measured(json.loads(output), seconds, cpu_s, peak * PEAK_UNIT_MB)
+
+
 def in_a_process(module: str, *arguments: object) -> dict[str, Any]:
     """Run a module of `tests.bench` in a fresh process, and return the JSON that it prints."""
-    command = [sys.executable, "-m", f"tests.bench.{module}", *map(str, arguments)]
-    process = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert process.returncode == 0, f"{' '.join(command)} failed: {process.stderr[-2_000:]}"
-    result: dict[str, Any] = json.loads(process.stdout)
-    return result
+    return measure_process("-m", f"tests.bench.{module}", *arguments).output
 
 
 def hardware() -> str:
@@ -114,8 +146,7 @@ def hardware() -> str:
 
 
 def memory_peak_mb() -> float:
-    """Return the peak resident memory of this process."""
+    """Return the peak resident memory of this process, or on Linux its parent's if larger."""
     import resource  # not on every system
 
-    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    return peak / (1 << 20 if sys.platform == "darwin" else 1 << 10)
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * PEAK_UNIT_MB

@@ -31,7 +31,7 @@ from meshd.orbits.sky.timescale import DAY
 from meshd.queries.answer import ground_rtt_ms
 from protocols.types import MILLISECOND
 from sim.cli.output import EXIT_UNMET
-from tests.bench.measure import ROOT
+from tests.bench.measure import measure_process
 from tests.bench.measure import show as duration
 
 START = WALKER_EPOCH + 365 * DAY
@@ -43,18 +43,6 @@ PAIRS = 1_000
 IDLE_S = 30
 """Time over which an idle daemon's CPU use is measured, which is one round of the roll call."""
 
-LAUNCHER = """
-import os, subprocess, sys, time
-began = time.perf_counter()
-_, status, usage = os.wait4(subprocess.Popen(sys.argv[1:]).pid, 0)
-print(time.perf_counter() - began, usage.ru_maxrss)
-sys.exit(os.waitstatus_to_exitcode(status))
-"""
-"""A program that runs a command, and then prints its duration and its peak memory.
-
-Linux counts a parent's memory toward the peak of its child, so the parent has to be small.
-"""
-
 
 class Figure(NamedTuple):
     """One row of the table: what was measured, meshd's result, and what to compare it with."""
@@ -62,28 +50,6 @@ class Figure(NamedTuple):
     what: str
     measured: str
     baseline: str = ""
-
-
-class Measured(NamedTuple):
-    """The JSON output, wall-clock time and peak resident memory of a process."""
-
-    output: Any
-    seconds: float
-    peak_mb: float
-
-
-def measure_process(*arguments: str, statuses: tuple[int, ...] = (0,)) -> Measured:
-    """Run Python with some arguments, and measure that process. It must print JSON."""
-    command = [sys.executable, "-c", LAUNCHER, sys.executable, *arguments]
-    process = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert process.returncode in statuses, (
-        f"{' '.join(arguments)} failed: {process.stderr[-2_000:]}"
-    )
-    output, _, usage = process.stdout.rstrip().rpartition("\n")
-    seconds, peak = map(float, usage.split())
-    return Measured(
-        json.loads(output), seconds, peak / (1e6 if sys.platform == "darwin" else 976.6)
-    )
 
 
 def command_rows() -> Iterator[Figure]:

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import json
 import math
-import os
 import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +22,7 @@ from rich.table import Table
 
 from meshd.apps.serving.models.architecture import read_config
 from tests.apps.serving.tiny_decoders import LLAMA_8B, QWEN_7B, write_tokenizer
+from tests.bench.measure import measure_process
 
 SHAPES = {"Llama 3.1 8B": LLAMA_8B, "Qwen2.5 7B": QWEN_7B}
 """The configuration of each measured shape."""
@@ -51,20 +52,19 @@ def measure(config: dict[str, Any]) -> list[float]:
         started = subprocess.check_output(meshd("up", "--detach", "--json"))
         daemon = psutil.Process(json.loads(started)["pid"])
         try:
-            serve = subprocess.Popen(meshd("serve", folder), stdout=subprocess.DEVNULL)
             peaks: dict[int, float] = {}
-            while not (ended := os.wait4(serve.pid, os.WNOHANG))[0]:
-                for worker in daemon.children(recursive=True):
-                    peaks[worker.pid] = max(peaks.get(worker.pid, 0), _private_mb(worker))
-                time.sleep(0.2)
-            _, serve.returncode, usage = ended
-            assert serve.returncode == 0
+            with ThreadPoolExecutor(1) as thread:
+                serve = thread.submit(measure_process, *meshd("serve", folder, "--json")[1:])
+                while not serve.done():
+                    for worker in daemon.children(recursive=True):
+                        peaks[worker.pid] = max(peaks.get(worker.pid, 0), _private_mb(worker))
+                    time.sleep(0.2)
+            prepare = serve.result()
             ask = meshd("infer", "model", "--prompt", "w1", "--max-tokens", "2", "--json")
             stages = len(json.loads(subprocess.check_output(ask))["meshd"]["route"])
         finally:
             subprocess.run(meshd("down"), check=False, stdout=subprocess.DEVNULL)
-    prepare = [usage.ru_utime + usage.ru_stime, usage.ru_maxrss * 1_024 / 1e6]
-    return [stages, *prepare, max(peaks.values()), sum(peaks.values())]
+    return [stages, prepare.cpu_s, prepare.peak_mb, max(peaks.values()), sum(peaks.values())]
 
 
 def _private_mb(process: psutil.Process) -> float:

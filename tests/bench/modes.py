@@ -8,7 +8,6 @@ files. The memory is the peak of the process.
 from __future__ import annotations
 
 import multiprocessing
-import resource
 import sys
 import time
 from concurrent.futures import ProcessPoolExecutor
@@ -16,6 +15,7 @@ from typing import Any
 
 from protocols.types import MICROSECOND
 from sim.outcomes.outcome import Outcome
+from tests.bench.measure import memory_peak_mb
 from tests.sim.modes.drawn_traffic import run_in
 
 PAIRS = [
@@ -48,8 +48,7 @@ def measure(case: str, mode: str) -> tuple[Outcome, float, float]:
     """Run a case in one mode, and return its outcome, CPU seconds and peak memory in MB."""
     began = time.process_time()
     outcome = run_in(mode, CASES[case])
-    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    return outcome, time.process_time() - began, peak / (1e6 if sys.platform == "darwin" else 1e3)
+    return outcome, time.process_time() - began, memory_peak_mb()
 
 
 def against(first: Outcome, other: Outcome) -> str:

@@ -2,7 +2,7 @@
 
 `python -m tests.bench.whole CODE SECONDS` measures one constellation in this process and prints
 JSON. Without arguments, this script is a probe of `tests/bench/waits`. It therefore also runs in
-the source tree of the latest release, and imports nothing from `tests`.
+the source tree of the latest release, so only `show` may import from `tests`.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ def measure(code: str, seconds: int) -> dict[str, float | str]:
         "settled_s": settled - started,
         "rate": events / took,
         "node_hours_a_minute": len(world.hosts) * seconds / took / 60,
-        "memory_mb": peak / (1 << 20 if sys.platform == "darwin" else 1 << 10),
+        "memory_mb": peak * (1 if sys.platform == "darwin" else 1_024) / 1e6,
         "delivered": len(world.recorder.delivered()),
         "sent": len(world.recorder.sent),
         "hash": world.trace.hash,
@@ -106,7 +106,7 @@ def measure(code: str, seconds: int) -> dict[str, float | str]:
 
 
 def measure_apart(code: str, seconds: int) -> dict[str, float]:
-    """Return the result of `measure` in a fresh process, whose peak memory is its own."""
+    """Return the result of `measure` in a fresh process, for the probe."""
     command = [sys.executable, "-P", __file__, code, str(seconds)]
     result: dict[str, float] = json.loads(subprocess.check_output(command))
     return result
@@ -114,11 +114,13 @@ def measure_apart(code: str, seconds: int) -> dict[str, float]:
 
 def show(console: Console, sizes: dict[str, int]) -> None:
     """Measure each constellation of `sizes` in its own process, and print the results."""
+    from tests.bench.measure import in_a_process
+
     table = Table(box=None)
     for title in ("nodes", "events/s", "node-hours/min", "peak memory", "set-up", "delivered"):
         table.add_column(title, justify="right", no_wrap=True)
     for code, seconds in sizes.items():
-        result = measure_apart(code, seconds)
+        result = in_a_process("whole", code, seconds)
         table.add_row(
             f"{result['nodes']:,}",
             f"{result['rate']:,.0f}",
@@ -138,7 +140,7 @@ def waits() -> list[dict[str, float | str]]:
     rows = (
         ("events a second with 1,024 whole nodes", thousand["rate"], "/s", 30_000),
         ("setting up 10,000 whole nodes", large["settled_s"], "s", 20),
-        ("memory of 10,000 whole nodes", large["memory_mb"] / 1_024, "GB", 1.5),
+        ("memory of 10,000 whole nodes", large["memory_mb"] / 1_000, "GB", 1.5),
     )
     return [dict(zip(("wait", "value", "unit", "goal"), row, strict=True)) for row in rows]
 

@@ -1,4 +1,4 @@
-"""`make bench ARGS=--write` finds the place of every subject, and leaves the rest of the page."""
+"""`make bench` measures each process alone, and writes each table to its place in the manual."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from rich.console import Console
 
 from tests.bench import __main__ as bench
 from tests.bench.benchmark_page import PAGE, MarkdownConsole, write_section
-from tests.bench.measure import Row, show_rows
+from tests.bench.measure import Row, measure_process, show_rows
 
 
 def test_every_subject_has_its_place() -> None:
@@ -31,3 +31,10 @@ def test_a_table_is_shown_and_written_between_its_marks(tmp_path: Path) -> None:
     assert text.startswith("A\n") and text.endswith("|\n<!-- end -->\nB\n") and "old" not in text
     with pytest.raises(AssertionError):
         write_section("wire", "a machine", "", page)
+
+
+def test_the_peak_memory_of_a_process_leaves_out_that_of_the_benchmark() -> None:
+    ballast = b"x" * 200_000_000
+    run = measure_process("-c", "print(len(b'x' * 50_000_000), end='')")
+    assert run.output == 50_000_000
+    assert 50 < run.peak_mb < len(ballast) / 2e6
