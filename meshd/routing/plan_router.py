@@ -292,10 +292,7 @@ class PlanRouter(Router):
             return True
         intact = Overlay(index.absent, frozenset(), self.overlay.standing)
         tree = earliest_arrival(self.plan, index.vertex[self._me], at, intact, far)
-        arrives_at = tree.arrival(far)
-        if arrives_at is None:
-            return True
-        return arrives_at - at > sum(hop.arrive - hop.depart for hop in tree.path(far))
+        return tree.arrival(far) is None or _wait_ns(tree.path(far), at) > 0
 
     def has_gaps(self, now: Instant) -> bool:
         if self.plan is None:

@@ -524,7 +524,7 @@ class JobReplicator:
         there = router.predict(self._me, node, at)
         if there is None:
             until = self._loads.gaps.isolated_until(at)
-        elif there.arrive - at > _travel_ns(there):
+        elif there.wait_ns > 0:
             until = (router.predict(node, self._me, there.arrive) or there).arrive
         else:
             until = None
