@@ -99,15 +99,23 @@ class WorkModel:
             for begin, length, work in self._tasks
         )
 
-    def seconds_left(self, at: Instant, spent_s: float) -> float:
+    def seconds_left(self, at: Instant, spent_s: float, since: Instant | None = None) -> float:
         """Estimate the wall time that remains, given that reaching `at` took `spent_s` seconds.
 
         Early in a run the result follows the model. It relies more on the measured speed as the run
         advances.
+
+        Args:
+            since: An instant after the nodes have started, if `spent_s` counts only from then. The
+                model knows nothing of jobs and scripts, so only the speed after the start shows
+                what they cost.
         """
-        done = self.until(at)
-        total = self.until(self._end)
-        prior = TRUSTED_SHARE * total + self.until(self._start + START_NS)
+        before = 0 if since is None else self.until(since)
+        done = self.until(at) - before
+        total = self.until(self._end) - before
+        prior = TRUSTED_SHARE * total
+        if since is None:
+            prior += self.until(self._start + START_NS)
         return (total - done) * (spent_s + prior) / max(done + prior, 1e-9)
 
 
@@ -121,16 +129,22 @@ def run_progress(scenario: Scenario, topology: Topology, mode: Mode) -> Iterator
     start = scenario.start
     began = time.monotonic()
     now = start
+    settled_at: Instant | None = None
+    start_up_s = 0.0
 
     def advance(at: Instant) -> None:
-        nonlocal now
+        nonlocal now, settled_at, start_up_s
         now = at
+        if settled_at is None and at >= start + NEWS_NS:
+            settled_at = at
+            start_up_s = time.monotonic() - began
 
     def describe() -> str:
         spent_s = time.monotonic() - began
         if topology.is_lazy:  # the work depends on which nodes become whole
             return f"simulating a lattice ... {spent_s:.0f} s so far"
-        left = format_duration(max(1, round(model.seconds_left(now, spent_s))))
+        left_s = model.seconds_left(now, spent_s - start_up_s, settled_at)
+        left = format_duration(max(1, round(left_s)))
         done = f"{(now - start) // SECOND} of {scenario.duration_ns / SECOND:.0f} s"
         return f"simulating ({mode}) ... {done} in {spent_s:.0f} s, about {left} left"
 

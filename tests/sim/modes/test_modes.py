@@ -187,3 +187,13 @@ def test_the_time_left_is_known_at_once_and_follows_the_computer() -> None:
     on_a_slow_one = model.seconds_left(middle, 3 * model.until(middle))
     assert 2 < on_a_slow_one / (total - model.until(middle)) < 3
     assert model.seconds_left(scenario.end, 1.0) == 0
+
+
+def test_the_time_left_follows_work_that_the_scenario_does_not_declare() -> None:
+    """The script's jobs make each simulated second take 0.15 s, which the model cannot know."""
+    scenario = open_scenario("pipelines").scenario
+    model = WorkModel(scenario, build_topology(scenario, Path()), "full")
+    settled_at = scenario.start + 4 * SECOND
+    at = settled_at + 60 * SECOND
+    left_s = 0.15 * (scenario.end - at) / SECOND
+    assert model.seconds_left(at, 0.15 * 60, settled_at) == pytest.approx(left_s, rel=0.3)
