@@ -9,11 +9,14 @@ from __future__ import annotations
 
 import importlib.util
 import inspect
+import math
 import re
+import reprlib
 import traceback
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from functools import partial
+from numbers import Integral
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Literal, TypeAlias
@@ -154,6 +157,8 @@ async def _run_with_script(
         await run_script(script, runner)
     except Violation:
         raise
+    except _BadMetrics as error:
+        return ScriptFailed(f"{path}: {error.message}", await runner.outcome())
     except Exception as error:
         if (line := _line_in(path, error)) is None:
             raise
@@ -275,7 +280,8 @@ async def run_script(script: Callable[..., Any], runner: ScenarioRunner) -> None
     driver's `World`, and may return a mapping of custom metrics.
 
     Raises:
-        ScenarioError: If the function is synchronous and the driver is not the heap driver.
+        ScenarioError: If the function is synchronous and the driver is not the heap driver, or
+            if it returns something other than metrics.
     """
     if inspect.iscoroutinefunction(script):
         coroutine: Awaitable[None] = script(ExperimentMesh(runner))
@@ -284,10 +290,40 @@ async def run_script(script: Callable[..., Any], runner: ScenarioRunner) -> None
         lives = runner.mesh.world.recorder.lives
         lives.clear()
         runner.report_from_event_queue(runner.mesh.world)
-        runner.measured.update(script(runner.mesh.world) or {})
+        returned = script(runner.mesh.world)
         runner.timeline += [TimelineEvent(at, what, (name,)) for at, what, name in lives]
+        _record_metrics(returned, runner.measured)
     else:
         raise ScenarioError("a plain `def experiment(world)` needs the heap driver")
+
+
+class _BadMetrics(ScenarioError):
+    """The return value of a script is not a mapping from names to numbers."""
+
+
+def _record_metrics(returned: Any, measured: dict[str, float]) -> None:
+    """Add the metrics that a script returned to `measured`, as plain numbers. None becomes NaN.
+
+    Raises:
+        _BadMetrics: If any entry is not a named number. The other entries are still added.
+    """
+    advice = "return a dictionary of names and numbers"
+    try:
+        entries = dict(returned or {})
+    except (TypeError, ValueError):
+        raise _BadMetrics(f"`experiment` returned {reprlib.repr(returned)}; {advice}") from None
+    rejected = {}
+    for name, value in entries.items():
+        try:
+            number = math.nan if value is None else float(value)
+        except (TypeError, ValueError):
+            number = None
+        if number is None or not isinstance(name, str):
+            rejected[name] = value
+        else:
+            measured[str(name)] = int(value) if isinstance(value, Integral) else number
+    if rejected:
+        raise _BadMetrics(f"`experiment` returned {reprlib.repr(rejected)}; {advice}")
 
 
 def load_script(path: Path) -> Callable[..., Any]:

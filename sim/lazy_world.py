@@ -90,7 +90,7 @@ class _Hosts(dict[str, Host]):
         self._create = create
 
     def __missing__(self, name: str) -> Host:
-        return self._create(name)
+        return self._create(str(name))  # A script may pass a string of NumPy.
 
 
 class _WholeTrace(Trace):

@@ -379,7 +379,7 @@ class World(Simulator):
         host = self.hosts[name]
         if host.node is None:
             return
-        self.recorder.lives.append((self.now, "kill", name))
+        self.recorder.lives.append((self.now, "kill", host.name))
         custody = packets_held_by(host.node)
         for event in host.backlog.waiting if host.backlog else ():
             if isinstance(event, PayloadOffered):
@@ -488,8 +488,8 @@ class World(Simulator):
         to = self.hosts[destination]
         self.introduce(host, [to.id])
         packet = self.next_packet_id(source)
-        offer = PayloadOffered(packet, to.id, port, payload, lifetime_ns, durable)
-        sent = PacketOutcome(packet, source, destination, port, len(payload), self.now)
+        offer = PayloadOffered(packet, to.id, port, payload, round(lifetime_ns), durable)
+        sent = PacketOutcome(packet, host.name, to.name, port, len(payload), self.now)
         self.recorder.sent[packet] = sent
         self.schedule(self.now, self._offer, (host, offer, sent))
         return packet
@@ -609,7 +609,7 @@ class World(Simulator):
 
     def at(self, instant: Instant, action: Callable[[], None]) -> None:
         """Schedule a call of `action` at a simulated instant."""
-        self.schedule(instant, action, ())
+        self.schedule(round(instant), action, ())
 
     # --- checks ---------------------------------------------------------------------------------
 

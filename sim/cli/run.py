@@ -46,6 +46,7 @@ from sim.outcomes.parity import ParityResult, compare_outcomes
 from sim.outcomes.result import (
     RunResult,
     lateness_warning,
+    measurement_rows,
     measurement_table,
     result_rows,
     summarize_failed_run,
@@ -435,7 +436,7 @@ def _show_run(scenario: Scenario, result: RunResult, outcome: Outcome, json: boo
         f"{scenario.name}: {' '.join(scenario.question.split())}",
         f"Expected: {' '.join(scenario.expectation.split())}",
     )
-    print_fields(result_rows(result, outcome))
+    print_fields([*result_rows(result, outcome), *measurement_rows(outcome.measured)])
     header, rows = measurement_table(outcome.measured)
     if rows:
         print_table(header, rows, "")

@@ -312,7 +312,8 @@ class ExperimentMesh:
             ScenarioError: If a name matches no node, or `spec` has an unknown key.
         """
         _check_keys(spec, Submit, "a job")
-        return await self.do(Submit(source=source, sink=sink, **spec))
+        plain = {key: _without_numpy(value) for key, value in spec.items()}
+        return await self.do(Submit(source=source, sink=sink, **plain))
 
     async def publish(
         self, node: str, name: str, size_bytes: int = 100_000, *, urgent: bool = False
@@ -398,7 +399,7 @@ class ExperimentMesh:
             name: Name of the metric.
             value: Value of the metric. It replaces any earlier value with the same name.
         """
-        self._runner.measured[name] = float(value)
+        self._runner.measured[str(name)] = float(value)
 
     def claim(self, holds: bool, what: str) -> None:
         """Assert a condition. If it is false the run continues, but is reported as failed.
@@ -408,7 +409,7 @@ class ExperimentMesh:
             what: A description of the condition, which is reported if it is false.
         """
         if not holds:
-            self._runner.failed_claims.append(what)
+            self._runner.failed_claims.append(str(what))
 
 
 def _check_keys(spec: dict[str, Any], kind: type[Action], what: str) -> None:
@@ -425,6 +426,11 @@ def _action(kind: type[A], **fields: Any) -> A:
         return msgspec.convert(msgspec.to_builtins(kind(**fields), enc_hook=_number), kind)
     except msgspec.ValidationError as error:
         raise ScenarioError(f"cannot {kind.__struct_config__.tag}: {error}") from None
+
+
+def _without_numpy(value: Any) -> Any:
+    """Return one of NumPy's scalars as Python's own type, and any other value unchanged."""
+    return value.item() if isinstance(value, np.generic) else value
 
 
 def _number(value: Any) -> Any:

@@ -214,6 +214,7 @@ class Simulator(ABC):
 
     def run_until(self, instant: Instant) -> None:
         """Run all calls scheduled at or before `instant`, and advance the clock to that time."""
+        instant = round(instant)  # A script may pass a float or one of NumPy's numbers.
         with rare_collections():
             for at, _, action, arguments in self.queue.pop_until(instant):
                 self.now = at
@@ -222,6 +223,7 @@ class Simulator(ABC):
 
     def run_while(self, condition: Callable[[], bool], instant: Instant) -> None:
         """Run as `run_until` does, but stop after the call that makes `condition` false."""
+        instant = round(instant)
         with rare_collections():
             for at, _, action, arguments in self.queue.pop_until(instant):
                 self.now = at
@@ -231,7 +233,7 @@ class Simulator(ABC):
         self.now = max(self.now, instant)
 
     def run_for(self, duration: Duration) -> None:
-        self.run_until(self.now + duration)
+        self.run_until(self.now + round(duration))
 
     def schedule(self, at: Instant, action: Callback, arguments: tuple[Any, ...]) -> None:
         """Schedule a call at time `at`. Calls for the same time run in the order of scheduling."""

@@ -7,7 +7,7 @@ satellite is killed without warning.
 
 Expectation: the successor has already run a standby copy of a turn, so a handover needs only an
 offer and a fetch of the state. That takes a few light times, under 100 ms. A failure interrupts the
-service until the lease expires after 6 s, and loses no completed state.
+service until the lease expires, which takes at most 6 s, and loses no completed state.
 """
 
 from __future__ import annotations

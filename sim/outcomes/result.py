@@ -164,6 +164,11 @@ def _emulation_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]
     ]
 
 
+def measurement_rows(measured: dict[str, float]) -> list[tuple[str, str]]:
+    """Format the values that a script recorded under plain names, which belong in no table."""
+    return [(name, _three_digits(value)) for name, value in measured.items() if "." not in name]
+
+
 def measurement_table(measured: dict[str, float]) -> tuple[tuple[str, ...], list[tuple[str, ...]]]:
     """Return the header and rows of the values that a script recorded as `row.column`."""
     rows: dict[str, dict[str, float]] = {}
