@@ -30,7 +30,6 @@ from meshd.orbits.contacts.link_policy import function_digests
 from protocols.errors import InputError
 from protocols.record import Verifier
 from protocols.types import Instant, NodeId
-from sim.released_wording import REWORDED_IN, with_earlier_wording
 
 SHOWN_MAX = 400
 """Maximum number of characters of an event or effect that are shown in a `Divergence`."""
@@ -195,7 +194,7 @@ class Replayer:
         self.signer = RecordedSigner(header.node.node, verifier)
         keys = self.signer.sign, verifier, self.signer.authenticate
         config = replace(header.node, placement=placement)  # Code in the file must never run.
-        self.node = Node(config, Random(header.seed), *keys, header.revision, self.signer.cipher)
+        self.node = Node(config, Random(header.seed), *keys, self.signer.cipher)
         self.events = self.effects = 0
         self.first = self.last = header.started_at
         self.ended = "cut"
@@ -258,8 +257,6 @@ class Replayer:
         pairs = zip_longest(entry.effects or (), effects)
         for number, (recorded, effect) in enumerate(pairs, 1):
             replayed = summary(effect) if effect is not None else None
-            if recorded != replayed and effect is not None and self.header.revision < REWORDED_IN:
-                replayed = summary(with_earlier_wording(effect))
             if recorded != replayed:
                 was = f"{recorded[0]} #{recorded[1]:08x}" if recorded else "nothing more"
                 shown = f"{_shown(effect)} #{replayed[1]:08x}" if replayed else "nothing more"

@@ -37,7 +37,6 @@ from meshd.core import (
 )
 from meshd.core.commits import worker_orders_first
 from meshd.core.refusals import Refusals
-from meshd.core.revision import REVISION
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.trust import Trust
 from meshd.network.blobs.blobs import Blobs
@@ -162,9 +161,8 @@ class Node:
     """The sans-I/O state machine that does the networking and scheduling of one satellite or
     station.
 
-    A node never blocks and performs no I/O; `meshd.core` describes how a driver runs it. The
-    `revision` argument selects the behaviour of an earlier release, so that its recordings replay.
-    A node encrypts and decrypts payloads only if it has a `cipher` and advertises that it does.
+    A node never blocks and performs no I/O; `meshd.core` describes how a driver runs it. It
+    encrypts and decrypts payloads only if it has a `cipher` and advertises that it does.
 
     Attributes:
         set_aside: The original keys of the stored rows that were quarantined as unreadable.
@@ -186,37 +184,35 @@ class Node:
         signer: Signer,
         verifier: Verifier,
         authenticator: Authenticator,
-        revision: int = REVISION,
         cipher: Cipher | None = None,
     ) -> None:
-        self.config = config if revision >= 2 else replace(config, features=())
+        self.config = config
         self.refusals = Refusals()
         self.set_aside: tuple[str, ...] = ()
-        self._revision = revision
         me = config.node
         keys = SourceKeys(signer, verifier, lambda: self.gossip.presence(me))
         self.router, self.roll_calls = self._new_router(keys, rng)
         self.trust = Trust(me, config.trust, verifier)
         self.neighbours = Neighbours(
-            me, config.name, self.router, self.trust, config.beat_ns, config.instance, revision
+            me, config.name, self.router, self.trust, config.beat_ns, config.instance
         )
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
         encryption = self._new_encryption(authenticator, cipher)
-        self.forwarder = Forwarder(me, self.router, self.neighbours, encryption, revision)
+        self.forwarder = Forwarder(me, self.router, self.neighbours, encryption)
         self.membership = Membership(me, self.router)
         health = self.router.local_health
         scope = scope_of(self.router)
-        self.gossip = Gossip(me, rng, signer, verifier, self.trust, health, revision, scope)
-        self.blobs = self.blobs_type(me, self.router, revision)
+        self.gossip = Gossip(me, rng, signer, verifier, self.trust, health, scope)
+        self.blobs = self.blobs_type(me, self.router)
         self.files = PublishedFiles(me, self.blobs.pins)
         self.listings = FileListings(me, self.router, self.files)
-        self.letters = Letters(me, self.router, revision)
+        self.letters = Letters(me, self.router)
         receipts = ReceiptSigner(me, signer, verifier, self.blobs.pins.take_byte_hops)
         zones = self.roll_calls.directory if self.roll_calls else None
         self.scheduler: Scheduler = Scheduler(
-            self.router, config.work, self.trust, receipts, rng, revision, zones, config.placement
+            self.router, config.work, self.trust, receipts, rng, zones, config.placement
         )
-        self.services = Services(me, self.router, self.scheduler, self.trust, revision)
+        self.services = Services(me, self.router, self.scheduler, self.trust)
         self.standing = StandingOrigin(me, self.router, self.trust)
         self.standing_member = StandingMember(
             me, self.router, self.scheduler, self.trust, self.files
@@ -229,7 +225,7 @@ class Node:
 
     def _use_only(self, parts: tuple[Part, ...]) -> None:
         """Choose the machines that receive events and have timers, before the first event."""
-        self._subscribers = subscribers_among(parts, self._revision)
+        self._subscribers = subscribers_among(parts)
         self._deadlines = [_NEVER] * len(self._machines)
         self._touched = sum(1 << part for part in parts)
         """A bit for each machine that has handled an event since its deadline was last read."""

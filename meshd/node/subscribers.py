@@ -113,7 +113,7 @@ _Subscribers: TypeAlias = dict[type, tuple[Part, ...]]
 
 
 @cache
-def subscribers_among(parts: tuple[Part, ...], revision: int) -> Mapping[type, tuple[int, ...]]:
+def subscribers_among(parts: tuple[Part, ...]) -> Mapping[type, tuple[int, ...]]:
     """Return those of `parts` that receive each type of event, in the order of delivery.
 
     The order matters: the router must see an event before the machines that query it. Positions are
@@ -123,7 +123,7 @@ def subscribers_among(parts: tuple[Part, ...], revision: int) -> Mapping[type, t
         _lifecycle_subscribers()
         | _link_subscribers()
         | _gossip_subscribers()
-        | _transport_subscribers(revision)
+        | _transport_subscribers()
         | _work_subscribers()
         | _file_subscribers()
     )
@@ -227,11 +227,10 @@ def _gossip_subscribers() -> _Subscribers:
     }
 
 
-def _transport_subscribers(revision: int) -> _Subscribers:
+def _transport_subscribers() -> _Subscribers:
     """Return the subscribers to the events of packets, letters and blobs."""
-    route_users = (Part.FORWARDER, Part.BLOBS, Part.SCHEDULER)
     return {
-        RoutesChanged: (*route_users, Part.LETTERS) if revision else route_users,
+        RoutesChanged: (Part.FORWARDER, Part.BLOBS, Part.SCHEDULER, Part.LETTERS),
         PayloadOffered: (Part.FORWARDER,),
         PayloadArrived: (Part.FORWARDER, Part.BLOBS, Part.LETTERS, Part.SCHEDULER, Part.ECHO),
         PayloadLost: (Part.BLOBS, Part.LETTERS, Part.SCHEDULER),

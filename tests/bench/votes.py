@@ -17,7 +17,6 @@ from rich.table import Table
 
 import protocols
 from meshd.core import Effect, JobSubmitted, PayloadOffered, PlanLoaded, StatementAccepted
-from meshd.core.revision import REVISION
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
 from meshd.scheduler.jobs.coordinator import JobCoordinator
@@ -82,7 +81,7 @@ faulty nodes than `dup` tolerates.
 class Ballot:
     """One simulated job with verification."""
 
-    def __init__(self, voters: Voters, seed: int, revision: int) -> None:
+    def __init__(self, voters: Voters, seed: int) -> None:
         nodes = [NodeId(f"n{site}") for site in range(voters.nodes + 1)]
         star = [(0, site, 0, HOUR) for site in range(1, len(nodes))]
         router = PlanRouter(LEADER)
@@ -93,7 +92,7 @@ class Ballot:
         for node in nodes:
             router.handle(StatementAccepted(node, Presence(node, node, ()), 0), 0)
             loads.set_idle_beacon(node, Beacon(4 * (node != LEADER), 0, 0, 0, 1.0, ("command",)), 0)
-        self._coordinator = JobCoordinator(LEADER, router, loads, Random(seed), revision=revision)
+        self._coordinator = JobCoordinator(LEADER, router, loads, Random(seed))
         self._voters = voters
         self._rng = Random(seed)
         self._faulty = self._rng.sample(nodes[1:], voters.faulty)
@@ -153,15 +152,14 @@ class Ballot:
                     queue += self._coordinator.on_message(LEADER, stored, now)
 
 
-def tally(voters: Voters, revision: int, seeds: int) -> Counter[str]:
+def tally(voters: Voters, seeds: int) -> Counter[str]:
     """Simulate one job per seed, and count the jobs by outcome.
 
     The counter also holds the total number of "runs", and of "shards" with the correct result.
-    `revision` selects the coordinator's behaviour, as listed in `meshd.core.revision`.
     """
     counts = Counter[str]()
     for seed in range(seeds):
-        ballot = Ballot(voters, seed, revision)
+        ballot = Ballot(voters, seed)
         counts[ballot.outcome()] += 1
         counts.update(runs=ballot.runs, shards=list(ballot.results.values()).count(RIGHT))
     return counts
@@ -172,7 +170,7 @@ def show(console: Console) -> None:
     heads = "correct jobs", "wrong jobs", "runs per correct shard"
     table = Table("verify", "nodes", "faulty nodes", "upset probability", *heads, box=None)
     for voters in CASES:
-        counts = tally(voters, REVISION, SEEDS)
+        counts = tally(voters, SEEDS)
         shares = (f"{counts[outcome] / SEEDS:.1%}" for outcome in ("right", "wrong"))
         runs = f"{counts['runs'] / counts['shards']:.2f}" if counts["shards"] else "-"
         table.add_row(*map(str, voters), *shares, runs)

@@ -31,7 +31,6 @@ def events() -> Iterator[Event]:
         "older": [hello("older", VERSION + 1)],
         "impostor": [hello("another")],
         "odd": [hello("odd"), msgspec.msgpack.encode(["nonesuch"]), msgspec.msgpack.encode(7)],
-        # A newer peer's wording is quoted in a note, and a replay must leave it as it is.
         "newer": [protocols.LINK.encode(Bye("id-mismatch", "the peer's hello names node x"))],
     }
     yield Started()

@@ -17,19 +17,13 @@ from meshd.cli import app as meshd
 from meshd.client import Mesh
 from meshd.client.connection import Client
 from meshd.examples import DIGITS
-from meshd.host.adapters.identity import verify
-from meshd.node.recording import events_of, read
 from protocols.cid import cid_of
 from protocols.features import NODE_FEATURES, V4
-from sim import released_wording
 from sim.cli import app as meshsim
-from sim.engine.identity import modelled_verifier
-from sim.replay import replay_recording
 from sim.report.run_folder import read_run
 from sim.world import World
 from tests.cli.conftest import meshd as command
 from tests.cli.conftest import up
-from tests.released import refusals
 from tests.released.__main__ import OWN_TOPOLOGY
 from tests.released.surface import surface
 
@@ -74,26 +68,6 @@ def test_every_name_that_users_type_or_import_is_still_there(release: Path) -> N
     promised = (release / "surface.txt").read_text(encoding="utf-8").splitlines()
     assert len(promised) > 1_000
     assert sorted({*promised} - {*surface()} - NEVER_TRUE) == []
-
-
-def test_a_recording_is_read_whole(release: Path) -> None:
-    data = (release / "London.rec").read_bytes()
-    assert len(list(events_of(read(data)))) > 200
-
-
-def test_a_recording_replays_the_same(release: Path) -> None:
-    """Who changes what a node does raises `meshd.core.revision.REVISION`."""
-    verdict = replay_recording((release / "London.rec").read_bytes(), verify)
-    assert verdict.difference is None
-    assert verdict.events > 200
-
-
-def test_refusals_replay_although_their_messages_were_reworded(monkeypatch) -> None:
-    recording = (Path(__file__).parent / "0.2.0/refusals.rec").read_bytes()
-    verdict = replay_recording(recording, modelled_verifier())
-    assert (verdict.difference, verdict.events) == (None, len(list(refusals.events())))
-    monkeypatch.setattr(released_wording, "EARLIER_PHRASES", {})
-    assert replay_recording(recording, modelled_verifier()).difference is not None
 
 
 @pytest.mark.long

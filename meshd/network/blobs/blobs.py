@@ -32,7 +32,6 @@ from meshd.core import (
     WriteBlob,
 )
 from meshd.core.refusals import refusal
-from meshd.core.revision import REVISION
 from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.network.blobs.fetch import BlobFetch, FetchProgress, Interval
 from meshd.network.blobs.paths import (
@@ -102,12 +101,11 @@ class Blobs:
     blobs.
     """
 
-    def __init__(self, me: NodeId, router: Router, revision: int = REVISION) -> None:
-        self._revision = revision
+    def __init__(self, me: NodeId, router: Router) -> None:
         self._me = me
         self._router = router
         self._ids = PacketIds(me, "b")
-        self._server = BlobServer(me, router, revision)
+        self._server = BlobServer(me, router)
         self.pins = PinSet()
         self._fetches: dict[Cid, BlobFetch] = {}
         self._running: dict[Cid, BlobFetch] = {}
@@ -391,7 +389,6 @@ class Blobs:
     def _on_opened(self, fetch: BlobFetch, event: BlobOpened, now: Instant) -> list[Effect]:
         if fetch.opened:
             return self._request_more(fetch, now)
-        fetch.follows_delay = self._revision >= 2
         fetch.open(event.size, event.held)
         if fetch.cid not in self._sources[fetch.source].opened:  # it has yet to start or resume
             fetch.close()
@@ -413,7 +410,7 @@ class Blobs:
         if fetch.cid not in self._running or fetch.pushed or not fetch.opened:
             return []
         share = self._share(fetch)
-        is_large = fetch.follows_delay and (fetch.size or 0) >= MULTIPATH_BYTES_MIN
+        is_large = (fetch.size or 0) >= MULTIPATH_BYTES_MIN
         if is_large and now >= fetch.paths_until:
             fetch.use_paths(disjoint_paths(self._router, fetch.source, self._me, now))
             fetch.paths_until = now + PATHS_NS
@@ -431,7 +428,7 @@ class Blobs:
         Running fetches share `WINDOW_BASE` equally. Those that need more to fill a long and fast
         path get it, up to an equal share of `WINDOW_MAX`, which bounds the node's memory.
         """
-        sharing = max(1, len(self._running if fetch.follows_delay else self._fetches))
+        sharing = max(1, len(self._running))
         fitting = min(self._sources[fetch.source].fitting_window(), WINDOW_MAX // sharing)
         return max(WINDOW_FIRST, WINDOW_BASE // sharing, fitting)
 
@@ -545,7 +542,7 @@ class Blobs:
             return self._fail(chunk.cid, "piece-length")
         source = self._sources[fetch.source]
         piece = fetch.asked[chunk.offset]
-        for other in source.running.values() if fetch.follows_delay else ():
+        for other in source.running.values():
             other.on_source_heard(piece.asked_at, now)
         if piece.place:
             source.delivery.on_piece(now - piece.asked_at, now)

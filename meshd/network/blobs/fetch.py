@@ -17,12 +17,6 @@ from protocols.types import SECOND, Cid, Duration, Instant, NodeId, PacketId
 Interval = tuple[int, int]
 """A half-open byte range [start, end) within a blob."""
 
-WINDOW_BEFORE_REVISION_2 = 20
-"""Maximum request window, in pieces, when replaying a recording from before revision 2.
-
-In those revisions the window grows with every received piece, regardless of delay.
-"""
-
 WRITING_MAX = 48
 """Number of pieces of a blob that wait for the disk at which no more are requested."""
 
@@ -120,8 +114,6 @@ class BlobFetch:
     paths: list[FetchPath] = field(default_factory=lambda: [FetchPath()])
     """The network paths over which pieces are requested, best first."""
     paths_until: Instant = 0
-    follows_delay: bool = True
-    """Whether windows adapt to measured delay. False only in replays from before revision 2."""
     response_ns: Duration = 0
     """Moving average of the time from requesting a piece to receiving it."""
 
@@ -208,10 +200,8 @@ class BlobFetch:
             share: This fetch's share of the node's budget of outstanding pieces.
         """
         asked = self.asked_on(path)
-        room = min(path.window, share) - self.busy
-        if self.follows_delay:
-            earned = WINDOW_FIRST + self.received_bytes // CHUNK_BYTES_MAX - len(self.asked)
-            room = min(path.window - asked, share - self.busy, earned)
+        earned = WINDOW_FIRST + self.received_bytes // CHUNK_BYTES_MAX - len(self.asked)
+        room = min(path.window - asked, share - self.busy, earned)
         batch = max(1, min(path.window // 4, WINDOW_BASE // 4, asked))
         if not self.gaps or room < batch or len(self.writing) >= WRITING_MAX:
             return None
@@ -287,9 +277,7 @@ class BlobFetch:
         self.idle_ns = 0
         self.run(now)
         self.response_ns += (max(0, now - piece.asked_at) - self.response_ns) // AVERAGE_SHARE
-        if not self.follows_delay:
-            piece.path.window = min(WINDOW_BEFORE_REVISION_2, piece.path.window + 1)
-        elif piece.place:
+        if piece.place:
             piece.path.on_piece(now - piece.asked_at, piece.place, share)
 
     def on_written(self, offset: int, length: int) -> None:

@@ -9,7 +9,6 @@ from collections import Counter, OrderedDict, deque
 from msgspec import UNSET
 
 from meshd.core import Effect, ReadBlob
-from meshd.core.revision import REVISION
 from meshd.routing.route_cache import DeadLinks
 from meshd.routing.router import GAP_MIN_NS, Router
 from protocols.blob import Want
@@ -28,9 +27,6 @@ SENDING_MAX = 192
 
 SENDING_TO_PEER_MAX = 128
 """Maximum number of unacknowledged pieces per peer, so a slow peer cannot block the others."""
-
-SENDING_BEFORE_REVISION_2 = 24, 12
-"""The values of `SENDING_MAX` and `SENDING_TO_PEER_MAX` in replays from before revision 2."""
 
 QUEUED_MAX = 512
 """Maximum number of piece requests queued per peer. More are dropped, and the peer retries."""
@@ -68,10 +64,9 @@ class BlobServer:
     earlier ones.
     """
 
-    def __init__(self, me: NodeId, router: Router, revision: int = REVISION) -> None:
+    def __init__(self, me: NodeId, router: Router) -> None:
         self._me = me
         self._router = router
-        self._revision = revision
         self._ids = PacketIds(me, "d")
         self._queues: dict[NodeId, dict[PieceRequest, Duration]] = {}
         """The queued piece requests of each peer, each with the lifetime of its response.
@@ -152,11 +147,8 @@ class BlobServer:
 
     def _serve(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
-        in_all, to_peer = (
-            (SENDING_MAX, SENDING_TO_PEER_MAX) if self._revision >= 2 else SENDING_BEFORE_REVISION_2
-        )
-        while len(self._sending) < in_all:
-            free = (node for node in self._queues if self._sending_to[node] < to_peer)
+        while len(self._sending) < SENDING_MAX:
+            free = (node for node in self._queues if self._sending_to[node] < SENDING_TO_PEER_MAX)
             peer = next(free, None)
             if peer is None:
                 break

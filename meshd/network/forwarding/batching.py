@@ -17,7 +17,6 @@ from dataclasses import dataclass, field, replace
 import protocols
 from meshd.core import Effect, PayloadAccepted, PayloadArrived, PayloadLost, PayloadOffered
 from meshd.core.refusals import refusal
-from meshd.core.revision import REVISION
 from meshd.routing.local_health import LocalHealth
 from protocols.bounds import PARCEL_PARTS_MAX
 from protocols.errors import ProtocolError
@@ -89,10 +88,7 @@ class _Batch:
 class PayloadBatcher:
     """Combines small outgoing payloads into parcels, and splits incoming parcels into payloads."""
 
-    def __init__(
-        self, me: NodeId, local_health: LocalHealth, pace: int, revision: int = REVISION
-    ) -> None:
-        self._revision = revision
+    def __init__(self, me: NodeId, local_health: LocalHealth, pace: int) -> None:
         self._burst: Counter[NodeId] = Counter()
         self._burst_until: Instant = 0
         self._me = me
@@ -124,7 +120,7 @@ class PayloadBatcher:
         """
         lane = offer.destination, offer.priority
         wait_ns = self._wait_ns(held_count)
-        is_burst = self._revision >= 2 and self._continues_burst(offer, now)
+        is_burst = self._continues_burst(offer, now)
         if not (wait_ns or is_burst or lane in self._batches) or not self._may_wait(offer):
             return [offer]
         if self._expires_apart(offer, lane, now):

@@ -14,7 +14,6 @@ from dataclasses import dataclass
 
 import protocols
 from meshd.core import Persist
-from meshd.core.revision import REVISION
 from protocols.forward import Packet
 from protocols.priority import Priority
 from protocols.types import MILLISECOND, Duration, Instant, NodeId, PacketId
@@ -123,8 +122,7 @@ class Custody:
 class CustodyStore:
     """All packets in this node's custody, with their timers and per-neighbour send windows."""
 
-    def __init__(self, revision: int = REVISION) -> None:
-        self._bulk_factor = BULK_FLIGHT_FACTOR if revision >= 2 else 1
+    def __init__(self) -> None:
         self.packets: dict[Key, Custody] = {}
         """The held packets in arrival order. Only `add`, `update` and `drop` may modify this."""
         self.bytes = 0
@@ -181,7 +179,7 @@ class CustodyStore:
         flight = self.flight[node, packet.priority]
         window = FLIGHT_BYTES_MAX
         if packet.priority is Priority.BULK:
-            window = self._bulk_factor * FLIGHT_BYTES_MAX + self._bulk_growth[node]
+            window = BULK_FLIGHT_FACTOR * FLIGHT_BYTES_MAX + self._bulk_growth[node]
         return flight > 0 and flight + len(packet.payload) > window
 
     def next_deadline(self) -> Instant | None:
@@ -238,7 +236,7 @@ class CustodyStore:
         elif (node, Priority.BULK) in self._queues:
             growth += size_bytes
         if growth > 0:
-            growth_max = BULK_FLIGHT_BYTES_MAX - self._bulk_factor * FLIGHT_BYTES_MAX
+            growth_max = BULK_FLIGHT_BYTES_MAX - BULK_FLIGHT_FACTOR * FLIGHT_BYTES_MAX
             self._bulk_growth[node] = min(growth, growth_max)
 
     def reset_bulk_window(self, node: NodeId) -> None:

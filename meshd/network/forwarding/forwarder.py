@@ -35,7 +35,6 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.core.refusals import refusal
-from meshd.core.revision import REVISION
 from meshd.network.forwarding.batching import PayloadBatcher
 from meshd.network.forwarding.custody import (
     Custody,
@@ -147,16 +146,14 @@ class Forwarder:
         router: Router,
         neighbours: Neighbours,
         encryption: Encryption,
-        revision: int = REVISION,
     ) -> None:
-        self._revision = revision
         self._me = me
         self._router = router
         self._neighbours = neighbours
         self.encryption = encryption
         self._lookups = PresenceLookups(me, router)
-        self._custody = CustodyStore(revision)
-        self._batcher = PayloadBatcher(me, router.local_health, router.pace, revision)
+        self._custody = CustodyStore()
+        self._batcher = PayloadBatcher(me, router.local_health, router.pace)
         self._seen: OrderedDict[Key, None] = OrderedDict()
         self._delivered: OrderedDict[PacketId, None] = OrderedDict()
         self._draining = False
@@ -277,7 +274,7 @@ class Forwarder:
         if hop is None:
             known = offer.destination in self._router.directory.members
             return self._give_up(packet, "no-route" if known else "unknown-node", now)
-        if self._revision >= 2 and _is_answer(offer) and hop.arrive > now + offer.lifetime_ns // 2:
+        if _is_answer(offer) and hop.arrive > now + offer.lifetime_ns // 2:
             packet = msgspec.structs.replace(packet, expires_at=hop.arrive + offer.lifetime_ns)
         if hop.arrive > packet.expires_at:
             return self._give_up(packet, "expires-before-arrival", now)
@@ -374,7 +371,7 @@ class Forwarder:
         self._late[node] = max(late_ns, self._late.get(node, 0) * 7 // 8)
         if custody.packet.priority is not Priority.BULK:
             self._router.local_health.on_late_answer(late_ns)
-        elif self._revision >= 2:
+        else:
             self._last_bulk[node] = custody.due_at, now
             self._custody.adapt_bulk_window(node, len(custody.packet.payload), late_ns)
         dropped = self._drop(key)
@@ -505,7 +502,7 @@ class Forwarder:
         """
         if isinstance(packet, RoutedPacket):
             return 0
-        if len(packet.hops) <= 2 * RETURNS_MAX or self._revision < 2:
+        if len(packet.hops) <= 2 * RETURNS_MAX:
             return 0
         nodes = [hop.node for hop in packet.hops]
         if nodes.count(self._me) < 2:
@@ -563,8 +560,7 @@ class Forwarder:
         """
         due_at = now + 2 * hop.hop_ns
         patient_until = due_at + LATENESS_FACTOR * self._late.get(hop.node, 0) * tries
-        if self._revision >= 3:
-            patient_until = min(patient_until, packet.expires_at)
+        patient_until = min(patient_until, packet.expires_at)
         return max(due_at + ACK_MARGIN_NS * self._router.pace * tries, patient_until)
 
     def _hold_for_contact(self, custody: Custody, contact: Instant, now: Instant) -> list[Effect]:

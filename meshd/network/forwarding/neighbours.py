@@ -40,7 +40,6 @@ from meshd.core import (
     TrustRevoked,
 )
 from meshd.core.refusals import refusal
-from meshd.core.revision import REVISION
 from meshd.core.trust.trust import Trust
 from meshd.network.forwarding.callers import Callers
 from meshd.network.forwarding.dialing import (
@@ -130,9 +129,7 @@ class Neighbours:
         trust: Trust,
         beat_ns: Duration = 0,
         instance: Instance | None = None,
-        revision: int = REVISION,
     ) -> None:
-        self._revision = revision
         self._instance = instance
         self._me = me
         self._name = name
@@ -311,7 +308,7 @@ class Neighbours:
         return link.opened_at + HANDSHAKE_NS * self._router.pace + light_ns
 
     def _light_allowance_ns(self, node: NodeId, at: Instant) -> Duration:
-        if self._revision < 2 or self._router.contact(node, at) is None:
+        if self._router.contact(node, at) is None:
             return 0
         return light_allowance_ns(self._router.light_time_ns(self._me, node, at) or 0)
 
@@ -386,7 +383,7 @@ class Neighbours:
         The link is closed if the error is a `BrokenProtocol` or prevents the handshake.
         """
         spoils_handshake = not neighbour.ready and error.code != "unknown-message"
-        if isinstance(error, BrokenProtocol) or spoils_handshake or self._revision < 2:
+        if isinstance(error, BrokenProtocol) or spoils_handshake:
             return self._refuse_link(neighbour, error, now)
         self._detector.on_frame(neighbour.link, now)
         return [refusal(neighbour.node, error)]
@@ -400,9 +397,7 @@ class Neighbours:
 
     def _on_heartbeat(self, link: LinkId, beat: Heartbeat, now: Instant) -> list[Effect]:
         neighbour = self._links[link]
-        is_measured = (
-            self._revision >= 2 and neighbour.standing and self._ready.get(neighbour.node) == link
-        )
+        is_measured = neighbour.standing and self._ready.get(neighbour.node) == link
         if not beat.answers:
             beats = [Heartbeat(now, beat.sent_at)]
             if is_measured and self._detector.take_probe(link, now):

@@ -40,8 +40,7 @@ class AntiEntropy:
     neighbours are deferred until then, when few differences remain.
     """
 
-    def __init__(self, me: NodeId, table: StatementTable, wants: WantList, revision: int) -> None:
-        self._revision = revision
+    def __init__(self, me: NodeId, table: StatementTable, wants: WantList) -> None:
         self._me = me
         self._table = table
         self._wants = wants
@@ -148,7 +147,7 @@ class AntiEntropy:
         """
         if opened_with is None or theirs.bits:
             return False
-        return (theirs.count, node) < (opened_with if self._revision else ours.count, self._me)
+        return (theirs.count, node) < (opened_with, self._me)
 
     def _may_receive_from(self, node: NodeId, peer: GossipPeer, now: Instant) -> bool:
         """Make this neighbour the catch-up source and return True, unless another one already is.

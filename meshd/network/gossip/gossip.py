@@ -35,7 +35,6 @@ from meshd.core import (
     TrustRevoked,
 )
 from meshd.core.refusals import refusal
-from meshd.core.revision import REVISION
 from meshd.core.roster import Roster, StatementEntry, decode_entry
 from meshd.core.trust.trust import Trust
 from meshd.network.gossip.anti_entropy import AntiEntropy
@@ -134,11 +133,9 @@ class Gossip:
         verifier: Verifier,
         trust: Trust,
         local_health: LocalHealth,
-        revision: int = REVISION,
         scope: GossipScope = WHOLE_MESH,
     ) -> None:
         self._scope = scope
-        self._revision = revision
         self._me = me
         self._own_tags = tuple(tag_of(me, kind) for kind in sorted(KINDS.values()))
         self._rng = rng
@@ -156,7 +153,7 @@ class Gossip:
         self._table = StatementTable(scope.kinds)
         self._peers: dict[NodeId, GossipPeer] = {}
         self._wants = WantList()
-        self._anti_entropy = AntiEntropy(me, self._table, self._wants, revision)
+        self._anti_entropy = AntiEntropy(me, self._table, self._wants)
         self._pacing = LinkStatePacing()
         self._sequence = self._reserved = self._first_sequence = 0
         self._duplicate_after: Instant = 0
@@ -310,8 +307,6 @@ class Gossip:
         if self._compare_at is not None and self._compare_at <= now:
             self._compare_at = now + ANTI_ENTROPY_NS
             self._is_alone = not self._peers
-            if not self._revision:
-                self._forget_expired(now)
             effects += self._renew(now)  # before expiry: a long suspend can outlast our own TTLs
             self._forget_expired(now)
             idle = [peer for _, peer in peers if not peer.busy]
@@ -529,7 +524,7 @@ class Gossip:
         if statement.sequence > OWN_SEQUENCE_MAX:
             return [Note("duplicate-key", {"node": self._me, "via": via})]
         recent = self._duplicate_after < statement.issued_at <= now + FUTURE_MAX_NS
-        if self._revision and known and recent and statement.sequence > self._first_sequence:
+        if known and recent and statement.sequence > self._first_sequence:
             if known.tag in self._overtaken:
                 self._duplicate_after = now + DUPLICATE_REPORT_NS
                 self._rows.append(Note("duplicate-key", {"node": self._me, "via": via}))

@@ -18,7 +18,6 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.core.refusals import refusal
-from meshd.core.revision import REVISION
 from meshd.network.letters.mailbox import Mailbox
 from meshd.network.letters.outbox import LETTER_PORT, LetterOutbox
 from meshd.routing.router import Router
@@ -34,9 +33,9 @@ RECEIPT_LIFETIME_NS = 300 * SECOND
 class Letters:
     """State machine for durable messages, combining this node's outbox and its mailbox."""
 
-    def __init__(self, me: NodeId, router: Router, revision: int = REVISION) -> None:
-        self.outbox = LetterOutbox(me, router, revision)
-        self.mailbox = Mailbox(revision)
+    def __init__(self, me: NodeId, router: Router) -> None:
+        self.outbox = LetterOutbox(me, router)
+        self.mailbox = Mailbox()
         self._blocked = ""
         """Error code for why the store cannot accept incoming letters at present; "" if it can."""
         self._ids = PacketIds(me, "r")

@@ -10,7 +10,6 @@ from typing import NamedTuple
 import msgspec
 
 from meshd.core import Effect, LetterArrived, Persist
-from meshd.core.revision import REVISION
 from meshd.network.letters.quotas import LetterQuotas
 from protocols.letter import Letter
 from protocols.types import Instant, NodeId, PacketId
@@ -68,7 +67,7 @@ class Mailbox:
     order. A letter that arrives ahead of earlier ones in its stream is held back without a number.
     """
 
-    def __init__(self, revision: int = REVISION) -> None:
+    def __init__(self) -> None:
         self._unread: dict[int, StoredLetter] = {}
         self._numbers: dict[LetterKey, int] = {}
         self._early: dict[Stream, dict[int, StoredLetter]] = {}
@@ -76,7 +75,7 @@ class Mailbox:
         """The highest sequence number in each stream that has been released to readers."""
         self._taken: dict[LetterKey, Instant] = {}
         self._expiries: list[tuple[Instant, LetterKey]] = []
-        self._quotas = LetterQuotas(revision)
+        self._quotas = LetterQuotas()
         self._by_port: dict[str, dict[int, StoredLetter]] = {}
         self.refusing: dict[str, None] = {}
         """Ports with unread letters that have refused a letter over quota since one was

@@ -19,7 +19,6 @@ from meshd.core import (
     PayloadOffered,
     Persist,
 )
-from meshd.core.revision import REVISION
 from meshd.network.letters.quotas import LetterQuotas
 from meshd.routing.router import Router
 from protocols.bounds import LETTER_BYTES_MAX
@@ -117,13 +116,12 @@ class LetterOutbox:
     increase but may have gaps.
     """
 
-    def __init__(self, me: NodeId, router: Router, revision: int = REVISION) -> None:
-        self._revision = revision
+    def __init__(self, me: NodeId, router: Router) -> None:
         self._me = me
         self._router = router
         self._ids = PacketIds(me, "l")
         self._sending: dict[PacketId, LetterInTransit] = {}
-        self._quotas = LetterQuotas(revision)
+        self._quotas = LetterQuotas()
         self.refusals: dict[PacketId, str] = {}
         """The latest error code of each undelivered letter that its receiver has refused."""
         self._settled: OrderedDict[PacketId, str] = OrderedDict()
@@ -194,7 +192,7 @@ class LetterOutbox:
         if receipt.code == "ok":
             return self._settle(sending, "ok")
         effects = self._retry_later(sending, now)
-        if self._revision >= 2 and self.refusals.get(receipt.letter) != receipt.code:
+        if self.refusals.get(receipt.letter) != receipt.code:
             self.refusals[receipt.letter] = receipt.code
             effects.append(
                 Note(
@@ -258,7 +256,7 @@ class LetterOutbox:
         late_at = back + (RECEIPT_MARGIN_NS << min(tries - 1, PATIENCE_DOUBLINGS_MAX))
         receipt_due = min(late_at, letter.expires_at)
         awaited_until = sending.awaited_until
-        if self._revision >= 2 and there < letter.expires_at and back > now + SECOND:
+        if there < letter.expires_at and back > now + SECOND:
             awaited_until = max(awaited_until, late_at)
         wake_at = min(receipt_due, now + REVIEW_NS)
         self._sending[letter.id] = LetterInTransit(

@@ -37,14 +37,9 @@ class LetterCount(NamedTuple):
 
 
 class LetterQuotas:
-    """Counts the letters in one mailbox or outbox by peer and port, and checks them against quotas.
+    """Counts the letters in a mailbox or outbox by peer and port, and applies the quotas."""
 
-    When replaying a revision before 2, only one quota applies: the limit for a single peer and port
-    covers the whole box.
-    """
-
-    def __init__(self, revision: int) -> None:
-        self._revision = revision
+    def __init__(self) -> None:
         self._counts: dict[Scope, LetterCount] = {}
 
     @property
@@ -61,8 +56,6 @@ class LetterQuotas:
             ((node, None), SHARE_LETTERS_MAX, SHARE_BYTES_MAX, "share-full"),
             ((None, None), BOX_LETTERS_MAX, BOX_BYTES_MAX, "mailbox-full"),
         ]
-        if self._revision < 2:
-            limits = [((None, None), LANE_LETTERS_MAX, LANE_BYTES_MAX, "mailbox-full")]
         for scope, letters_max, bytes_max, code in limits:
             count = self._counts.get(scope, LetterCount())
             if count.letters >= letters_max or count.bytes + size > bytes_max:

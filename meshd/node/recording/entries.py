@@ -41,7 +41,7 @@ class RecordingHeader(msgspec.Struct, frozen=True, array_like=True, tag="header"
     timestamp.
     """
     revision: int = 0
-    """The recorded node's `meshd.core.revision.REVISION`, which selects its behaviour in replay."""
+    """The recorded node's `meshd.core.revision.REVISION`, which identifies its release."""
     placement: str = ""
     """The digest of the user's placement rule, if any. A recording never contains its code."""
 

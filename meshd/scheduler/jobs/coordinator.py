@@ -28,7 +28,6 @@ from meshd.core import (
     PayloadLost,
     ReportJob,
 )
-from meshd.core.revision import REVISION
 from meshd.routing.router import Router
 from meshd.scheduler.jobs import attempts, stages
 from meshd.scheduler.jobs.acceptance import StrictSubmissions
@@ -116,21 +115,19 @@ class JobCoordinator:
         loads: LoadTable,
         rng: Random,
         replicator: JobReplicator | None = None,
-        revision: int = REVISION,
         zones: ZoneDirectory | None = None,
         placement: UserFunction | None = None,
         is_revoked: Callable[[NodeId], bool] = lambda node: False,
     ) -> None:
         self._me = me
         self._is_revoked = is_revoked
-        self._revision = revision
         self._rng = rng
         self._loads = loads
         self._replicator = replicator
         """The Raft replication of job records, or None if jobs are never replicated."""
         self.store = JobStore(me)
         self._strict = StrictSubmissions(self.store.running)
-        self._leases = Leases(me, router, loads, self.store, replicator, revision)
+        self._leases = Leases(me, router, loads, self.store, replicator)
         self._sink_failover = SinkFailover(
             me, router, self.store, self._leases, replicator, is_revoked
         )
@@ -138,8 +135,8 @@ class JobCoordinator:
         transfer_costs = TransferCosts(me, router)
         rule = OwnPlacement(placement, router.directory.name_of) if placement else None
         self.broker = ResourceBroker(me, loads, constraints, transfer_costs, rng, router.pace, rule)
-        voters = LastVoters(loads, constraints) if revision >= 2 else None
-        batcher = ShardBatcher(router, loads, constraints) if revision >= 2 and not rule else None
+        voters = LastVoters(loads, constraints)
+        batcher = None if rule else ShardBatcher(router, loads, constraints)
         self._dispatcher = ShardDispatcher(
             self.store, self._leases, self.broker, rng, voters, batcher
         )
@@ -271,7 +268,7 @@ class JobCoordinator:
             costs.set_size(manifest, costs.size_bytes(parts))
         self._sink_failover.check(job, now)
         effects: list[Effect] = [self.store.keep_job(job)]
-        at_once = self._revision >= 2 and costs.size_bytes(spec.cids) <= LIGHT_BYTES
+        at_once = costs.size_bytes(spec.cids) <= LIGHT_BYTES
         replicated: list[Effect] = []
         if self._replicator:
             replicated = self._replicator.replicate(job, now, accepted=is_strict, at_once=at_once)

@@ -57,7 +57,7 @@ class ShardDispatcher:
         leases: Leases,
         broker: ResourceBroker,
         rng: Random,
-        voters: LastVoters | None,
+        voters: LastVoters,
         batcher: ShardBatcher | None,
     ) -> None:
         self._batcher = batcher
@@ -159,7 +159,7 @@ class ShardDispatcher:
             if job is None:
                 continue
             for index, placement in enumerate(placements):
-                if placement.node is None and self._voters is not None:
+                if placement.node is None:
                     voter = self._voters.choose(job, placement.shard, now)
                     placements[index] = dataclasses.replace(placement, node=voter)
                 effects += self._offer(job, placements[index], now)

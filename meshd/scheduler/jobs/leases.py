@@ -13,7 +13,6 @@ from typing import assert_never
 from msgspec.structs import replace
 
 from meshd.core import Effect, PayloadLost, ReportJob
-from meshd.core.revision import REVISION
 from meshd.routing.router import Router
 from meshd.scheduler.jobs import stages, verification
 from meshd.scheduler.jobs.checkpoints import Checkpoints
@@ -91,9 +90,7 @@ class Leases:
         loads: LoadTable,
         store: JobStore,
         replicator: JobReplicator | None,
-        revision: int = REVISION,
     ) -> None:
-        self._revision = revision
         self._me = me
         self._router = router
         self._loads = loads
@@ -197,8 +194,7 @@ class Leases:
         if row.holder == self._me and row.phase is Phase.FINISHED:  # It renews at the next pass.
             due_at += (self._loads.gaps.arrival(job.sink, now) or now) - now
         watch.expires_at = min(due_at, at_most or due_at)
-        review_at = self._deadlines.review_at(due_at, now) if self._revision >= 3 else due_at
-        job.expect(shard, min(watch.expires_at, review_at))
+        job.expect(shard, min(watch.expires_at, self._deadlines.review_at(due_at, now)))
 
     def _send_lease(
         self, job: ActiveJob, lease: Offer | Adopt, now: Instant, haul_bytes: int = 0
@@ -404,8 +400,7 @@ class Leases:
             if waits and stages.may_begin(job, shard):
                 job.watches[shard].awaiting_input = False
                 effects.append(self._feed(job, shard, now))
-                expect = stages.expect_followers if self._revision >= 2 else stages.shift_followers
-                followers = expect(job, shard, now)
+                followers = stages.expect_followers(job, shard, now)
                 effects += [self._feed(job, follower, now) for follower in followers]
         return effects
 
@@ -451,7 +446,7 @@ class Leases:
             wall_ns=finished.wall_ns,
             receipt=finished.receipt,
             sketch=finished.sketch,
-            out_files=finished.out_files if is_final and self._revision >= 3 else None,
+            out_files=finished.out_files if is_final else None,
             urgent=finished.urgent or None,
         )
         job.put(number, row)
@@ -503,9 +498,7 @@ class Leases:
         copies = job.copies[shard]
         if any(job.shards[number].phase is not Phase.FINISHED for number in copies):
             return []
-        rule = job.voting_rule(shard)
-        most = rule.most if self._revision >= 2 else rule.most_before_revision_2
-        if len(copies) >= most or len(job.shards) >= SHARDS_MAX:
+        if len(copies) >= job.voting_rule(shard).most or len(job.shards) >= SHARDS_MAX:
             if job.row.spec.keep_going:
                 return self.give_up(job, shard, "no-agreement", "its runs did not agree", now)
             job.failure_code = "no-agreement"
@@ -574,7 +567,7 @@ class Leases:
         old = [
             node for node, member in members.items() if WORKERS_2 not in member.presence.features
         ]
-        return old if self._revision >= 2 and len(old) < len(members) else []
+        return old if len(old) < len(members) else []
 
     def _on_missing_input(
         self, job: ActiveJob, number: int, code: str, now: Instant
@@ -631,7 +624,7 @@ class Leases:
             output=row.output,
             holder=row.holder,
             home=None if job.row.home == self._me else job.row.home,
-            kind=job.row.spec.work(job.spec_of(number)).kind if self._revision >= 2 else None,
+            kind=job.row.spec.work(job.spec_of(number)).kind,
             out_files=row.out_files,
             confirmed=self._confirmed_results(job),
             priority=None if priority == DEFAULT_PRIORITY else priority,

@@ -20,7 +20,6 @@ import msgspec
 import protocols
 from meshd.core import BlobPushed, Effect, PayloadArrived, Persist, ReportJob
 from meshd.core.refusals import refusal
-from meshd.core.revision import REVISION
 from meshd.routing.router import Prediction, Router
 from meshd.scheduler.jobs.acceptance import Durability
 from meshd.scheduler.jobs.departed import DepartedJobs
@@ -174,12 +173,10 @@ class JobReplicator:
         me: NodeId,
         router: Router,
         loads: LoadTable,
-        revision: int = REVISION,
         coordinated: Callable[[JobId], ActiveJob | None] = lambda job: None,
     ) -> None:
         self._coordinated = coordinated
         self._me = me
-        self._revision = revision
         self._router = router
         self.runs_earlier_release = router.directory.runs_earlier_release
         self._loads = loads
@@ -398,7 +395,7 @@ class JobReplicator:
             if is_new:
                 del self.replicas[name], self.live[name]
                 return effects
-        if is_new and self._revision >= 3 and name in self._alone:
+        if is_new and name in self._alone:
             # This node was restored from a backup that is older than the job's group.
             del self._alone[name]
             self._events.append(LostLeadership(name))
@@ -451,7 +448,7 @@ class JobReplicator:
     def _on_checkpoint(self, source: NodeId, checkpoint: CheckpointAvailable) -> list[Effect]:
         """Fetch a checkpoint, unless this node has been removed from the job's group meanwhile."""
         replica = self.live.get(checkpoint.job)
-        if replica is None or (self._revision >= 3 and not replica.raft.rows):
+        if replica is None or not replica.raft.rows:
             return []
         return replica.on_checkpoint(source, checkpoint)
 

@@ -44,7 +44,6 @@ from meshd.core import (
     VerdictChanged,
 )
 from meshd.core.refusals import refusal
-from meshd.core.revision import REVISION
 from meshd.core.trust.trust import Trust
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.acceptance import Durability
@@ -132,7 +131,6 @@ class Scheduler:
         trust: Trust,
         receipts: ReceiptSigner,
         rng: Random,
-        revision: int = REVISION,
         zones: ZoneDirectory | None = None,
         placement: UserFunction | None = None,
     ) -> None:
@@ -143,20 +141,19 @@ class Scheduler:
         self._health = router.local_health
         self.loads = LoadTable(me, router, policy.kinds)
         self.gaps = self.loads.gaps
-        self.replicator = JobReplicator(me, router, self.loads, revision, self._coordinated)
+        self.replicator = JobReplicator(me, router, self.loads, self._coordinated)
         self.coordinator = JobCoordinator(
             me,
             router,
             self.loads,
             rng,
             self.replicator,
-            revision,
             zones,
             placement,
             self._trust.is_revoked,
         )
-        self.runner = self._new_runner(policy, revision)
-        self.sink = Sink(me, receipts.take_byte_hops, router.pace, revision, self._has_ended)
+        self.runner = self._new_runner(policy)
+        self.sink = Sink(me, receipts.take_byte_hops, router.pace, self._has_ended)
         self.stealing = WorkStealing(me, self.loads, self.runner, router.pace, router.outages)
         self.host = zones and ChildHost(
             me, self.coordinator, self.sink, self.runner.child_refusal, router.pace
@@ -165,7 +162,7 @@ class Scheduler:
         self._messenger = JobMessenger(me, "y", router.pace)
         self._handlers = self._message_handlers()
 
-    def _new_runner(self, policy: WorkPolicy, revision: int) -> ShardRunner:
+    def _new_runner(self, policy: WorkPolicy) -> ShardRunner:
         router = self._router
         return ShardRunner(
             self._me,
@@ -175,8 +172,7 @@ class Scheduler:
             self._receipts,
             router.pace,
             router.local_health,
-            revision,
-            lambda node: revision >= 2 and accepts_batches(router, node),
+            lambda node: accepts_batches(router, node),
             lambda: advertised_by(router, self._me),
             router.outages,
             self.gaps,

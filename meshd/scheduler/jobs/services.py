@@ -36,7 +36,6 @@ from meshd.core import (
     Started,
     TimerFired,
 )
-from meshd.core.revision import REVISION
 from meshd.core.trust.trust import Trust
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.scheduler import Scheduler
@@ -221,10 +220,8 @@ class Services:
         router: Router,
         scheduler: Scheduler,
         trust: Trust,
-        revision: int = REVISION,
     ) -> None:
         self._me = me
-        self._revision = revision
         self._router = router
         self._scheduler = scheduler
         self._trust = trust
@@ -244,8 +241,6 @@ class Services:
 
     def has_room_for(self, name: str) -> bool:
         """Return whether a service of this name can start without exceeding `SERVICES_MAX`."""
-        if self._revision < 3:  # Stopped services counted too.
-            return name in self._services or len(self._services) < SERVICES_MAX
         return sum(not each.row.stopped for each in self._services.values()) < SERVICES_MAX
 
     def next_deadline(self) -> Instant | None:

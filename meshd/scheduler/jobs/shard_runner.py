@@ -24,7 +24,6 @@ from meshd.core import (
     ShardLogged,
     StopShard,
 )
-from meshd.core.revision import REVISION
 from meshd.core.trust.trust import Trust
 from meshd.routing.local_health import LocalHealth
 from meshd.routing.outages import Outages
@@ -125,7 +124,6 @@ class ShardRunner:
         receipts: ReceiptSigner | None = None,
         pace: int = 1,
         health: LocalHealth | None = None,
-        revision: int = REVISION,
         accepts_batches: Callable[[NodeId], bool] = lambda node: False,
         features: Callable[[], Sequence[str]] = tuple,
         outages: Outages | None = None,
@@ -134,7 +132,7 @@ class ShardRunner:
         self._features = features
         """Returns the features that this node advertises, which name its platforms."""
         self._outages = outages or Outages(me)
-        self._foreign_quota = max(policy.slots // FOREIGN_SHARE, 1 if revision >= 3 else 0)
+        self._foreign_quota = max(policy.slots // FOREIGN_SHARE, 1)
         self._accepts_batches = accepts_batches
         self._unreported: list[tuple[HeldShard, WorkReceipt | None, bytes | None]] = []
         """Ended shards waiting to be reported together, each with its receipt and small output."""
@@ -149,12 +147,12 @@ class ShardRunner:
         self._health = health or LocalHealth()
         self._messenger = JobMessenger(me, "h", pace)
         self.held: dict[Lease, HeldShard] = {}
-        self.schedule: SlotSchedule[Lease] = SlotSchedule(policy.slots, revision=revision)
+        self.schedule: SlotSchedule[Lease] = SlotSchedule(policy.slots)
         self.renewals = Renewals(me, gaps)
         self._draining = False
         self._replica_slots = 0.0
         """Number of slots' worth of computing that model replicas do, rounded to a tenth."""
-        self.beacon_publisher = BeaconPublisher(revision)
+        self.beacon_publisher = BeaconPublisher()
         self._idle = self._load = policy.idle
         self._load_of = (0, 1.0)
         """The (schedule change count, speed) for which the cached `_load` was computed."""

@@ -7,7 +7,6 @@ from collections.abc import Callable
 import msgspec
 
 from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, Persist, ReportJob
-from meshd.core.revision import REVISION
 from meshd.scheduler.jobs.attempts import attempt_ids
 from meshd.scheduler.jobs.identity import IDENTITY_MARK, identities_among, stem_of
 from meshd.scheduler.jobs.states import RESULT_ROW, ResultRow, result_rows
@@ -57,11 +56,9 @@ class Sink:
         me: NodeId,
         take_byte_hops: Callable[[Cid], int],
         pace: int = 1,
-        revision: int = REVISION,
         has_ended: Callable[[JobId], bool | None] = lambda job: None,
     ) -> None:
         self._has_ended = has_ended
-        self._revision = revision
         self._lacking: dict[Cid, dict[tuple[JobId, int], None]] = {}
         """The expected results that lack each blob, which is their output or their other files."""
         self._take_byte_hops = take_byte_hops
@@ -126,15 +123,13 @@ class Sink:
         if row is not None:
             return [self._unavailable(scheduler, ready, "already-settled", now)]
         if len(self.rows) + len(self.expected) >= RESULTS_MAX:
-            evicted = self._evict(ready.job, now) if self._revision >= 3 else []
+            evicted = self._evict(ready.job, now)
             if not evicted:
                 return [self._unavailable(scheduler, ready, "sink-full", now)]
             return [*evicted, *self.on_ready(scheduler, ready, now)]
         before = self.expected.get(key)
         if before is not None and _is_older(ready, before[1]):
             return []
-        if self._revision < 3:
-            ready = msgspec.structs.replace(ready, out_files=None)
         if before is not None:
             self._stop_expecting(key)
         self.expected[key] = (scheduler, ready)
@@ -223,7 +218,7 @@ class Sink:
             )
             if ready.priority == URGENT_PRIORITY:
                 row = msgspec.structs.replace(row, urgent=True)
-            if self._revision >= 3 and 2 * len(self.rows) >= RESULTS_MAX:
+            if 2 * len(self.rows) >= RESULTS_MAX:
                 row = msgspec.structs.replace(row, stored_at=now)
             self._add(*key, row)
             name = f"{RESULT_ROW}{ready.job}/{ready.result}"

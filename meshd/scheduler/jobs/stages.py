@@ -224,23 +224,6 @@ def has_gang_begun(job: ActiveJob, gang: tuple[int, ...]) -> bool:
     return any(job.shards[i].phase not in IDLE and not job.watches[i].awaiting_input for i in gang)
 
 
-def shift_followers(job: ActiveJob, number: int, now: Instant) -> list[int]:
-    """Shift the expected starts of later pipeline shards by how late or early this one started.
-
-    This is the behaviour before revision 2, which uses `expect_followers` instead.
-
-    Returns:
-        The later shards whose holders must be notified.
-    """
-    late_ns = now - job.watches[number].begins_at
-    if abs(late_ns) < SHIFT_MIN_NS:
-        return []
-    followers = [i for i in job.gangs[number] if i > number and job.watches[i].awaiting_input]
-    for follower in followers:
-        job.watches[follower].begins_at += late_ns
-    return [i for i in followers if job.shards[i].phase is Phase.HELD]
-
-
 def expect_followers(job: ActiveJob, number: int, now: Instant) -> list[int]:
     """Update the expected starts of later pipeline shards, now that this shard has its inputs.
 

@@ -28,11 +28,6 @@ class VotingRule:
     most: int
     """Maximum total number of runs, after which the job fails with "no-agreement"."""
 
-    @property
-    def most_before_revision_2(self) -> int:
-        """The lower limit on runs that applied before revision 2, kept to replay old recordings."""
-        return 5 if self.copies == 2 else 2 * self.copies
-
 
 RUNS_PER_VOTE_MAX = 8
 """Maximum number of runs of a shard for each vote that its output needs to be accepted."""

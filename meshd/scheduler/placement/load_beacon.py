@@ -9,7 +9,6 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from meshd.core import Effect, Publish
-from meshd.core.revision import REVISION
 from protocols.record import Beacon
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 
@@ -46,8 +45,7 @@ class BeaconPublisher:
     statement, because other nodes assume that load by default.
     """
 
-    def __init__(self, revision: int = REVISION) -> None:
-        self._queue_change_min = QUEUE_CHANGE_MIN if revision >= 3 else 0.0
+    def __init__(self) -> None:
         self.publish_at: Instant | None = 0
         """Time at which the next beacon is due, or None while other nodes already know the load."""
         self._known: Beacon | None = None
@@ -90,7 +88,7 @@ class BeaconPublisher:
         if last is None or current.queued >= last.queued:
             return current != last
         return (
-            last.queued - current.queued >= self._queue_change_min * last.queued
-            or abs(last.wait_ns - current.wait_ns) >= self._queue_change_min * last.wait_ns
+            last.queued - current.queued >= QUEUE_CHANGE_MIN * last.queued
+            or abs(last.wait_ns - current.wait_ns) >= QUEUE_CHANGE_MIN * last.wait_ns
             or replace(current, queued=last.queued, wait_ns=last.wait_ns) != last
         )

@@ -14,7 +14,6 @@ from dataclasses import dataclass, replace
 from itertools import chain, takewhile
 from typing import Generic, TypeVar
 
-from meshd.core.revision import REVISION
 from protocols.bounds import BID_SLOTS_MAX
 from protocols.types import MINUTE, Duration, Instant
 
@@ -76,8 +75,7 @@ class SlotSchedule(Generic[Key]):
     tenant is more than `LEAD` starts ahead of another waiting tenant.
     """
 
-    def __init__(self, slots: int, speed: float = 1.0, revision: int = REVISION) -> None:
-        self._revision = revision
+    def __init__(self, slots: int, speed: float = 1.0) -> None:
         self.slots = slots
         self.speed = speed
         self._running: dict[Key, SlotTask] = {}
@@ -141,7 +139,7 @@ class SlotSchedule(Generic[Key]):
 
     def mark_first(self, key: Key) -> None:
         """Mark a task as the first stage of a pipeline, so that earlier pipelines go before it."""
-        self._waiting[key].is_first = self._revision >= 2
+        self._waiting[key].is_first = True
 
     def end(self, key: Key) -> None:
         """Remove a task that has finished or is no longer wanted, and free its slot."""
@@ -199,7 +197,7 @@ class SlotSchedule(Generic[Key]):
 
         def rank(key: Key) -> tuple[int, ...]:
             task = self._waiting[key]
-            is_part = task.begins_at is not None and self._revision >= 2
+            is_part = task.begins_at is not None
             return (
                 -task.priority,
                 not is_part,
@@ -221,7 +219,7 @@ class SlotSchedule(Generic[Key]):
         if all(other.begins_at is None for other in self._waiting.values()):
             return False
         ends_at = now + int(task.work_ns / self.speed)
-        is_passed = self._revision >= 2 and not task.is_first and now < task.taken_at + KEPT_MAX_NS
+        is_passed = not task.is_first and now < task.taken_at + KEPT_MAX_NS
         before = takewhile(lambda other: is_passed or other is not task, self._waiting.values())
         kept = [
             other
@@ -241,8 +239,7 @@ class SlotSchedule(Generic[Key]):
 
     def _lapses_at(self, part: SlotTask) -> Instant:
         """Return the time at which the slot reservation of a pipeline stage expires."""
-        runs = KEPT_RUNS if self._revision >= 2 else 1
-        return (part.begins_at or 0) + min(runs * part.work_ns, KEPT_MAX_NS)
+        return (part.begins_at or 0) + min(KEPT_RUNS * part.work_ns, KEPT_MAX_NS)
 
     # --- when slots are free --------------------------------------------------------------------
 

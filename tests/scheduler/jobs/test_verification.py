@@ -22,7 +22,6 @@ from test_coordinator import (
 )
 
 from meshd.core import Effect, Persist
-from meshd.core.revision import REVISION
 from meshd.host.workers.child.sketch import sketch_of
 from meshd.scheduler.jobs import verification as verify
 from meshd.scheduler.jobs.states import JobStatus, Phase, ShardRow
@@ -251,10 +250,10 @@ def test_all_runs_of_a_node_are_one_vote() -> None:
     "voters", [Voters("dup", 2, 0, 0.3), Voters("dup", 3, 1, 0.3), Voters("vote:5", 5, 2, 0.3)]
 )
 def test_few_nodes_reach_the_right_answer_where_release_0_1_0_gives_up(voters: Voters) -> None:
-    assert tally(voters, REVISION, 10)["right"] == 10
+    assert tally(voters, 10)["right"] == 10
     assert tally(voters, 0, 10)["none"] > 5
 
 
 def test_no_result_counts_between_one_honest_and_one_faulty_node() -> None:
-    counts = tally(Voters("dup", 2, 1, 0.0), REVISION, 3)
+    counts = tally(Voters("dup", 2, 1, 0.0), 3)
     assert (counts["none"], counts["shards"], counts["runs"]) == (3, 0, 3 * 4 * 4)

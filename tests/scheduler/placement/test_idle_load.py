@@ -173,7 +173,6 @@ def published_queues(publisher: BeaconPublisher, loads: list[Beacon]) -> list[in
 def test_a_queue_is_published_whenever_it_has_shrunk_by_a_quarter() -> None:
     loads = [Beacon(1, 1, n, n * SECOND, 1.0, ("command",)) for n in range(32, -1, -1)]
     assert published_queues(BeaconPublisher(), loads) == [32, 24, 18, 13, 9, 6, 4, 3, 2, 1, 0]
-    assert published_queues(BeaconPublisher(revision=2), loads) == list(range(32, -1, -1))
 
 
 def test_a_longer_queue_and_another_wait_or_speed_are_published_at_once() -> None:

@@ -1,0 +1,87 @@
+"""A released recording opens whole, and replays up to the first decision that has changed."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from meshd.core.revision import RELEASE_OF_REVISION, REVISION
+from meshd.host.adapters.identity import verify
+from meshd.node.recording import events_of, read
+from sim.cli import app as meshsim
+from sim.engine.identity import modelled_verifier
+from sim.replay import replay_recording
+from tests.patience import HUNG_S
+from tests.released import refusals
+from tests.released.mixed_mesh import RELEASES, released_tree
+
+FOLDER = Path(__file__).parent
+RECORDINGS = sorted(str(path.relative_to(FOLDER)) for path in FOLDER.glob("*/*.rec"))
+
+FIRST_CHANGED = {
+    # A presence lists the node's features, so the node signs a different statement.
+    "0.1.0/London.rec": (1, "Started"),
+    # The message about a peer with another version of the link protocol has other words.
+    "0.2.0/refusals.rec": (3, "FrameReceived"),
+}
+"""The number and type of the first event to which today's node reacts differently, with the reason.
+
+The other recordings replay to their end. Whoever changes a decision in one adds it here.
+"""
+
+
+@pytest.mark.parametrize("name", RECORDINGS)
+def test_a_recording_opens_whole_and_replays_up_to_the_first_changed_decision(name: str) -> None:
+    data = (FOLDER / name).read_bytes()
+    recorded = len(list(events_of(read(data))))
+    if name.endswith("refusals.rec"):
+        assert recorded == len(list(refusals.events()))
+        result = replay_recording(data, modelled_verifier())
+    else:
+        assert recorded > 200
+        result = replay_recording(data, verify)
+    difference = result.difference
+    changed = difference and (difference.number, difference.event.partition("(")[0])
+    assert changed == FIRST_CHANGED.get(name)
+    assert result.events == (difference.number - 1 if difference else recorded)
+
+
+@pytest.mark.parametrize("release", RELEASE_OF_REVISION.values())
+def test_the_command_names_the_release_that_made_a_recording(release: str) -> None:
+    ran = CliRunner().invoke(meshsim, ["replay", "--json", str(FOLDER / release / "London.rec")])
+    assert (ran.exit_code, json.loads(ran.stdout)["exact_release"]) == (0, release)
+
+
+def test_a_difference_in_an_old_recording_is_shown_with_the_release_that_repeats_it() -> None:
+    ran = CliRunner().invoke(meshsim, ["replay", str(FOLDER / "0.1.0/London.rec")])
+    assert ran.exit_code == 0
+    assert "differs at event 1," in ran.stdout
+    assert "release 0.1.0 repeats this recording exactly" in ran.stdout
+
+
+@pytest.mark.long
+@pytest.mark.extended
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_named_release_repeats_its_recording_exactly(release: str) -> None:
+    recording = str(FOLDER / release / "London.rec")
+    command = [sys.executable, "-m", "sim.cli", "replay", "--json", recording]
+    tree = released_tree(release)
+    ran = subprocess.run(command, cwd=tree, capture_output=True, check=True, timeout=HUNG_S)
+    assert json.loads(ran.stdout)["same"]
+
+
+def test_every_earlier_release_has_a_revision_of_its_own() -> None:
+    for path in FOLDER.glob("*/London.rec"):
+        revision = next(read(path.read_bytes())).revision
+        assert revision == REVISION or RELEASE_OF_REVISION[revision] == path.parent.name
+
+
+def test_a_recording_of_the_current_code_replays_without_a_difference() -> None:
+    result = replay_recording(refusals.record_refusals("today"), modelled_verifier())
+    assert (result.difference, result.header.revision) == (None, REVISION)
+    assert result.events == len(list(refusals.events()))
