@@ -304,6 +304,13 @@ class CheckpointSaved(LastFieldOptional, frozen=True, tag="saved"):
     """The inputs of the run, or None if it has none or the holder runs release 0.3.0 or earlier."""
 
 
+JOB_ENDED = "job-ended"
+"""The code of a `Release` for a job that has ended, whatever the reason."""
+
+JOB_END_CODES = (JOB_ENDED, "cancelled", "deadline")
+"""The codes of a `Release` that end all of the holder's leases of that job."""
+
+
 class Release(msgspec.Struct, frozen=True, array_like=True, tag="release"):
     """The coordinator's notice that a lease has ended, so the holder must stop and drop the shard.
 

@@ -584,7 +584,7 @@ class World(Simulator):
             )
         if log is not None and effect.what == "offered" and effect.shard is not None:
             job = scheduler.coordinator.store.jobs.get(effect.job)
-            if job is not None and job.running and (booking := job.watches[effect.shard].booking):
+            if job and not job.has_ended and (booking := job.watches[effect.shard].booking):
                 log.expected[len(log.steps)] = booking.arrives_at
         recorder.record_report(log, effect, self.now)
 

@@ -510,7 +510,8 @@ def _report_stall(job: dict[str, Any], reported: set[str]) -> None:
         reported.add(key)
         text = f"shard {job['shard']} failed on {job['node_name']}: {failure}"
         print_status(*_indented(text))
-    stalled = job["status"] == "running" and not job["counts"]["held"]
+    is_waiting = not job["counts"]["held"] or job.get("sink_failover_at")
+    stalled = job["status"] == "running" and is_waiting
     reason = re.sub(r"\d+", "", job["message"])  # Messages that differ only in numbers count once.
     if stalled and reason and reason not in reported:
         reported.add(reason)

@@ -17,6 +17,7 @@ from sim.invariants.gaps import QuietGaps
 from sim.invariants.invariant import Invariant
 from sim.invariants.jobs import (
     CheckpointOwnership,
+    EndingJobs,
     FailureIsolation,
     JobDurability,
     LeaseSafety,
@@ -45,6 +46,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     OutagePlanning,
     QuietGaps,
     LeaseSafety,
+    EndingJobs,
     ChildResults,
     ReplicationSafety,
     StageInputs,

@@ -6,8 +6,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from meshd.core import Effect, Note, ReportJob, RunShard, ShardCheckpointed, ShardFinished
+from meshd.core import (
+    Effect,
+    JobCancelled,
+    Note,
+    ReportJob,
+    RunShard,
+    ShardCheckpointed,
+    ShardFinished,
+)
 from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.lifecycle import JobState
 from meshd.scheduler.jobs.shard_runner import Lease
 from meshd.scheduler.jobs.states import (
     JOB_ROW,
@@ -211,6 +220,30 @@ def _check_move(host: Host, name: JobId, was: ShardRow, row: ShardRow) -> None:
         require(forward, "a shard makes only legal phase transitions", *about)
         same = row.holder in (was.holder, None) or (was.holder is None and was.epoch == 0)
         require(same, "one epoch has one holder", *about)
+
+
+class EndingJobs(Invariant):
+    """Checks that a coordinator grants no lease once it has proposed the end of a job."""
+
+    def __post_init__(self) -> None:
+        self._ending: dict[int, set[JobId]] = {}
+        """The jobs whose end each host had proposed before its current event."""
+
+    def after_event(self, host: Host, step: Step) -> None:
+        store = host.running.scheduler.coordinator.store
+        if isinstance(step.event, JobCancelled):
+            is_stopped = step.event.job not in store.running
+            require(is_stopped, "a request to cancel stops a job", host.name, step.event.job)
+        ending = self._ending.get(host.index, set())
+        for effect in step.effects if ending else ():
+            if isinstance(effect, ReportJob) and effect.what in ("offered", "adopted"):
+                is_open = effect.job not in ending
+                require(is_open, "a job that is ending gets no new lease", host.name, effect.job)
+        jobs = store.jobs.values()
+        self._ending[host.index] = {job.name for job in jobs if job.state is JobState.ENDING}
+
+    def on_killed(self, host: Host) -> None:
+        self._ending.pop(host.index, None)
 
 
 class FailureIsolation(Invariant):

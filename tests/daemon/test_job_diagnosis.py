@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from meshd.daemon.handlers.job_diagnosis import diagnose_job
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, Phase, ShardRow
 from protocols.jobspec import JobSpec, ShardSpec
-from protocols.types import Cid, JobId, NodeId
+from protocols.types import SECOND, Cid, JobId, NodeId
 
 ME = NodeId("a")
 """The node that holds the shards and receives the results."""
@@ -66,7 +68,17 @@ def test_a_stalled_job_is_explained(job: JobView, message: str) -> None:
 
 
 def test_a_job_whose_sink_is_gone_names_it() -> None:
-    assert diagnose_job(view(WAITING, HELD), "n3").startswith(
+    assert diagnose_job(view(WAITING, HELD), "n3", is_gone=True).startswith(
         "n3, which should receive the results, is gone"
     )
-    assert diagnose_job(view(HELD, HELD, status=JobStatus.FAILED, code="deadline"), "n3") == ""
+    failed = view(HELD, HELD, status=JobStatus.FAILED, code="deadline")
+    assert diagnose_job(failed, "n3", is_gone=True) == ""
+
+
+@pytest.mark.parametrize(("is_gone", "trouble"), [(True, "is gone"), (False, "does not answer")])
+def test_a_job_that_waits_for_its_sink_says_when_it_will_go_on(is_gone: bool, trouble: str) -> None:
+    waiting = replace(view(WAITING, HELD), sink_failover_at=125 * SECOND)
+    assert diagnose_job(waiting, "n3", is_gone=is_gone) == (
+        f"n3, which should receive the results, {trouble}; "
+        "unless it returns by 1970-01-01T00:02:05.000Z, they will go to the job's coordinator"
+    )

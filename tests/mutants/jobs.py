@@ -15,6 +15,7 @@ from meshd.scheduler.jobs import stages, verification
 from meshd.scheduler.jobs.checkpoints import Checkpoints
 from meshd.scheduler.jobs.coordinator import JobCoordinator
 from meshd.scheduler.jobs.leases import Leases
+from meshd.scheduler.jobs.lifecycle import JobEvent
 from meshd.scheduler.jobs.shard_runner import ShardRunner
 from meshd.scheduler.jobs.sink import Sink
 from meshd.scheduler.jobs.states import Phase
@@ -111,11 +112,20 @@ def result_announced_once(original):
 @mutant("a job is complete when one shard is delivered", JobCoordinator, "_settle")
 def complete_too_early(original):
     def settle(self, job, now):
-        if any(row.phase is Phase.DELIVERED for row in job.shards):
+        if job.running and any(row.phase is Phase.DELIVERED for row in job.shards):
             return self._end(job, coordinating.JobStatus.COMPLETED, "", now)
         return []
 
     return settle
+
+
+@mutant("a cancelled job goes on until its end is committed", JobStore, "begin_ending")
+def ending_job_goes_on(original):
+    def begin_ending(self, job, cause):
+        if cause is not JobEvent.STOPPED:
+            original(self, job, cause)
+
+    return begin_ending
 
 
 @mutant("a blob is released with the first of its pins", PinSet, "unpin")

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+from meshd.orbits.sky.timescale import format_time
 from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 
 
-def diagnose_job(view: JobView, gone: str = "") -> str:
+def diagnose_job(view: JobView, sink: str = "", *, is_gone: bool = False) -> str:
     """Return a message that explains why a job failed or is stalled, or "" if there is none.
 
     Args:
         view: The job's current state.
-        gone: The name of the job's sink if that node is suspected or declared dead, else "".
+        sink: The name of the job's sink.
+        is_gone: Whether that node is suspected or declared dead.
     """
     if view.row.status in (JobStatus.COMPLETED, JobStatus.CANCELLED):
         return ""
@@ -22,9 +24,11 @@ def diagnose_job(view: JobView, gone: str = "") -> str:
         return message
     if shard := _differing(view):
         return f"shard {shard[0]} gave a different output in each of its {shard[1]} runs"
-    if gone and view.row.status is JobStatus.RUNNING:
-        fallback = "unless it returns, they will go to the job's coordinator"
-        return f"{gone}, which should receive the results, is gone; {fallback}"
+    if (is_gone or view.sink_failover_at) and view.row.status is JobStatus.RUNNING:
+        trouble = "is gone" if is_gone else "does not answer"
+        by = f" by {format_time(view.sink_failover_at)}" if view.sink_failover_at else ""
+        fallback = f"unless it returns{by}, they will go to the job's coordinator"
+        return f"{sink}, which should receive the results, {trouble}; {fallback}"
     waiting = [index for index, row in enumerate(view.rows) if row.phase is Phase.WAITING]
     waiting = [index for index in waiting if not view.has_failed(index)]
     if not waiting or not (view.unplaceable or view.row.code == "deadline"):

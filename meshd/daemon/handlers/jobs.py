@@ -340,8 +340,11 @@ class JobsApi:
                 with trio.move_on_after(POLL_S):
                     reports.append(await subscription.next())
                     await trio.sleep(GATHER_S_PER_SHARD * view.size * steps)
+                failover_at = view.sink_failover_at
                 view = self._latest(job)
                 summary = asdict(self._summary(view))
+                if view.sink_failover_at not in (None, failover_at):
+                    yield {"event": "now", **summary}
                 for report in (*reports, *subscription.drain()):
                     assert isinstance(report, ReportJob)
                     yield self._report(view, report) | summary
@@ -418,7 +421,8 @@ class JobsApi:
         ends_at = row.submitted_at + round(row.spec.deadline_s * SECOND)
         sink = name(view.sink)
         directory = self._context.node.router.directory
-        gone = sink if view.sink in directory.suspects else ""
+        is_gone = view.sink in directory.suspects
+        failover_at = view.sink_failover_at
         # A job that is not replicated has this daemon as its only guardian.
         guardians = self._scheduler.replicator.members_of(view.job) or (self._context.me,)
         return JobSummary(
@@ -428,7 +432,7 @@ class JobsApi:
             kind=row.spec.kind,
             status=row.status.value,
             code=row.code,
-            message=diagnose_inputs(view, directory) or diagnose_job(view, gone),
+            message=diagnose_inputs(view, directory) or diagnose_job(view, sink, is_gone=is_gone),
             submitted_at=format_time(row.submitted_at),
             deadline=format_time(ends_at),
             ended_at=format_time(row.ended_at) if row.ended_at else None,
@@ -443,6 +447,7 @@ class JobsApi:
             holders=len({row.holder for row in view.rows if row.holder is not None}),
             failed=sum(map(view.has_failed, range(view.size))),
             attempt=attempt_number(view),
+            sink_failover_at=None if failover_at is None else format_time(failover_at),
         )
 
     def _running(self, view: JobView) -> int:

@@ -93,7 +93,8 @@ class ShardBatcher:
         request = PlacementRequest(job.name, spec, spec, (0,), job.sink)
         refused = self.constraints.reasons(request, candidates, now)
         for each in (each for each in candidates if each.node not in refused):
-            size = job.batch_sizes[each.node] = self._size(job, each)
+            size = self._size(job, each)
+            job.on_batch(each.node, size)
             room = min(
                 2 * size - job.unfinished[each.node],
                 size if accepts_batches(self.router, each.node) else 1,

@@ -47,7 +47,7 @@ class Checkpoints:
         inputs = (saved.inputs or watch.inputs) if takes_outputs else None
         if key in self._arriving or (takes_outputs and inputs is None):
             return []
-        watch.inputs = inputs
+        watch.on_inputs(inputs)
         self._arriving[key] = CheckpointAvailable(*key, saved.state, saved.ran_ns, inputs)
         return [BlobWanted(saved.state, source, FETCH_NS)]
 
@@ -98,7 +98,8 @@ class Checkpoints:
         """
         if not job.spec_of(shard).takes:
             return []
-        inputs = job.watches[shard].inputs = stages.digest_of_inputs(job, shard)
+        inputs = stages.digest_of_inputs(job, shard)
+        job.watches[shard].on_inputs(inputs)
         is_valid = inputs is not None and inputs == job.shards[shard].saved_inputs
         return [] if is_valid else self.drop(job, shard)
 

@@ -238,7 +238,7 @@ class ChildHost:
             outcome = ShardOutcome(shard, result.output, result.out_files, row.holder, row.wall_ns)
             child.outcomes.append(outcome)
         child.results = len(child.outcomes)
-        for shard, row in enumerate(() if job.running else job.shards):
+        for shard, row in enumerate(job.shards if job.has_ended else ()):
             if row.failures >= job.row.spec.failures_max and row.phase is not Phase.DELIVERED:
                 message = abridged(row.message)
                 child.outcomes.append(ShardOutcome(shard, None, None, None, 0, row.code, message))
@@ -246,7 +246,7 @@ class ChildHost:
 
 def _end_code(job: ActiveJob) -> str:
     """Return why a child will have no further outcomes, or "" if it may have some."""
-    if not job.running:
+    if job.has_ended:
         return job.row.code or job.row.status.value
     is_idle = len(job.waiting) + job.count[Phase.DELIVERED] + len(job.abandoned) >= len(job.shards)
     is_retrying = any(job.shards[shard].failures for shard in job.waiting)

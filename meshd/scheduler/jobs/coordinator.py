@@ -1,8 +1,8 @@
 """The coordinator, which drives each job that this node leads from submission to its end.
 
 `JobCoordinator` handles a job's events, such as its submission, a report on a shard, a node failure
-or a Raft commit. `dispatcher` finds nodes for waiting shards and sends the offers. The life cycle
-of an individual lease is in `leases`.
+or a Raft commit. `dispatcher` finds nodes for waiting shards and sends the offers. The states of
+a job are in `lifecycle`, and the life cycle of an individual lease is in `leases`.
 
 State is persisted before any message that depends on it is sent. For a replicated job, results and
 the end of the job take effect only once a quorum has stored them (`apply_replication`).
@@ -30,13 +30,14 @@ from meshd.core import (
 )
 from meshd.routing.router import Router
 from meshd.scheduler.jobs import attempts, stages
-from meshd.scheduler.jobs.acceptance import StrictSubmissions
 from meshd.scheduler.jobs.batches import ShardBatcher
 from meshd.scheduler.jobs.dispatcher import BATCHED, LIGHT_BYTES, ShardDispatcher
 from meshd.scheduler.jobs.identity import JOB_EXISTS, WITHDRAWN, is_void, stem_of
-from meshd.scheduler.jobs.job import ActiveJob, JobLog
+from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.job_log import JobLog
 from meshd.scheduler.jobs.last_voters import LastVoters
 from meshd.scheduler.jobs.leases import Leases
+from meshd.scheduler.jobs.lifecycle import JobEvent, JobState
 from meshd.scheduler.jobs.replicated_rows import (
     end_of,
     end_row,
@@ -75,6 +76,8 @@ from meshd.scheduler.zones.directory import ZoneDirectory
 from meshd.scheduler.zones.scout import Scout
 from protocols.children import ChildReport
 from protocols.job import (
+    JOB_END_CODES,
+    JOB_ENDED,
     RESULTS_LOST,
     Accept,
     Bid,
@@ -86,7 +89,7 @@ from protocols.job import (
     ShardMessage,
     Yield,
 )
-from protocols.types import SECOND, Duration, Instant, JobId, NodeId
+from protocols.types import SECOND, Instant, JobId, NodeId
 
 JOBS_MAX = 1_024
 """Maximum number of running jobs that one node coordinates at a time."""
@@ -126,7 +129,6 @@ class JobCoordinator:
         self._replicator = replicator
         """The Raft replication of job records, or None if jobs are never replicated."""
         self.store = JobStore(me)
-        self._strict = StrictSubmissions(self.store.running)
         self._leases = Leases(me, router, loads, self.store, replicator)
         self._sink_failover = SinkFailover(
             me, router, self.store, self._leases, replicator, is_revoked
@@ -162,7 +164,8 @@ class JobCoordinator:
     def is_undecided(self, name: JobId) -> bool:
         """Return whether a strict submission may still be either accepted or withdrawn."""
         end = self._replicator.proposed_end(name) if self._replicator else None
-        return name in self._strict or (end is not None and end.code == WITHDRAWN)
+        job = self.store.jobs.get(name)
+        return bool(job and job.awaits_acceptance) or (end is not None and end.code == WITHDRAWN)
 
     def log(self, name: JobId) -> JobLog:
         """Return a job's buffered log output, which is empty if the job is unknown."""
@@ -183,11 +186,7 @@ class JobCoordinator:
         return placed_at, [with_decline_reason(reasons, candidate) for candidate in candidates]
 
     def next_deadline(self) -> Instant | None:
-        times = (
-            self.store.next_deadline(),
-            self.broker.next_deadline(),
-            self._strict.next_deadline(),
-        )
+        times = (self.store.next_deadline(), self.broker.next_deadline())
         return min((at for at in times if at is not None), default=None)
 
     # --- commands from the local node -----------------------------------------------------------
@@ -199,15 +198,16 @@ class JobCoordinator:
             if job.running:
                 self._leases.await_claims(job, now)
                 for shard, _ in job.rows_held():
-                    job.expect(shard, now + RESTORED_NS)
+                    job.expect(shard, now + RESTORED_NS, job.deadline)
                 effects += [*self._pin(job), *self._leases.checkpoints.restore(job)]
                 effects.append(ReportJob(job.name, "restored"))
                 if self._replicator and not self._is_replicated(job):
                     effects += self._replicator.replicate(job, now, accepted=True)
+                if self._replicator and self._replicator.is_switching_sink(job):
+                    job.apply(JobEvent.SINK_PROPOSED)
                 if self._replicator and self._replicator.proposed_end(job.name):
-                    del self.store.running[job.name]  # It stays suspended until that commits.
-                else:
-                    effects += self._settle(job, now)
+                    self.store.begin_ending(job, JobEvent.STOPPED)
+                effects += self._settle(job, now)
         return effects
 
     def submit(self, event: JobSubmitted, now: Instant) -> list[Effect]:
@@ -225,8 +225,8 @@ class JobCoordinator:
         row = JobRow(spec, now, copies=copies, home=self._me, input_names=event.input_names or None)
         if event.given_id and stem_of(event.given_id) != event.given_id:
             row = replace(row, long_id=event.given_id)
-        job = self.store.add(event.job, row)
-        return [*effects, *self._start(job, now, event.strict_ns or 0)]
+        job = self.store.add(event.job, row, strict_ns=event.strict_ns or 0)
+        return [*effects, *self._start(job, now)]
 
     def retry(self, view: JobView, now: Instant) -> list[Effect]:
         """Start the next attempt at a failed or cancelled job, which keeps the delivered results.
@@ -252,21 +252,18 @@ class JobCoordinator:
             return JOB_EXISTS
         return "book-full" if len(self.store.running) >= JOBS_MAX else ""
 
-    def _start(self, job: ActiveJob, now: Instant, strict_ns: Duration = 0) -> list[Effect]:
+    def _start(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Persist a job that has just been added, replicate it and place its waiting shards.
 
-        With `strict_ns`, the job is neither accepted nor placed until it is durable.
+        A strict submission is neither accepted nor placed until it is durable.
         """
         spec = job.row.spec
-        is_strict = strict_ns > 0
-        if is_strict:
-            self._strict.add(job.name, min(now + strict_ns, job.deadline))
-            job.claims_until = job.deadline
-        job.place_at = now
+        is_strict = job.state is JobState.ACCEPTING
+        job.place_by(now)
         costs = self.broker.transfer_costs
         for manifest, parts in (spec.parts or {}).items():
             costs.set_size(manifest, costs.size_bytes(parts))
-        self._sink_failover.check(job, now)
+        self._sink_failover.review(job, now)
         effects: list[Effect] = [self.store.keep_job(job)]
         at_once = costs.size_bytes(spec.cids) <= LIGHT_BYTES
         replicated: list[Effect] = []
@@ -285,7 +282,7 @@ class JobCoordinator:
     def forget(self, name: JobId) -> list[Effect]:
         """Delete an ended job and its stored rows. A running job is left alone."""
         job = self.store.jobs.get(name)
-        return [] if job is None or job.running else self.store.drop(job)
+        return [] if job is None or not job.has_ended else self.store.drop(job)
 
     # --- messages from holders and sinks --------------------------------------------------------
 
@@ -298,9 +295,7 @@ class JobCoordinator:
             self._loads.on_ended(source, (message.job, message.shard))
         job = self.store.jobs.get(message.job)
         if job is not None and source == job.sink:
-            job.sink_heard_at = now
-            if job.split is not None:
-                job.split.unanswered_since = None
+            self._sink_failover.on_heard(job, now)
         refusal = _refusal(job, source, message)
         if job is None or refusal:
             note = Note(refusal, {"job": message.job, "shard": message.shard, "node": source})
@@ -330,7 +325,7 @@ class JobCoordinator:
         if row.phase is not Phase.FINISHED and not row.resumed_ns:
             took_ns = self._loads.unslowed_ns(node, finished.wall_ns, now)
             self.broker.learn(job.row.spec, shard, took_ns)
-            job.run_ns = max(1, (7 * (job.run_ns or took_ns) + took_ns) // 8)
+            job.on_measured(took_ns)
 
     def on_child_report(self, source: NodeId, report: ChildReport, now: Instant) -> list[Effect]:
         """Take the outcomes that the host of a child job reports, unless the child was given up."""
@@ -350,7 +345,7 @@ class JobCoordinator:
             if job is None or refusal:
                 effects += self._leases.refuse(job, source, lease, refusal, now)
             elif job.shards[lease.shard].phase is Phase.FINISHED:
-                effects += self._sink_failover.replace_if_unanswered(job, lease.shard, now)
+                self._sink_failover.on_result_waiting(job, now)
                 effects += self._leases.announce_result(job, lease.shard, now)
             elif job.shards[lease.shard].phase is Phase.OFFERED:  # The `Accept` was lost.
                 effects += self._leases.on_accept(job, lease.shard, source, now)
@@ -382,7 +377,7 @@ class JobCoordinator:
         job = self.store.jobs.get(proposal.job)
         number = proposal.shard
         node = proposal.node
-        if job is None or _refusal(job, source, proposal):
+        if job is None or _refusal(job, source, proposal) or not job.allows(JobEvent.LEASE_GRANTED):
             return []
         spec = job.row.spec
         shard = job.spec_of(number)
@@ -412,7 +407,7 @@ class JobCoordinator:
         A shard whose offer was lost is placed again by the next call to `wake`.
         """
         for job in self.store.running.values():
-            shard = job.packets.pop(lost.packet, None)
+            shard = job.take_sent(lost.packet)
             if shard is not None:
                 effects = self._leases.on_packet_lost(job, shard, lost, now)
                 return [*effects, *(self._settle(job, now) if job.failure_code else [])]
@@ -422,13 +417,13 @@ class JobCoordinator:
         """React to the failure detector's new verdict on a node.
 
         If the node is "gone", its shards are reassigned without waiting for their leases to expire.
-        If it is a job's sink, the sink failover timer is started or cancelled.
+        If it is a job's sink, the wait for it begins or ends.
         """
         effects: list[Effect] = []
         is_gone = verdict == "gone"
         for job in list(self.store.running.values()):
             if node == job.sink:
-                self._sink_failover.on_verdict(job, now, gone=is_gone)
+                self._sink_failover.review(job, now, is_declared_gone=is_gone)
             shards = [i for i, row in job.rows_held() if is_gone and row.holder == node]
             for shard in shards:
                 effects += self._leases.expire(job, shard, now)
@@ -458,8 +453,9 @@ class JobCoordinator:
         """Handle due timers: lease expiries, job deadlines, sink failover and placement retries."""
         self.broker.wake(now)
         effects: list[Effect] = []
-        for name in self._strict.overdue(now):
-            effects += self._end(self.store.running[name], JobStatus.CANCELLED, WITHDRAWN, now)
+        for job in self._accepting():
+            if job.has_timed_out(now):
+                effects += self._end(job, JobStatus.CANCELLED, WITHDRAWN, now)
         # Expire leases first, so that no new offer refers to an output that has been lost.
         for job in self.store.running.values():
             for shard in job.expired(now) if now < job.deadline else ():
@@ -469,10 +465,10 @@ class JobCoordinator:
             if job.deadline <= now:
                 effects += self._end(job, JobStatus.FAILED, "deadline", now)
                 continue
-            if job.sink_lost_at is not None and job.sink_lost_at <= now:
-                effects += self._sink_failover.propose_new_sink(job, now)
+            if job.has_timed_out(now):
+                effects += self._sink_failover.on_timeout(job, now)
             if job.unplaceable_count and job.place_at is not None and job.place_at <= now:
-                self._sink_failover.check(job, now)
+                self._sink_failover.review(job, now)
                 for index in job.waiting:  # Nodes that were full may have capacity by now.
                     job.watches[index].readmit(now)
             effects += self._advance(job, now)
@@ -483,10 +479,10 @@ class JobCoordinator:
     def apply_replication(self, now: Instant) -> list[Effect]:
         """Apply the Raft commits and leadership changes that occurred since the last call."""
         effects: list[Effect] = []
-        for name in self._strict.take_durable(self._is_durable):
-            job = self.store.running[name]
-            job.claims_until = 0
-            effects += [ReportJob(name, "accepted"), *self._advance(job, now)]
+        for job in filter(self._is_durable, self._accepting()):
+            job.on_accepted()
+            self._sink_failover.review(job, now)
+            effects += [ReportJob(job.name, "accepted"), *self._advance(job, now)]
         while self._replicator and (events := self._replicator.take_events()):
             for event in events:
                 effects += self._on_replication(event, now)
@@ -510,11 +506,10 @@ class JobCoordinator:
                     ReportJob(job.name, "refused", code=JOB_EXISTS),
                 ]
             case LostLeadership():
-                self._strict.remove(job.name)
                 self.broker.cancel(job.name)
                 for number, held in job.rows_held():
                     self._loads.on_ended(held.holder or self._me, (job.name, number))
-                pinned = job.pinned_blobs if job.running else []
+                pinned = [] if job.has_ended else job.pinned_blobs
                 dropped = [*self.store.drop(job), ReportJob(job.name, "handed-over")]
                 return [*dropped, *self._end_children(job, now), *map(BlobUnwanted, pinned)]
             case QuorumLost():
@@ -524,9 +519,11 @@ class JobCoordinator:
     def _is_replicated(self, job: ActiveJob) -> bool:
         return self._replicator is not None and self._replicator.is_replicated(job.name)
 
-    def _is_durable(self, name: JobId) -> bool:
-        spec = self.store.jobs[name].row.spec
-        return self._replicator is None or self._replicator.durability(name, spec).is_safe
+    def _accepting(self) -> list[ActiveJob]:
+        return [job for job in self.store.running.values() if job.awaits_acceptance]
+
+    def _is_durable(self, job: ActiveJob) -> bool:
+        return not self._replicator or self._replicator.durability(job.name, job.row.spec).is_safe
 
     def _propose_result(self, job: ActiveJob, stored: ResultStored, now: Instant) -> list[Effect]:
         """Propose a result that the sink has stored to the job's Raft group.
@@ -536,11 +533,11 @@ class JobCoordinator:
         row = job.shards[stored.shard]
         if self._replicator is None or row.phase is not Phase.FINISHED:
             return []
-        job.watches[stored.shard].deliveries = 0  # The sink has answered, and the commit may wait.
+        job.on_answered(stored.shard)  # The commit may have to wait.
         shard = job.shard_of(stored.shard)
         rows = result_rows(job, {shard: row.delivered(stored)})
-        if stages.is_last(job, shard) and not self._sink_failover.is_switching(job):
-            self.store.running.pop(job.name, None)
+        if stages.is_last(job, shard) and job.allows(JobEvent.FINISHED):
+            self.store.begin_ending(job, JobEvent.FINISHED)
             rows |= end_row(replace(job.row, status=JobStatus.COMPLETED, ended_at=now))
         return self._replicator.propose(job.name, rows, now)
 
@@ -553,7 +550,7 @@ class JobCoordinator:
         for shard, row in results_of(rows, job.row).items():
             effects += self._leases.deliver(job, shard, row, now)
         ended = end_of(job.row, rows)
-        if ended.status is not JobStatus.RUNNING and job.running:
+        if ended.status is not JobStatus.RUNNING:
             return [*effects, *self._close(job, ended, now)]
         return [*effects, *self._advance(job, now)]
 
@@ -569,7 +566,7 @@ class JobCoordinator:
         job = self.store.add(event.job, row, shards_of(event.rows, row, event.term))
         self._leases.await_claims(job, now)
         effects: list[Effect] = [self.store.keep_job(job)]
-        self._sink_failover.check(job, now)
+        self._sink_failover.review(job, now)
         _mark_delivered(job, results_of(event.rows, row))
         effects += [self.store.keep_shard(job, index) for index in range(len(job.shards))]
         effects += [*self._keep_checkpoints(event), ReportJob(job.name, "taken-over")]
@@ -585,12 +582,11 @@ class JobCoordinator:
     def _advance(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """End the job if it has completed or failed; otherwise place its waiting shards if due."""
         effects = self._settle(job, now)
-        has_ended = job.name not in self.store.running
-        if has_ended or job.search_at is None or job.search_at > now:
+        if job.search_at is None or job.search_at > now:
             return effects
         self._leases.review_absent(job, now)
         if self._splitter and self._splitter.takes(job):
-            effects += self._sink_failover.replace_if_silent(job, now)
+            self._sink_failover.on_result_waiting(job, now)
             effects += self._splitter.advance(job, now)
             return persist_first([*effects, *self._settle(job, now)])
         effects += self._dispatcher.place(job, now)
@@ -610,11 +606,13 @@ class JobCoordinator:
             return self._end(job, JobStatus.CANCELLED, REVOKED, now)
         if job.failure_code:
             return self._end(job, JobStatus.FAILED, job.failure_code, now)
-        is_delivered = job.count[Phase.DELIVERED] == len(job.shards)
-        if is_delivered and not self._sink_failover.is_switching(job):
-            return self._end(job, JobStatus.COMPLETED, "", now)
-        if job.is_exhausted and not self._sink_failover.is_switching(job):
-            return self._end(job, JobStatus.FAILED, job.shards[min(job.failed)].code, now)
+        if not job.allows(JobEvent.FINISHED):
+            return []
+        if job.count[Phase.DELIVERED] == len(job.shards):
+            return self._end(job, JobStatus.COMPLETED, "", now, JobEvent.FINISHED)
+        if job.is_exhausted:
+            code = job.shards[min(job.failed)].code
+            return self._end(job, JobStatus.FAILED, code, now, JobEvent.FINISHED)
         return []
 
     def _has_revoked_origin(self, job: ActiveJob) -> bool:
@@ -624,23 +622,33 @@ class JobCoordinator:
         lifetime_ns = round(job.row.spec.deadline_s * SECOND)
         return [BlobWanted(cid, self._me, lifetime_ns) for cid in job.blobs]
 
-    def _end(self, job: ActiveJob, status: JobStatus, code: str, now: Instant) -> list[Effect]:
+    def _end(
+        self,
+        job: ActiveJob,
+        status: JobStatus,
+        code: str,
+        now: Instant,
+        cause: JobEvent = JobEvent.STOPPED,
+    ) -> list[Effect]:
         """End a job immediately or, if it is replicated, propose the end to its Raft group."""
         row = replace(job.row, status=status, code=code, ended_at=now)
+        self.store.begin_ending(job, cause)
         if self._replicator and self._is_replicated(job):
-            self.store.running.pop(job.name, None)  # Suspend the job until its end is committed.
             return self._replicator.propose(job.name, end_row(row), now)
         return self._close(job, row, now)
 
     def _close(self, job: ActiveJob, row: JobRow, now: Instant) -> list[Effect]:
         """Make the end of a job final: persist and report it, and release its leases and blobs."""
-        report = ReportJob(job.name, row.status.value, code=row.code)
-        effects: list[Effect] = [self.store.end(job, row), report]
+        if not job.allows(JobEvent.CLOSED):  # After a restart, Raft reports an earlier end again.
+            return []
+        reports = [ReportJob(job.name, row.status.value, code=row.code)]
+        if job.awaits_acceptance:
+            reports.append(ReportJob(job.name, "refused", code=row.code))
+        effects: list[Effect] = [self.store.end(job, row), *reports]
         self.broker.cancel(job.name)
-        if self._strict.remove(job.name):
-            effects.append(ReportJob(job.name, "refused", code=row.code))
+        code = row.code if row.code in JOB_END_CODES else JOB_ENDED
         for shard, _ in job.rows_held():
-            effects += self._leases.release(job, shard, row.code, now)
+            effects += self._leases.release(job, shard, code, now)
         return [*effects, *self._end_children(job, now), *map(BlobUnwanted, job.pinned_blobs)]
 
 
@@ -660,8 +668,8 @@ def _refusal(job: ActiveJob | None, source: NodeId, message: ShardMessage | Leas
     """
     if job is None:
         return "unknown-job"
-    if not job.running:
-        return "job-ended"
+    if job.has_ended:
+        return JOB_ENDED
     if message.shard >= len(job.shards):
         return "unknown-shard"
     row = job.shards[message.shard]

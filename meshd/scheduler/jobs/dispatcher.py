@@ -69,9 +69,10 @@ class ShardDispatcher:
 
     def place(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Start placing the job's shards that are ready to run, by auction or in batches."""
-        job.place_at = None
+        job.on_attempt()
         if self._batcher and is_tiny(job) and any(job.unfinished[n] for n in job.batch_sizes):
-            job.place_at = now + NEXT_OFFERS_NS if job.waiting else None
+            if job.waiting:
+                job.place_by(now + NEXT_OFFERS_NS)
             is_light = self._broker.lot(job.row.spec, job.spec_of(0)).size_bytes <= LIGHT_BYTES
             if not is_light:
                 return []
@@ -79,7 +80,7 @@ class ShardDispatcher:
             return self._offer_batches(job, batches, now)
         effects: list[Effect] = []
         for work, shards in stages.by_work(job, self._due(job, now)):
-            job.being_placed.update(shards)
+            job.on_requested(shards)
             request = PlacementRequest(
                 job=job.name,
                 spec=job.row.spec,
@@ -98,7 +99,7 @@ class ShardDispatcher:
             try:
                 effects += self._broker.request(request, now)
             except InputError as error:  # Only a user's placement rule raises this.
-                job.failure_code = error.code
+                job.fail(error.code)
                 effects.append(Note(error.code, {"job": job.name, "message": error.message}))
         return [*effects, *self.offer_placed(now)]
 
@@ -106,17 +107,18 @@ class ShardDispatcher:
         self, job: ActiveJob, node: NodeId, report: ShardMessage, now: Instant
     ) -> list[Effect]:
         """Speed up further offers once all pending offers are accepted or a batch is finished."""
-        if self._batcher is None or not job.waiting or job.name not in self._store.running:
+        if self._batcher is None or not job.waiting or not job.running:
             return []
         if is_tiny(job):
             if isinstance(report, Finished) and report.code == "ok" and now >= job.claims_until:
-                job.unplaceable_count = 0
-                job.place_at = min(job.place_at or job.deadline, now + NEXT_OFFERS_NS)
+                job.on_placeable()
+                job.place_by(now + NEXT_OFFERS_NS)
                 return self._offer_batches(job, self._batcher.refill(job, node, now), now)
         elif isinstance(report, Accept) and not job.count[Phase.OFFERED] and job.place_at:
             # Do not shorten the first delay: the shards may turn out to be tiny enough to batch.
             is_long = now > job.row.submitted_at + NEXT_OFFERS_NS
-            job.place_at = now if is_long and not job.unplaceable_count else job.place_at
+            if is_long and not job.unplaceable_count:
+                job.place_by(now)
         return []
 
     def _offer_batches(
@@ -128,7 +130,7 @@ class ShardDispatcher:
             effects += dict.fromkeys(push for i in shards for push in stages.pushed(job, i, node))
             for shard in shards:
                 effects += self._leases.grant(job, shard, node, now, lot)
-                job.watches[shard].batched_at = now
+                job.watches[shard].on_batched(now)
         return effects
 
     def _ahead(self, job: ActiveJob) -> int:
@@ -143,7 +145,7 @@ class ShardDispatcher:
         room = max(0, OFFERS_MAX - len(job.being_placed) - outstanding)
         rows = stages.rows_to_place(job) if room else []
         if not room or len(rows) > room:
-            job.place_at = now + NEXT_OFFERS_NS
+            job.place_by(now + NEXT_OFFERS_NS)
         return rows[:room]
 
     def offer_placed(self, now: Instant) -> list[Effect]:
@@ -164,7 +166,7 @@ class ShardDispatcher:
                     placements[index] = dataclasses.replace(placement, node=voter)
                 effects += self._offer(job, placements[index], now)
             if job.row.copies:
-                job.place_at = now  # Place the verification copies next, on different nodes.
+                job.place_by(now)  # Place the verification copies next, on different nodes.
             unplaced = [placement.shard for placement in placements if placement.node is None]
             for gang in dict.fromkeys(job.gangs[i] for i in unplaced if i in job.gangs):
                 effects += self._leases.release_gang(job, gang, now)
@@ -174,12 +176,10 @@ class ShardDispatcher:
     def _offer(self, job: ActiveJob, placement: ShardPlacement, now: Instant) -> list[Effect]:
         shard = placement.shard
         node = placement.node
-        job.being_placed.discard(shard)
+        job.on_decided(shard)
         if node is None or not stages.may_start(job, shard):
             return []
-        watch = job.watches[shard]
-        watch.batched_at = 0
-        watch.begins_at = max(watch.begins_at, placement.begins_at)
+        job.watches[shard].on_auctioned(placement.begins_at)
         pushed = stages.pushed(job, shard, node)
         granted = self._leases.grant(job, shard, node, now, placement.lot, placement.booking)
         return [*pushed, *granted]
@@ -187,12 +187,11 @@ class ShardDispatcher:
     def _schedule_search(self, job: ActiveJob, has_unplaced: bool, now: Instant) -> list[Effect]:
         """Schedule a placement retry with exponential backoff if any shard found no node."""
         if not has_unplaced:
-            job.unplaceable_count = 0
+            job.on_placeable()
             return []
         is_first = job.unplaceable_count == 0
         pause_ns = LOOK_AGAIN_NS << min(job.unplaceable_count, DOUBLINGS_MAX)
-        job.unplaceable_count += 1
         if job.gangs:  # Add jitter, so that competing pipelines do not retry at the same time.
             pause_ns += self._rng.randrange(pause_ns)
-        job.place_at = now + pause_ns
+        job.on_unplaceable(retry_at=now + pause_ns)
         return [ReportJob(job.name, "starved", code="no-candidates")] if is_first else []

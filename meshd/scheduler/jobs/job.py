@@ -8,14 +8,17 @@ restart. The `ShardWatch` with the same index holds the row's timers and other v
 from __future__ import annotations
 
 import heapq
-from collections import Counter, deque
+from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
 from meshd.scheduler.jobs import verification
 from meshd.scheduler.jobs.gangs import gangs_of
+from meshd.scheduler.jobs.job_log import JobLog
 from meshd.scheduler.jobs.lease_deadline import LEASE_NS
+from meshd.scheduler.jobs.lifecycle import TRANSITIONS, JobEvent, JobState
 from meshd.scheduler.jobs.split import SplitState
 from meshd.scheduler.jobs.states import IDLE, JobRow, JobStatus, JobView, Phase, ShardRow
 from meshd.scheduler.placement.forecast import Booking
@@ -31,16 +34,13 @@ Beyond this number the oldest are forgotten.
 _UNFINISHED = (Phase.OFFERED, Phase.HELD)
 """The phases in which a shard is assigned to a node that has not finished it yet."""
 
-LOG_CHARS_MAX = 65_536
-"""Maximum number of characters of log output kept per job. The oldest text is dropped first."""
-
 
 @dataclass(slots=True)
 class ActiveJob:
     """The state of one job on the node that coordinates it.
 
-    Change a row only through `put`, and a lease's expiry only through `expect`. These methods keep
-    the counters and the timer heap consistent.
+    Other modules read its fields, and report what has happened through its methods. Only this
+    module changes them, which keeps the state, the counters and the timers consistent.
     """
 
     name: JobId
@@ -58,6 +58,11 @@ class ActiveJob:
     results: int
     """Number of shards whose output is a final result, that is, not an input of another shard."""
     log: JobLog
+    state: JobState
+    state_until: Instant | None = None
+    """Time at which an ACCEPTING job is withdrawn, or the sink of one AWAITING_SINK is replaced."""
+    awaits_acceptance: bool = False
+    """Whether a strict submitter has not been told yet that the job is accepted or refused."""
     gangs: dict[int, tuple[int, ...]] = field(default_factory=dict)
     """A map from each pipeline shard to all shards of its pipeline, which are placed together."""
     outputs: dict[int, tuple[Cid, tuple[Cid, ...] | None]] = field(default_factory=dict)
@@ -71,8 +76,8 @@ class ActiveJob:
     """
     unplaceable_count: int = 0
     """Number of consecutive placement attempts that found no node for at least one shard."""
-    sink_lost_at: Instant | None = None
-    """Time at which the unreachable sink will be replaced; None if it is not considered gone."""
+    unanswered: dict[int, Instant] = field(default_factory=dict)
+    """The time of the first unanswered announcement of each finished row, oldest first."""
     sink_heard_at: Instant = 0
     """Time from which the sink's silence counts, such as that of its latest message."""
     failure_code: str = ""
@@ -107,11 +112,14 @@ class ActiveJob:
     """Min-heap of (lease expiry, row number). Entries outdated by a renewal are removed lazily."""
 
     @classmethod
-    def of(cls, name: JobId, row: JobRow, me: NodeId, shards: list[ShardRow]) -> ActiveJob:
+    def of(
+        cls, name: JobId, row: JobRow, me: NodeId, shards: list[ShardRow], strict_ns: Duration = 0
+    ) -> ActiveJob:
         """Build a job's in-memory state from its job row and shard rows.
 
         Args:
             me: This node, which becomes the sink if the row names no sink and no home node.
+            strict_ns: Time that a strict submission has to become durable, or 0 for another job.
         """
         spec = row.spec
         consumers = _consumers(row.spec)
@@ -129,9 +137,14 @@ class ActiveJob:
             copies=copies,
             results=sum(not takers for takers in consumers),
             log=JobLog(),
+            state=JobState.RUNNING if row.status is JobStatus.RUNNING else JobState.ENDED,
             waiting=dict.fromkeys(i for i, r in enumerate(shards) if r.phase is Phase.WAITING),
             count=Counter(shard.phase for shard in shards),
         )
+        if strict_ns:
+            job.state = JobState.ACCEPTING
+            job.state_until = min(row.submitted_at + strict_ns, job.deadline)
+            job.awaits_acceptance = True
         job.gangs = gangs_of(spec) if job.staged else {}
         for shard in range(len(copies)):
             job.settle_output(shard)
@@ -142,7 +155,13 @@ class ActiveJob:
 
     @property
     def running(self) -> bool:
-        return self.row.status is JobStatus.RUNNING
+        """Whether the job's timers run, because its end has not been proposed."""
+        return self.allows(JobEvent.STOPPED)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the job's end is final."""
+        return self.row.status is not JobStatus.RUNNING
 
     @property
     def staged(self) -> bool:
@@ -176,8 +195,141 @@ class ActiveJob:
     def view(self) -> JobView:
         """Return an immutable snapshot of the job for status queries."""
         unplaceable = self.unplaceable_count > 0
-        bookings = tuple(watch.booking for watch in self.watches) if self.running else ()
-        return JobView(self.name, self.row, self.sink, tuple(self.shards), unplaceable, bookings)
+        bookings = () if self.has_ended else tuple(watch.booking for watch in self.watches)
+        failover_at = self.state_until if self.state is JobState.AWAITING_SINK else None
+        rows = tuple(self.shards)
+        return JobView(self.name, self.row, self.sink, rows, unplaceable, bookings, failover_at)
+
+    # --- the job as a whole ---------------------------------------------------------------------
+
+    def allows(self, event: JobEvent) -> bool:
+        """Return whether `event` may happen in the job's current state."""
+        return event in TRANSITIONS[self.state]
+
+    def apply(self, event: JobEvent) -> None:
+        """Make the transition for `event`, which must be allowed. A timeout ends with its state."""
+        assert self.allows(event), (self.name, self.state, event)
+        before = self.state
+        self.state = TRANSITIONS[before][event]
+        if self.state is not before:
+            self.state_until = None
+
+    def has_timed_out(self, now: Instant) -> bool:
+        """Return whether the job has been in its state for as long as it may."""
+        return self.state_until is not None and self.state_until <= now
+
+    def on_accepted(self) -> None:
+        self.apply(JobEvent.BECAME_DURABLE)
+        self.awaits_acceptance = False
+
+    def on_closed(self, row: JobRow) -> None:
+        """Make the end in `row` final."""
+        self.apply(JobEvent.CLOSED)
+        self.row = row
+        self.awaits_acceptance = False
+
+    def fail(self, code: str) -> None:
+        """Record that the job cannot complete, so that the coordinator ends it with `code`."""
+        self.failure_code = code
+
+    def split_into(self, split: SplitState) -> None:
+        """Run the job's shards in child jobs from now on."""
+        self.split = split
+
+    # --- the sink -------------------------------------------------------------------------------
+
+    @property
+    def sink_silent_since(self) -> Instant | None:
+        """Time since which the sink owes an answer to an announcement, or None if it owes none."""
+        first = next(iter(self.unanswered.values()), None)
+        return None if first is None else max(first, self.sink_heard_at)
+
+    def on_announced(self, number: int, trip_ns: Duration, now: Instant) -> None:
+        """Record that a row's result was announced to the sink, which is `trip_ns` away."""
+        self.unanswered.setdefault(number, now)
+        watch = self.watches[number]
+        watch.announced_at = now
+        watch.announced_by = now + trip_ns
+        watch.deliveries += 1
+
+    def on_answered(self, number: int) -> None:
+        """Record that the sink is fetching a row's result, or has stored it."""
+        self.unanswered.pop(number, None)
+        self.watches[number].deliveries = 0
+
+    def excuse_sink(self, now: Instant) -> None:
+        """Count the sink's silence from `now`, because it has been heard or could not be."""
+        self.sink_heard_at = now
+
+    def on_sink_missed(self, replace_at: Instant) -> None:
+        """Wait for the sink until `replace_at`, unless an earlier wait ends sooner."""
+        self.apply(JobEvent.SINK_MISSED)
+        self.state_until = min(self.state_until or replace_at, replace_at)
+
+    def switch_sink(self, sink: NodeId, now: Instant) -> None:
+        """Make `sink` the job's sink, and requeue the shards delivered to the lost one."""
+        self.apply(JobEvent.SINK_COMMITTED)
+        self.row = replace(self.row, sinks=(*self.row.sinks, sink))
+        self.sink = sink
+        self.excuse_sink(now)
+        self.place_by(now)
+        for number, row in enumerate(self.shards):
+            if row.phase is Phase.DELIVERED:
+                self.put(number, row.unassigned(row.replaced + 1))
+                self.watches[number] = ShardWatch()
+            self._forget_announcements(number)
+        for shard in range(len(self.copies)):
+            self.settle_output(shard)
+
+    def _forget_announcements(self, number: int) -> None:
+        self.on_answered(number)
+        self.watches[number].announced_at = 0
+
+    # --- placement ------------------------------------------------------------------------------
+
+    def place_by(self, at: Instant) -> None:
+        """Schedule an attempt to place the waiting shards no later than `at`."""
+        self.place_at = at if self.place_at is None else min(self.place_at, at)
+
+    def on_attempt(self) -> None:
+        """Record that the scheduled attempt to place shards is being made."""
+        self.place_at = None
+
+    def on_requested(self, numbers: Iterable[int]) -> None:
+        """Record that the broker is choosing nodes for these rows."""
+        self.being_placed.update(numbers)
+
+    def on_decided(self, number: int) -> None:
+        """Record that the broker has chosen a node for a row, or found none."""
+        self.being_placed.discard(number)
+
+    def on_placeable(self) -> None:
+        """Reset the backoff of placement, because nodes take the job's shards."""
+        self.unplaceable_count = 0
+
+    def on_unplaceable(self, retry_at: Instant) -> None:
+        """Record that a shard has found no node, and put the next attempt off until `retry_at`."""
+        self.unplaceable_count += 1
+        self.place_at = retry_at
+
+    def on_measured(self, took_ns: Duration) -> None:
+        """Add the run time of a shard to the job's moving average."""
+        self.run_ns = max(1, (7 * (self.run_ns or took_ns) + took_ns) // 8)
+
+    def on_batch(self, node: NodeId, size: int) -> None:
+        self.batch_sizes[node] = size
+
+    def await_claim(self, number: int, until: Instant) -> None:
+        """Place no shard before `until`, because a node may still hold this row and claim it."""
+        self.watches[number].awaits_claim = True
+        self.claims_until = max(self.claims_until, until)
+
+    def await_holder(self, number: int, holder: NodeId, due_at: Instant = 0) -> None:
+        """Hold a row back for the node that held it before a restart. See `absent`."""
+        self.absent[number] = (holder, due_at)
+
+    def stop_awaiting_holder(self, number: int) -> None:
+        self.absent.pop(number, None)
 
     # --- shards and their rows ------------------------------------------------------------------
 
@@ -239,13 +391,17 @@ class ActiveJob:
     # --- changes --------------------------------------------------------------------------------
 
     def put(self, number: int, row: ShardRow) -> None:
-        """Replace row `number`, and update the phase counters and the set of waiting rows."""
+        """Replace row `number`, and update everything that follows from its phase."""
         before = self.shards[number].phase
         holder = self.shards[number].holder
         self.shards[number] = row
         if row.phase is before:
             return
         self.offered_ahead.discard(number)
+        if before is Phase.FINISHED:
+            self._forget_announcements(number)
+        if row.phase in (Phase.WAITING, Phase.FINISHED):
+            self.watches[number].awaiting_input = False
         self.unfinished[holder] -= before in _UNFINISHED
         self.unfinished[row.holder] += row.phase in _UNFINISHED
         self.count[before] -= 1
@@ -256,6 +412,25 @@ class ActiveJob:
             self.waiting[number] = None
         else:
             self.waiting.pop(number, None)
+
+    def lease(
+        self, number: int, holder: NodeId, *, is_ahead: bool = False, **changes: object
+    ) -> None:
+        """Lease a waiting row to `holder` under the next epoch, which the job's state must allow.
+
+        Args:
+            is_ahead: Whether the offer will wait in custody for a contact.
+        """
+        self.apply(JobEvent.LEASE_GRANTED)
+        self.put(number, self.shards[number].offered(holder, **changes))
+        if is_ahead:
+            self.offered_ahead.add(number)
+
+    def requeue(self, number: int, *, is_replaced: bool = False) -> None:
+        """Take a row away from its holder, and count that as a reassignment if `is_replaced`."""
+        row = self.shards[number]
+        self.put(number, row.unassigned(row.replaced + is_replaced))
+        self.settle_output(self.shard_of(number))
 
     def abandon(self, shard: int) -> list[int]:
         """Stop placing a failed shard and all that depend on it, and return their row numbers."""
@@ -281,31 +456,24 @@ class ActiveJob:
         self.shards.append(ShardRow())
         self.watches.append(ShardWatch())
 
-    def switch_sink(self, sink: NodeId) -> None:
-        """Make `sink` the job's sink, and requeue the shards delivered to the lost one."""
-        self.row = replace(self.row, sinks=(*self.row.sinks, sink))
-        self.sink = sink
-        self.sink_lost_at = None
-        for number, row in enumerate(self.shards):
-            if row.phase is Phase.DELIVERED:
-                self.put(number, row.unassigned(row.replaced + 1))
-                self.watches[number] = ShardWatch()
-            self.watches[number].deliveries = self.watches[number].announced_at = 0
-        for shard in range(len(self.copies)):
-            self.settle_output(shard)
-
     def on_sent(self, packet: PacketId, number: int) -> None:
         """Record which row an offer or result announcement is for, in case the packet is lost."""
         self.packets[packet] = number
         if len(self.packets) > PACKETS_MAX:
             del self.packets[next(iter(self.packets))]
 
+    def take_sent(self, packet: PacketId) -> int | None:
+        """Return and forget the row that a lost packet concerned; None if it is not this job's."""
+        return self.packets.pop(packet, None)
+
     # --- timers ---------------------------------------------------------------------------------
 
-    def expect(self, number: int, until: Instant) -> None:
-        """Set the time at which the lease of row `number` is due, unless its holder renews it."""
-        self.watches[number].until = until
-        heapq.heappush(self._ends, (until, number))
+    def expect(self, number: int, expires_at: Instant, review_at: Instant) -> None:
+        """Set the times at which a row's lease expires and is reviewed, unless it is renewed."""
+        watch = self.watches[number]
+        watch.expires_at = expires_at
+        watch.until = min(expires_at, review_at)
+        heapq.heappush(self._ends, (watch.until, number))
 
     def expired(self, now: Instant) -> list[int]:
         """Return the sorted numbers of the rows whose leases have expired, and clear
@@ -323,12 +491,14 @@ class ActiveJob:
     @property
     def search_at(self) -> Instant | None:
         """Time of the next placement attempt, delayed by any claim period; None if none is due."""
+        if not self.allows(JobEvent.LEASE_GRANTED):
+            return None
         times = [due_at for _, due_at in self.absent.values()]
         first = min(times if self.place_at is None else [*times, self.place_at], default=None)
         return None if first is None else max(first, self.claims_until)
 
     def next_deadline(self) -> Instant:
-        times = (self.deadline, self._next_end(), self.search_at, self.sink_lost_at)
+        times = (self.deadline, self._next_end(), self.search_at, self.state_until)
         return min(at for at in times if at is not None)
 
     def _next_end(self) -> Instant | None:
@@ -379,10 +549,58 @@ class ShardWatch:
     """Number of times that the shard's result has been announced to the sink."""
     announced_at: Instant = 0
     """Time at which the result was last announced to the sink; 0 if an announcement is needed."""
-    first_announced_at: Instant | None = None
-    """Time at which the current holder's result was first announced, or None if it has not been."""
     announced_by: Instant = 0
     """Arrival time of the last result announcement, as predicted when it was sent."""
+
+    def on_offered(
+        self, work_ns: Duration, lease_ns: Duration, booking: Booking | None, *, awaits_input: bool
+    ) -> None:
+        """Record the terms of a new offer."""
+        self.work_ns = work_ns
+        self.lease_ns = lease_ns
+        self.booking = booking
+        self.awaiting_input = awaits_input
+        self.awaits_claim = False
+
+    def on_adopted(self, lease_ns: Duration, *, awaits_input: bool) -> None:
+        """Record that a run of an earlier leader goes on, with inputs that are unknown here."""
+        self.lease_ns = lease_ns
+        self.awaiting_input = awaits_input
+        self.inputs = None
+
+    def on_claimed(self) -> None:
+        self.awaits_claim = False
+
+    def on_auctioned(self, begins_at: Instant) -> None:
+        self.batched_at = 0
+        self.begins_at = max(self.begins_at, begins_at)
+
+    def on_batched(self, now: Instant) -> None:
+        self.batched_at = now
+
+    def expect_inputs(self, at: Instant) -> None:
+        self.begins_at = at
+
+    def on_fed(self) -> None:
+        """Record that a pipeline shard's holder has been told to start."""
+        self.awaiting_input = False
+
+    def on_inputs(self, digest: bytes | None) -> None:
+        self.inputs = digest
+
+    def on_input_failure(self, failures_max: int) -> bool:
+        """Count a failed fetch of inputs, and return True for every `failures_max`-th."""
+        self.input_failures = (self.input_failures + 1) % failures_max
+        return self.input_failures == 0
+
+    def on_announcement_lost(self) -> None:
+        """Let the holder's next renewal repeat an announcement, without counting the lost one."""
+        self.announced_at = 0
+        self.deliveries = max(0, self.deliveries - 1)
+
+    def avoid(self, nodes: Iterable[NodeId], now: Instant) -> None:
+        """Try other nodes for the shard before these."""
+        self.declined |= dict.fromkeys(nodes, now)
 
     def exclude(self, node: NodeId, until: Instant, outcome: str, code: str) -> None:
         """Avoid placing the shard on `node` before `until`, and record the reason for display."""
@@ -398,14 +616,6 @@ class ShardWatch:
         """Make the nodes whose exclusion has expired eligible for the shard again."""
         self.declined = {node: until for node, until in self.declined.items() if until > now}
 
-    def on_announced(self, trip_ns: Duration, now: Instant) -> None:
-        """Record that the result was announced to the sink, which is `trip_ns` away."""
-        if self.first_announced_at is None:
-            self.first_announced_at = now
-        self.announced_at = now
-        self.announced_by = now + trip_ns
-        self.deliveries += 1
-
     def is_announced(self, trip_ns: Duration, patience_ns: Duration, now: Instant) -> bool:
         """Return whether a result announcement was sent to the sink and has not timed out yet.
 
@@ -420,46 +630,6 @@ class ShardWatch:
         if now + trip_ns + SECOND > self.announced_by:
             trip_ns = self.announced_by - self.announced_at
         return self.announced_at > 0 and now < self.announced_at + 2 * trip_ns + patience_ns
-
-
-@dataclass(frozen=True, slots=True)
-class LogLine:
-    """A chunk of log output from one shard, as received. It may not end at a line boundary."""
-
-    number: int
-    at: Instant
-    shard: int
-    node: NodeId
-    text: str
-    stdout_offset: int | None = None
-    """Byte offset of the text in standard output, or None if the text is standard error."""
-
-
-@dataclass(slots=True)
-class JobLog:
-    """A bounded buffer of the most recent log output of a job's shards.
-
-    It holds standard error and, for a job with live output, standard output as well.
-    """
-
-    lines: deque[LogLine] = field(default_factory=deque)
-    chars: int = 0
-    count: int = 0
-    """Number of chunks ever added, which is also the sequence number of the next chunk."""
-
-    def add(
-        self, at: Instant, shard: int, node: NodeId, text: str, stdout_offset: int | None = None
-    ) -> None:
-        """Append a chunk of output, and drop the oldest chunks beyond `LOG_CHARS_MAX`."""
-        self.lines.append(LogLine(self.count, at, shard, node, text, stdout_offset))
-        self.count += 1
-        self.chars += len(text)
-        while self.chars > LOG_CHARS_MAX:
-            self.chars -= len(self.lines.popleft().text)
-
-    def since(self, number: int) -> tuple[LogLine, ...]:
-        """Return the retained chunks whose sequence number is `number` or higher."""
-        return tuple(line for line in self.lines if line.number >= number)
 
 
 def _consumers(spec: JobSpec) -> list[tuple[int, ...]]:

@@ -24,6 +24,7 @@ from meshd.scheduler.jobs.lease_deadline import (
     LeaseDeadlines,
     lease_length_ns,
 )
+from meshd.scheduler.jobs.lifecycle import JobEvent
 from meshd.scheduler.jobs.replicated_rows import TERM_BITS, failed_rows
 from meshd.scheduler.jobs.replicator import JobReplicator
 from meshd.scheduler.jobs.states import IDLE, Phase, ShardRow
@@ -38,6 +39,7 @@ from protocols.bounds import SHARDS_MAX
 from protocols.features import WORKERS_2
 from protocols.guard import Members
 from protocols.job import (
+    JOB_ENDED,
     STILL_FETCHING,
     URGENT_PRIORITY,
     Accept,
@@ -79,8 +81,8 @@ It is longer than the interval at which holders renew their leases.
 class Leases:
     """Grants, renews and revokes the shard leases of all jobs that this node coordinates.
 
-    It never ends a job itself. If a job can no longer complete, it sets the job's `failure_code`
-    for the coordinator to act on.
+    It never ends a job itself. If a job can no longer complete, it calls `ActiveJob.fail`, and the
+    coordinator acts on that.
     """
 
     def __init__(
@@ -120,20 +122,15 @@ class Leases:
             lot: The shard's expected run time and the size of the data that it needs.
             booking: The shard's predicted times, if placement has computed them.
         """
-        watch = job.watches[shard]
-        watch.booking = booking
         discarded = self.checkpoints.before_offer(job, shard)
-        watch.awaits_claim = False
-        watch.awaiting_input = shard in job.gangs and not stages.may_begin(job, shard)
-        watch.work_ns = lot.work_ns
-        watch.lease_ns = (
-            LONG_LEASE_NS if self._is_long(job, shard) else lease_length_ns(lot.work_ns)
-        )
-        self._assign(job, shard, node, now, resumed_ns=job.shards[shard].saved_ns)
+        lease_ns = LONG_LEASE_NS if self._is_long(job, shard) else lease_length_ns(lot.work_ns)
+        awaits_input = shard in job.gangs and not stages.may_begin(job, shard)
+        job.watches[shard].on_offered(lot.work_ns, lease_ns, booking, awaits_input=awaits_input)
+        is_ahead = bool(self._loads.gaps.arrival(node, now))
+        job.lease(shard, node, is_ahead=is_ahead, resumed_ns=job.shards[shard].saved_ns)
+        self._extend(job, shard, now)
         self._loads.on_sent(node, (job.name, shard), lot.work_ns, now, booking)
-        if self._loads.gaps.arrival(node, now):
-            job.offered_ahead.add(shard)
-        lease_ns = self._deadlines.lease_ns(watch.lease_ns)
+        lease_ns = self._deadlines.lease_ns(lease_ns)
         leaders = self._leaders(job.name)
         offer = stages.offer_of(job, shard, self._me, lease_ns, leaders, now)
         options = stages.options_of(
@@ -152,12 +149,12 @@ class Leases:
     ) -> list[Effect]:
         """Let a node keep a shard that it got from an earlier leader, under a new epoch."""
         shard = claim.shard
-        job.watches[shard].awaiting_input = isinstance(claim, Leased) and claim.unfed
-        job.watches[shard].inputs = None
-        job.absent.pop(shard, None)
-        if self._is_long(job, shard):
-            job.watches[shard].lease_ns = LONG_LEASE_NS
-        self._assign(job, shard, node, now)
+        watch = job.watches[shard]
+        lease_ns = LONG_LEASE_NS if self._is_long(job, shard) else watch.lease_ns
+        watch.on_adopted(lease_ns, awaits_input=isinstance(claim, Leased) and claim.unfed)
+        job.stop_awaiting_holder(shard)
+        job.lease(shard, node)
+        self._extend(job, shard, now)
         epoch = job.shards[shard].epoch
         adopt = Adopt(job.name, shard, epoch, claim.epoch, self._leaders(job.name))
         return self._send_lease(job, adopt, now)
@@ -171,12 +168,6 @@ class Leases:
         return not (
             replicator and any(map(replicator.runs_earlier_release, self._leaders(job.name)))
         )
-
-    def _assign(
-        self, job: ActiveJob, shard: int, node: NodeId, now: Instant, **changes: object
-    ) -> None:
-        job.put(shard, job.shards[shard].offered(node, **changes))
-        self._extend(job, shard, now)
 
     def _extend(self, job: ActiveJob, shard: int, now: Instant, at_most: Instant = 0) -> None:
         """Restart the expiry timer of a shard's lease, which ends no later than `at_most` if given.
@@ -193,8 +184,7 @@ class Leases:
         due_at = self._deadlines.renewal_due_at(row.holder, lease_ns, now)
         if row.holder == self._me and row.phase is Phase.FINISHED:  # It renews at the next pass.
             due_at += (self._loads.gaps.arrival(job.sink, now) or now) - now
-        watch.expires_at = min(due_at, at_most or due_at)
-        job.expect(shard, min(watch.expires_at, self._deadlines.review_at(due_at, now)))
+        job.expect(shard, min(due_at, at_most or due_at), self._deadlines.review_at(due_at, now))
 
     def _send_lease(
         self, job: ActiveJob, lease: Offer | Adopt, now: Instant, haul_bytes: int = 0
@@ -210,12 +200,11 @@ class Leases:
 
     def await_claims(self, job: ActiveJob, now: Instant) -> None:
         """Delay placement after a takeover or restart, so that nodes can claim running shards."""
-        job.place_at = now
+        job.place_by(now)
         for shard in job.waiting:
             if job.shards[shard].epoch:
-                job.watches[shard].awaits_claim = True
                 window_ns = LONG_LEASE_NS // 2 if self._is_long(job, shard) else CLAIM_WINDOW_NS
-                job.claims_until = max(job.claims_until, now + window_ns * self._router.pace)
+                job.await_claim(shard, now + window_ns * self._router.pace)
 
     def review_absent(self, job: ActiveJob, now: Instant) -> None:
         """Hold back the shards whose holders from before a restart are behind a gap.
@@ -225,9 +214,10 @@ class Leases:
         for shard, (node, due_at) in list(job.absent.items()):
             if not due_at and self._loads.gaps.arrival(node, now):
                 due_at = self._deadlines.renewal_due_at(node, LEASE_NS, now)
-            job.absent[shard] = (node, due_at)
-            if due_at <= now or shard not in job.waiting:
-                del job.absent[shard]
+            if due_at > now and shard in job.waiting:
+                job.await_holder(shard, node, due_at)
+            else:
+                job.stop_awaiting_holder(shard)
 
     # --- messages from holders and sinks --------------------------------------------------------
 
@@ -237,7 +227,8 @@ class Leases:
         """Apply a message about a shard. The caller has already checked its epoch and sender."""
         shard = message.shard
         phase = job.shards[message.shard].phase
-        job.watches[shard].awaits_claim &= not isinstance(message, Accept | Finished)
+        if isinstance(message, Accept | Finished):
+            job.watches[shard].on_claimed()
         match message:
             case Accept():
                 return self.on_accept(job, shard, source, now)
@@ -260,7 +251,7 @@ class Leases:
                 result = job.shards[shard].delivered(message)
                 return self.deliver(job, job.shard_of(shard), result, now)
             case ResultUnavailable(code=code) if code == STILL_FETCHING:
-                job.watches[shard].deliveries = 0
+                job.on_answered(shard)
                 return []
             case ResultUnavailable(code=code):
                 return self.reclaim(job, shard, code, now) if phase is Phase.FINISHED else []
@@ -293,19 +284,15 @@ class Leases:
         watch = job.watches[shard]
         if row.phase is Phase.OFFERED and row.holder == lost.destination:
             if lost.code == "payload-too-large":
-                job.failure_code = "shard-too-large"
+                job.fail("shard-too-large")
                 return []
             if lost.node != self._me:  # A local send failure says nothing about the destination.
                 self._loads.suspend(lost.destination, now)
-            if (
-                not watch.awaits_claim
-            ):  # If an `Adopt` was lost, the node will claim the shard again.
-                watch.declined[lost.destination] = now
+            if not watch.awaits_claim:  # After a lost `Adopt`, the node claims the shard again.
+                watch.avoid([lost.destination], now)
             return self.reclaim(job, shard, lost.code, now)
         if row.phase is Phase.FINISHED and job.sink == lost.destination:
-            # The holder still has the result. Its next renewal triggers another announcement.
-            watch.announced_at = 0
-            watch.deliveries = max(0, watch.deliveries - 1)
+            watch.on_announcement_lost()
         return []
 
     def refuse(
@@ -318,7 +305,7 @@ class Leases:
         `NotLeader`. Otherwise it gets a `Release` with `code`, which tells it to stop.
         """
         if job is None and self._replicator and self._replicator.knows_ended(claim.job):
-            code = "job-ended"
+            code = JOB_ENDED
         elif job is None and (leaders := self._leaders(claim.job)):
             if self._redirected == (now, node, claim.job):
                 return []  # One redirect covers all of the node's leases for this job.
@@ -335,7 +322,8 @@ class Leases:
             if is_orphan and node not in stages.refused(job, shard):
                 work = job.row.spec.work(job.spec_of(shard))
                 is_excluded = self._constraints.permanent_reasons(job.row.spec, (node,), work)
-                return [] if is_excluded else self.adopt(job, claim, node, now)
+                may_adopt = job.allows(JobEvent.LEASE_GRANTED) and not is_excluded
+                return self.adopt(job, claim, node, now) if may_adopt else []
         return self._messenger.answer(node, Release(claim.job, claim.shard, claim.epoch, code), now)
 
     def _leaders(self, job: JobId) -> Members:
@@ -364,19 +352,12 @@ class Leases:
     def reclaim(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
         """Revoke a shard's lease for the reason `code`, and queue the shard for placement."""
         row = job.shards[shard]
-        watch = job.watches[shard]
         effects = self.release(job, shard, code, now)
-        replaced = row.replaced + (row.phase is not Phase.OFFERED)
-        job.put(shard, row.unassigned(replaced))
-        job.settle_output(job.shard_of(shard))
-        watch.deliveries = 0
-        watch.announced_at = 0
-        watch.first_announced_at = None
-        watch.awaiting_input = False
-        if row.phase is Phase.FINISHED and row.holder is not None:
-            watch.declined[row.holder] = now  # Its result was unusable, so try another node first.
+        job.requeue(shard, is_replaced=row.phase is not Phase.OFFERED)
+        if row.phase is Phase.FINISHED and row.holder is not None:  # Its result was unusable.
+            job.watches[shard].avoid([row.holder], now)
         if job.place_at is None:
-            job.place_at = now
+            job.place_by(now)
         return [*effects, ReportJob(job.name, "replaced", shard, row.holder, code)]
 
     def release(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
@@ -398,7 +379,7 @@ class Leases:
         for shard in gang:
             waits = job.shards[shard].phase is Phase.HELD and job.watches[shard].awaiting_input
             if waits and stages.may_begin(job, shard):
-                job.watches[shard].awaiting_input = False
+                job.watches[shard].on_fed()
                 effects.append(self._feed(job, shard, now))
                 followers = stages.expect_followers(job, shard, now)
                 effects += [self._feed(job, follower, now) for follower in followers]
@@ -450,7 +431,6 @@ class Leases:
             urgent=finished.urgent or None,
         )
         job.put(number, row)
-        job.watches[number].awaiting_input = False
         report = ReportJob(job.name, "finished", number, row.holder)
         return [report, *self._compare(job, number, now)]
 
@@ -484,7 +464,7 @@ class Leases:
                     self._loads.penalize(row.holder, now)
                 effects += self.reclaim(job, other, "outvoted", now)
         if job.consumers[shard]:
-            job.place_at = now  # The shards that consume this output may be ready now.
+            job.place_by(now)  # The shards that consume this output may be ready now.
             rows = [i for i in job.copies[shard] if job.shards[i].phase is Phase.FINISHED]
             started = self.start_gang(job, job.gangs.get(shard, ()), now)
             return [*(self._store.keep_shard(job, i) for i in rows), *effects, *started]
@@ -501,10 +481,10 @@ class Leases:
         if len(copies) >= job.voting_rule(shard).most or len(job.shards) >= SHARDS_MAX:
             if job.row.spec.keep_going:
                 return self.give_up(job, shard, "no-agreement", "its runs did not agree", now)
-            job.failure_code = "no-agreement"
+            job.fail("no-agreement")
             return []
         job.add_copy(shard)
-        job.place_at = now
+        job.place_by(now)
         return [self._store.keep_job(job)]
 
     def _on_failed(self, job: ActiveJob, finished: Finished, now: Instant) -> list[Effect]:
@@ -513,9 +493,7 @@ class Leases:
         row = job.shards[finished.shard]
         if row.holder is not None:  # The node may be at fault, so try another one first.
             job.watches[shard].exclude(row.holder, now, "run failed", code)
-            job.watches[shard].declined |= dict.fromkeys(
-                self._legacy_nodes_to_avoid(row.holder), now
-            )
+            job.watches[shard].avoid(self._legacy_nodes_to_avoid(row.holder), now)
         # If the run saved no newer checkpoint, the one it resumed from may have caused the failure.
         is_stuck = row.saved_ns == row.resumed_ns
         dropped = self.checkpoints.drop(job, shard) if is_stuck else []
@@ -527,7 +505,7 @@ class Leases:
             return [*dropped, *self.reclaim(job, shard, code, now)]
         if job.row.spec.keep_going:
             return [*dropped, *self.give_up(job, job.shard_of(shard), code, row.message, now)]
-        job.failure_code = code
+        job.fail(code)
         return [self._store.keep_shard(job, shard), *dropped]
 
     def give_up(
@@ -540,12 +518,9 @@ class Leases:
         holder = job.shards[shard].holder
         effects: list[Effect] = []
         for number in job.abandon(shard):
-            row = job.shards[number]
-            if row.phase not in IDLE:
+            if job.shards[number].phase not in IDLE:
                 effects += self.release(job, number, code, now)
-                job.put(number, row.unassigned(row.replaced))
-                job.settle_output(job.shard_of(number))
-                job.watches[number].awaiting_input = False
+                job.requeue(number)
                 effects += [self._store.keep_shard(job, number)] if number != shard else []
         failures = job.row.spec.failures_max
         job.put(shard, replace(job.shards[shard], failures=failures, code=code, message=message))
@@ -577,10 +552,7 @@ class Leases:
         After `FAILURES_MAX` such failures, the earlier shards are run again too.
         """
         effects: list[Effect] = []
-        watch = job.watches[number]
-        watch.input_failures += 1
-        if watch.input_failures >= FAILURES_MAX:
-            watch.input_failures = 0
+        if job.watches[number].on_input_failure(FAILURES_MAX):
             for shard in job.spec_of(number).takes:
                 producer = job.producer_of(shard)
                 if producer is not None:
@@ -608,11 +580,10 @@ class Leases:
         if job.consumers[shard] or job.producer_of(shard) != number or is_announced:
             return []
         may_be_far = self._router.gossip_hops is not None and job.sink != self._me
-        is_watched = may_be_far and job.split is None
-        is_silent = is_watched and job.sink_heard_at <= watch.announced_at
+        is_silent = may_be_far and job.sink_heard_at <= watch.announced_at
         if watch.deliveries >= DELIVERIES_MAX and not is_silent:
             return self.reclaim(job, number, "undelivered", now)
-        watch.on_announced(trip_ns, now)
+        job.on_announced(number, trip_ns, now)
         priority = URGENT_PRIORITY if row.urgent else job.row.spec.priority
         ready = ResultReady(
             job=job.name,

@@ -44,6 +44,7 @@ from meshd.scheduler.power.spacecraft import Spacecraft
 from meshd.scheduler.power.supply import Mains, PowerSupply
 from protocols.bounds import SPEED_MIN
 from protocols.job import (
+    JOB_END_CODES,
     Accept,
     Adopt,
     Bid,
@@ -255,14 +256,25 @@ class ShardRunner:
         return [*wanted, *self._start(now)]
 
     def on_release(self, scheduler: NodeId, release: Release, now: Instant) -> list[Effect]:
-        """Stop and discard a shard whose lease has ended, and start queued work in its place."""
+        """Stop and discard a shard whose lease has ended, and start queued work in its place.
+
+        If the whole job has ended, its other shards go too. They would otherwise start in the freed
+        slot, one after another, until their own releases arrive.
+        """
         lease = (release.job, release.shard, release.epoch)
         shard = self.held.get(lease)
         if shard is None or not shard.is_led_by(scheduler):
             return []
         if release.code == "unknown-job" and scheduler != shard.scheduler:
             return []  # That node is no longer a guardian of the job.
-        return [*self._drop(lease, now), *self._start(now)]
+        ended = [lease]
+        if release.code in JOB_END_CODES:
+            ended += [
+                other
+                for other, each in self.held.items()
+                if other != lease and other[0] == release.job and each.is_led_by(scheduler)
+            ]
+        return [*(effect for each in ended for effect in self._drop(each, now)), *self._start(now)]
 
     # --- coordinator failover -------------------------------------------------------------------
 

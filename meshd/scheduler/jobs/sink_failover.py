@@ -1,4 +1,9 @@
-"""Sink failover: if a job's sink is permanently lost, the job's coordinator becomes the sink."""
+"""Sink failover: if a job's sink is permanently lost, the job's coordinator becomes the sink.
+
+A sink is missing if it is gone, or if it leaves results unanswered where nobody could report it as
+gone. Either way the job is AWAITING_SINK for `LOST_NS`, and then replaces a sink that is still
+missing.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +13,7 @@ from meshd.core import Effect, ReportJob
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.leases import Leases
+from meshd.scheduler.jobs.lifecycle import JobEvent, JobState
 from meshd.scheduler.jobs.replicated_rows import sink_row
 from meshd.scheduler.jobs.replicator import JobReplicator
 from meshd.scheduler.jobs.states import Phase
@@ -16,6 +22,9 @@ from protocols.types import MINUTE, SECOND, Instant, NodeId
 
 LOST_NS = 2 * MINUTE
 """Time for which a sink must be gone before it is replaced. Restarts take less time than this."""
+
+ANSWER_NS = 15 * SECOND
+"""Time within which a sink usually answers an announcement. A shorter silence means nothing."""
 
 
 class SinkFailover:
@@ -37,62 +46,48 @@ class SinkFailover:
         self._leases = leases
         self._replicator = replicator
 
-    def check(self, job: ActiveJob, now: Instant) -> None:
-        """Start or cancel the failover timer without a new verdict on the sink.
+    def review(self, job: ActiveJob, now: Instant, *, is_declared_gone: bool = False) -> None:
+        """Begin or end the wait for a job's sink, according to what this node knows now."""
+        if not job.allows(JobEvent.SINK_MISSED):
+            return
+        lost_ns = LOST_NS * self._router.pace
+        if is_declared_gone or self._is_gone(job.sink, now):
+            job.on_sink_missed(now + lost_ns)
+        elif (since := self._silent_since(job, now)) is not None:
+            job.on_sink_missed(max(since + lost_ns, now + ANSWER_NS))
+        elif job.allows(JobEvent.SINK_FOUND):
+            job.apply(JobEvent.SINK_FOUND)
 
-        That is needed when this node starts to lead a job, and while no shard can be placed.
+    def on_heard(self, job: ActiveJob, now: Instant) -> None:
+        """Record a message from a job's sink."""
+        job.excuse_sink(now)
+        if job.state is JobState.AWAITING_SINK:
+            self.review(job, now)
+
+    def on_result_waiting(self, job: ActiveJob, now: Instant) -> None:
+        """Review the sink if it has owed an answer for longer than a sink usually does."""
+        if _is_overdue(job, now):
+            self.review(job, now)
+
+    def on_timeout(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """Make this node the sink, unless the sink that the job has waited for is back."""
+        if self._is_gone(job.sink, now) or self._silent_since(job, now) is not None:
+            return self._replace(job, self._me, now)
+        job.apply(JobEvent.SINK_FOUND)
+        return []
+
+    def _silent_since(self, job: ActiveJob, now: Instant) -> Instant | None:
+        """Return since when a sink has been silent without an excuse, or None if it has not.
+
+        The time counts only while the sink is not in an outage, and no verdict can be expected.
         """
-        self.on_verdict(job, now, gone=self._is_gone(job.sink, now))
-
-    def on_verdict(self, job: ActiveJob, now: Instant, *, gone: bool) -> None:
-        """Start the failover timer if the job's sink is `gone`, and cancel it otherwise."""
-        if not gone:
-            job.sink_lost_at = None
-        elif job.sink_lost_at is None:
-            job.sink_lost_at = now + LOST_NS * self._router.pace
-
-    def is_switching(self, job: ActiveJob) -> bool:
-        """Return whether a change of the job's sink is waiting to be committed and applied.
-
-        Until then the job must not complete, even if all of its results reached the old sink.
-        """
-        return self._replicator is not None and self._replicator.is_switching_sink(job)
-
-    def propose_new_sink(self, job: ActiveJob, now: Instant) -> list[Effect]:
-        """Make this node the job's sink if the old one is still gone; through Raft if
-        replicated.
-        """
-        job.sink_lost_at = None
-        return self._replace(job, now) if self._is_gone(job.sink, now) else []
-
-    def replace_if_silent(self, job: ActiveJob, now: Instant) -> list[Effect]:
-        """Replace the sink of a split job if it has answered no announcement for `LOST_NS`.
-
-        In a lattice, the loss of a node beyond the nearest few shows only as such a timeout.
-        """
-        assert job.split is not None
-        since = job.split.unanswered_since
-        if since is None or now < since + LOST_NS * self._router.pace or job.sink == self._me:
-            return []
-        job.split.unanswered_since = None
-        return self._replace(job, now)
-
-    def replace_if_unanswered(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
-        """Replace the sink of an unsplit job if a result has waited for `LOST_NS`.
-
-        The time counts only while the sink is silent and no verdict on it can be expected.
-        """
-        since = job.watches[shard].first_announced_at
-        if since is None or job.sink == self._me or self.is_switching(job):
-            return []
-        waited_ns = now - max(since, job.sink_heard_at)
-        if waited_ns < LOST_NS // 8:  # A sink usually answers sooner, so skip the geometry.
-            return []
+        if job.sink == self._me or not _is_overdue(job, now):
+            return None
         is_avoided = self._router.outages.is_avoided(job.sink, now, by_laser=False)
         if is_avoided or not self._is_unwatched(job.sink, now):
-            job.sink_heard_at = now
-            return []
-        return self._replace(job, now) if waited_ns >= LOST_NS * self._router.pace else []
+            job.excuse_sink(now)
+            return None
+        return job.sink_silent_since
 
     def _is_unwatched(self, sink: NodeId, now: Instant) -> bool:
         """Return whether only its silence can show that a sink is lost.
@@ -115,12 +110,12 @@ class SinkFailover:
 
     def on_results_lost(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Treat a sink that has lost its disk as a new one, so that it gets its results again."""
-        is_handled = not job.stored or self.is_switching(job) or job.name not in self._store.running
-        return [] if is_handled else self._replace(job, now, job.sink)
+        is_new = job.stored and job.allows(JobEvent.SINK_PROPOSED)
+        return self._replace(job, job.sink, now) if is_new else []
 
-    def _replace(self, job: ActiveJob, now: Instant, sink: NodeId | None = None) -> list[Effect]:
-        """Make `sink`, or else this node, the job's next sink."""
-        sink = sink or self._me
+    def _replace(self, job: ActiveJob, sink: NodeId, now: Instant) -> list[Effect]:
+        """Make `sink` the job's next sink, through Raft if the job is replicated."""
+        job.apply(JobEvent.SINK_PROPOSED)
         if self._replicator and self._replicator.is_replicated(job.name):
             return self._replicator.propose(job.name, sink_row(job, sink), now)
         return self.switch_sink(job, sink, now)
@@ -131,9 +126,7 @@ class SinkFailover:
         Finished results are announced to it immediately, and the shards that had been delivered to
         the lost sink are run again.
         """
-        job.switch_sink(sink)
-        job.place_at = now
-        job.sink_heard_at = now
+        job.switch_sink(sink, now)
         effects: list[Effect] = [self._store.keep_job(job)]
         effects += [self._store.keep_shard(job, shard) for shard in range(len(job.shards))]
         effects.append(ReportJob(job.name, "redirected", node=sink))
@@ -152,3 +145,9 @@ class SinkFailover:
         directory = self._router.directory
         is_missed = sink in directory.suspects or directory.site(sink) is None
         return is_missed and sink != self._me and self._router.predict(self._me, sink, now) is None
+
+
+def _is_overdue(job: ActiveJob, now: Instant) -> bool:
+    """Return whether a sink has been silent for long enough to be worth a look at the geometry."""
+    since = job.sink_silent_since
+    return since is not None and now - since >= ANSWER_NS

@@ -57,8 +57,6 @@ class SplitState:
     """The hosts that have lost or returned a child, each with the time until which it gets none."""
     stored: dict[int, ShardRow] = field(default_factory=dict)
     """The delivered rows of the results that the sink has stored since the last commit."""
-    unanswered_since: Instant | None = None
-    """The time of the first announcement of a result since the sink last answered, or None."""
     commit_at: Instant = 0
     """The earliest time of the next commit."""
     recruit_at: Instant = 0

@@ -115,7 +115,7 @@ class Splitter:
             return False
         work_s = sum(spec.work(shard).estimate_s * shard.weight for shard in spec.shards)
         width = min(CHILDREN_MAX, max(CHILDREN_MIN, round(work_s / WORK_PER_HOST_S)))
-        job.split = SplitState(self._scout.choose_districts(), width, len(job.row.sinks))
+        job.split_into(SplitState(self._scout.choose_districts(), width, len(job.row.sinks)))
         return True
 
     def advance(self, job: ActiveJob, now: Instant) -> list[Effect]:
@@ -137,7 +137,8 @@ class Splitter:
         if job.waiting and not job.failure_code and now >= split.recruit_at:
             effects += self._recruit(job, split, now)
         polls = (child.poll_at for child in split.children.values())
-        job.place_at = min([now + COMMIT_NS // 4 * self._pace, *polls])
+        job.on_attempt()
+        job.place_by(min([now + COMMIT_NS // 4 * self._pace, *polls]))
         return effects
 
     def end(self, job: ActiveJob, now: Instant) -> list[Effect]:
@@ -178,14 +179,13 @@ class Splitter:
             return []
         shards, spec = _next_child(job, now)
         if len(spec) > CHILD_BYTES_MAX:
-            job.failure_code = "shard-too-large"
+            job.fail("shard-too-large")
             return []
         epochs = {}
         for shard in shards:
             if shard in job.waiting:
-                row = job.shards[shard].offered(host)
-                epochs[shard] = row.epoch
-                job.put(shard, row)
+                job.lease(shard, host)
+                epochs[shard] = job.shards[shard].epoch
         name = JobId(f"{untagged(job.name)[:23]}{CHILD_MARK}{self._rng.getrandbits(64):016x}")
         poll_at = now + POLL_NS * self._pace
         split.children[name] = ChildJob(name, host, shards, epochs, now, poll_at)
@@ -204,14 +204,12 @@ class Splitter:
         if code == "completed" and (job.staged or not undone):
             return [*effects, *self._start(job, split, child.host, now)]
         for shard in undone:
-            row = job.shards[shard]
-            job.put(shard, row.unassigned(row.replaced + (code == "lease-expired")))
-            job.settle_output(shard)
+            job.requeue(shard, is_replaced=code == "lease-expired")
         split.excluded[child.host] = now + EXCLUSION_NS * self._pace
         if code == "shard-too-large":
-            job.failure_code = code
+            job.fail(code)
         if code == "no-candidates":
-            job.unplaceable_count += 1
+            job.on_unplaceable(retry_at=now)
         return [*effects, ReportJob(job.name, "child-replaced", node=child.host, code=code)]
 
     def _start_over(self, job: ActiveJob, split: SplitState, now: Instant) -> list[Effect]:
@@ -220,10 +218,8 @@ class Splitter:
         split.sinks = len(job.row.sinks)
         split.children.clear()
         split.stored.clear()
-        split.unanswered_since = None
-        for shard, row in job.rows_held():
-            job.put(shard, row.unassigned(row.replaced))
-            job.settle_output(shard)
+        for shard, _ in job.rows_held():
+            job.requeue(shard)
         return effects
 
     # --- collecting results -----------------------------------------------------------------------
@@ -279,7 +275,7 @@ class Splitter:
         if len(report.outcomes) >= child.room > 0 or not child.room:  # more may be waiting
             child.poll_at = min(child.poll_at, now + POLL_NS // 8 * self._pace)
         child.room = 0
-        job.place_at = now if child.code else min(job.place_at or now, child.poll_at)
+        job.place_by(now if child.code else child.poll_at)
         return effects
 
     def _on_outcome(
@@ -292,18 +288,15 @@ class Splitter:
                 return self._leases.give_up(job, shard, code, outcome.message, now)
             failures = job.row.spec.failures_max
             job.put(shard, replace(row, failures=failures, code=code, message=outcome.message))
-            job.failure_code = code
+            job.fail(code)
             return [self._store.keep_shard(job, shard)]
         if job.consumers[shard]:
             return []
         made = {"output": outcome.output, "out_files": outcome.out_files}
         job.put(shard, row.to(Phase.FINISHED, wall_ns=outcome.wall_ns, **made))
         job.settle_output(shard)
-        job.unplaceable_count = job.watches[shard].deliveries = job.watches[shard].announced_at = 0
+        job.on_placeable()
         child.arriving[shard] = outcome.node
-        assert job.split is not None
-        if job.split.unanswered_since is None:
-            job.split.unanswered_since = now
         return self._leases.announce_result(job, shard, now)
 
     def on_stored(self, job: ActiveJob, stored: ResultStored, now: Instant) -> None:
@@ -315,10 +308,11 @@ class Splitter:
                 row = job.shards[shard]
                 row = replace(row, holder=child.arriving.pop(shard) or row.holder)
                 job.put(shard, row)
+                job.on_answered(shard)
                 job.split.stored[shard] = row.delivered(stored)
                 del child.epochs[shard]
                 if child.code and not child.arriving:
-                    job.place_at = now
+                    job.place_by(now)
 
     def _commit(self, job: ActiveJob, split: SplitState, now: Instant) -> list[Effect]:
         stored = split.stored

@@ -239,7 +239,7 @@ def expect_followers(job: ActiveJob, number: int, now: Instant) -> list[int]:
         watch = job.watches[follower]
         at = at + job.watches[before].work_ns
         if watch.awaiting_input and abs(at - watch.begins_at) >= SHIFT_MIN_NS:
-            watch.begins_at = at
+            watch.expect_inputs(at)
             to_notify += [follower] if job.shards[follower].phase is Phase.HELD else []
     return to_notify
 

@@ -20,7 +20,7 @@ from protocols.job import OutFiles, ResultStored
 from protocols.jobspec import JobSpec, Kind
 from protocols.receipt import SignedReceipt, read_receipt
 from protocols.sketch import Sketch
-from protocols.types import Cid, Duration, JobId, NodeId
+from protocols.types import Cid, Duration, Instant, JobId, NodeId
 
 JOB_ROW = "job/"
 """Prefix of the storage key of a `JobRow`. The job id follows it."""
@@ -235,6 +235,8 @@ class JobView:
     """Whether the latest placement attempt found no node for at least one shard."""
     bookings: tuple[Booking | None, ...] = ()
     """The predicted times of each row. Only the coordinator of a running job knows them."""
+    sink_failover_at: Instant | None = None
+    """Time at which a missing sink will be replaced, or None. Only the coordinator knows it."""
 
     @property
     def shards(self) -> tuple[ShardView, ...]:

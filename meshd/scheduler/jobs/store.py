@@ -6,6 +6,7 @@ import msgspec
 
 from meshd.core import Effect, Persist
 from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.lifecycle import JobEvent
 from meshd.scheduler.jobs.states import (
     JOB_ROW,
     SHARD_ROW,
@@ -16,7 +17,7 @@ from meshd.scheduler.jobs.states import (
     shard_rows,
 )
 from protocols.appended import shortened
-from protocols.types import Instant, JobId, NodeId
+from protocols.types import Duration, Instant, JobId, NodeId
 
 ENDED_MAX = 1_024
 """Maximum number of ended jobs kept for status queries. The oldest is evicted first."""
@@ -33,24 +34,37 @@ class JobStore:
         self._me = me
         self.jobs: dict[JobId, ActiveJob] = {}
         self.running: dict[JobId, ActiveJob] = {}
+        """The jobs for which `ActiveJob.running` holds."""
 
-    def add(self, name: JobId, row: JobRow, shards: list[ShardRow] | None = None) -> ActiveJob:
+    def add(
+        self,
+        name: JobId,
+        row: JobRow,
+        shards: list[ShardRow] | None = None,
+        strict_ns: Duration = 0,
+    ) -> ActiveJob:
         """Register a job and return it. Without `shards`, all of its shards start out waiting."""
         fresh = [ShardRow()] * (len(row.spec.shards) + len(row.copies))
-        job = ActiveJob.of(name, row, self._me, fresh if shards is None else shards)
+        job = ActiveJob.of(name, row, self._me, fresh if shards is None else shards, strict_ns)
         self.jobs[name] = job
         if job.running:
             self.running[name] = job
         return job
 
+    def begin_ending(self, job: ActiveJob, cause: JobEvent) -> None:
+        """Stop a job's timers and offers, because its end is about to be proposed."""
+        job.apply(cause)
+        del self.running[job.name]
+
     def end(self, job: ActiveJob, row: JobRow) -> Persist:
         """Mark a job as ended with its final `row`, and return the effect that persists the row."""
-        job.row = row
+        job.on_closed(row)
         self.running.pop(job.name, None)
         return self.keep_job(job)
 
     def drop(self, job: ActiveJob) -> list[Effect]:
         """Remove a job from memory, and return the effects that delete its stored rows."""
+        job.apply(JobEvent.DROPPED)
         del self.jobs[job.name]
         self.running.pop(job.name, None)
         keys = [shard_key(job.name, index) for index in range(len(job.shards))]
@@ -76,7 +90,9 @@ class JobStore:
                 _restored(stored[number], run in producers) for number, run in enumerate(runs)
             ]
             job = self.add(name, row, shards)
-            job.absent = {i: (holder, 0) for i in job.waiting if (holder := stored[i].holder)}
+            for number in job.waiting:
+                if holder := stored[number].holder:
+                    job.await_holder(number, holder)
         return list(self.jobs.values())
 
     def forget_oldest(self) -> list[Effect]:
@@ -84,9 +100,9 @@ class JobStore:
 
         The jobs of executors' workers go before all others: they are many, and have no results.
         """
-        if len(self.jobs) - len(self.running) < ENDED_MAX:
+        ended = [job for job in self.jobs.values() if job.has_ended]
+        if len(ended) < ENDED_MAX:
             return []
-        ended = (job for job in self.jobs.values() if not job.running)
         return self.drop(
             min(ended, key=lambda job: (not job.row.spec.piped, job.row.ended_at, job.name))
         )

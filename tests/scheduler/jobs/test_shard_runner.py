@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 import protocols
 from meshd.core import (
@@ -206,13 +207,24 @@ def test_result_is_reported_again_until_released_then_forgotten() -> None:
     assert runner.view() == ()
 
 
+@pytest.mark.parametrize("code", ["job-ended", "cancelled", "deadline"])
+def test_the_end_of_a_job_frees_its_slot_for_another_job_only(code: str) -> None:
+    runner = make_runner()
+    for each in (offer(0), offer(1), replace(offer(0), job=JobId("other"))):
+        runner.on_offer(LEADER, each, T0)
+    runner.on_offer(OTHER, offer(2), T0)  # A different job has this id at another coordinator.
+    stopped = runner.on_release(LEADER, Release(J, 0, 1, code), T0)
+    assert stopped[0] == StopShard("j/0/1") and len(runs(stopped)) == 1
+    assert sorted(runner.held) == [(J, 2, 1), ("other", 0, 1)]
+
+
 def test_released_shard_is_stopped() -> None:
     runner = make_runner()
     runner.on_offer(LEADER, offer(0), T0)
     runner.on_offer(LEADER, offer(1), T0)
     assert runner.on_release(OTHER, Release(J, 0, 1, "cancelled"), T0) == []  # not the coordinator
     assert runner.on_release(LEADER, Release(J, 0, 2, "cancelled"), T0) == []  # another epoch
-    stopped = runner.on_release(LEADER, Release(J, 0, 1, "cancelled"), T0)
+    stopped = runner.on_release(LEADER, Release(J, 0, 1, "moved"), T0)
     assert stopped[0] == StopShard("j/0/1") and runs(stopped) == ["j/1/1"]
     assert runner.on_finished(run_finished("j/0/1"), T0) == [BlobUnwanted(OUT)]
 

@@ -18,7 +18,7 @@ from test_coordinator import (
 
 from meshd.core import Effect, Persist
 from meshd.scheduler.jobs import coordinator as booking
-from meshd.scheduler.jobs.job import LOG_CHARS_MAX
+from meshd.scheduler.jobs.job_log import LOG_CHARS_MAX
 from meshd.scheduler.jobs.leases import CLAIM_WINDOW_NS, FAILURES_MAX
 from meshd.scheduler.jobs.states import JobStatus, Phase
 from protocols.job import (

@@ -97,6 +97,10 @@ class JobSummary(msgspec.Struct):
     """1 for a job that has not been retried, and one more for each retry. The job's times and
     failures are those of this attempt.
     """
+    sink_failover_at: str | None
+    """Time at which the job's coordinator becomes the sink, unless the missing sink returns first.
+    It is null if the sink is not missing, or if another node coordinates the job.
+    """
 
 
 class RetriedJob(JobSummary):

@@ -1,0 +1,51 @@
+"""The recent log output of a job's shards, which its coordinator keeps in memory."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+
+from protocols.types import Instant, NodeId
+
+LOG_CHARS_MAX = 65_536
+"""Maximum number of characters of log output kept per job. The oldest text is dropped first."""
+
+
+@dataclass(frozen=True, slots=True)
+class LogLine:
+    """A chunk of log output from one shard, as received. It may not end at a line boundary."""
+
+    number: int
+    at: Instant
+    shard: int
+    node: NodeId
+    text: str
+    stdout_offset: int | None = None
+    """Byte offset of the text in standard output, or None if the text is standard error."""
+
+
+@dataclass(slots=True)
+class JobLog:
+    """A bounded buffer of the most recent log output of a job's shards.
+
+    It holds standard error and, for a job with live output, standard output as well.
+    """
+
+    lines: deque[LogLine] = field(default_factory=deque)
+    chars: int = 0
+    count: int = 0
+    """Number of chunks ever added, which is also the sequence number of the next chunk."""
+
+    def add(
+        self, at: Instant, shard: int, node: NodeId, text: str, stdout_offset: int | None = None
+    ) -> None:
+        """Append a chunk of output, and drop the oldest chunks beyond `LOG_CHARS_MAX`."""
+        self.lines.append(LogLine(self.count, at, shard, node, text, stdout_offset))
+        self.count += 1
+        self.chars += len(text)
+        while self.chars > LOG_CHARS_MAX:
+            self.chars -= len(self.lines.popleft().text)
+
+    def since(self, number: int) -> tuple[LogLine, ...]:
+        """Return the retained chunks whose sequence number is `number` or higher."""
+        return tuple(line for line in self.lines if line.number >= number)
