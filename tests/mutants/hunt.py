@@ -49,8 +49,13 @@ class Catch:
 
 
 def hunt(name: str, seeds: Iterable[int]) -> Catch:
-    """Run the swarm's scenario of each seed with the named mutant planted, until one fails."""
-    drawn = (StoredScenario(generate_scenario(seed).scenario, seed) for seed in seeds)
+    """Run the swarm's scenario of each seed with the named mutant planted, until one fails.
+
+    The seed of the mutant's stored scenario goes first, because it has often caught it before.
+    """
+    known = {stored.seed for _, stored in stored_for(name)}
+    ordered = sorted(seeds, key=lambda seed: seed not in known)
+    drawn = (StoredScenario(generate_scenario(seed).scenario, seed) for seed in ordered)
     return _first_catch(name, drawn)
 
 
