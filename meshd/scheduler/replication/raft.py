@@ -546,7 +546,8 @@ class RaftNode:
 
     def _has_lost_record(self, leader: NodeId, append: AppendRows) -> bool:
         """Return whether the leader counts on a copy of the job of which this node has no trace."""
-        is_counted = self.me in append.members and self.me not in (append.absent or ())
+        voters = (*append.members, *append.before)
+        is_counted = self.me in voters and self.me not in (append.absent or ())
         return is_counted and self.hard_state.acknowledged is None and self.readmits(leader)
 
     def _store(self, append: AppendRows, output: RaftOutput) -> bool:

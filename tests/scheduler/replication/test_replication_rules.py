@@ -10,7 +10,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.scheduler.replication.state import END_KEY, NO_STATE, StateVersion
-from protocols.guard import AppendReply, AppendRows, RequestVote, Row
+from protocols.guard import AppendReply, AppendRows, Members, RequestVote, Row
 from tests.scheduler.replication.raft_member import (
     HELD,
     JOB,
@@ -241,3 +241,12 @@ def test_a_lost_member_is_readmitted_only_after_a_newer_commit_without_it() -> N
     assert (a.raft.hard_state.held, a.raft.hard_state.absent) == (StateVersion(2, 6), None)
     output = a.acknowledged_by("b")
     assert [message.absent for message in sent(output, AppendRows, to="c")] == [("c",)]
+
+
+@pytest.mark.parametrize(("absent", "held"), [(None, NO_STATE), (nodes("a"), HELD)])
+def test_an_old_member_that_has_lost_its_record_acknowledges_no_joint_state(
+    absent: Members | None, held: StateVersion
+) -> None:
+    """Its acknowledgement would count towards the majority of the old members."""
+    joint = append(*HELD, before=nodes("abc"), members=nodes("bde"), absent=absent)
+    assert acknowledged(wiped().receive("b", joint)) == [held]
