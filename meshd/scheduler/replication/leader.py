@@ -141,8 +141,10 @@ class LeaderState:
         """
         progress = self.followers[node]
         progress.sent = state.held
-        base = progress.matched.version if progress.matched.term == state.held.term else 0
-        # Rows from earlier terms belong to this term's first state, which is sent in full.
+        # The first state of a term, or after a restart, is sent in full. A delta against an older
+        # one would differ from the delta that the follower may have begun to reassemble.
+        has_base = progress.matched >= StateVersion(state.held.term, self.first)
+        base = progress.matched.version if has_base else 0
         missing = {key: rows[key] for key in rows if self.changed.get(key, 1) > base}
         return split_append(job, state, missing, base)
 

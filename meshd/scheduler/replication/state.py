@@ -155,8 +155,12 @@ class PartialState:
 def pack_rows(rows: dict[str, bytes]) -> list[tuple[Row, ...]]:
     """Split rows into groups of about `PART_BYTES`, one for each append message.
 
-    There is always at least one group, which is empty if there are no rows.
+    There is always at least one group, which is empty if there are no rows. Rows that may need
+    several groups are sorted by key, because a follower can combine the parts of two transmissions,
+    and a restart changes the order of the sender's rows.
     """
+    if sum(len(value) + len(key) + 8 for key, value in rows.items()) > PART_BYTES:
+        rows = dict(sorted(rows.items()))
     parts: list[list[Row]] = [[]]
     size = 0
     for key, value in rows.items():

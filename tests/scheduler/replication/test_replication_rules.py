@@ -10,6 +10,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.scheduler.replication.state import END_KEY, NO_STATE, StateVersion
+from protocols.bounds import ROW_BYTES_MAX
 from protocols.guard import AppendReply, AppendRows, Members, RequestVote, Row
 from tests.scheduler.replication.raft_member import (
     HELD,
@@ -250,3 +251,38 @@ def test_an_old_member_that_has_lost_its_record_acknowledges_no_joint_state(
     """Its acknowledgement would count towards the majority of the old members."""
     joint = append(*HELD, before=nodes("abc"), members=nodes("bde"), absent=absent)
     assert acknowledged(wiped().receive("b", joint)) == [held]
+
+
+# --- a leader restarts while a large state is in flight -------------------------------------------
+
+
+def large_rows(keys: str) -> dict[str, bytes]:
+    """Return rows of which two fit in a message."""
+    return dict.fromkeys(keys, bytes(ROW_BYTES_MAX - 100))
+
+
+def rows_after(follower: Member, parts: list[AppendRows]) -> list[str]:
+    """Hand the parts to a follower, which must acknowledge their state, and return its keys."""
+    outputs = [follower.receive("b", part) for part in parts]
+    assert acknowledged(outputs[-1]) == [(2, 6)]
+    return sorted(follower.stored_rows)
+
+
+def test_parts_of_a_snapshot_from_before_and_after_a_restart_make_the_same_state() -> None:
+    """Figure 3, Log Matching. A restart changes the order of the leader's rows."""
+    a = leader()
+    before = sent(a.propose(large_rows("wyxz")), AppendRows, to="c")
+    a.restart()
+    after = sent(a.time_out(), AppendRows, to="c")
+    assert rows_after(Member(), [before[0], *after[1:]]) == sorted(a.stored_rows)
+
+
+def test_parts_of_a_delta_from_before_a_restart_complete_no_later_message() -> None:
+    """Figure 3, Log Matching. A restarted leader does not know which rows the delta had."""
+    a = leader(rows=large_rows("e"))
+    a.acknowledged_by("c")
+    before = sent(a.propose(large_rows("wxy")), AppendRows, to="c")
+    a.restart()
+    after = sent(a.receive("c", acknowledgement(HELD)), AppendRows, to="c")
+    follower = Member(large_rows("e"))
+    assert rows_after(follower, [before[1], *after]) == sorted(a.stored_rows)
