@@ -1,1 +1,1 @@
-"""Text, names and files as people write them. Every other package may import this one."""
+"""Text, names and files as people write them, and waits. Every package may import this one."""

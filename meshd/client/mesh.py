@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from meshd.base.escaping import for_terminal
 from meshd.base.python_version import python_version
+from meshd.base.waits import Backoff
 from meshd.client.connection import Client, job_path
 from meshd.client.executor_options import WorkerOptions, open_executor
 from meshd.client.generated_job import check_generated_job
@@ -31,6 +32,7 @@ from meshd.host.jobfiles.read import check_job, read_job
 from meshd.host.jobfiles.schema import Job
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.letter import INBOX
+from protocols.types import SECOND
 
 if TYPE_CHECKING:
     from meshd.client.executor import MeshExecutor
@@ -39,12 +41,8 @@ if TYPE_CHECKING:
 ASK_S = 60.0
 """Maximum duration of one long-polling request, after which the client sends a new one."""
 
-RECEIPT_ASK_S = 2.0
-"""Duration of the first long poll for a letter's delivery receipt.
-
-The first poll is short so that a refusal is reported promptly. Each later poll is twice as long, up
-to `ASK_S`.
-"""
+RECEIPT_POLL_BACKOFF = Backoff(2 * SECOND, 60 * SECOND)
+"""Duration of a long poll for a letter's receipt. The first is short, to report a refusal soon."""
 
 _log = logging.getLogger("meshd")
 
@@ -625,7 +623,7 @@ class Mesh:
                 is full, or "disk-full" or "store-locked" if the letter cannot be stored.
         """
         query = {"to": node, "port": port, "stream": stream, "lifetime_s": str(lifetime_s)}
-        query["wait_s"] = str(RECEIPT_ASK_S if wait else 0.0)
+        query["wait_s"] = str(RECEIPT_POLL_BACKOFF.first_ns / SECOND if wait else 0.0)
         answer = self._client.post_bytes("/v1/letters", query, body)
         refusal = ""
         if wait:
@@ -644,7 +642,7 @@ class Mesh:
             The letter's final `SentLetter` record, and the text of the last refusal or "".
         """
         refusal = ""
-        poll_s = RECEIPT_ASK_S
+        polls = 0
         while answer["state"] == "sending":
             code = answer.get("refused")  # release 0.1.0 does not send this field
             if code and refusal != (
@@ -652,7 +650,8 @@ class Mesh:
             ):
                 warn(f"{node} refuses the letter to port {port!r}; it will be retried: {why}")
                 refusal = why
-            poll_s = min(2 * poll_s, ASK_S)
+            polls += 1
+            poll_s = RECEIPT_POLL_BACKOFF.delay_ns(polls) / SECOND
             answer = self._client.get(f"/v1/letters/{answer['letter']}", {"wait_s": str(poll_s)})
         return answer, refusal
 

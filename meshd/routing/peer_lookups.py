@@ -9,24 +9,22 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from meshd.base.waits import Backoff
 from meshd.core import Effect, PayloadOffered
 from protocols.forward import PacketIds, site_address
-from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
+from protocols.types import MINUTE, SECOND, Instant, NodeId
 
 LOOKUP_PORT = "ping"
 """The port to which a lookup is sent, on which every node answers."""
 
-LOOKUP_DELAY_NS = 2 * SECOND
-"""Time that gossip is given to introduce a peer before the peer is looked up."""
 
-LOOKUP_BACKOFF = 8
-"""Factor by which the interval between lookups grows while they stay unanswered.
+LOOKUP_BACKOFF = Backoff(2 * SECOND, 10 * MINUTE, factor=8)
+"""Delay before a peer is looked up, and between lookups that stay unanswered.
 
-A site may well be vacant, and a node that starts there later looks up its own peers.
+The first delay gives gossip time to introduce the peer. The delays grow fast, because a site may
+well be vacant, and a node that starts there later looks up its own peers.
 """
 
-LOOKUP_INTERVAL_MAX_NS = 10 * MINUTE
-"""Longest interval between two lookups of a site that does not answer."""
 
 LOOKUP_LIFETIME_NS = 10 * SECOND
 """Time to live of a lookup."""
@@ -38,20 +36,20 @@ class PeerLookups:
     def __init__(self, me: NodeId, pace: int) -> None:
         self._ids = PacketIds(me, "w")
         self._pace = pace
-        self._interval_ns: Duration = LOOKUP_DELAY_NS
+        self._lookups = 0
         self.due_at: Instant | None = None
         """The time of the next lookup, or None while none is needed."""
 
     def hurry(self, now: Instant) -> None:
         """Reset the backoff, because there is a new peer to look up."""
-        self._interval_ns = LOOKUP_DELAY_NS
-        at = now + LOOKUP_DELAY_NS * self._pace
+        self._lookups = 0
+        at = now + LOOKUP_BACKOFF.first_ns * self._pace
         self.due_at = min(self.due_at or at, at)
 
     def send(self, sites: Sequence[int], now: Instant) -> list[Effect]:
         """Look up some sites now, and schedule the next lookup unless there are none."""
-        self._interval_ns = min(LOOKUP_BACKOFF * self._interval_ns, LOOKUP_INTERVAL_MAX_NS)
-        self.due_at = now + self._interval_ns * self._pace if sites else None
+        self._lookups += 1
+        self.due_at = now + LOOKUP_BACKOFF.delay_ns(self._lookups) * self._pace if sites else None
         lifetime_ns = LOOKUP_LIFETIME_NS * self._pace
         return [
             PayloadOffered(self._ids.next(now), site_address(site), LOOKUP_PORT, b"", lifetime_ns)

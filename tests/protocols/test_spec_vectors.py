@@ -23,6 +23,7 @@ from message_types import WRITTEN_OUT, describe
 from msgspec.inspect import DictType, StructType, TupleType, UnionType, VarTupleType, type_info
 
 import protocols
+from meshd.base.waits import Backoff
 from meshd.core.trust.certificates import seal, verify_certificate
 from meshd.core.trust.policy import Operator, TrustPolicy
 from meshd.host.adapters.identity import Identity, verify
@@ -273,7 +274,7 @@ def test_table_has_the_fields_in_order_with_their_types(name: str) -> None:
 def test_every_constant_and_record_in_the_text_is_documented() -> None:
     """Every constant that the page mentions has a row, and every struct has a field table."""
     constants = set(re.findall(r"`([A-Z]+(?:_[A-Z]+)+)`", SPEC))
-    assert sorted(constants - {name for name, *_ in CONSTANTS}) == []
+    assert sorted(constants - {name for name, *_ in CONSTANTS + BACKOFFS}) == []
     records = set(re.findall(r"`((?:[A-Z][a-z]+)+)`", SPEC))
     assert sorted(records - structs().keys()) == []
 
@@ -312,6 +313,17 @@ CONSTANTS = re.findall(r"^\| `([A-Z_]+)` \| ([\d,]+)(?: (ms|s))? \|.*\| `([\w.]+
 def test_constant_is_as_in_the_code(name: str, value: str, unit: str, package: str) -> None:
     number = int(value.replace(",", "")) * UNITS.get(unit, 1)
     assert constant(f"{package}:{name}") == number
+
+
+BACKOFFS = re.findall(r"^\| `([A-Z_]+)` \| (\d+ m?s to \d+ s) \|.*\| `([\w.]+)` \|$", SPEC, re.M)
+"""The rows of the specification's table of timers that give a range, as (name, range, package)."""
+
+
+@pytest.mark.parametrize(("name", "delays", "package"), BACKOFFS)
+def test_backoff_is_as_in_the_code(name: str, delays: str, package: str) -> None:
+    first, unit, _, limit, _ = delays.split()
+    expected = Backoff(int(first) * UNITS[unit], int(limit) * UNITS["s"])
+    assert constant(f"{package}:{name}") == expected
 
 
 def codes_in_use() -> set[str]:

@@ -16,7 +16,7 @@ from meshd.orbits.sky.regions import find_region
 from meshd.orbits.sky.stations import ground_points_deg
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
-from meshd.scheduler.zones.scout import LOOKUPS_MAX, SEARCH_GAP_MAX_NS
+from meshd.scheduler.zones.scout import LOOKUPS_MAX, SEARCH_BACKOFF
 from protocols.cid import cid_of
 from protocols.forward import site_address
 from protocols.jobspec import JobSpec, PlacementSpec, RegionSpec, ShardSpec
@@ -134,7 +134,7 @@ def test_lookups_are_bounded_and_back_off_while_nobody_answers() -> None:
     for second in range(1, 200):
         scout.look_up(lambda at=second: asked_at.append(at) or sites, world.now + second * SECOND)
     assert asked_at[:2] == [2, 6]
-    assert max(np.diff(asked_at)) <= SEARCH_GAP_MAX_NS // SECOND
+    assert max(np.diff(asked_at)) <= SEARCH_BACKOFF.limit_ns // SECOND
 
 
 @pytest.mark.extended

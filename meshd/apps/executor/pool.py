@@ -27,6 +27,7 @@ from meshd.apps.executor.schema import (
     ExecutorReport,
     OpenExecutorRequest,
 )
+from meshd.base.waits import Backoff
 from meshd.core import Event, JobCancelled, JobSubmitted
 from meshd.node.node import Node
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
@@ -51,7 +52,7 @@ NO_NODE_NS = 120 * SECOND
 WAITING_NS = 5 * SECOND
 """Time after which a worker that waits for a slot is reported, or moved to a free slot."""
 
-UNHEARD_NS = 20 * SECOND
+UNHEARD_BACKOFF = Backoff(20 * SECOND)
 """Time after which a worker that has not started on a node whose load is unknown is moved.
 
 It doubles whenever that happens, because the mesh may merely be slow.
@@ -183,7 +184,7 @@ class ExecutorPool:
         self._crowded_since: Instant | None = None
         self._review_at = now.real
         self._search_at = now.real
-        self._unheard_ns = UNHEARD_NS
+        self._unheard_moves = 0
         self._qualified_at = now.real
         """The last time at which the executor had or needed no worker, or a node qualified."""
         self._warn_at: float = now.real + WAITING_NS
@@ -445,11 +446,12 @@ class ExecutorPool:
         loads = self._node.scheduler.loads
         for worker in () if self._spec.environments or self._spec.image else starting:
             holder = self._holder_of(worker)
-            if holder is not None and now.real > worker.submitted_at + self._unheard_ns:
+            due_at = worker.submitted_at + UNHEARD_BACKOFF.delay_ns(self._unheard_moves)
+            if holder is not None and now.real > due_at:
                 beacon, _ = loads.view(now.mission).get(holder, (None, 0))
                 if beacon == loads.idle_beacon(holder):
                     self._avoided[holder] = now.real + NO_NODE_NS
-                    self._unheard_ns *= 2
+                    self._unheard_moves += 1
                     self._release(worker, now)
 
     def _look_farther(self, now: PoolTime) -> None:

@@ -38,6 +38,7 @@ from meshd.apps.serving.model_calls import (
 )
 from meshd.apps.serving.model_worker import ModelWorker
 from meshd.apps.serving.model_workers import model_worker_with
+from meshd.base.waits import Backoff
 from meshd.daemon.applications.streams import real_now
 from protocols.errors import InputError, MeshError
 from protocols.features import JOBS_3
@@ -54,8 +55,8 @@ TOKEN_S = 600.0
 prompt.
 """
 
-RETRY_NS = 3 * SECOND
-"""Time after which an unanswered step is first retried. Each such retry doubles the time."""
+STEP_BACKOFF = Backoff(3 * SECOND)
+"""Time, counted from its first transmission, at which an unanswered step is retried."""
 
 BUSY_RETRY_NS = 200 * MILLISECOND
 """Delay before a step is retried at a stage that is busy with the responses of other daemons."""
@@ -456,7 +457,7 @@ class _Answer:
         """
         generation = self._generation
         began = real_now()
-        retry_ns = RETRY_NS
+        timeouts = 0
         busy_until = math.inf
         quiet_since = began
         while real_now() - began < TOKEN_S * SECOND:
@@ -473,8 +474,8 @@ class _Answer:
             if real_now() >= busy_until:
                 busy_until = math.inf
                 self._must_retry = True
-            if self._must_retry or real_now() - began > retry_ns:
-                retry_ns *= 1 if self._must_retry else 2
+            if self._must_retry or real_now() - began > STEP_BACKOFF.delay_ns(timeouts):
+                timeouts += 0 if self._must_retry else 1
                 await self._send(generation.retry)
             elif real_now() - quiet_since >= SECOND:
                 quiet_since = real_now()

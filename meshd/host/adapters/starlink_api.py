@@ -21,7 +21,9 @@ from urllib.request import HTTPRedirectHandler, ProxyHandler, Request, build_ope
 import msgspec
 
 from meshd.base.escaping import for_header
+from meshd.base.waits import Backoff
 from protocols.errors import InputError, MeshError
+from protocols.types import SECOND
 
 API_ATTEMPTS_MAX = 6
 """Maximum number of attempts at one request while the Starlink API is busy or failing."""
@@ -184,7 +186,8 @@ class StarlinkAccount:
             response = self._exchange(request)
             if response.status not in (429, 500, 502, 503, 504):
                 return response
-            wait_s = _retry_after_s(response.headers, default=2.0**attempt)
+            usual_s = Backoff(SECOND).delay_ns(attempt) / SECOND
+            wait_s = _retry_after_s(response.headers, default=usual_s)
             if wait_s > API_WAIT_MAX_S:
                 raise _failure(f"it asks for a pause of {wait_s:.0f} s: try again after that")
             self._report(f"the service answered {_reason(response)}; waiting {wait_s:.0f} s")

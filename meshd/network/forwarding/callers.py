@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 from dataclasses import dataclass
 
+from meshd.base.waits import Backoff
 from meshd.core import Effect, OpenLink, Persist
-from protocols.types import SECOND, Duration, Instant, NodeId
+from protocols.types import SECOND, Instant, NodeId
 
 CALLER_ROW = "caller/"
 """Key prefix of the stored rows that hold the addresses of each caller."""
@@ -19,18 +20,15 @@ CALLER_ROW = "caller/"
 CALLERS_MAX = 64
 """Maximum number of remembered callers. The one that connected least recently is evicted."""
 
-FIRST_WAIT_NS = 3 * SECOND
-"""Delay before a lost caller is first dialled back, which leaves it three attempts of its own."""
-
-WAIT_MAX_NS = 60 * SECOND
-"""Upper bound of the exponential backoff between attempts to dial a caller back."""
+DIAL_BACK_BACKOFF = Backoff(3 * SECOND, 60 * SECOND)
+"""Delay before a lost caller is dialled back. The first leaves it three attempts of its own."""
 
 
 @dataclass(slots=True)
 class _Caller:
     addresses: tuple[str, ...] = ()
     dial_at: Instant | None = None
-    wait_ns: Duration = FIRST_WAIT_NS
+    dials: int = 0
 
 
 class Callers:
@@ -90,10 +88,10 @@ class Callers:
             if node in busy or not caller.addresses:
                 caller.dial_at = None
             elif caller.dial_at is None:
-                caller.dial_at = now + caller.wait_ns * self._pace
+                caller.dial_at = now + DIAL_BACK_BACKOFF.delay_ns(caller.dials) * self._pace
             elif caller.dial_at <= now:
-                caller.wait_ns = min(WAIT_MAX_NS, 2 * caller.wait_ns)
-                caller.dial_at = now + caller.wait_ns * self._pace
+                caller.dials += 1
+                caller.dial_at = now + DIAL_BACK_BACKOFF.delay_ns(caller.dials) * self._pace
                 effects.append(OpenLink(node, caller.addresses))
         return effects
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator
 
+from meshd.base.waits import Backoff
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
 DIAL_TIMEOUT_NS = 15 * SECOND
@@ -18,11 +19,9 @@ NOT_DIALLED_NS = 8 * SECOND
 After that, this node reports the link as down and dials it itself.
 """
 
-RETRY_FIRST_NS = 500 * MILLISECOND
-"""Delay before the first retry of a failed dial. It doubles with each further failure."""
+DIAL_BACKOFF = Backoff(500 * MILLISECOND, 8 * SECOND)
+"""Delay before a failed dial is retried."""
 
-RETRY_MAX_NS = 8 * SECOND
-"""Upper bound of the exponential backoff between dial attempts."""
 
 UNTRUSTED_RETRY_NS = 60 * SECOND
 """Interval at which a node whose certificate is no longer valid is redialled.
@@ -109,7 +108,7 @@ class DialBackoff:
     def __init__(self, pace: int = 1) -> None:
         self._pace = pace
         self._at: dict[NodeId, Instant] = {}
-        self._waits: dict[NodeId, Duration] = {}
+        self._failures: dict[NodeId, int] = {}
 
     def failed(self, node: NodeId, now: Instant, *, excluded: bool) -> None:
         """Record a failed dial or a lost link, and schedule the next attempt.
@@ -118,14 +117,15 @@ class DialBackoff:
             excluded: The link is ruled out for now by an invalid certificate or a duplicate key, so
                 the retry comes after `UNTRUSTED_RETRY_NS` instead of the usual backoff.
         """
-        wait = min(RETRY_MAX_NS, self._waits.get(node, RETRY_FIRST_NS // 2) * 2)
-        self._waits[node] = wait
-        self._at[node] = now + (UNTRUSTED_RETRY_NS if excluded else wait) * self._pace
+        failures = self._failures.get(node, 0)
+        self._failures[node] = failures + 1
+        wait_ns = UNTRUSTED_RETRY_NS if excluded else DIAL_BACKOFF.delay_ns(failures)
+        self._at[node] = now + wait_ns * self._pace
 
     def forget(self, node: NodeId) -> None:
         """Reset the backoff for a node, because its link is up or has been requested anew."""
         self._at.pop(node, None)
-        self._waits.pop(node, None)
+        self._failures.pop(node, None)
 
     def retain(self, nodes: Iterable[NodeId]) -> None:
         """Reset the backoff of every node that is not in `nodes`."""

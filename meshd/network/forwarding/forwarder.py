@@ -17,6 +17,7 @@ from typing import NamedTuple
 import msgspec
 
 import protocols
+from meshd.base.waits import Backoff
 from meshd.core import (
     DrainChanged,
     Draining,
@@ -572,7 +573,7 @@ class Forwarder:
         """
         packet = custody.packet
         visits = sum(hop.node == self._me for hop in packet.hops)
-        news_at = now + (LINK_NEWS_NS << visits)
+        news_at = now + Backoff(LINK_NEWS_NS).delay_ns(visits)
         if not packet.dead or news_at >= contact:
             return self._requeue(custody, contact)
         packet = msgspec.structs.replace(packet, dead=())

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 import msgspec
 
 import protocols
+from meshd.base.waits import Backoff
 from meshd.core import (
     Effect,
     LetterKept,
@@ -33,23 +34,19 @@ LETTER_PORT = "letter"
 SETTLED_MAX = 8_192
 """Number of finished letters whose outcome is remembered for status queries."""
 
-RECEIPT_MARGIN_NS = 10 * SECOND
-"""Initial time, beyond the predicted round trip, to wait for a receipt before retransmitting.
+RECEIPT_BACKOFF = Backoff(10 * SECOND, 40 * SECOND)
+"""Time, beyond the predicted round trip, to wait for a receipt before retransmitting.
 
 It allows for the forwarder's hop-by-hop retransmissions.
 """
 
-PATIENCE_DOUBLINGS_MAX = 2
-"""Maximum number of times that `RECEIPT_MARGIN_NS` doubles for a letter, which caps it at 40 s."""
 
 REVIEW_NS = 60 * SECOND
 """Interval at which a letter that is waiting for a contact is checked for a faster route."""
 
-BACKOFF_NS = SECOND
-"""Base of the exponential backoff after a letter is refused or its packet is reported lost."""
+RETRY_BACKOFF = Backoff(SECOND, 32 * SECOND)
+"""Delay before a letter is retransmitted that was refused, or whose packet was reported lost."""
 
-BACKOFF_DOUBLINGS_MAX = 5
-"""Maximum number of times that a letter's retry backoff doubles, which caps it at 32 s."""
 
 ROUTE_BACK_NS = SECOND // 4
 """Delay between finding a new route and retransmitting a lost letter over it.
@@ -236,7 +233,7 @@ class LetterOutbox:
         contact.
         """
         trip_ns = self._router.delays_from(self._me, now).get(destination)
-        return trip_ns is None or trip_ns > RECEIPT_MARGIN_NS
+        return trip_ns is None or trip_ns > RECEIPT_BACKOFF.first_ns
 
     # --- one letter -------------------------------------------------------------------------------
 
@@ -253,7 +250,7 @@ class LetterOutbox:
         tries = sending.tries + 1
         round_trip = self._router.round_trip(destination, now)
         there, back = (way.arrive for way in round_trip) if round_trip else (now, now)
-        late_at = back + (RECEIPT_MARGIN_NS << min(tries - 1, PATIENCE_DOUBLINGS_MAX))
+        late_at = back + RECEIPT_BACKOFF.delay_ns(sending.tries)
         receipt_due = min(late_at, letter.expires_at)
         awaited_until = sending.awaited_until
         if there < letter.expires_at and back > now + SECOND:
@@ -294,7 +291,7 @@ class LetterOutbox:
     def _retry_later(self, sending: LetterInTransit, now: Instant) -> list[Effect]:
         """Schedule a letter's retransmission with exponential backoff."""
         self._forget_packet(sending)
-        backoff_ns = BACKOFF_NS << min(sending.tries, BACKOFF_DOUBLINGS_MAX)
+        backoff_ns = RETRY_BACKOFF.delay_ns(sending.tries)
         wake_at = min(now + backoff_ns, sending.posted.letter.expires_at)
         if sending.awaited_until:
             wake_at = max(wake_at, now)

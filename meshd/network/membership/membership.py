@@ -17,6 +17,7 @@ from collections.abc import Set
 from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
+from meshd.base.waits import Backoff
 from meshd.core import (
     Effect,
     Event,
@@ -40,7 +41,7 @@ from meshd.routing.router import Router
 from protocols.bounds import SUSPICIONS_MAX
 from protocols.record import LinkState, Presence, SuspicionReport
 from protocols.tag import tag_of
-from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
+from protocols.types import HOUR, MINUTE, SECOND, Instant, NodeId
 
 PRESENCE_TTL_NS = 24 * HOUR
 """Time to live of a presence, the statement in which a node announces its name and addresses."""
@@ -58,15 +59,13 @@ RETURN_NS = 20 * SECOND
 They redial at intervals of up to 8 s.
 """
 
-SPARED_NS = 10 * SECOND
-"""Initial backoff before this node again suspects a neighbour that has refuted its suspicion.
+SUSPICION_BACKOFF = Backoff(10 * SECOND, 10 * MINUTE)
+"""Delay before this node again suspects a neighbour that has refuted its suspicion.
 
-The backoff doubles with each refutation, up to `SPARED_MAX_NS`, because a link can be broken while
-both its ends are alive. It is skipped if another node suspects the neighbour too.
+It grows with each refutation, because a link can be broken while both its ends are alive. It is
+skipped if another node suspects the neighbour too.
 """
 
-SPARED_MAX_NS = 10 * MINUTE
-"""Upper bound of the backoff before a neighbour that keeps refuting is suspected again."""
 
 REFUTED_NS = SECOND // 2
 """Minimum interval between two refutations by this node of suspicions against it."""
@@ -100,8 +99,8 @@ class MissingNeighbour:
     """
     planned: bool = False
     """Whether the link went down during a planned contact."""
-    reprieve_ns: Duration = SPARED_NS
-    """Backoff to apply after the neighbour's next refutation, before suspecting it again."""
+    refutations: int = 0
+    """Number of this node's suspicions that the neighbour has refuted while it was missing."""
 
 
 class Membership:
@@ -298,7 +297,7 @@ class Membership:
         ended.
         """
         for node, missing in list(self._missing.items()):
-            has_refuted = missing.reprieve_ns > SPARED_NS and missing.planned
+            has_refuted = missing.refutations > 0 and missing.planned
             if has_refuted and self._router.contact_end(node, now) is None:
                 del self._missing[node]
 
@@ -332,8 +331,8 @@ class Membership:
             if missing.restored:
                 del self._missing[node]
             else:
-                missing.suspect_at = now + missing.reprieve_ns
-                missing.reprieve_ns = min(SPARED_MAX_NS, 2 * missing.reprieve_ns)
+                missing.suspect_at = now + SUSPICION_BACKOFF.delay_ns(missing.refutations)
+                missing.refutations += 1
         return [*self._publish_suspicions(now), *self._review(node, now)]
 
     def _on_report(

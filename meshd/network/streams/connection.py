@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass
 
+from meshd.base.waits import Backoff
 from protocols.stream import (
     NO_TICKET,
     SEGMENT_BYTES_MAX,
@@ -119,7 +120,7 @@ class RttEstimator:
         Each timeout doubles the result (exponential backoff), up to `BACKOFF_MAX_NS`. The result is
         never less than the timeout estimated from the RTT.
         """
-        return max(self._timeout_ns, min(self._timeout_ns << min(timeouts, 8), BACKOFF_MAX_NS))
+        return max(self._timeout_ns, Backoff(self._timeout_ns, BACKOFF_MAX_NS).delay_ns(timeouts))
 
 
 class Connection:

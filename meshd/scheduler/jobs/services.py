@@ -19,6 +19,7 @@ import msgspec
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from meshd.base.waits import Backoff
 from meshd.core import (
     BlobUnwanted,
     BlobWanted,
@@ -76,13 +77,13 @@ TAKEN_MAX = 16
 """Maximum number of queued requests that are passed to one turn of a service."""
 
 LOOK_AGAIN_NS = SECOND
-"""Interval at which a service is re-evaluated, and the base of its backoff after failures."""
+"""Interval at which a service is re-evaluated."""
 
 EXCLUDED_NS = MINUTE
 """Time for which a service avoids a node after one of its turns has failed there."""
 
-PAUSE_MAX_NS = MINUTE
-"""Upper limit of the exponential backoff after consecutive failed turns of a service."""
+FAILURE_BACKOFF = Backoff(SECOND, MINUTE)
+"""Pause before a service's next turn, which grows with each consecutive failed turn."""
 
 TURN_MARGIN_NS = SECOND
 """Time that a satellite must stay over the region beyond a turn's estimate to keep serving."""
@@ -421,7 +422,7 @@ class Services:
         service.why = code
         refused = service.take_refused() if service.failures else None
         if service.failures:  # Retry a first failure at once: it may be the node's fault.
-            pause_ns = min(PAUSE_MAX_NS, LOOK_AGAIN_NS << min(service.failures, 10))
+            pause_ns = FAILURE_BACKOFF.delay_ns(service.failures)
             service.due_at = max(service.due_at, now + pause_ns)
         service.failures += 1
         service.row = replace(row, job=None, node=None)
@@ -583,7 +584,7 @@ class Services:
 
     def _pin(self, row: ServiceRow) -> list[Effect]:
         """Pin a service's program files between turns. Its state is kept as a job result."""
-        return [BlobWanted(cid, self._me, PAUSE_MAX_NS) for cid in row.spec.cids]
+        return [BlobWanted(cid, self._me, FAILURE_BACKOFF.limit_ns) for cid in row.spec.cids]
 
 
 def _persist(service: Service) -> Persist:

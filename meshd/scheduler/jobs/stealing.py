@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from meshd.base.waits import Backoff
 from meshd.core import Effect
 from meshd.routing.outages import Outages
 from meshd.scheduler.jobs.job import ActiveJob
@@ -39,8 +40,8 @@ SEARCH_GAP_NS = SECOND
 It leaves time for an offer that is already on its way.
 """
 
-BACKOFF_MAX_NS = 16 * SECOND
-"""Upper bound of the exponential backoff between requests to a node that gives up no shard."""
+STEAL_BACKOFF = Backoff(SEARCH_GAP_NS, 16 * SECOND)
+"""Delay between requests to a node that gives up no shard."""
 
 REQUESTS_MAX = 16
 """Maximum number of shards that a node with many free slots requests in one search."""
@@ -49,11 +50,11 @@ REPROPOSE_NS = 4 * SECOND
 """Time after which a victim may propose a shard again that its coordinator has not moved."""
 
 
-class _Backoff(NamedTuple):
-    """The time at which a node's queue is next considered, and the delay that led to that time."""
+class _Pause(NamedTuple):
+    """The time at which a node's queue is next considered, and how often it has been retried."""
 
     until: Instant
-    delay_ns: Duration
+    retries: int
 
 
 class WorkStealing:
@@ -77,7 +78,7 @@ class WorkStealing:
         """Number of free slots at the last review, or 0 if no queue was known then."""
         self._queues_begun = 0
         """The value of `LoadTable.queues_begun` at the last review."""
-        self._backoffs: dict[NodeId, _Backoff] = {}
+        self._backoffs: dict[NodeId, _Pause] = {}
         self._search_at: Instant | None = None
 
     def next_deadline(self) -> Instant | None:
@@ -151,8 +152,9 @@ class WorkStealing:
 
     def _back_off(self, node: NodeId, start: Instant) -> None:
         before = self._backoffs.get(node)
-        delay_ns = min(BACKOFF_MAX_NS, 2 * before.delay_ns) if before else SEARCH_GAP_NS
-        self._backoffs[node] = _Backoff(start + delay_ns * self._pace, delay_ns)
+        retries = before.retries + 1 if before else 0
+        delay_ns = STEAL_BACKOFF.delay_ns(retries) * self._pace
+        self._backoffs[node] = _Pause(start + delay_ns, retries)
 
     def _nearest_queues(self, now: Instant) -> list[tuple[NodeId, Duration, Duration]]:
         """Return the (node, queue wait, one-way delay) of the nearest nodes in contact."""

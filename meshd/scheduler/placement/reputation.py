@@ -6,10 +6,11 @@ each further wrong result.
 
 from __future__ import annotations
 
-from protocols.types import MINUTE, Duration, Instant, NodeId
+from meshd.base.waits import Backoff
+from protocols.types import MINUTE, Instant, NodeId
 
-PENALTY_NS: Duration = MINUTE
-"""Time for which a node gets no work after its first wrong result."""
+PENALTY_BACKOFF = Backoff(MINUTE, factor=4)
+"""Time for which a node gets no work after a wrong result."""
 
 WRONG_MAX = 8
 """Number of wrong results at which a node's penalty stops growing."""
@@ -52,4 +53,4 @@ class Reputation:
         if node not in self._wrong:
             return True
         count, last = self._wrong[node]
-        return now >= last + (PENALTY_NS << 2 * (count - 1))
+        return now >= last + PENALTY_BACKOFF.delay_ns(count - 1)

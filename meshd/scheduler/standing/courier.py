@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import protocols
+from meshd.base.waits import Backoff
 from meshd.core import PayloadOffered
 from meshd.routing.router import Router
 from protocols.forward import PacketIds
@@ -10,14 +11,11 @@ from protocols.priority import Priority
 from protocols.standing import StandingMessage
 from protocols.types import MINUTE, SECOND, Instant, NodeId
 
-ANSWER_MARGIN_NS = 10 * SECOND
-"""Time, beyond the predicted round trip, to wait for an answer before the first retransmission."""
+ANSWER_BACKOFF = Backoff(10 * SECOND, 320 * SECOND)
+"""Time, beyond the predicted round trip, to wait for an answer before retransmitting."""
 
 QUEUEING_NS = MINUTE
 """Time for which a message outlives its timeout, as it may queue behind blobs on a slow link."""
-
-DOUBLINGS_MAX = 5
-"""Maximum number of times that `ANSWER_MARGIN_NS` doubles (exponential backoff)."""
 
 
 class Courier:
@@ -47,7 +45,7 @@ class Courier:
         """
         trip = self._router.round_trip(node, now)
         trip_ns = trip[1].arrive - now if trip else 0
-        margin_ns = ANSWER_MARGIN_NS * self._router.pace << min(tries, DOUBLINGS_MAX)
+        margin_ns = ANSWER_BACKOFF.delay_ns(tries) * self._router.pace
         payload = protocols.STANDING.encode(message)
         lifetime_ns = trip_ns + margin_ns + QUEUEING_NS
         packet = self._ids.next(now)

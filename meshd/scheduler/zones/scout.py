@@ -16,6 +16,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from meshd.base.waits import Backoff
 from meshd.core import PayloadOffered, ZonesWanted
 from meshd.routing.peer_lookups import LOOKUP_LIFETIME_NS, LOOKUP_PORT
 from meshd.routing.router import Router
@@ -24,7 +25,7 @@ from meshd.scheduler.zones.directory import ZoneDirectory
 from meshd.scheduler.zones.layout import ZoneLayout
 from protocols.forward import PacketIds, site_address
 from protocols.jobspec import PlacementSpec, RegionSpec
-from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
+from protocols.types import MINUTE, SECOND, Instant, NodeId
 
 SAMPLED_DISTRICTS = 4
 """Number of districts from which a coordinator samples zones. They have about a thousand."""
@@ -41,11 +42,9 @@ LOOKUPS_MAX = 8
 CRAWLED_MAX = 24
 """Maximum number of known satellites whose peers one search considers. Each takes 0.3 ms."""
 
-SEARCH_GAP_NS = SECOND
-"""Shortest interval between two searches for the same purpose."""
+SEARCH_BACKOFF = Backoff(SECOND, 32 * SECOND)
+"""Interval between two searches for the same purpose. It grows while nobody answers."""
 
-SEARCH_GAP_MAX_NS = 32 * SECOND
-"""Interval up to which searches back off while nobody answers, as in a mesh of a few daemons."""
 
 SEARCH_MEMORY_NS = MINUTE
 """Time for which a search is remembered, and a site that has not answered is asked last."""
@@ -55,7 +54,8 @@ class _Search(NamedTuple):
     """The latest search for one purpose."""
 
     at: Instant
-    gap_ns: Duration
+    retries: int
+    """Number of searches directly before it that nobody answered."""
     sites: list[int]
     """The sites that were looked up."""
 
@@ -92,7 +92,7 @@ class Scout:
         if placement.nodes:
             sites = map(self._router.directory.site, placement.nodes)
             return [*self.look_up(lambda: (s for s in sites if s is not None), now, placement)]
-        if self._zones is None or self._next_gap_ns(placement, now) is None:
+        if self._zones is None or self._retries_if_due(placement, now) is None:
             return []
         regions = regions_of(placement)
         layout = self._zones.layout
@@ -120,7 +120,7 @@ class Scout:
             wanted: Returns the sites, best first. It is called only if a search is due.
             purpose: Any value. Searches for different purposes do not delay each other.
         """
-        if self._zones is None or (gap_ns := self._next_gap_ns(purpose, now)) is None:
+        if self._zones is None or (retries := self._retries_if_due(purpose, now)) is None:
             return []
         pace = self._router.pace
         oldest = now - SEARCH_MEMORY_NS * pace
@@ -132,7 +132,7 @@ class Scout:
         likely = set(self._likely_sites(now) if unknown else ())
         first = [site for site in unknown if site in likely][: LOOKUPS_MAX // 2]
         sites = list(dict.fromkeys([*first, *unknown, *silent]))[:LOOKUPS_MAX]
-        self._searches[purpose] = _Search(now, gap_ns, sites)
+        self._searches[purpose] = _Search(now, retries, sites)
         self._asked_at |= dict.fromkeys(sites, now)
         return self.ping(sites, now)
 
@@ -144,14 +144,15 @@ class Scout:
             for site in sites
         ]
 
-    def _next_gap_ns(self, purpose: Hashable, now: Instant) -> Duration | None:
-        """Return the interval that has had to pass since the last search, or None if it has not."""
+    def _retries_if_due(self, purpose: Hashable, now: Instant) -> int | None:
+        """Return the number of unanswered searches in a row, or None if the next is not yet due."""
         last = self._searches.get(purpose)
         if last is None:
-            return SEARCH_GAP_NS
+            return 0
         is_futile = last.sites and not any(map(self._router.directory.node_at, last.sites))
-        gap_ns = min(2 * last.gap_ns, SEARCH_GAP_MAX_NS) if is_futile else SEARCH_GAP_NS
-        return gap_ns if now >= last.at + gap_ns * self._router.pace else None
+        retries = last.retries + 1 if is_futile else 0
+        due_at = last.at + SEARCH_BACKOFF.delay_ns(retries) * self._router.pace
+        return retries if now >= due_at else None
 
     def _is_worth_asking(self, site: int, now: Instant) -> bool:
         """Return whether a site's node is unknown, is not known to be dead, and was not asked."""

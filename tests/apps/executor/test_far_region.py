@@ -10,6 +10,7 @@ import trio
 
 from meshd.apps.executor import pool as pools
 from meshd.apps.executor import pool_driver
+from meshd.base.waits import Backoff
 from meshd.client import Job, Mesh
 from meshd.client.connection import Client
 from protocols.errors import MeshError
@@ -39,7 +40,7 @@ async def test_an_executor_finds_a_far_worker_or_is_refused(
 async def test_a_worker_leaves_a_far_node_that_turns_out_to_be_busy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pools, "UNHEARD_NS", 8 * SECOND)
+    monkeypatch.setattr(pools, "UNHEARD_BACKOFF", Backoff(8 * SECOND))
     async with open_daemons(RING, tmp_path) as fleet:
         await start_in_a_row(fleet, NAMES)
         busy = Mesh(fleet.home(NAMES[5]))

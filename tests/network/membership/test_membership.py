@@ -22,7 +22,7 @@ from meshd.network.membership.membership import (
     MISSED_NS,
     REFUTED_NS,
     RETURN_NS,
-    SPARED_NS,
+    SUSPICION_BACKOFF,
     Membership,
 )
 from meshd.orbits.contacts import plan_from_contacts
@@ -180,7 +180,7 @@ def test_a_refuted_suspicion_pauses_unless_another_node_has_it() -> None:
     refuted_at = T0 + SECOND
     effects = harness.tell(StatementAccepted(B, Presence(B, "n1", ()), refuted_at), refuted_at)
     assert published(effects) == [SuspicionReport(())]
-    assert harness.membership.next_deadline() == refuted_at + SPARED_NS
+    assert harness.membership.next_deadline() == refuted_at + SUSPICION_BACKOFF.first_ns
     effects = harness.tell(
         StatementAccepted(C, suspicion_of(B, refuted_at), refuted_at + 1), refuted_at + 1
     )

@@ -9,7 +9,7 @@ from test_shard_runner import messages as runner_messages
 
 from meshd.core import LinkReady, StatementAccepted
 from meshd.routing.plan_router import PlanRouter
-from meshd.scheduler.jobs.stealing import BACKOFF_MAX_NS, REPROPOSE_NS, REQUESTS_MAX, WorkStealing
+from meshd.scheduler.jobs.stealing import REPROPOSE_NS, REQUESTS_MAX, STEAL_BACKOFF, WorkStealing
 from meshd.scheduler.placement.node_loads import BEACON_AGE_MAX_NS, LoadTable
 from protocols.job import Accept, Release, Steal, Yield
 from protocols.jobspec import PlacementSpec
@@ -114,7 +114,7 @@ def requests_by_second(stealing: WorkStealing, seconds: int, queued: int = 9) ->
 def test_requests_to_a_node_that_gives_up_nothing_back_off() -> None:
     seconds = list(requests_by_second(stealing_with_queue(SECOND), 75))
     assert seconds == [1, 3, 6, 11, 20, 37, 54, 71]
-    assert seconds[-1] - seconds[-2] == BACKOFF_MAX_NS // SECOND + 1
+    assert seconds[-1] - seconds[-2] == STEAL_BACKOFF.limit_ns // SECOND + 1
 
 
 def test_only_the_first_search_asks_for_a_shard_for_each_free_slot() -> None:

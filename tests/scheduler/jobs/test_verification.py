@@ -34,12 +34,12 @@ from meshd.scheduler.jobs.verification import (
     sample_copies,
 )
 from meshd.scheduler.placement import reputation as limits
-from meshd.scheduler.placement.reputation import PENALTY_NS, Reputation
+from meshd.scheduler.placement.reputation import Reputation
 from protocols.cid import cid_of
 from protocols.job import Finished, Offer, Release, ResultReady, ResultStored
 from protocols.jobspec import ShardSpec
 from protocols.sketch import Sketch
-from protocols.types import SECOND, Cid, NodeId
+from protocols.types import MINUTE, SECOND, Cid, NodeId
 from tests.bench.votes import Voters, tally
 
 pytestmark = pytest.mark.usefixtures("no_probes")
@@ -227,11 +227,9 @@ def test_an_outvoted_node_is_suspended_longer_each_time_and_records_are_bounded(
     reputation = Reputation()
     assert reputation.trusts(B, T0)
     reputation.on_wrong(B, T0)
-    assert not reputation.trusts(B, T0 + PENALTY_NS - 1) and reputation.trusts(B, T0 + PENALTY_NS)
+    assert not reputation.trusts(B, T0 + MINUTE - 1) and reputation.trusts(B, T0 + MINUTE)
     reputation.on_wrong(B, T0)
-    assert not reputation.trusts(B, T0 + 4 * PENALTY_NS - 1) and reputation.trusts(
-        B, T0 + 4 * PENALTY_NS
-    )
+    assert not reputation.trusts(B, T0 + 4 * MINUTE - 1) and reputation.trusts(B, T0 + 4 * MINUTE)
     monkeypatch.setattr(limits, "NODES_MAX", 2)
     reputation.on_wrong(C, T0)
     reputation.on_wrong(D, T0)
