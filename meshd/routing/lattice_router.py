@@ -61,6 +61,7 @@ from meshd.routing.router import (
     Router,
     Routing,
 )
+from meshd.routing.tolerances import Tolerance
 from protocols.bounds import ROUTED_HOP_LIMIT_MAX
 from protocols.errors import InputError, ProtocolError
 from protocols.forward import (
@@ -561,7 +562,7 @@ class LatticeRouter(Router):
             return None
         return int(estimated_delays_ns(self.lattice, a, [b], at - at % TREE_TICK_NS)[0])
 
-    def is_reachable(self, node: NodeId, now: Instant, wait_ns: Duration) -> bool:
+    def is_reachable(self, node: NodeId, now: Instant, tolerance: Tolerance) -> bool:
         """Return False only if every known peer of a node has reported its link to it down.
 
         Near the edge of the neighbourhood the answer is always True, because most of the node's

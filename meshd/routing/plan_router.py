@@ -26,7 +26,6 @@ from meshd.routing.overlay import Overlay
 from meshd.routing.own_rule import RoutingView, rule_of, ruled_path
 from meshd.routing.route_cache import NOWHERE, DeadLinks, Delays, RouteStart
 from meshd.routing.router import (
-    GAP_MIN_NS,
     ExchangeWindow,
     NextHop,
     PlannedPeers,
@@ -36,6 +35,7 @@ from meshd.routing.router import (
     Router,
     Routing,
 )
+from meshd.routing.tolerances import NO_WAIT, TRANSFER, Tolerance
 from meshd.routing.volume import contacts_along, transfer_legs
 from protocols.errors import InputError
 from protocols.forward import Packet, RoutedPacket, path_of
@@ -247,7 +247,7 @@ class PlanRouter(Router):
         if trip is None:
             return self._window_without_route(node, now)
         wait_ns = _wait_ns(trip, now)
-        if wait_ns <= GAP_MIN_NS:
+        if not TRANSFER.is_gap(wait_ns):
             vertex = self.node_index.vertex
             contacts = dict(contacts_along(self.plan, vertex[self._me], trip))
             back = trip[1 + [hop.node for hop in trip].index(vertex[node]) :]
@@ -255,7 +255,7 @@ class PlanRouter(Router):
             rates = (contacts[hop].rate_bps for hop in back if hop in contacts)
             return ExchangeWindow(now, finish, 0, min(rates, default=math.inf))
         later = self._round_trip_hops(node, now + wait_ns)
-        if later is not None and _wait_ns(later, now + wait_ns) <= GAP_MIN_NS:
+        if later is not None and not TRANSFER.is_gap(_wait_ns(later, now + wait_ns)):
             return ExchangeWindow(now + wait_ns)
         return ExchangeWindow(now, trip[-1].arrive, wait_ns)
 
@@ -292,7 +292,7 @@ class PlanRouter(Router):
             return True
         intact = Overlay(index.absent, frozenset(), self.overlay.standing)
         tree = earliest_arrival(self.plan, index.vertex[self._me], at, intact, far)
-        return tree.arrival(far) is None or _wait_ns(tree.path(far), at) > 0
+        return tree.arrival(far) is None or NO_WAIT.is_gap(_wait_ns(tree.path(far), at))
 
     def has_gaps(self, now: Instant) -> bool:
         if self.plan is None:
@@ -301,13 +301,13 @@ class PlanRouter(Router):
         for sample in range(GAP_SAMPLES):
             at = now + (self.plan.end - now) * sample // GAP_SAMPLES
             delays = self.peek_delays_from(self._me, at)
-            if any(delays.get(node, math.inf) > GAP_MIN_NS for node in live):
+            if any(node not in delays or TRANSFER.is_gap(delays[node]) for node in live):
                 return True
         return False
 
-    def is_reachable(self, node: NodeId, now: Instant, wait_ns: Duration) -> bool:
+    def is_reachable(self, node: NodeId, now: Instant, tolerance: Tolerance) -> bool:
         path = None if self._is_cut_off(node) else self.predict(self._me, node, now)
-        return path is not None and path.wait_ns <= wait_ns
+        return path is not None and not tolerance.is_gap(path.wait_ns)
 
     def _is_cut_off(self, node: NodeId) -> bool:
         """Return whether every planned link that could lead to a node is unusable.

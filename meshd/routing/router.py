@@ -47,17 +47,16 @@ from meshd.routing.outages import Outages
 from meshd.routing.overlay import Overlay
 from meshd.routing.route_cache import DeadLinks, Delays, RouteCache
 from meshd.routing.table import TableRequest
+from meshd.routing.tolerances import Tolerance
 from protocols.bounds import STANDING_MAX
 from protocols.forward import Authenticator, Packet, authentic, is_authentic
 from protocols.record import LinkState, Presence, StandingLink
 from protocols.tag import tag_of
-from protocols.types import HOUR, SECOND, Duration, Instant, NodeId
+from protocols.types import HOUR, Duration, Instant, NodeId
 
 LINK_STATE_TTL_NS = 24 * HOUR
 """Lifetime of the gossiped statement that lists a node's standing and failed links."""
 
-GAP_MIN_NS = 10 * SECOND
-"""Shortest wait for a contact that counts as a gap. Packets simply sit out shorter ones."""
 
 _ONLY_FOR_SUBCLASSES = (Started, StatementAccepted, PathFound, LivenessHinted, NodeLocated)
 """The other events that a router receives, which do not change its view of the network."""
@@ -101,9 +100,14 @@ class Prediction:
         return self.hops[-1].arrive if self.hops else self.at
 
     @property
+    def travel_ns(self) -> Duration:
+        """The total time that the packet spends on links."""
+        return sum(hop.arrive - hop.depart for hop in self.hops)
+
+    @property
     def wait_ns(self) -> Duration:
         """The total time for which the packet waits for contacts."""
-        return self.arrive - self.at - sum(hop.arrive - hop.depart for hop in self.hops)
+        return self.arrive - self.at - self.travel_ns
 
     @property
     def path(self) -> tuple[NodeId, ...]:
@@ -547,8 +551,8 @@ class Router(ABC):
         return False
 
     @abstractmethod
-    def is_reachable(self, node: NodeId, now: Instant, wait_ns: Duration) -> bool:
-        """Return whether the route to a node waits at most `wait_ns` in total for contacts."""
+    def is_reachable(self, node: NodeId, now: Instant, tolerance: Tolerance) -> bool:
+        """Return whether a node has a route whose waits for contacts do not add up to a gap."""
 
     def standing_delay_ns(self, node: NodeId) -> Duration:
         """Return the measured one-way delay of the standing link to a neighbour, or 0 if none."""

@@ -15,13 +15,14 @@ import numpy as np
 import protocols
 from meshd.core import LinkDown, LinkUp
 from meshd.network.forwarding.dialing import DIAL_TIMEOUT_NS, light_allowance_ns
-from meshd.network.membership.membership import REVIEW_NS, WAIT_NS
+from meshd.network.membership.membership import REVIEW_NS
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.contacts.trajectory import IntArray
 from meshd.routing.earliest_arrival import earliest_arrival_at
 from meshd.routing.overlay import Overlay
 from meshd.routing.route_cache import TREE_TICK_NS
 from meshd.routing.router import NextHop
+from meshd.routing.tolerances import PROMPT
 from protocols.forward import Packet
 from protocols.link import FEATURES, VERSION, Hello
 from protocols.types import MILLISECOND, Duration, Instant, LinkId
@@ -208,7 +209,7 @@ def is_predictable(plan: ContactPlan, sites: Set[int], span: tuple[Instant, Inst
         if finish - begin <= _READY_LIGHT_TIMES * light + MILLISECOND:
             free_at[a, b] = finish + DIAL_TIMEOUT_NS
             instants = range(begin, span[1], REVIEW_NS)
-            if any(_wait_ns(plan, overlay, (a, b), at) > WAIT_NS // 2 for at in instants):
+            if any(_wait_ns(plan, overlay, (a, b), at) > PROMPT.limit_ns // 2 for at in instants):
                 return False
     return True
 
@@ -231,10 +232,10 @@ def _contacts(
 def _wait_ns(plan: ContactPlan, overlay: Overlay, ends: tuple[int, int], at: Instant) -> Duration:
     """Return how long the earliest route between two sites waits for contacts to open.
 
-    The result is `WAIT_NS` if there is no route.
+    The result is the limit of `PROMPT` if there is no route.
     """
     tree = earliest_arrival_at(plan, ends[0], at, overlay, ends[1])
     hops = tree.path(ends[1])
     if not hops:
-        return WAIT_NS
+        return PROMPT.limit_ns
     return hops[0].depart - at + sum(after.depart - hop.arrive for hop, after in pairwise(hops))

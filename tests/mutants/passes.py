@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from meshd.network.forwarding.neighbours import Neighbours
+from meshd.routing.tolerances import Tolerance
 from meshd.scheduler.jobs import replicator
 from meshd.scheduler.jobs.lease_deadline import LeaseDeadlines
 from meshd.scheduler.jobs.renewals import Renewals
@@ -55,7 +56,7 @@ def election_in_gap(original):
     return lambda self, now: 0
 
 
-@together_with(replicas, "GAP_MAX_NS", 24 * HOUR)
+@together_with(replicas, "STEADY", Tolerance(24 * HOUR))
 @mutant("a job is guarded by nodes behind gaps of hours", replicator, "stays_in_contact")
 def guardians_behind_gaps(original):
     return lambda router, me, node, ends_at, now: True

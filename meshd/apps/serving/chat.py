@@ -616,8 +616,7 @@ class _Timing:
         router = context.node.router
         now = context.clock.now()
         paths = (router.predict(a, b, now) for a, b in pairwise([context.me, *stages, context.me]))
-        flights = (hop.arrive - hop.depart for path in paths if path for hop in path.hops)
-        return round(sum(flights) / context.clock.speed)
+        return round(sum(path.travel_ns for path in paths if path) / context.clock.speed)
 
     def speed(self, route: Route) -> AnswerSpeed:
         tokens = self._tokens

@@ -8,9 +8,9 @@ from typing import Literal
 from meshd.daemon.api.schema.jobs import AwaitedPass
 from meshd.daemon.context import DaemonContext
 from meshd.orbits.sky.timescale import format_time
+from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.jobs.states import IDLE, JobStatus, JobView, Phase, ShardView
 from meshd.scheduler.placement.forecast import Booking, Forecast
-from meshd.scheduler.placement.gaps import GAP_NS
 from protocols.types import Instant, JobId, NodeId
 
 
@@ -57,13 +57,14 @@ class PassOutlook:
     def of_run(self, node: NodeId, booking: Booking, *, is_offered: bool) -> AwaitedPass | None:
         """Return the next pass that a run needs. `is_offered` says that its node has the offer."""
         forecast = self._forecast
-        if booking.ready_at > forecast.now + GAP_NS:
+        if PLACEMENT.is_gap(booking.ready_at - forecast.now):
             purpose: Literal["offer", "inputs"] = "inputs" if is_offered else "offer"
             if awaited := self._awaited(
                 purpose, forecast.me, node, max(forecast.now, booking.offer_at)
             ):
                 return awaited
-        if booking.arrives_at - booking.ends_at <= GAP_NS and booking.ends_at > forecast.now:
+        is_held_up = PLACEMENT.is_gap(booking.arrives_at - booking.ends_at)
+        if not is_held_up and booking.ends_at > forecast.now:
             return None
         return self._awaited("result", node, forecast.sink, max(forecast.now, booking.ends_at))
 
@@ -77,7 +78,7 @@ class PassOutlook:
         """Return the first contact that a message waits for, or None if it waits for none."""
         route = self._forecast.route(source, target, at)
         for hop in route.hops if route else ():
-            if hop.depart > at + GAP_NS:
+            if PLACEMENT.is_gap(hop.depart - at):
                 names = self._name_of(source), self._name_of(hop.node)
                 return AwaitedPass(purpose, *names, format_time(hop.depart))
             source = hop.node

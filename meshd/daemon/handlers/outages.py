@@ -19,6 +19,7 @@ from meshd.daemon.api.schema.outages import (
 from meshd.daemon.context import DaemonContext
 from meshd.orbits.sky.timescale import format_time, parse_duration, parse_time
 from meshd.routing.outages import REPLICA_LEAD_NS
+from meshd.routing.tolerances import PROMPT
 from protocols.errors import InputError, MeshError, NotFound, ProtocolError
 from protocols.outage import SCHEDULE_TTL_NS, PlannedOutage
 from protocols.types import SECOND, Instant, NodeId
@@ -134,7 +135,7 @@ class OutagesApi:
         if sorted(wanted) == self._outages.pending(node, now):
             return OutageChange(rows, changed=False, warnings=[], unsigned=None)
         warnings = []
-        if node != context.me and not self._router.is_reachable(node, now, SECOND):
+        if node != context.me and not self._router.is_reachable(node, now, PROMPT):
             warnings.append(f"{name} is out of reach, and learns of this only when it has a link")
         if operator:
             return OutageChange(rows, True, warnings, msgspec.msgpack.encode(schedule))

@@ -44,7 +44,8 @@ from meshd.network.blobs.paths import (
 from meshd.network.blobs.pins import PinSet
 from meshd.network.blobs.server import PIECE_LIFETIME_NS, BlobServer
 from meshd.network.blobs.sources import BlobSource
-from meshd.routing.router import GAP_MIN_NS, Router
+from meshd.routing.router import Router
+from meshd.routing.tolerances import STEADY, TRANSFER
 from protocols.blob import Chunk, Missing, Want
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
@@ -74,11 +75,6 @@ STALL_NS = 10 * SECOND
 WRITE_NS = 60 * SECOND
 """Time allowed for writing a pushed blob to disk before its fetch times out."""
 
-CONTACT_WAIT_NS = 30 * SECOND
-"""Remaining timeout above which a piece request is assumed to be waiting for a future contact.
-
-The timeouts of such requests are recomputed when routes change.
-"""
 
 MULTIPATH_BYTES_MIN = 16 << 20
 """Size from which a blob is fetched over several paths. Smaller blobs use only the best one."""
@@ -121,7 +117,7 @@ class Blobs:
 
     def _awaited_bytes(self, node: NodeId, priority: int, at: Instant) -> int:
         source = self._sources.get(node)
-        if source is None or not source.is_in_gap or at > source.window.begin + GAP_MIN_NS:
+        if source is None or not source.is_in_gap or TRANSFER.is_gap(at - source.window.begin):
             return 0
         return source.awaited_bytes(priority)
 
@@ -522,7 +518,7 @@ class Blobs:
             source.on_routes_changed(now)
             self._note_review(source)
         for fetch in self._running.values():
-            if any(p.lost or p.again_at > now + CONTACT_WAIT_NS for p in fetch.asked.values()):
+            if any(p.lost or STEADY.is_gap(p.again_at - now) for p in fetch.asked.values()):
                 trip_ns = self._router.delays_from(self._me, now).get(
                     fetch.source, PIECE_LIFETIME_NS
                 )

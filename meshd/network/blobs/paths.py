@@ -13,6 +13,7 @@ from itertools import pairwise
 
 from meshd.routing.route_cache import DeadLinks
 from meshd.routing.router import Prediction, Router
+from meshd.routing.tolerances import MULTIPATH
 from protocols.bounds import CHUNK_BYTES_MAX, DEAD_LINKS_MAX
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
@@ -120,7 +121,7 @@ def choose_paths(predict: Callable[[DeadLinks], Prediction | None]) -> list[Dead
         if shared:
             avoid += (shared[0],)
             route = predict(avoid)
-        elif len(route.hops) > 2 * len(best.hops) + 2 or route.wait_ns > QUEUE_NS:
+        elif len(route.hops) > 2 * len(best.hops) + 2 or MULTIPATH.is_gap(route.wait_ns):
             break
         else:
             found.append(avoid)

@@ -10,7 +10,8 @@ from msgspec import UNSET
 
 from meshd.core import Effect, ReadBlob
 from meshd.routing.route_cache import DeadLinks
-from meshd.routing.router import GAP_MIN_NS, Router
+from meshd.routing.router import Router
+from meshd.routing.tolerances import TRANSFER
 from protocols.blob import Want
 from protocols.bounds import CHUNK_BYTES_MAX, PUSHED_BYTES_MAX
 from protocols.forward import PacketIds
@@ -131,7 +132,7 @@ class BlobServer:
     def _gap_ns(self, node: NodeId, now: Instant) -> Duration:
         """Return how long a packet to a node has to wait in predicted gaps, or 0 if in none."""
         path = None if self._router.plan_end is None else self._router.predict(self._me, node, now)
-        return path.wait_ns if path is not None and path.wait_ns > GAP_MIN_NS else 0
+        return path.wait_ns if path is not None and TRANSFER.is_gap(path.wait_ns) else 0
 
     def on_piece_sent(self, packet: PacketId, now: Instant) -> list[Effect]:
         """Free the window slot of a piece that was acknowledged or lost, and serve further

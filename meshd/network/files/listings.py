@@ -32,6 +32,7 @@ from meshd.core.refusals import refusal
 from meshd.network.files.published import PUBLISHED_MAX, PublishedFiles
 from meshd.network.files.table import FileTable
 from meshd.routing.router import Router
+from meshd.routing.tolerances import PLACEMENT
 from protocols.codecs import FILE
 from protocols.errors import ProtocolError
 from protocols.features import FILES, V4
@@ -52,8 +53,6 @@ POLL_NS = 60 * SECOND
 TRANSIT_NS = 30 * SECOND
 """Lifetime of a request or a reply, beyond the time that its predicted path takes."""
 
-PROMPT_NS = 2 * SECOND
-"""Longest wait for contacts with which a node still counts as in contact."""
 
 SILENT_NS = 30 * 24 * HOUR
 """Time without a reply after which the files of a node that cannot be reached are forgotten."""
@@ -176,7 +175,7 @@ class FileListings:
         effects: list[Effect] = []
         for node in sorted(nodes - {self._me}):
             is_due = self._listing(node).ask_at <= now
-            if is_due or self._router.is_reachable(node, now, PROMPT_NS):
+            if is_due or self._router.is_reachable(node, now, PLACEMENT):
                 effects += self._ask(node, now)
         return effects
 
@@ -186,7 +185,7 @@ class FileListings:
         # At a high speed, the interval is a real second.
         poll_ns = max(POLL_NS, SECOND * self._router.pace)
         trip = self._router.round_trip(node, now)
-        listing.is_awaited = trip is not None and self._router.is_reachable(node, now, PROMPT_NS)
+        listing.is_awaited = trip is not None and self._router.is_reachable(node, now, PLACEMENT)
         if trip is None:
             listing.ask_at = now + poll_ns
             return self._forget(node) if 0 < listing.as_of < now - SILENT_NS else []

@@ -22,6 +22,7 @@ from meshd.core import (
 )
 from meshd.network.letters.quotas import LetterQuotas
 from meshd.routing.router import Router
+from meshd.routing.tolerances import PROMPT, TRANSFER
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.forward import PacketIds
@@ -233,7 +234,7 @@ class LetterOutbox:
         contact.
         """
         trip_ns = self._router.delays_from(self._me, now).get(destination)
-        return trip_ns is None or trip_ns > RECEIPT_BACKOFF.first_ns
+        return trip_ns is None or TRANSFER.is_gap(trip_ns)
 
     # --- one letter -------------------------------------------------------------------------------
 
@@ -253,7 +254,7 @@ class LetterOutbox:
         late_at = back + RECEIPT_BACKOFF.delay_ns(sending.tries)
         receipt_due = min(late_at, letter.expires_at)
         awaited_until = sending.awaited_until
-        if there < letter.expires_at and back > now + SECOND:
+        if there < letter.expires_at and PROMPT.is_gap(back - now):
             awaited_until = max(awaited_until, late_at)
         wake_at = min(receipt_due, now + REVIEW_NS)
         self._sending[letter.id] = LetterInTransit(

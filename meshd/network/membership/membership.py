@@ -38,6 +38,7 @@ from meshd.core import (
 )
 from meshd.network.membership.suspicions import SUSPICIONS_TTL_NS, Suspicions, report_of
 from meshd.routing.router import Router
+from meshd.routing.tolerances import PROMPT
 from protocols.bounds import SUSPICIONS_MAX
 from protocols.record import LinkState, Presence, SuspicionReport
 from protocols.tag import tag_of
@@ -70,8 +71,6 @@ skipped if another node suspects the neighbour too.
 REFUTED_NS = SECOND // 2
 """Minimum interval between two refutations by this node of suspicions against it."""
 
-WAIT_NS = SECOND
-"""Longest total wait for contacts that a route may include for a suspect to count as reachable."""
 
 REVIEW_NS = SECOND
 """Interval at which suspects are rechecked, because the last route to one may have closed."""
@@ -433,7 +432,7 @@ class Membership:
             return "gone"
         # If an accuser has withdrawn, a dead node is only suspect until the next review. Routes
         # avoid a node during its outage, so the lack of one proves nothing then.
-        if accusers or is_away or self._router.is_reachable(node, now, WAIT_NS):
+        if accusers or is_away or self._router.is_reachable(node, now, PROMPT):
             return "suspect"
         if len(suspecting) == 1 and self._has_second_opinion(node, now):
             self._awaited.add(node)

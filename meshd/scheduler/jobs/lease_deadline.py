@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from meshd.routing.router import Router
+from meshd.routing.tolerances import PROMPT
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.types import SECOND, Duration, Instant, NodeId
 
@@ -79,7 +80,7 @@ class LeaseDeadlines:
             leaves_at = now + trip_ns + wait_ns
             route = self._router.predict(node, self._me, leaves_at)
             arrives_at = leaves_at + trip_ns if route is None else route.arrive
-            has_gap = arrives_at > leaves_at + trip_ns + SECOND
+            has_gap = PROMPT.is_gap(arrives_at - leaves_at - trip_ns)
             deadlines[node, patience_ns] = arrives_at + (wait_ns if has_gap else 0)
         return deadlines[node, patience_ns]
 
@@ -92,8 +93,7 @@ class LeaseDeadlines:
         route = self._router.predict(node, self._me, left_at)
         if route is None or route.arrive > now:
             return False
-        wait_ns = route.arrive - left_at - sum(hop.arrive - hop.depart for hop in route.hops)
-        return wait_ns > SECOND * self._router.pace
+        return route.wait_ns > SECOND * self._router.pace
 
     def review_at(self, due_at: Instant, now: Instant) -> Instant:
         """Return when to predict a distant expiry again. That is rare while nothing has failed."""

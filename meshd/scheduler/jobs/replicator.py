@@ -20,7 +20,8 @@ import msgspec
 import protocols
 from meshd.core import BlobPushed, Effect, PayloadArrived, Persist, ReportJob
 from meshd.core.refusals import refusal
-from meshd.routing.router import Prediction, Router
+from meshd.routing.router import Router
+from meshd.routing.tolerances import NO_WAIT
 from meshd.scheduler.jobs.acceptance import Durability
 from meshd.scheduler.jobs.departed import DepartedJobs
 from meshd.scheduler.jobs.incarnation import GuardianMemory
@@ -510,7 +511,7 @@ class JobReplicator:
         Without a known route, only the allowance for processing delays is returned.
         """
         route = self._router.predict(self._me, node, at)
-        return self._router.local_health.slack_ns + (0 if route is None else _travel_ns(route))
+        return self._router.local_health.slack_ns + (0 if route is None else route.travel_ns)
 
     def _gap_ns(self, node: NodeId, at: Instant) -> Duration:
         """Return how long a message sent to `node` at `at` and its reply wait for contacts, or 0.
@@ -521,7 +522,7 @@ class JobReplicator:
         there = router.predict(self._me, node, at)
         if there is None:
             until = self._loads.gaps.isolated_until(at)
-        elif there.wait_ns > 0:
+        elif NO_WAIT.is_gap(there.wait_ns):
             until = (router.predict(node, self._me, there.arrive) or there).arrive
         else:
             until = None
@@ -683,8 +684,3 @@ class JobReplicator:
         raft = self.replicas.pop(name).raft
         self._memory.on_evicted(name)
         return [Persist(f"{GUARD_ROW}{name}/{key}", None) for key in (HEAD_KEY, *raft.rows)]
-
-
-def _travel_ns(route: Prediction) -> Duration:
-    """Return the time that a packet spends on the links of a route."""
-    return sum(hop.arrive - hop.depart for hop in route.hops)

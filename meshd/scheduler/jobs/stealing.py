@@ -17,9 +17,9 @@ from typing import NamedTuple
 from meshd.base.waits import Backoff
 from meshd.core import Effect
 from meshd.routing.outages import Outages
+from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.shard_runner import Lease, ShardRunner
-from meshd.scheduler.placement.gaps import GAP_NS
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.job import Steal, Yield
@@ -165,7 +165,7 @@ class WorkStealing:
             if candidate.node != self._me
         ]
         queues = [*workers, *self._loads.private_queues(VICTIMS_MAX, now)]
-        return [queue for queue in queues if queue[2] <= GAP_NS]
+        return [queue for queue in queues if not PLACEMENT.is_gap(queue[2])]
 
     def _request(self, victim: NodeId, now: Instant) -> Effect:
         steal = Steal(self._runner.policy.kinds, self._runner.schedule.speed)

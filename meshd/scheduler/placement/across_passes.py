@@ -12,10 +12,10 @@ from collections.abc import Mapping, Sequence
 
 import numpy as np
 
+from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.candidates import NEVER_NS, CandidateTable, Floats, Longs
 from meshd.scheduler.placement.earliest_finish import EarliestFinish
 from meshd.scheduler.placement.forecast import Booking
-from meshd.scheduler.placement.gaps import GAP_NS
 from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import PUSHED_BYTES_MAX
@@ -117,7 +117,7 @@ class AcrossPasses(EarliestFinish):
         booking = Booking(ready_at, ends_at, forecast.arrives_at(node, lot, booked, ends_at))
         safe_at = forecast.safe_arrival(node, lot, booked, booking)
         arrives_ns = safe_at - self._now + int(self._cost_ns[row])
-        tolerance_ns = 0 if lot.held_by or node in forecast.slot_times else GAP_NS
+        tolerance_ns = 0 if lot.held_by or node in forecast.slot_times else PLACEMENT.limit_ns
         self._checked[row] = booking
         if arrives_ns > ends_ns[row] + tolerance_ns:
             ends_ns[row] = arrives_ns

@@ -8,6 +8,7 @@ from functools import partial
 from random import Random
 
 from meshd.core import Effect
+from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.auction import Auction, Auctioneer
 from meshd.scheduler.placement.candidates import (
     Candidate,
@@ -20,7 +21,7 @@ from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.estimates import RuntimeEstimates, claimed_ns
 from meshd.scheduler.placement.explain import RankedCandidate, rank_candidates
 from meshd.scheduler.placement.forecast import Booking
-from meshd.scheduler.placement.gaps import GAP_NS, Gaps
+from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement, PlacementShard
@@ -208,9 +209,9 @@ class ResourceBroker:
         arrives_at = forecast.arrives_at(thief, lot, (), ready_at + run_ns)
         booking = Booking(ready_at, ready_at + run_ns, arrives_at, priority=forecast.priority)
         safe_at = forecast.safe_arrival(thief, lot, (), booking)
-        if safe_at > now + run_ns + GAP_NS:
+        if PLACEMENT.is_gap(safe_at - now - run_ns):
             stays_until = now + max(here.wait_ns if here else 0, lot.work_ns)
-            if safe_at > forecast.arrives_at(holder, lot, (), stays_until) + GAP_NS:
+            if PLACEMENT.is_gap(safe_at - forecast.arrives_at(holder, lot, (), stays_until)):
                 return None
         return ShardPlacement(request.job, shard, lot, thief, now, booking)
 

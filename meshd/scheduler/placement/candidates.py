@@ -15,8 +15,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, SunlightProfile, SunlightProfiles
+from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.forecast import Forecast
-from meshd.scheduler.placement.gaps import GAP_NS
 from meshd.scheduler.power.run_cost import soft_costs_ns
 from protocols.record import Power
 from protocols.types import SECOND, Duration, Instant, NodeId
@@ -64,7 +64,7 @@ class Candidate(NamedTuple):
     @property
     def is_away(self) -> bool:
         """Whether the node is out of contact with the coordinator."""
-        return self.to_ns > GAP_NS
+        return PLACEMENT.is_gap(self.to_ns)
 
 
 class CandidatePower(NamedTuple):
@@ -122,7 +122,7 @@ class CandidateTable(NamedTuple):
     @property
     def in_contact(self) -> int:
         """The number of leading rows whose nodes are in contact, and so can be probed."""
-        return int(np.searchsorted(self.to_ns, GAP_NS, "right"))
+        return int(np.searchsorted(self.to_ns, PLACEMENT.limit_ns, "right"))
 
     @property
     def busy_ns(self) -> Duration:
@@ -139,7 +139,8 @@ def with_energy_cost(table: CandidateTable, work_ns: Duration, now: Instant) -> 
     """Return the table with each node's battery and heat penalty for a run of `work_ns` added."""
     if table.powers is None:
         return table
-    begin = now + np.maximum(table.wait_ns, np.where(table.to_ns > GAP_NS, table.to_ns, 0))
+    away_ns = np.where(PLACEMENT.are_gaps(table.to_ns), table.to_ns, 0)
+    begin = now + np.maximum(table.wait_ns, away_ns)
     finish = begin + np.rint(work_ns / table.speed).astype(np.int64)
     cost = soft_costs_ns(*table.powers, begin, finish, table.speed)
     return table._replace(after_ns=table.after_ns + cost, cost_ns=cost, powers=None)
@@ -150,7 +151,7 @@ def with_forecast(table: CandidateTable, forecast: Forecast) -> CandidateTable:
 
     The way back begins when a shard ends, so a gap at this moment says nothing about it.
     """
-    is_gap = table.after_ns - table.cost_ns > GAP_NS
+    is_gap = PLACEMENT.are_gaps(table.after_ns - table.cost_ns)
     after_ns = np.where(is_gap, table.cost_ns, table.after_ns)
     return table._replace(after_ns=after_ns, forecast=forecast)
 
@@ -240,7 +241,7 @@ class CandidateCache:
         return CandidateTable(
             nodes=columns.nodes,
             to_ns=to,
-            ready_ns=np.where(to > GAP_NS, to, 3 * to),
+            ready_ns=np.where(PLACEMENT.are_gaps(to), to, 3 * to),
             wait_ns=wait,
             free=free,
             speed=columns.speed,

@@ -11,7 +11,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from meshd.routing.router import Prediction, Router
-from meshd.scheduler.placement.gaps import GAP_NS, REUSE_NS, Gaps
+from meshd.routing.tolerances import PLACEMENT
+from meshd.scheduler.placement.gaps import REUSE_NS, Gaps
 from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import PUSHED_BYTES_MAX
@@ -120,17 +121,18 @@ class Forecast:
         those that the next pass was promised to.
         """
         offered_at = self.arrival(self.me, node, self.now)
-        if ready_at - offered_at <= GAP_NS or not self._has_gap(node, offered_at, ready_at):
+        is_late = PLACEMENT.is_gap(ready_at - offered_at)
+        if not is_late or not self._has_gap(node, offered_at, ready_at):
             return 0
         turn_at, ahead_bytes = self._uplink(node, booked, offered_at)
         if ahead_bytes:
             turn_at = self._fetched_at(node, self.me, turn_at, ahead_bytes)
-        return turn_at - GAP_NS if turn_at - GAP_NS > offered_at else 0
+        return turn_at - PLACEMENT.limit_ns if PLACEMENT.is_gap(turn_at - offered_at) else 0
 
     def _has_gap(self, node: NodeId, begin: Instant, end: Instant) -> bool:
         """Return whether a node is out of contact at any of a few times between two instants."""
         times = (begin + (end - begin) * quarter // 4 for quarter in (1, 2, 3))
-        return any(self.arrival(self.me, node, at) > at + GAP_NS for at in times)
+        return any(PLACEMENT.is_gap(self.arrival(self.me, node, at) - at) for at in times)
 
     def arrives_at(
         self, node: NodeId, lot: Lot, booked: Sequence[Booking], ends_at: Instant
@@ -196,6 +198,6 @@ class Forecast:
             return at
         last_at = max(self.now, end - MINUTE)
         route = self.route(source, target, last_at)
-        if route is not None and route.arrive <= last_at + GAP_NS:
+        if route is not None and not PLACEMENT.is_gap(route.arrive - last_at):
             return max(at, end)
         return max(at, end) + UNPLANNED_NS

@@ -7,11 +7,9 @@ from dataclasses import replace
 from meshd.core import Effect, PayloadOffered
 from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.routing.router import Router
+from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols.types import SECOND, Instant, NodeId
-
-GAP_NS = 2 * SECOND
-"""One-way delay above which a node counts as out of contact."""
 
 LOOKAHEAD_NS = 20 * SECOND
 """Time ahead for which a message is predicted, so that a contact that is about to end is seen."""
@@ -63,7 +61,7 @@ class Gaps:
     def _late_arrival(self, node: NodeId, at: Instant) -> Instant | None:
         route = self._router.predict(self._me, node, at)
         arrives_at = self.isolated_until(at) if route is None else route.arrive
-        return arrives_at if arrives_at is not None and arrives_at > at + GAP_NS else None
+        return arrives_at if arrives_at is not None and PLACEMENT.is_gap(arrives_at - at) else None
 
     def isolated_until(self, at: Instant) -> Instant | None:
         """Return when this node's next contact begins, or None if it has a link or no contact left.

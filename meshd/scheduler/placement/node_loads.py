@@ -20,6 +20,7 @@ from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, LAST
 from meshd.routing.route_cache import NOWHERE, Delays
 from meshd.routing.router import Router
+from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.candidates import (
     CROWDED_NS,
     NEVER_NS,
@@ -30,7 +31,7 @@ from meshd.scheduler.placement.candidates import (
     utilization,
 )
 from meshd.scheduler.placement.forecast import Booking, Forecast
-from meshd.scheduler.placement.gaps import GAP_NS, Gaps
+from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.reputation import Reputation
 from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.placement.shared_bookings import SharedBookings
@@ -227,7 +228,7 @@ class LoadTable:
             waits_ns = max(booking.ready_at - now, booking.arrives_at - booking.ends_at)
             times = (booking.ends_at, (now + booking.ready_at) // 2)
             meets_gap = (self.gaps.meets_gap(node, now, at) for at in times)
-            if booking.offer_at or (waits_ns > GAP_NS and any(meets_gap)):
+            if booking.offer_at or (PLACEMENT.is_gap(waits_ns) and any(meets_gap)):
                 self.shared.add(node, shard, booking)
         if node not in self._loads and (idle := self._idle(node)):
             self._loads[node] = NodeLoad(*idle)
@@ -471,7 +472,7 @@ class LoadTable:
         candidate, until = self._assessed_before.get(node, NOT_ASSESSED)
         to_ns = delays.to.get(node)
         back_ns = to_ns if delays.back is delays.to else delays.back.get(node)
-        is_near = to_ns is not None and to_ns <= GAP_NS and back_ns is not None
+        is_near = to_ns is not None and not PLACEMENT.is_gap(to_ns) and back_ns is not None
         if now >= until or isinstance(candidate, str) or not is_near:
             candidate = self.assess(node, delays, now)
             until = self._holds_until(candidate, now)
@@ -493,7 +494,8 @@ class LoadTable:
         if to_ns is None or back_ns is None:
             return "out of reach"
         beacon, since = self._current(node, now)
-        if to_ns > GAP_NS:
+        is_away = PLACEMENT.is_gap(to_ns)
+        if is_away:
             beacon, since = self._last_said(node) or (None, 0)
         if beacon is None:
             return "it has not reported its load recently"
@@ -501,7 +503,7 @@ class LoadTable:
             return reason
         busy = beacon.running + beacon.queued
         wait_ns = beacon.wait_ns
-        if to_ns > GAP_NS:
+        if is_away:
             busy = len(self._bookings.get(node, ()))
             wait_ns = self._slot_times(node, now)[0]
         elif sent := self._sent_since(since, node, now):

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Collection
 
 from meshd.routing.router import Router
+from meshd.routing.tolerances import STEADY
 from meshd.scheduler.placement.constraints import plane_of
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
@@ -19,11 +20,8 @@ As many again are spread over the rest of the job's life, as far as the contact 
 AHEAD_MAX_NS = 20 * MINUTE
 """Time ahead for which every router can predict routes, even one without a contact plan."""
 
-GAP_NS = SECOND
+RANK_STEP_NS = SECOND
 """Granularity for comparing worst-case delays: any node always within it ranks like a neighbour."""
-
-GAP_MAX_NS = 30 * SECOND
-"""Longest predicted delay to a guardian. A commit may have to wait this long for its quorum."""
 
 
 def choose_replicas(
@@ -36,7 +34,7 @@ def choose_replicas(
 ) -> list[NodeId]:
     """Return the nodes that could replicate a job's state, best first.
 
-    Only nodes that accept remote work and are within `GAP_MAX_NS` at every sampled time qualify.
+    Only nodes that accept remote work and are in `STEADY` contact at every sampled time qualify.
     They are ranked by these criteria, in order:
 
     1. Continuously connected nodes come before nodes with short gaps, such as handovers.
@@ -54,18 +52,19 @@ def choose_replicas(
         node
         for node, (beacon, _) in loads.view(now).items()
         if node not in taken and node != me and beacon.kinds
-        if node in delays and delays[node] <= GAP_MAX_NS and node not in router.directory.suspects
+        if node in delays and not STEADY.is_gap(delays[node])
+        if node not in router.directory.suspects
     ]
     if not near:
         return []
     later = [router.peek_delays_from(me, at) for at in _sample_times(router, ends_at, now)]
     ranked: list[tuple[Duration, bool, Duration, NodeId]] = []
     for node in near:
-        if any(node not in table or table[node] > GAP_MAX_NS for table in later):
+        if any(node not in table or STEADY.is_gap(table[node]) for table in later):
             continue
         worst_ns = max(delays[node], *(table[node] for table in later))
         is_ground = router.geometry.is_ground(router.directory.site(node))
-        ranked.append((worst_ns // GAP_NS, is_ground, delays[node], node))
+        ranked.append((worst_ns // RANK_STEP_NS, is_ground, delays[node], node))
     in_plane = Counter(plane_of(router, node) for node in (me, *taken))
     spread: list[tuple[Duration, bool, int, Duration, NodeId]] = []
     for gap, is_ground, trip_ns, node in sorted(ranked):
@@ -78,7 +77,7 @@ def choose_replicas(
 def _sample_times(router: Router, ends_at: Instant, now: Instant) -> list[Instant]:
     """Return the future times at which a job's replicas must be reachable."""
     soon = min(ends_at, now + AHEAD_MAX_NS)
-    last = min(ends_at, (router.plan_end or soon) - GAP_MAX_NS)
+    last = min(ends_at, (router.plan_end or soon) - STEADY.limit_ns)
     spans = [(now, soon), (soon, last)] if last > soon else [(now, soon)]
     steps = range(1, REACHABILITY_SAMPLES + 1)
     return [begin + step * (end - begin) // len(steps) for begin, end in spans for step in steps]
@@ -94,19 +93,19 @@ def stays_in_contact(
     """
     gaps = {_first_gap(router, end, ends_at, now) for end in (me, node)}
     routes = (router.predict(me, node, at) for at in sorted(at for at in gaps if at is not None))
-    return all(route is not None and route.arrive - route.at <= GAP_MAX_NS for route in routes)
+    return all(route and not STEADY.is_gap(route.arrive - route.at) for route in routes)
 
 
 def _first_gap(router: Router, node: NodeId, ends_at: Instant, now: Instant) -> Instant | None:
-    """Return when a node's first gap of more than `GAP_MAX_NS` before `ends_at` begins, or None."""
+    """Return when a node's first gap before `ends_at` begins, or None if it has none."""
     site = router.directory.site(node)
     last = min(ends_at, router.plan_end or now)
     if site is None or last <= now:
         return None
     covered_until = now
     for contact in router.geometry.contacts_of(site, now, last):
-        if contact.begin > covered_until + GAP_MAX_NS or covered_until >= last:
+        if STEADY.is_gap(contact.begin - covered_until) or covered_until >= last:
             break
         if contact.finish > covered_until and router.directory.node_at(contact.peer) is not None:
             covered_until = contact.finish
-    return covered_until if covered_until + GAP_MAX_NS < last else None
+    return covered_until if STEADY.is_gap(last - covered_until) else None

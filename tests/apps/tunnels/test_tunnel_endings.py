@@ -17,8 +17,8 @@ from meshd.apps.tunnels.splice import reset_on_close
 from meshd.daemon.applications import streams
 from meshd.daemon.daemon import Daemon
 from meshd.host.config import Config
+from meshd.routing.tolerances import PROMPT
 from protocols.errors import MeshError
-from protocols.types import SECOND
 from tests import patience
 from tests.apps.tunnels.test_tunnels import port_of
 from tests.daemon.conftest import DaemonGroup, open_daemons, until
@@ -59,7 +59,7 @@ class Pair:
             await until(lambda b=b, router=router: b.context.me in router.directory.members)
             await until(
                 lambda b=b, router=router: router.is_reachable(
-                    b.context.me, b.context.clock.now(), SECOND
+                    b.context.me, b.context.clock.now(), PROMPT
                 )
             )
 

@@ -17,6 +17,7 @@ from meshd.core import PayloadOffered
 from meshd.daemon.applications import streams
 from meshd.daemon.daemon import Daemon
 from meshd.host.config import Config
+from meshd.routing.tolerances import PROMPT
 from protocols.errors import MeshError
 from protocols.serve import HEARTBEAT, HEARTBEAT_REPLY
 from protocols.stream import Target
@@ -47,7 +48,7 @@ async def diamond(folder: Path) -> AsyncIterator[tuple[DaemonGroup, Daemon, Daem
         for a, b in ((near, far), (far, near)):
             await until(
                 lambda a=a, b=b: a.node.router.is_reachable(
-                    b.context.me, a.context.clock.now(), SECOND
+                    b.context.me, a.context.clock.now(), PROMPT
                 )
             )
             await until(lambda a=a: len(a.node.router.directory.members) == 4)

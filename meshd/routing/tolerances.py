@@ -1,0 +1,60 @@
+"""Decides whether a node is in contact, from the delay that a router predicts for it.
+
+A predicted delay is a *gap* if it exceeds a `Tolerance`, and a node behind a gap is out of contact.
+The tolerances differ because their users pay differently for waiting and for giving up. They are
+all listed here. Other modules only ask whether a predicted delay outlasts one of their timeouts.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import numpy as np
+from numpy.typing import NDArray
+
+from protocols.types import MILLISECOND, SECOND, Duration
+
+
+@dataclass(frozen=True, slots=True)
+class Tolerance:
+    """The longest predicted delay with which a node still counts as in contact."""
+
+    limit_ns: Duration
+
+    def is_gap(self, delay_ns: Duration) -> bool:
+        """Return whether a predicted delay puts a node out of contact."""
+        return delay_ns > self.limit_ns
+
+    def are_gaps(self, delays_ns: NDArray[np.int64]) -> NDArray[np.bool_]:
+        """Return `is_gap` for each of many delays."""
+        return delays_ns > self.limit_ns
+
+
+NO_WAIT = Tolerance(0)
+"""For Raft, whose timeouts leave out the waits for contacts, so that each wait needs an excuse."""
+
+MULTIPATH = Tolerance(100 * MILLISECOND)
+"""For the further paths of a blob, whose congestion control takes a longer wait for a queue."""
+
+PROMPT = Tolerance(SECOND)
+"""For those who take silence for failure, or promise a prompt answer.
+
+These are suspicions, lease renewals, the receipts of letters, the reports of standing jobs and the
+notice of an outage. Their timeouts are a few seconds, of which a longer wait would take too much.
+"""
+
+PLACEMENT = Tolerance(2 * SECOND)
+"""For placing shards and listing files, which ask a node in contact and await its answer.
+
+Placement applies it to the whole one-way delay, including light time. A node beyond it is not
+probed, and is judged by a forecast of its passes.
+"""
+
+TRANSFER = Tolerance(10 * SECOND)
+"""For blobs, streams and letters. Their packets sit out a shorter wait, such as a handover."""
+
+STEADY = Tolerance(30 * SECOND)
+"""For lasting ties, which are costly to revise: a job's guardians and a blob's pending requests.
+
+A commit may have to wait this long for its quorum.
+"""
