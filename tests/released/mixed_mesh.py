@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -13,6 +14,7 @@ import pytest
 
 from meshd.client import Mesh
 from meshd.client.connection import Client
+from meshd.orbits.kernels.cache import cache_folder, is_warm
 from tests.cli.conftest import meshd, up
 from tests.patience import HUNG_S
 
@@ -34,7 +36,11 @@ RELEASES = {
     "0.1.0": Release("ab1fe82", "meshd", "meshd.router.warm", "0.1.0"),
     "0.2.0": Release("b30e936", "meshd-orbit", "meshd.adapters.compiler", "0.1.0"),
     "0.3.0": Release("8094437e", "meshd-orbit", "meshd.adapters.compiler", "0.3.0"),
+    "0.4.0": Release("8ae33de4", "meshd-orbit", "meshd.host.adapters.compiler", "0.4.0"),
 }
+
+*_, LATEST = RELEASES
+"""The neighbouring release. CI runs meshes with it, and `make long` with the others too."""
 
 NO_TELEMETRY = "import os\nos.environ.setdefault('ORT_DISABLE_TELEMETRY', '1')\n"
 """A `sitecustomize.py` for the workers of these releases, which do not inherit that variable."""
@@ -57,12 +63,27 @@ def released_tree(version: str) -> Path:
             pytest.skip(f"this checkout lacks commit {release.commit}: git fetch --unshallow")
         subprocess.run(["tar", "x"], input=archive.stdout, cwd=tree, check=True)
         (tree / "sitecustomize.py").write_text(NO_TELEMETRY)
+        _share_kernels(tree / "meshd/orbits/kernels")
         subprocess.run([sys.executable, "-m", release.compiler], cwd=tree, check=True)
         metadata.parent.mkdir(exist_ok=True)
         metadata.write_text(
             f"Metadata-Version: 2.1\nName: {release.distribution}\nVersion: {release.reported}\n"
         )
     return tree
+
+
+def _share_kernels(kernels: Path) -> None:
+    """Copy this checkout's compiled kernels, which a release uses if its sources hash alike."""
+    if kernels.is_dir() and is_warm() and (cache := cache_folder()):
+        target = kernels / "__pycache__" / cache.name
+        shutil.copytree(cache, target, ignore=shutil.ignore_patterns("tmp*"), dirs_exist_ok=True)
+
+
+def since(version: str) -> list[Any]:
+    """Return the releases from `version` on as test parameters, all but the latest `extended`."""
+    versions = list(RELEASES)
+    older = versions[versions.index(version) : -1]
+    return [*(pytest.param(each, marks=pytest.mark.extended) for each in older), LATEST]
 
 
 class MixedMesh:

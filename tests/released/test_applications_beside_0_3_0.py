@@ -16,7 +16,7 @@ from tests.cli.conftest import meshd
 from tests.patience import HUNG_S, until
 from tests.released.mixed_mesh import MixedMesh
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 IDS = {"ours": (1 << 62) - 1, "theirs": 0}
 """The ids of the new daemon's models, one above and one below any that 0.3.0 chooses."""

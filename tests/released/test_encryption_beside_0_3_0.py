@@ -18,7 +18,7 @@ from tests.node.recording.relayed_secrets import SECRETS, reaches, secrets_in, s
 from tests.patience import HUNG_S, until
 from tests.released.mixed_mesh import MixedMesh
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 
 @pytest.fixture

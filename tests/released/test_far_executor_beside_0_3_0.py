@@ -14,7 +14,7 @@ from tests.apps.executor.far_ring import NAMES, RING, node_of_a_call, place_belo
 from tests.daemon.conftest import open_daemons, until
 from tests.released.mixed_mesh import MixedMesh
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 
 async def test_a_far_node_of_0_3_0_is_found_and_runs_a_worker(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from tests.cli.conftest import WITHIN_S, meshd
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 
 def test_a_node_of_0_3_0_relays_lists_and_inputs_and_collects_the_results(tmp_path):

@@ -15,7 +15,7 @@ from tests.host.images.image_builder import Image, busybox_layer, needs, write_a
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh
 
-pytestmark = [pytest.mark.long, pytest.mark.linux, needs("busybox")]
+pytestmark = [pytest.mark.long, pytest.mark.extended, pytest.mark.linux, needs("busybox")]
 
 
 def test_a_job_with_an_image_passes_a_node_of_0_3_0(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from tests.cli.conftest import WITHIN_S, meshd
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 JOB = Job(name="report", command=["sh", "-c", "sleep 1; echo done"], sink="old")
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from meshd.client import Job
+from meshd.client import Job, Limits, Placement
 from meshd.examples import DIGITS
 from meshd.host.adapters.clock import MissionClock
 from meshd.orbits.sky import format_time
@@ -21,7 +21,7 @@ from sim.scenario.files import EXPERIMENTS
 from tests.apps.serving.tiny_decoders import WORDS, reference_logits, write_decoder, write_tokenizer
 from tests.cli.conftest import meshd
 from tests.patience import until
-from tests.released.mixed_mesh import RELEASES, MixedMesh
+from tests.released.mixed_mesh import MixedMesh, since
 
 pytestmark = pytest.mark.long
 
@@ -31,13 +31,10 @@ TROUBLE = ("Traceback", "bad-", "unknown-message", "sky-mismatch", "row-set-asid
 
 only_0_1_0 = pytest.mark.parametrize("mesh", ["0.1.0"], indirect=True)
 only_0_2_0 = pytest.mark.parametrize("mesh", ["0.2.0"], indirect=True)
+since_0_4_0 = pytest.mark.parametrize("mesh", since("0.4.0"), indirect=True)
 
 
-# CI runs the mesh with the latest release, and `make long` with the others too.
-*OLDER, LATEST = RELEASES
-
-
-@pytest.fixture(params=[*(pytest.param(v, marks=pytest.mark.extended) for v in OLDER), LATEST])
+@pytest.fixture(params=since("0.1.0"))
 def mesh(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MixedMesh]:
     with closing(MixedMesh(tmp_path, request.param)) as mixed:
         yield mixed
@@ -122,6 +119,41 @@ def test_both_releases_lead_run_and_guard_tiny_shards(mesh: MixedMesh) -> None:
     assert mesh["n1"].run(new_key, "env") == [b"b\n"] * 9
     if mesh.version == "0.1.0":  # which does not know the key `env`
         assert "n0" not in {row["holder_name"] for row in mesh["n1"].job("env")["shard_list"]}
+
+
+@since_0_4_0
+@pytest.mark.parametrize("released", [True, False], ids=["from the release", "to the release"])
+def test_jobs_finish_or_are_cancelled_on_the_other_release(mesh: MixedMesh, released: bool) -> None:
+    """The holder has one slot, so a job runs there only once the cancelled one has left it."""
+    names = ("leader", "holder", "third")
+    for name in names:
+        is_released = released == (name == "leader")
+        mesh.start(name, "--allow-command", "--slots=1", released=is_released)
+    for name in names[1:]:
+        mesh.client(name).post("/v1/connect", address=mesh.address("leader"))
+    for name in names:
+        until(partial(reaches_all, mesh, name), 60)
+    leader, there = mesh["leader"], Placement(nodes=("holder",))
+    assert not [row for row in leader.nodes() if row["name"] != "leader" and not row["encrypts"]]
+
+    command = ("sh", "-c", "echo begun >&2; sleep 600")
+    long = Job(command=command, shards=3, placement=there, limits=Limits(wall_s=600))
+    leader.submit(long, "long", strict=True)
+    until(lambda: list(leader.logs("long")), 60)
+    assert leader.cancel("long")["status"] == "cancelled"
+
+    short = Job(command=("echo", "{shard}"), shards=3, placement=there, sink="third", deadline_s=90)
+    summary = leader.wait(leader.submit(short, "short", strict=True))
+    assert (summary["status"], sorted(summary["guardians"])) == ("completed", sorted(names))
+    assert {row["holder_name"] for row in leader.job("short")["shard_list"]} == {"holder"}
+    outputs = [b"0\n", b"1\n", b"2\n"]
+    assert mesh["third"].result("short") == outputs
+
+    mesh.start("leader", "--allow-command", released=not released)
+    mesh.start("third", "--allow-command", released=released)
+    statuses = [mesh["leader"].wait(job)["status"] for job in ("long", "short")]
+    assert statuses == ["cancelled", "completed"]
+    assert mesh["third"].result("short") == outputs
 
 
 @only_0_2_0

@@ -1,4 +1,4 @@
-"""A program's executor works whether the program or its daemon is of release 0.3.0."""
+"""A program's executor works whether the program or its daemon is of an earlier release."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.patience import HUNG_S
-from tests.released.mixed_mesh import ROOT, MixedMesh
+from tests.released.mixed_mesh import ROOT, MixedMesh, since
 
 pytestmark = pytest.mark.long
 
@@ -27,12 +27,13 @@ with Mesh().executor(1) as pool:
 """A program that uses calls, a pause and a stored value."""
 
 
+@pytest.mark.parametrize("version", since("0.3.0"))
 @pytest.mark.parametrize("is_daemon_released", [False, True])
 def test_a_program_uses_the_daemon_of_the_other_release(
-    tmp_path: Path, is_daemon_released: bool
+    tmp_path: Path, version: str, is_daemon_released: bool
 ) -> None:
     (tmp_path / "script.py").write_text(SCRIPT)
-    with closing(MixedMesh(tmp_path, "0.3.0")) as mesh:
+    with closing(MixedMesh(tmp_path, version)) as mesh:
         mesh.start("a", "--allow-command", released=is_daemon_released)
         tree = ROOT if is_daemon_released else mesh.tree
         variables = os.environ | {"MESHD_HOME": str(tmp_path / "a"), "PYTHONPATH": str(tree)}
