@@ -423,3 +423,8 @@ class RunOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
 
 NO_OPTIONS = RunOptions()
 """The run options of a shard that uses none of the settings added after release 0.1.0."""
+
+# The names that release 0.1.0 offered.
+Placement = PlacementSpec
+Region = RegionSpec
+Stage = StageSpec

@@ -5,13 +5,8 @@ The aliases are installed when a script is loaded. Old modules are in `meshd/bas
 
 from __future__ import annotations
 
-from functools import partial
-from importlib import import_module
 from operator import attrgetter
-from typing import Any
-
-from meshd.base.old_names import moved_name
-from protocols import jobspec
+from pkgutil import resolve_name
 
 MEMBERS = {
     "sim.world:World": {
@@ -35,15 +30,9 @@ MEMBERS = {
 
 def install() -> None:
     """Install the aliases for old attribute names. The call is idempotent."""
-    vars(jobspec)["__getattr__"] = partial(moved_name, jobspec.__name__)
     for owner, renamed in MEMBERS.items():
         for old, new in renamed.items():
-            setattr(_at(owner), old, _alias(new))
-
-
-def _at(place: str) -> Any:
-    module, _, name = place.partition(":")
-    return getattr(import_module(module), name) if name else import_module(module)
+            setattr(resolve_name(owner), old, _alias(new))
 
 
 def _alias(name: str) -> property:

@@ -12,6 +12,7 @@ from tests.docs import (
     reference_http_api,
     reference_limits,
     reference_metrics,
+    reference_python_names,
 )
 
 REFERENCE = Path(__file__).parents[2] / "docs" / "reference"
@@ -23,4 +24,5 @@ PAGES: dict[str, Callable[[], str]] = {
     "metrics.md": reference_metrics.render,
     "limits.md": reference_limits.render,
     "errors.md": reference_errors.render,
+    "python-names.md": reference_python_names.render,
 }

@@ -1,7 +1,7 @@
 """The surface of this release: every name that users type, read or import, a line each.
 
 `python -m tests.released.surface` prints it. Schemas are written out in place, so the names of
-classes are no part of it.
+classes are no part of it. `python_names.py` writes the lines that begin with `python`.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -24,13 +25,14 @@ from meshd.host.config import Config
 from meshd.host.jobfiles.schema import Job
 from sim.experiment import ExperimentMesh
 from sim.scenario.schema import Scenario
+from tests.released.python_names import python_names
 
 Json = dict[str, Any]
 
 
 def surface() -> list[str]:
     """All lines, sorted."""
-    lines = [*_commands(), *_routes(), *_python()]
+    lines = [*_commands(), *_routes(), *_python(), *python_names(Path(__file__).parents[2])]
     for name, kind in (("config.toml", Config), ("job file", Job), ("scenario", Scenario)):
         schema = msgspec.json.schema(kind)
         lines += [f"{name} {line}" for line in _keys(schema, schema["$defs"])]

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from meshd.base.old_names import _table
-from sim import released_names
 
 LISTS = sorted(Path(__file__).parent.glob("*/modules.txt"))
 
@@ -39,7 +38,6 @@ print(len(files) - len(set(files)))
 
 @pytest.mark.long
 def test_every_name_in_the_table_exists():
-    released_names.install()
     rows = [old.split(":") for old in _table() if ":" in old]
     assert len(rows) > 20
     assert all(getattr(import_module(module), name) is not None for module, name in rows)

@@ -25,6 +25,7 @@ from sim.world import World
 from tests.cli.conftest import meshd as command
 from tests.cli.conftest import up
 from tests.released.__main__ import OWN_TOPOLOGY
+from tests.released.python_names import frozen_names
 from tests.released.surface import surface
 
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/surface.txt"))
@@ -67,7 +68,8 @@ def test_every_release_is_frozen() -> None:
 def test_every_name_that_users_type_or_import_is_still_there(release: Path) -> None:
     promised = (release / "surface.txt").read_text(encoding="utf-8").splitlines()
     assert len(promised) > 1_000
-    assert sorted({*promised} - {*surface()} - NEVER_TRUE) == []
+    resolved = frozen_names()[release.name]  # by test_python_names.py, as they may be aliases
+    assert sorted({*promised} - {*surface(), *resolved} - NEVER_TRUE) == []
 
 
 @pytest.mark.long

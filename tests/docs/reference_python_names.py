@@ -1,0 +1,153 @@
+"""Generates the page of offered Python names from the releases' surfaces and from today's code."""
+
+from __future__ import annotations
+
+import inspect
+from dataclasses import dataclass, field
+from importlib import import_module
+
+from tests.docs.markdown_tables import ROOT, code, page, table
+from tests.released.python_names import (
+    HANDED,
+    INSIDE,
+    PACKAGES,
+    find,
+    frozen_names,
+    parse_line,
+    python_names,
+)
+
+INTRODUCTION = """\
+A program may rely on the names on this page. Once a release has offered a name, it works in every
+later release, with its arguments. A call that passes more than twenty arguments of `JobSpec` by
+position is the exception: `live_output` has had another position since 0.3.0.
+
+A release offers what its client exports, the errors, the interfaces below, and whatever its manual,
+its examples or its bundled experiments import. Every module path of a release keeps importing too.
+
+**A name that no release offered is internal, and may change or go without an alias.** That includes
+the other contents of the modules below, the exports of other packages, and the classes and
+constants to which the design pages and the protocol's tables point.
+
+`help()` shows the arguments of a name. The column "since" gives the first release that offered it,
+and some of its members may be younger."""
+"""The opening text of the page."""
+
+SECTIONS = {
+    "The client": (
+        "See the [guide](../guide/python.md) and the [reference](python.md).",
+        ("meshd.client:",),
+        {
+            "executor": "the `MeshExecutor` that `Mesh.executor` returns",
+            "executor_options": "the further keyword arguments of `Mesh.executor`",
+            "worker": "a `PoolWorker` of `executor.workers`",
+            "future": "what `executor.submit` returns, a `concurrent.futures.Future`",
+            "answer": "what `Mesh.infer` yields",
+            "frame_channel": "what `Mesh.frame_channel` returns",
+        },
+    ),
+    "Errors": ("[Errors](errors.md) lists the values of `code`.", ("protocols.errors:",), {}),
+    "Experiments": (
+        "See [Experiments in Python](../simulation/scenarios.md#experiments-in-python). "
+        "`mesh.do` takes the actions.",
+        ("sim.scenario.actions:", "sim.world:World"),
+        {
+            "mesh": "the `ExperimentMesh` that `async def experiment` receives",
+            "packet": "what `mesh.packet` returns",
+            "letter": "what `mesh.letter` returns",
+            "job": "what `mesh.job` returns",
+            "job_shard": "an item of `job.shards`",
+            "job_event": "an item of `job.steps`",
+            "arrival": "the `Arrival` that `mesh.next_arrival` returns",
+        },
+    ),
+    "Results": ("See [From run to paper](../research/paper.md).", ("sim.results:",), {}),
+    "Your own rules": (
+        "See [Your own algorithms](../research/own-algorithms.md).",
+        (),
+        {
+            "sky": "the `sky` of a link policy",
+            "routing_view": "the `view` of a routing rule",
+            "contact": "what `view.contact` returns",
+            "placement_view": "the `view` of a placement rule",
+            "node": "an item of `view.nodes`",
+            "shard": "the `shard` of a placement rule",
+        },
+    ),
+    "The pytest plugin": (
+        '`pytest_plugins = ["sim.pytest_plugin"]` runs a trio test in simulated time.',
+        ("sim.pytest_plugin:",),
+        {"sim_clock": "the fixture `sim_clock`"},
+    ),
+    "Shown by the manual, the examples and the experiments": (
+        "Of a class or a module in this table, only the members that this page lists are offered.",
+        ("",),
+        {},
+    ),
+}
+"""Each section's opening text, the beginnings of its names, and the objects that it hands over."""
+
+
+@dataclass
+class Offer:
+    """One offered object."""
+
+    since: str
+    owners: list[str] = field(default_factory=list)
+    """The names under which it was offered. The last one is the preferred name."""
+    members: set[str] = field(default_factory=set)
+
+    @property
+    def cells(self) -> tuple[str, str]:
+        return ", ".join(map(code, sorted(self.members))), self.since
+
+
+def render() -> str:
+    """Return the page as Markdown."""
+    offers = {offer.owners[-1]: offer for offer in _offers()}
+    parts = [INTRODUCTION]
+    for title, (opening, beginnings, handed) in SECTIONS.items():
+        parts += [f"## {title}", opening]
+        names = sorted(owner for owner in offers if ":" in owner and owner.startswith(beginnings))
+        if imported := [_row(offers.pop(owner)) for owner in names]:
+            parts.append(table(("name", "members", "since", "also imported as"), imported))
+        if rows := [(text, *offers.pop(owner).cells) for owner, text in handed.items()]:
+            parts.append(table(("object", "members", "since"), rows))
+    assert not offers, f"no section has {sorted(offers)}"
+    inside = [(code(start), ", ".join(map(code, paths))) for start, paths in INSIDE.items()]
+    parts += [
+        "## Inside a world",
+        "A synchronous experiment can inspect every node. What the bundled experiments read there "
+        "stays, so that they keep running. The names of 0.1.0 exist only in an experiment.",
+        table(("object", "attributes"), inside),
+    ]
+    return page("Offered Python names", "`tests/released/python_names.py`", *parts)
+
+
+def _row(offer: Offer) -> tuple[str, ...]:
+    *others, name = (code(owner.replace(":", ".").rstrip(".")) for owner in offer.owners)
+    return name, *offer.cells, ", ".join(others)
+
+
+def _offers() -> list[Offer]:
+    """Return what any release or today's code offers, with the names of one object together."""
+    offers: dict[object, Offer] = {}
+    for version, lines in (frozen_names() | {"the next release": python_names(ROOT)}).items():
+        for owner, member, _ in map(parse_line, lines):
+            offer = offers.setdefault(_identity(owner), Offer(version))
+            offer.owners = [*(each for each in offer.owners if each != owner), owner]
+            offer.members |= {member} if member else set()
+    for offer in offers.values():
+        offer.owners.sort(key=lambda owner: owner.startswith("meshd.client:"))
+    return list(offers.values())
+
+
+def _identity(owner: str) -> object:
+    """Return a key that is equal for all names of one object."""
+    if owner in HANDED:
+        return owner
+    found = find(owner)
+    if inspect.ismodule(found) or getattr(found, "__module__", "").partition(".")[0] in PACKAGES:
+        return id(found)
+    module, _, name = owner.partition(":")  # Equal constants may be one object.
+    return import_module(module).__name__, name

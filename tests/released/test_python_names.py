@@ -1,0 +1,109 @@
+"""The Python names that a release offered still work, with their arguments."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from operator import attrgetter
+
+import msgspec
+import pytest
+
+from meshd.scheduler.jobs.split import ChildJob, SplitState
+from protocols.jobspec import JobSpec, Placement, Region, ShardSpec, Stage
+from protocols.types import SECOND
+from sim import released_names
+from sim.scenario.actions import Submit
+from sim.world import World, submit_job
+from tests.released.python_names import INSIDE, accepts, fault_of, frozen_names, parse_line
+from tests.released.surface import surface
+
+FROZEN = frozen_names()
+
+
+@pytest.mark.parametrize("version", FROZEN)
+def test_every_offered_name_works_with_its_arguments(version: str) -> None:
+    released_names.install()  # as for any experiment
+    assert len(FROZEN[version]) > 500
+    assert {line: fault for line in FROZEN[version] if (fault := fault_of(line))} == {}
+
+
+@pytest.mark.long
+def test_every_offered_name_is_a_plain_import() -> None:
+    owners = {parse_line(line)[0] for lines in FROZEN.values() for line in lines}
+    pairs = (owner.split(":") for owner in sorted(owners) if ":" in owner)
+    program = [f"from {at} import {name}" if name else f"import {at}" for at, name in pairs]
+    command = [sys.executable, "-P", "-c", "\n".join(program)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_the_next_release_freezes_what_is_shown_and_handed_over() -> None:
+    lines = [line for line in surface() if line.startswith("python ")]
+    assert {line.partition("(")[0] for line in lines} >= {
+        "python meshd.client:Mesh.submit",
+        "python meshd.examples:DIGITS",
+        "python meshd.examples.diloco:",
+        "python meshd.scheduler.power:run_cost.DARK",
+        "python protocols.errors:MeshError.code",
+        "python sim.world:World.run_for",
+        "python executor_options.labels",
+        "python sky.in_sight",
+        "python sim_clock.call_at",
+    }
+    assert [line for line in lines if fault_of(line)] == []
+
+
+@pytest.mark.parametrize(
+    ("line", "fault"),
+    [
+        ("python sim.nothing:World", "cannot be imported"),
+        ("python sim.world:Nothing", "cannot be imported"),
+        ("python sky.nothing", "is missing"),
+        ("python sky.positions(when)", "takes (at)"),
+    ],
+)
+def test_a_lost_name_is_noticed(line: str, fault: str) -> None:
+    assert fault_of(line) == fault
+
+
+@pytest.mark.parametrize(
+    ("earlier", "today", "is_accepted"),
+    [
+        ("a, b=", "a, b=, c=", True),
+        ("a, *, b", "a=, b=", True),
+        ("*, a=", "**options", True),
+        ("a, b=", "a", False),
+        ("a, b", "b, a", False),
+        ("a, b=", "a, b", False),
+        ("a", "a, b", False),
+        ("a, b=", "a, *, b=", False),
+        ("*, a=", "*, b=", False),
+        ("a, *rest", "a", False),
+        ("**options", "*rest", False),
+    ],
+)
+def test_arguments_may_only_grow(earlier: str, today: str, is_accepted: bool) -> None:
+    assert accepts(today, earlier) == is_accepted
+
+
+def test_a_job_is_specified_with_the_names_of_0_1_0() -> None:
+    placement = Placement(("gpu",), region=Region(51.5, -0.1, 2_300.0))
+    stages = (Stage("second", "command"),)
+    spec = JobSpec("job", "command", (ShardSpec(stage=1),), stages=stages, placement=placement)
+    decoded = msgspec.msgpack.decode(msgspec.msgpack.encode(spec), type=JobSpec)
+    assert decoded == spec
+    assert isinstance(decoded.work(decoded.shards[0]), Stage)
+
+
+def test_what_released_experiments_read_inside_a_world_is_still_there() -> None:
+    released_names.install()
+    world = World(seed=1, start=1_000 * SECOND)
+    world.add("a")
+    world.start("a")
+    job = submit_job(world, Submit(source="a", sink="a", shards=1, estimate_s=60.0))
+    world.run_for(SECOND)
+    for start, paths in INSIDE.items():
+        attrgetter(*paths)(eval(start, {"world": world, "name": "a", "job": job}))
+    # The experiment `filing-1m` reads the `host` of each item of `split.children`.
+    assert "children" in SplitState.__annotations__ and "host" in ChildJob.__annotations__
