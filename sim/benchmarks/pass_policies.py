@@ -10,7 +10,7 @@ from meshd.base.intake.functions import UserFunction
 from meshd.core import PlanLoaded, StatementAccepted
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.dispatcher import DOUBLINGS_MAX, LOOK_AGAIN_NS
+from meshd.scheduler.jobs.dispatcher import PLACEMENT_BACKOFF
 from meshd.scheduler.placement.candidates import NEVER_NS
 from protocols.features import NODE_FEATURES
 from protocols.forward import TransferHint
@@ -89,7 +89,7 @@ class MeshdAcrossPasses(MeshdPolicy):
 
     _run: PassesRun
 
-    retry_ns = LOOK_AGAIN_NS << DOUBLINGS_MAX
+    retry_ns = PLACEMENT_BACKOFF.limit_ns
 
     def __init__(self, run: PassesRun, rule: UserFunction | None = None) -> None:
         super().__init__(run, rule)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.scheduler.jobs.dispatcher import LOOK_AGAIN_NS
+from meshd.scheduler.jobs.dispatcher import PLACEMENT_BACKOFF
 from protocols.types import MICROSECOND, MILLISECOND, SECOND, Duration
 from sim.drivers import discrete_event, simulated_time
 from sim.drivers.mesh import Mesh
@@ -57,7 +57,7 @@ def test_heap_and_full_drivers_decide_alike(seed: int) -> None:
     steps = [step.what for job in outcomes[0].jobs for step in job.steps]
     # Who found no candidate looks again each second: a link that comes up within a microsecond of
     # such a look (seed 48) is seen by it, or by the next.
-    look = LOOK_AGAIN_NS if "starved" in steps else 0
+    look = PLACEMENT_BACKOFF.first_ns if "starved" in steps else 0
     assert found.jobs_apart_ns <= (JOBS_APART_NS + look if deaths else ROUND_NS)
 
 

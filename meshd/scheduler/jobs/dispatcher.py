@@ -6,6 +6,7 @@ import dataclasses
 from collections.abc import Iterable
 from random import Random
 
+from meshd.base.waits import Backoff
 from meshd.core import Effect, Note, ReportJob
 from meshd.scheduler.jobs import stages
 from meshd.scheduler.jobs.batches import ShardBatcher, is_tiny
@@ -41,11 +42,8 @@ LIGHT_BYTES = 1 << 20
 BATCHED = "sent in a batch of tiny shards: the node was running out of work"
 """The placement explanation shown for a shard that was offered in a batch, without an auction."""
 
-LOOK_AGAIN_NS = SECOND
-"""Initial delay before placement is retried when no node could take a shard."""
-
-DOUBLINGS_MAX = 3
-"""Maximum number of times that the placement retry delay doubles (exponential backoff)."""
+PLACEMENT_BACKOFF = Backoff(SECOND, 8 * SECOND)
+"""Delay before placement is retried when no node could take a shard."""
 
 
 class ShardDispatcher:
@@ -190,7 +188,7 @@ class ShardDispatcher:
             job.on_placeable()
             return []
         is_first = job.unplaceable_count == 0
-        pause_ns = LOOK_AGAIN_NS << min(job.unplaceable_count, DOUBLINGS_MAX)
+        pause_ns = PLACEMENT_BACKOFF.delay_ns(job.unplaceable_count)
         if job.gangs:  # Add jitter, so that competing pipelines do not retry at the same time.
             pause_ns += self._rng.randrange(pause_ns)
         job.on_unplaceable(retry_at=now + pause_ns)
