@@ -1,7 +1,8 @@
-"""The lengths of waits: `Backoff` makes a delay grow with each retry."""
+"""The lengths of waits: `Backoff` grows one with each retry, and `Pace` with the clock's speed."""
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 
 from protocols.types import Duration
@@ -28,3 +29,29 @@ class Backoff:
         """Return the delay after the given number of retries, which is `first_ns` for 0."""
         growth: int = self.factor ** min(retries, _STEPS_MAX)
         return min(self.first_ns * growth, self.limit_ns)
+
+
+@dataclass(frozen=True, slots=True)
+class Pace:
+    """The factor by which waits for software are stretched when the mission clock runs fast.
+
+    Under `--speed`, orbits move faster but computers do not. A wait for software, such as for an
+    answer, a handshake or a disk, is therefore defined in real time and passed through `stretch`.
+    A wait that follows the orbits or must fit in a pass is in mission time, and is not stretched:
+    a predicted delay, a search for a contact, a service's turn or a job's deadline.
+    """
+
+    factor: int = 1
+
+    @classmethod
+    def from_speed(cls, speed: float) -> Pace:
+        """Return the pace of a clock that runs at `speed` times real time. It shortens no wait."""
+        return cls(math.ceil(max(1.0, speed)))
+
+    def stretch(self, wait_ns: Duration) -> Duration:
+        """Return the mission time that leaves software at least `wait_ns` of real time."""
+        return wait_ns * self.factor
+
+
+REAL_TIME = Pace()
+"""The pace of a clock that runs no faster than real time, and of every simulated node."""

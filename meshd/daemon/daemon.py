@@ -24,6 +24,7 @@ import trio
 from meshd.base.distribution import installed_version
 from meshd.base.intake.functions import UserFunction
 from meshd.base.python_version import python_platform
+from meshd.base.waits import Pace
 from meshd.core import Event, PlanLoaded
 from meshd.core.ports import ClockPort, WorkerPort
 from meshd.core.revision import REVISION
@@ -375,7 +376,7 @@ class Daemon:
             beat_ns=round(HEARTBEAT_NS * max(1.0, clock.speed)),
             trust=trust,
             bootstrap=bootstrap_of(config),
-            pace=math.ceil(max(1.0, clock.speed)),
+            pace=Pace.from_speed(clock.speed).factor,
             labels=config.label,
             instance=_new_instance(clock) if self.shared.standalone else None,
             features=features_with(self.plan_source, self._machine_features()),

@@ -89,7 +89,7 @@ def problems_of(context: DaemonContext, events: EventLog) -> Iterator[Problem]:
     for neighbour in neighbours.view():
         if neighbour.ready and (problem := clock_mismatch(context, neighbour)):
             yield problem
-    since = context.clock.now() - 2 * DUPLICATE_REPORT_NS * context.node.config.pace
+    since = context.clock.now() - context.node.router.pace.stretch(2 * DUPLICATE_REPORT_NS)
     copied = {node for node, at in events.duplicates.items() if at > since}
     if any(each.code == DUPLICATE and each.at > since for each in neighbours.refusals.view()):
         copied.add(context.me)

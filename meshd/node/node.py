@@ -14,6 +14,7 @@ from random import Random
 from typing import TypeAlias, cast, get_args
 
 from meshd.base.intake.functions import UserFunction
+from meshd.base.waits import Pace
 from meshd.core import (
     AddressesChanged,
     BlobFailed,
@@ -116,10 +117,7 @@ class NodeConfig:
     0 disables heartbeats, in which case the driver must report silent links itself.
     """
     pace: int = 1
-    """Speed of the mission clock relative to real time, rounded up.
-
-    Timeouts that wait for real computers are multiplied by this factor.
-    """
+    """Speed of the mission clock relative to real time, rounded up: the factor of the `Pace`."""
     labels: tuple[str, ...] = ()
     """The labels that jobs can use to select this node."""
     instance: Instance | None = None
@@ -264,9 +262,10 @@ class Node:
     def _new_router(self, keys: SourceKeys, rng: Random) -> tuple[Router, RollCalls | None]:
         """Create the router, and the roll calls that a node needs if it cannot know all others."""
         config = self.config
+        pace = Pace(config.pace)
         if config.lattice is None:
-            return PlanRouter(config.node, config.pace), None
-        router = LatticeRouter(config.node, config.site, config.lattice.lattice, keys, config.pace)
+            return PlanRouter(config.node, pace), None
+        router = LatticeRouter(config.node, config.site, config.lattice.lattice, keys, pace)
         return router, RollCalls(
             config.node,
             router,

@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import (
     Effect,
     Event,
@@ -127,7 +128,7 @@ class LatticeRouter(Router):
     directory: LatticeDirectory
 
     def __init__(
-        self, me: NodeId, site: str, lattice: Lattice, keys: SourceKeys, pace: int = 1
+        self, me: NodeId, site: str, lattice: Lattice, keys: SourceKeys, pace: Pace = REAL_TIME
     ) -> None:
         super().__init__(me, pace)
         self.lattice = lattice
@@ -430,7 +431,7 @@ class LatticeRouter(Router):
         key = (packet.route[0], ())
         if len(back) < 2 or self.paths.get(key, now) == back:
             return
-        until = now + RETURN_PATH_NS * self.pace
+        until = now + self.pace.stretch(RETURN_PATH_NS)
         sites = [site for site in map(self.directory.site, back) if site is not None]
         ends_at = self.lattice.path_until(sites, now, now + RETURN_PATH_NS)
         if now < ends_at < now + RETURN_PATH_NS:  # a path over a standing link seems ended already

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import Effect, Event, OutagesChanged, StatementAccepted, TimerFired
 from meshd.core.roster import Member
 from meshd.orbits.contacts.interruptions import Interruption, interrupted
@@ -64,13 +65,13 @@ class Outages:
         changed_at: The time of the latest `OutagesChanged`. No step has been reached since.
     """
 
-    def __init__(self, me: NodeId, pace: int = 1) -> None:
+    def __init__(self, me: NodeId, pace: Pace = REAL_TIME) -> None:
         self._me = me
-        scale = -(-pace // PACE_PER_LEAD)
-        self._replica_lead_ns = REPLICA_LEAD_NS * scale
-        self._work_lead_ns = WORK_LEAD_NS * scale
-        self._route_lead_ns = ROUTE_LEAD_NS * scale
-        self._return_ns = RETURN_NS * scale
+        lead = Pace.from_speed(pace.factor / PACE_PER_LEAD)
+        self._replica_lead_ns = lead.stretch(REPLICA_LEAD_NS)
+        self._work_lead_ns = lead.stretch(WORK_LEAD_NS)
+        self._route_lead_ns = lead.stretch(ROUTE_LEAD_NS)
+        self._return_ns = lead.stretch(RETURN_NS)
         self.schedules: dict[NodeId, OutageSchedule] = {}
         self.changed_at: Instant = 0
         self._steps: list[Instant] = []

@@ -12,6 +12,7 @@ from typing import NamedTuple, TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
+from meshd.base.waits import Pace
 from meshd.core import FindPath, PathFound
 from meshd.orbits.lattice import Avoid, PathFinder
 from meshd.routing.route_cache import DeadLinks
@@ -41,7 +42,7 @@ class KnownPath(NamedTuple):
 class PathCache:
     """A bounded cache of paths, which also keeps one search from being requested twice."""
 
-    def __init__(self, pace: int) -> None:
+    def __init__(self, pace: Pace) -> None:
         self._pace = pace
         self._paths: dict[PathKey, KnownPath] = {}
         self._searches: dict[int, PathKey] = {}
@@ -80,7 +81,8 @@ class PathCache:
         """
         key = self._searches.pop(found.search, None)
         if key is not None:
-            until = max(found.until, now + (SECOND if found.sites else NO_PATH_NS) * self._pace)
+            valid_ns = self._pace.stretch(SECOND if found.sites else NO_PATH_NS)
+            until = max(found.until, now + valid_ns)
             self.put(key, KnownPath(tuple(map(site_address, found.sites)), until))
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from meshd.base.waits import Backoff
+from meshd.base.waits import Backoff, Pace
 from meshd.core import Effect, PayloadOffered
 from protocols.forward import PacketIds, site_address
 from protocols.types import MINUTE, SECOND, Instant, NodeId
@@ -33,7 +33,7 @@ LOOKUP_LIFETIME_NS = 10 * SECOND
 class PeerLookups:
     """Decides when to look up the unknown peers of a site, with exponential backoff."""
 
-    def __init__(self, me: NodeId, pace: int) -> None:
+    def __init__(self, me: NodeId, pace: Pace) -> None:
         self._ids = PacketIds(me, "w")
         self._pace = pace
         self._lookups = 0
@@ -43,14 +43,15 @@ class PeerLookups:
     def hurry(self, now: Instant) -> None:
         """Reset the backoff, because there is a new peer to look up."""
         self._lookups = 0
-        at = now + LOOKUP_BACKOFF.first_ns * self._pace
+        at = now + self._pace.stretch(LOOKUP_BACKOFF.first_ns)
         self.due_at = min(self.due_at or at, at)
 
     def send(self, sites: Sequence[int], now: Instant) -> list[Effect]:
         """Look up some sites now, and schedule the next lookup unless there are none."""
         self._lookups += 1
-        self.due_at = now + LOOKUP_BACKOFF.delay_ns(self._lookups) * self._pace if sites else None
-        lifetime_ns = LOOKUP_LIFETIME_NS * self._pace
+        delay_ns = self._pace.stretch(LOOKUP_BACKOFF.delay_ns(self._lookups))
+        self.due_at = now + delay_ns if sites else None
+        lifetime_ns = self._pace.stretch(LOOKUP_LIFETIME_NS)
         return [
             PayloadOffered(self._ids.next(now), site_address(site), LOOKUP_PORT, b"", lifetime_ns)
             for site in sites

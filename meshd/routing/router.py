@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import ClassVar, NamedTuple, TypeAlias
 
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import (
     Effect,
     Event,
@@ -161,13 +162,10 @@ class Router(ABC):
     gossip_hops: ClassVar[int | None] = None
     """Number of hops within which the router needs to know other nodes, or None for all nodes."""
 
-    def __init__(self, me: NodeId, pace: int = 1) -> None:
+    def __init__(self, me: NodeId, pace: Pace = REAL_TIME) -> None:
         self._me = me
         self.pace = pace
-        """Ratio of mission time to real time.
-
-        Timeouts that allow for software delays are multiplied by it.
-        """
+        """Stretches this node's waits for software."""
         self.required_features: frozenset[str] = frozenset()
         """The features that a node needs before this one exchanges payloads with it."""
         self.plan: ContactPlan | None = None

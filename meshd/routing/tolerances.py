@@ -12,6 +12,7 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
+from meshd.base.waits import Pace
 from protocols.types import MILLISECOND, SECOND, Duration
 
 
@@ -28,6 +29,10 @@ class Tolerance:
     def are_gaps(self, delays_ns: NDArray[np.int64]) -> NDArray[np.bool_]:
         """Return `is_gap` for each of many delays."""
         return delays_ns > self.limit_ns
+
+    def stretched(self, pace: Pace) -> Tolerance:
+        """Return the tolerance of a caller whose own timeouts are stretched by `pace`."""
+        return Tolerance(pace.stretch(self.limit_ns))
 
 
 NO_WAIT = Tolerance(0)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 import protocols
 from meshd.base.intake.functions import UserFunction
+from meshd.base.waits import REAL_TIME
 from meshd.core import PayloadOffered
 from meshd.core.roster import Member
 from meshd.orbits.contacts.plan import Contact
@@ -127,7 +128,9 @@ class SubmitterBroker(ResourceBroker):
         rng = random_stream(run.seed, "judge", "auctions", home)
         constraints = PlacementConstraints(router)
         estimates = run.estimates[home]
-        super().__init__(names[home], self.loads, constraints, costs, rng, 1, rule, estimates)
+        super().__init__(
+            names[home], self.loads, constraints, costs, rng, REAL_TIME, rule, estimates
+        )
         for name, host in zip(names, run.hosts, strict=True):
             idle = Beacon(host.slots, 0, 0, 0, host.speed, (KIND,))
             self.loads.set_idle_beacon(name, idle, 0)  # a daemon learns this from presence records

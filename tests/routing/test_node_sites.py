@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.base.waits import REAL_TIME
 from meshd.core import PathFound, Persist
 from meshd.routing import node_sites
 from meshd.routing.node_sites import NodeSites
@@ -50,7 +51,7 @@ def test_the_least_recently_used_site_is_forgotten_and_its_row_deleted(
 
 
 def test_a_search_is_requested_once_and_further_ones_wait_for_room() -> None:
-    cache = PathCache(pace=1)
+    cache = PathCache(REAL_TIME)
     keys = [(site_address(site), ()) for site in range(SEARCHES_MAX + 1)]
     assert [cache.begin_search(key) for key in keys] == [*range(1, SEARCHES_MAX + 1), None]
     cache.end_search(PathFound(2, (7, 1), 0), 0)

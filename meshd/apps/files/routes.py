@@ -126,12 +126,13 @@ class FilesApi(Application):
         nodes = [node for node in named or sorted(known) if node in known]
         holders = [self._holder(node, known[node][0], now) for node in nodes]
         lists = [(holder, known[node][1]) for holder, node in zip(holders, nodes, strict=True)]
+        fresh_ns = context.node.router.pace.stretch(round((REFRESH_S + 1) * SECOND))
         return FileList(
             # A million files take seconds, in which the node must go on answering its neighbours.
             files=await trio.to_thread.run_sync(_matching, pattern, lists),
             nodes=holders,
             nearby_only=not named and context.node.router.gossip_hops is not None,
-            warnings=_warnings(holders, (REFRESH_S + 1) * context.node.router.pace),
+            warnings=_warnings(holders, fresh_ns / SECOND),
         )
 
     def _own_info(self, file: PublishedFile) -> FileInfo:

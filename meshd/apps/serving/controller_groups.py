@@ -258,7 +258,8 @@ class ControllerGroups:
             if cid not in pinned and real_now() >= self._retry_at.get(cid, 0):
                 pinned.append(cid)
                 source = sources[self._failures % len(sources)]
-                context.driver.post(BlobWanted(cid, source, PATIENCE_NS * context.node.router.pace))
+                patience_ns = context.node.router.pace.stretch(PATIENCE_NS)
+                context.driver.post(BlobWanted(cid, source, patience_ns))
 
 
 @dataclass(frozen=True, slots=True)

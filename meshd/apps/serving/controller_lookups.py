@@ -45,7 +45,7 @@ class ControllerLookups:
         self._announce_at = {each: at for each, at in self._announce_at.items() if at > now}
         if router.gossip_hops is None or source is None or model in self._announce_at:
             return []
-        self._announce_at[model] = now + ANNOUNCE_NS * router.pace
+        self._announce_at[model] = now + router.pace.stretch(ANNOUNCE_NS)
         own = router.directory.site(self._context.me)
         stations = [s for s in range(source.sky.n_satellites, source.sky.n_sites) if s != own]
         regions = (place.region for place in controller.deployment.places if place.region)

@@ -72,8 +72,9 @@ async def _fetch(context: DaemonContext, wanted: dict[Cid, None], source: NodeId
         return isinstance(notification, BlobFailed | BlobStored) and notification.cid in wanted
 
     with context.driver.subscribe(concerned) as subscription:
+        patience_ns = context.node.router.pace.stretch(PATIENCE_NS)
         for cid in wanted:
-            context.driver.post(BlobWanted(cid, source, PATIENCE_NS * context.node.router.pace))
+            context.driver.post(BlobWanted(cid, source, patience_ns))
         while not all(map(context.blobs.has, wanted)):
             if isinstance(failed := await subscription.next(), BlobFailed):
                 del wanted[failed.cid]

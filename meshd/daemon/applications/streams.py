@@ -347,7 +347,7 @@ class MeshStreams:
             destination=node,
             port=STREAM_PORT,
             payload=STREAM.encode(message),
-            lifetime_ns=PACKET_LIFETIME_NS * context.node.router.pace,
+            lifetime_ns=context.node.router.pace.stretch(PACKET_LIFETIME_NS),
             priority=Priority.BULK if is_bulk else Priority.INTERACTIVE,
             avoid=self._links_to_avoid(node),
         )

@@ -185,7 +185,8 @@ class JobsApi:
     def _submission(self, request: SubmitJobRequest, spec: JobSpec) -> JobSubmitted:
         """Return the event that starts a new job, with the job's identity."""
         job = JobId(request.id or secrets.token_hex(8))
-        strict_ns = math.ceil((request.strict_s or 0) * SECOND * self._context.node.router.pace)
+        pace = self._context.node.router.pace
+        strict_ns = pace.stretch(math.ceil((request.strict_s or 0) * SECOND))
         return JobSubmitted(
             job=self._scheduler.identity_for(job, self._context.clock.now()) if request.id else job,
             spec=msgspec.msgpack.encode(spec),

@@ -206,7 +206,7 @@ class Blobs:
             self.pins.put(cid, 1, now)
             return [BlobStored(cid, 0)]
         pace = self._router.pace
-        patience_ns = max(wanted.lifetime_ns, STALL_NS * (pace - 1))
+        patience_ns = max(wanted.lifetime_ns, pace.stretch(STALL_NS) - STALL_NS)
         if cid in self._fetches:
             return self._want_again(self._fetches[cid], wanted, patience_ns, now)
         if wanted.source == self._me:
@@ -452,7 +452,7 @@ class Blobs:
         want = protocols.BLOB.encode(
             Want(fetch.cid, asked[0], asked[1] - asked[0], path.avoid or None)
         )
-        lifetime_ns = wait_ns + PIECE_LIFETIME_NS * fetch.pace
+        lifetime_ns = wait_ns + fetch.pace.stretch(PIECE_LIFETIME_NS)
         return [PayloadOffered(packet, fetch.source, BLOB_PORT, want, lifetime_ns)]
 
     def _wake(self, now: Instant) -> list[Effect]:
@@ -566,14 +566,14 @@ class Blobs:
             is_full = len(self._fetches) >= FETCHES_MAX // 2
             if is_full or self.pins.idle + len(self._pushes) >= UNWANTED_MAX:
                 return []
-            fetch = BlobFetch(cid, event.source, WRITE_NS * pace, pace=pace, wants=0)
+            fetch = BlobFetch(cid, event.source, pace.stretch(WRITE_NS), pace=pace, wants=0)
         elif fetch.opened:
             return []  # a regular fetch of this blob is already running
         else:
             self._dequeue(fetch)
         self._fetches[cid] = self._running[cid] = fetch
         self._pushes.add(cid)
-        fetch.on_pushed(size, now + WRITE_NS * pace)
+        fetch.on_pushed(size, now + pace.stretch(WRITE_NS))
         fetch.byte_hops += size * (len(event.hops) - 1)
         return [WriteBlob(cid, 0, chunk.data, size)]
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.network.blobs.paths import WINDOW_BASE, WINDOW_FIRST, FetchPath
 from meshd.routing.route_cache import DeadLinks
 from protocols.bounds import CHUNK_BYTES_MAX, WANT_BYTES_MAX
@@ -84,8 +85,7 @@ class BlobFetch:
     patience_ns: Duration
     """Idle timeout: the fetch fails if it runs for this long in contact, and no piece arrives."""
     priority: int = 0
-    pace: int = 1
-    """Ratio of mission time to real time, by which the margins of timeouts are multiplied."""
+    pace: Pace = REAL_TIME
     queued_at: Instant = 0
     """Time at which the blob was last wanted from its present source."""
     until: Instant = 0
@@ -268,7 +268,7 @@ class BlobFetch:
         return now + 2 * trip_ns + self._margin_ns(tries) + 4 * self.response_ns
 
     def _margin_ns(self, tries: int) -> Duration:
-        return PIECE_MARGIN_NS * self.pace * min(tries, TRIES_COUNTED)
+        return self.pace.stretch(PIECE_MARGIN_NS) * min(tries, TRIES_COUNTED)
 
     def on_piece(self, offset: int, length: int, share: int, now: Instant) -> None:
         """Record a received piece, and update the path's window and the average response time."""

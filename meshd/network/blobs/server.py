@@ -96,7 +96,7 @@ class BlobServer:
         if peer not in self._queues and len(self._queues) >= PEERS_MAX:
             return []
         queue = self._queues.setdefault(peer, {})
-        lifetime_ns = self._gap_ns(peer, now) + PIECE_LIFETIME_NS * self._router.pace
+        lifetime_ns = self._gap_ns(peer, now) + self._router.pace.stretch(PIECE_LIFETIME_NS)
         for offset in range(want.offset, want.offset + want.length, CHUNK_BYTES_MAX):
             length = min(CHUNK_BYTES_MAX, want.offset + want.length - offset)
             request = (want.cid, offset, length, want.avoid or ())
@@ -126,7 +126,7 @@ class BlobServer:
         if len(self._pushed) > PUSHES_MAX:
             self._pushed.popitem(last=False)
         packet = self._ids.next(now)
-        lifetime_ns = gap_ns + PIECE_LIFETIME_NS * self._router.pace
+        lifetime_ns = gap_ns + self._router.pace.stretch(PIECE_LIFETIME_NS)
         return [ReadBlob(packet, cid, 0, PUSHED_BYTES_MAX, node, lifetime_ns, whole=True)]
 
     def _gap_ns(self, node: NodeId, now: Instant) -> Duration:

@@ -183,7 +183,7 @@ class FileListings:
         """Send a request that waits for the next contact, and schedule the one after it."""
         listing = self._listings[node]
         # At a high speed, the interval is a real second.
-        poll_ns = max(POLL_NS, SECOND * self._router.pace)
+        poll_ns = max(POLL_NS, self._router.pace.stretch(SECOND))
         trip = self._router.round_trip(node, now)
         listing.is_awaited = trip is not None and self._router.is_reachable(node, now, PLACEMENT)
         if trip is None:
@@ -194,7 +194,7 @@ class FileListings:
         return [self._send(node, ListFiles(listing.cursor), there.arrive, now)]
 
     def _send(self, node: NodeId, message: FileMessage, arrive: Instant, now: Instant) -> Effect:
-        lifetime_ns = arrive - now + TRANSIT_NS * self._router.pace
+        lifetime_ns = arrive - now + self._router.pace.stretch(TRANSIT_NS)
         packet = self._ids.next(now)
         return PayloadOffered(packet, node, FILE_PORT, FILE.encode(message), lifetime_ns)
 

@@ -15,6 +15,7 @@ from collections import Counter, OrderedDict
 from dataclasses import dataclass, field, replace
 
 import protocols
+from meshd.base.waits import Pace
 from meshd.core import Effect, PayloadAccepted, PayloadArrived, PayloadLost, PayloadOffered
 from meshd.core.refusals import refusal
 from meshd.routing.local_health import LocalHealth
@@ -88,7 +89,7 @@ class _Batch:
 class PayloadBatcher:
     """Combines small outgoing payloads into parcels, and splits incoming parcels into payloads."""
 
-    def __init__(self, me: NodeId, local_health: LocalHealth, pace: int) -> None:
+    def __init__(self, me: NodeId, local_health: LocalHealth, pace: Pace) -> None:
         self._burst: Counter[NodeId] = Counter()
         self._burst_until: Instant = 0
         self._me = me
@@ -142,7 +143,7 @@ class PayloadBatcher:
         """Return whether sharing its lane's parcel would cut short the life of some payload."""
         batch = self._batches.get(lane)
         apart_ns = 0 if batch is None else abs(now + offer.lifetime_ns - batch.expires_at)
-        return apart_ns > EXPIRY_SPREAD_NS * self._pace
+        return apart_ns > self._pace.stretch(EXPIRY_SPREAD_NS)
 
     def _continues_burst(self, offer: PayloadOffered, now: Instant) -> bool:
         if offer.priority is not Priority.CONTROL or offer.destination == self._me:
@@ -167,7 +168,7 @@ class PayloadBatcher:
         return min(batch.due for batch in self._batches.values()) if self._batches else None
 
     def _wait_ns(self, held_count: int) -> Duration:
-        wait_ns = min(self._local_health.slack_ns // SLACK_SHARE, WAIT_MAX_NS * self._pace)
+        wait_ns = min(self._local_health.slack_ns // SLACK_SHARE, self._pace.stretch(WAIT_MAX_NS))
         return wait_ns if wait_ns >= WAIT_MIN_NS else WAIT_MIN_NS * (held_count >= HELD_MANY)
 
     def _may_wait(self, offer: PayloadOffered) -> bool:
@@ -176,7 +177,7 @@ class PayloadBatcher:
             and not offer.durable
             and offer.destination != self._me
             and len(offer.payload) <= SMALL_BYTES
-            and offer.lifetime_ns > 2 * WAIT_MAX_NS * self._pace
+            and offer.lifetime_ns > self._pace.stretch(2 * WAIT_MAX_NS)
         )
 
     def _pack(self, lane: Lane, now: Instant) -> PayloadOffered:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 from dataclasses import dataclass
 
-from meshd.base.waits import Backoff
+from meshd.base.waits import Backoff, Pace
 from meshd.core import Effect, OpenLink, Persist
 from protocols.types import SECOND, Instant, NodeId
 
@@ -34,11 +34,10 @@ class _Caller:
 class Callers:
     """The nodes that opened a standing link to this node, with a dial-back timer for each.
 
-    Their published addresses are persisted across restarts. Delays are in real time: they are
-    multiplied by `pace`, the speed of the mission clock relative to real time.
+    Their published addresses are persisted across restarts.
     """
 
-    def __init__(self, pace: int) -> None:
+    def __init__(self, pace: Pace) -> None:
         self._pace = pace
         self._callers: dict[NodeId, _Caller] = {}
 
@@ -87,12 +86,11 @@ class Callers:
         for node, caller in self._callers.items():
             if node in busy or not caller.addresses:
                 caller.dial_at = None
-            elif caller.dial_at is None:
-                caller.dial_at = now + DIAL_BACK_BACKOFF.delay_ns(caller.dials) * self._pace
-            elif caller.dial_at <= now:
-                caller.dials += 1
-                caller.dial_at = now + DIAL_BACK_BACKOFF.delay_ns(caller.dials) * self._pace
-                effects.append(OpenLink(node, caller.addresses))
+            elif caller.dial_at is None or caller.dial_at <= now:
+                if caller.dial_at is not None:
+                    caller.dials += 1
+                    effects.append(OpenLink(node, caller.addresses))
+                caller.dial_at = now + self._pace.stretch(DIAL_BACK_BACKOFF.delay_ns(caller.dials))
         return effects
 
     def next_deadline(self) -> Instant | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator
 
-from meshd.base.waits import Backoff
+from meshd.base.waits import REAL_TIME, Backoff, Pace
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
 DIAL_TIMEOUT_NS = 15 * SECOND
@@ -30,11 +30,9 @@ Such a node has no links over which to announce a renewed certificate, so it has
 """
 
 
-def dial_timeout_ns(pace: int) -> Duration:
-    """Return the dial timeout in mission time, for a clock running `pace` times as fast as real
-    time.
-    """
-    return max(DIAL_TIMEOUT_NS, DIAL_REAL_NS * pace)
+def dial_timeout_ns(pace: Pace) -> Duration:
+    """Return the dial timeout in mission time."""
+    return max(DIAL_TIMEOUT_NS, pace.stretch(DIAL_REAL_NS))
 
 
 def light_allowance_ns(light_ns: Duration) -> Duration:
@@ -100,12 +98,11 @@ class DialRoles:
 class DialBackoff:
     """Per-node exponential backoff for dialling: the delay doubles with each failure, up to a cap.
 
-    Delays are in real time: they are multiplied by `pace`, the speed of the mission clock relative
-    to real time. Otherwise a fast clock would cause rapid retries that add to the very overload
-    that made the dials fail.
+    Delays are in real time. Otherwise a fast clock would cause rapid retries that add to the very
+    overload that made the dials fail.
     """
 
-    def __init__(self, pace: int = 1) -> None:
+    def __init__(self, pace: Pace = REAL_TIME) -> None:
         self._pace = pace
         self._at: dict[NodeId, Instant] = {}
         self._failures: dict[NodeId, int] = {}
@@ -120,7 +117,7 @@ class DialBackoff:
         failures = self._failures.get(node, 0)
         self._failures[node] = failures + 1
         wait_ns = UNTRUSTED_RETRY_NS if excluded else DIAL_BACKOFF.delay_ns(failures)
-        self._at[node] = now + wait_ns * self._pace
+        self._at[node] = now + self._pace.stretch(wait_ns)
 
     def forget(self, node: NodeId) -> None:
         """Reset the backoff for a node, because its link is up or has been requested anew."""

@@ -447,7 +447,7 @@ class Forwarder:
         due_at, accepted_at = self._last_bulk[custody.sent_to]
         byte_ns = self._router.link_load.byte_time_ns(custody.sent_to, accepted_at)
         next_at = accepted_at + round(len(custody.packet.payload) * byte_ns)
-        until = min(next_at + ACK_MARGIN_NS * self._router.pace, custody.packet.expires_at)
+        until = min(next_at + self._router.pace.stretch(ACK_MARGIN_NS), custody.packet.expires_at)
         return until if due_at <= custody.due_at else 0
 
     def _hand_over(self, now: Instant) -> list[Effect]:
@@ -491,7 +491,8 @@ class Forwarder:
         if routing.packet is not packet:
             custody = replace(custody, packet=routing.packet)
         if routing.is_searching:
-            return [*self._requeue(custody, now + RETRY_NS * self._router.pace), *routing.effects]
+            retry_at = now + self._router.pace.stretch(RETRY_NS)
+            return [*self._requeue(custody, retry_at), *routing.effects]
         return [*self._send(custody, routing.hop, now), *routing.effects]
 
     def _circling_until(self, packet: Packet) -> Instant:
@@ -512,7 +513,7 @@ class Forwarder:
         returns = [after and not before for before, after in pairwise(is_known)]
         if not returns[-1] or sum(returns) != RETURNS_MAX:
             return 0
-        until = packet.hops[-1].arrived_at + LINK_NEWS_NS * self._router.pace
+        until = packet.hops[-1].arrived_at + self._router.pace.stretch(LINK_NEWS_NS)
         return until if until + LINK_NEWS_NS < packet.expires_at else 0
 
     def _send(self, custody: Custody, hop: NextHop | None, now: Instant) -> list[Effect]:
@@ -524,7 +525,7 @@ class Forwarder:
             # Every route uses a link marked dead. Clear the marks, as some may have recovered.
             packet = msgspec.structs.replace(packet, dead=())
             custody = replace(custody, packet=packet)
-        retry_at = now + RETRY_NS * self._router.pace
+        retry_at = now + self._router.pace.stretch(RETRY_NS)
         if hop is None:
             return self._requeue(custody, retry_at)
         if hop.depart > now:
@@ -562,7 +563,7 @@ class Forwarder:
         due_at = now + 2 * hop.hop_ns
         patient_until = due_at + LATENESS_FACTOR * self._late.get(hop.node, 0) * tries
         patient_until = min(patient_until, packet.expires_at)
-        return max(due_at + ACK_MARGIN_NS * self._router.pace * tries, patient_until)
+        return max(due_at + self._router.pace.stretch(ACK_MARGIN_NS) * tries, patient_until)
 
     def _hold_for_contact(self, custody: Custody, contact: Instant, now: Instant) -> list[Effect]:
         """Hold a packet until its next contact begins at time `contact`.

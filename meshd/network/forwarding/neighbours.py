@@ -289,7 +289,7 @@ class Neighbours:
         if outages.schedules:
             links = (n for n in self._links.values() if n.ready)
             brief = (n for n in links if outages.forbids_link(n.node, outages.changed_at))
-            times += [n.opened_at + EDGE_NS * self._router.pace for n in brief]
+            times += [n.opened_at + self._router.pace.stretch(EDGE_NS) for n in brief]
         busy = {neighbour.node for neighbour in self._links.values()} | self._opening.keys()
         times += self._opening.values()
         retries = self._backoff.items()
@@ -298,14 +298,14 @@ class Neighbours:
         times += [at for at in others if at is not None]
         for link in self._links.values():
             # The light time is costly to compute, and can only postpone a handshake's deadline.
-            due_from = link.opened_at + HANDSHAKE_NS * self._router.pace
+            due_from = link.opened_at + self._router.pace.stretch(HANDSHAKE_NS)
             if not link.ready and (not times or due_from < min(times)):
                 times.append(self._hello_due(link))
         return min(times, default=None)
 
     def _hello_due(self, link: Neighbour) -> Instant:
         light_ns = self._light_allowance_ns(link.node, link.opened_at)
-        return link.opened_at + HANDSHAKE_NS * self._router.pace + light_ns
+        return link.opened_at + self._router.pace.stretch(HANDSHAKE_NS) + light_ns
 
     def _light_allowance_ns(self, node: NodeId, at: Instant) -> Duration:
         if self._router.contact(node, at) is None:
@@ -534,7 +534,7 @@ class Neighbours:
     def _contact_goes_on(self, node: NodeId, since: Instant, now: Instant) -> bool:
         """Return whether one contact with a node has been open `since`, and is not about to end."""
         contact = self._router.contact(node, now)
-        if contact is None or contact.finish - now <= EDGE_NS * self._router.pace:
+        if contact is None or contact.finish - now <= self._router.pace.stretch(EDGE_NS):
             return False
         return contact.begin <= since
 
@@ -603,7 +603,7 @@ class Neighbours:
         linked = {neighbour.node for neighbour in self._links.values()}
         self._backoff.retain(required)
         self._roles.retain(required.keys() - linked)
-        patience_ns = NOT_DIALLED_NS * self._router.pace
+        patience_ns = self._router.pace.stretch(NOT_DIALLED_NS)
         for node, addresses in required.items():
             if node in linked or node in self._opening:
                 continue

@@ -46,7 +46,7 @@ class PresenceLookups:
     def __init__(self, me: NodeId, router: Router) -> None:
         self._router = router
         self._ids = PacketIds(me, "e")
-        self._patience_ns = LOOKUP_LIFETIME_NS * router.pace
+        self._patience_ns = router.pace.stretch(LOOKUP_LIFETIME_NS)
         self._unknown: dict[NodeId, Instant] = {}
         """The time at which each unknown node is looked up, in ascending order."""
         self._sites: dict[NodeId, _SiteLookup] = {}
@@ -62,7 +62,7 @@ class PresenceLookups:
     def expect(self, node: NodeId, now: Instant) -> None:
         """Look up a node soon, unless its presence has arrived by then."""
         if len(self._unknown) < UNKNOWN_NODES_MAX:
-            self._unknown.setdefault(node, now + REPLY_WAIT_NS * self._router.pace)
+            self._unknown.setdefault(node, now + self._router.pace.stretch(REPLY_WAIT_NS))
 
     def pings_due(self, now: Instant) -> list[PayloadOffered]:
         """Return a lookup of each expected node that is still unknown."""
@@ -92,7 +92,7 @@ class PresenceLookups:
         lookup.offers.append((now, offer))
         if now < lookup.repeat_at:
             return []
-        lookup.repeat_at = now + REPLY_WAIT_NS * self._router.pace
+        lookup.repeat_at = now + self._router.pace.stretch(REPLY_WAIT_NS)
         return [self._ping(offer.destination, now)]
 
     def release(self, now: Instant) -> list[PayloadOffered]:

@@ -70,7 +70,7 @@ def scope_of(router: Router) -> GossipScope:
     if router.gossip_hops is None:
         return GossipScope(relays_beacon=partial(_relays_beacon, router))
     kinds = (Beacon, Presence, LinkState, SuspicionReport, OutageSchedule)
-    ttl_ns = NEIGHBOURHOOD_TTL_NS * router.pace
+    ttl_ns = router.pace.stretch(NEIGHBOURHOOD_TTL_NS)
     return GossipScope(kinds, router.gossip_hops, ttl_ns, router.is_transit)
 
 

@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 import protocols
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import BlobUnwanted, BlobWanted, Effect, JobSubmitted
 from meshd.core.refusals import refusal
 from meshd.scheduler.jobs.coordinator import JobCoordinator
@@ -95,14 +96,15 @@ class ChildHost:
         coordinator: JobCoordinator,
         sink: Sink,
         refusal_of: Callable[[NodeId], str],
-        pace: int = 1,
+        pace: Pace = REAL_TIME,
     ) -> None:
         self._me = me
         self._coordinator = coordinator
         self._sink = sink
         self._refusal_of = refusal_of
         self._pace = pace
-        self._messenger = Messenger(me, "v", CHILD_PORT, protocols.CHILD, CHILD_MESSAGE_NS * pace)
+        lifetime_ns = pace.stretch(CHILD_MESSAGE_NS)
+        self._messenger = Messenger(me, "v", CHILD_PORT, protocols.CHILD, lifetime_ns)
         self.children: dict[JobId, HostedChild] = {}
 
     def next_deadline(self) -> Instant | None:
@@ -167,7 +169,7 @@ class ChildHost:
         if code:
             return [answer]
         child = HostedChild(
-            parent, spec, now + CHILD_LEASE_NS * self._pace, dict.fromkeys(spec.cids)
+            parent, spec, now + self._pace.stretch(CHILD_LEASE_NS), dict.fromkeys(spec.cids)
         )
         self.children[start.child] = child
         return [answer, *self._fetch(start.child, child, now)]
@@ -208,7 +210,7 @@ class ChildHost:
     # --- reporting --------------------------------------------------------------------------------
 
     def _on_poll(self, child: HostedChild, poll: PollChild, now: Instant) -> list[Effect]:
-        child.until = now + CHILD_LEASE_NS * self._pace
+        child.until = now + self._pace.stretch(CHILD_LEASE_NS)
         job = self._coordinator.store.jobs.get(poll.child)
         if job is None:
             code = child.code or ("book-full" if child.is_submitted else "")
@@ -225,7 +227,7 @@ class ChildHost:
         pushes: list[Effect] = [push(poll.sink, cid, now) for cid in outputs if cid is not None]
         if not pushes:
             return [self._messenger.send(child.parent, report, now)]
-        child.report = now + PUSH_LEAD_NS * self._pace, report
+        child.report = now + self._pace.stretch(PUSH_LEAD_NS), report
         return pushes
 
     def _collect(self, child: HostedChild, job: ActiveJob) -> None:

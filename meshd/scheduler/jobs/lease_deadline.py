@@ -61,7 +61,7 @@ class LeaseDeadlines:
         It is scaled by the speed of mission time. While this machine is overloaded it is extended
         by up to a factor of two, a limit that lets the holder still renew in time afterwards.
         """
-        usual_ns *= self._router.pace
+        usual_ns = self._router.pace.stretch(usual_ns)
         return usual_ns + min(usual_ns, self._router.local_health.slack_ns)
 
     def renewal_due_at(self, node: NodeId, patience_ns: Duration, now: Instant) -> Instant:
@@ -76,7 +76,8 @@ class LeaseDeadlines:
         deadlines = self._known[1]
         if (node, patience_ns) not in deadlines:
             trip_ns = self._loads.trip_ns(node, now)
-            wait_ns = patience_ns * self._router.pace + 2 * self._router.local_health.slack_ns
+            slack_ns = self._router.local_health.slack_ns
+            wait_ns = self._router.pace.stretch(patience_ns) + 2 * slack_ns
             leaves_at = now + trip_ns + wait_ns
             route = self._router.predict(node, self._me, leaves_at)
             arrives_at = leaves_at + trip_ns if route is None else route.arrive
@@ -89,15 +90,15 @@ class LeaseDeadlines:
 
         A gap may lie wholly between one renewal and the expiry, where `renewal_due_at` misses it.
         """
-        left_at = now - 2 * SECOND * self._router.pace
+        left_at = now - self._router.pace.stretch(2 * SECOND)
         route = self._router.predict(node, self._me, left_at)
         if route is None or route.arrive > now:
             return False
-        return route.wait_ns > SECOND * self._router.pace
+        return PROMPT.stretched(self._router.pace).is_gap(route.wait_ns)
 
     def review_at(self, due_at: Instant, now: Instant) -> Instant:
         """Return when to predict a distant expiry again. That is rare while nothing has failed."""
-        usual_ns = LEASE_REVIEW_NS * self._router.pace
+        usual_ns = self._router.pace.stretch(LEASE_REVIEW_NS)
         if due_at - now <= 2 * usual_ns or self._router.has_failures:
             return now + usual_ns
         return (now + due_at) // 2

@@ -204,7 +204,7 @@ class Leases:
         for shard in job.waiting:
             if job.shards[shard].epoch:
                 window_ns = LONG_LEASE_NS // 2 if self._is_long(job, shard) else CLAIM_WINDOW_NS
-                job.await_claim(shard, now + window_ns * self._router.pace)
+                job.await_claim(shard, now + self._router.pace.stretch(window_ns))
 
     def review_absent(self, job: ActiveJob, now: Instant) -> None:
         """Hold back the shards whose holders from before a restart are behind a gap.

@@ -526,7 +526,7 @@ class JobReplicator:
             until = (router.predict(node, self._me, there.arrive) or there).arrive
         else:
             until = None
-        return 0 if until is None else until - at + LINK_SETUP_NS * router.pace
+        return 0 if until is None else until - at + router.pace.stretch(LINK_SETUP_NS)
 
     def _after(
         self, name: JobId, replica: ReplicatedJob, output: RaftOutput, now: Instant

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import (
     BlobUnwanted,
     BlobWanted,
@@ -123,7 +124,7 @@ class ShardRunner:
         trust: Trust,
         supply: PowerSupply | None = None,
         receipts: ReceiptSigner | None = None,
-        pace: int = 1,
+        pace: Pace = REAL_TIME,
         health: LocalHealth | None = None,
         accepts_batches: Callable[[NodeId], bool] = lambda node: False,
         features: Callable[[], Sequence[str]] = tuple,

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, Persist, ReportJob
 from meshd.scheduler.jobs.attempts import attempt_ids
 from meshd.scheduler.jobs.identity import IDENTITY_MARK, identities_among, stem_of
@@ -55,7 +56,7 @@ class Sink:
         self,
         me: NodeId,
         take_byte_hops: Callable[[Cid], int],
-        pace: int = 1,
+        pace: Pace = REAL_TIME,
         has_ended: Callable[[JobId], bool | None] = lambda job: None,
     ) -> None:
         self._has_ended = has_ended

@@ -50,7 +50,7 @@ class SinkFailover:
         """Begin or end the wait for a job's sink, according to what this node knows now."""
         if not job.allows(JobEvent.SINK_MISSED):
             return
-        lost_ns = LOST_NS * self._router.pace
+        lost_ns = self._router.pace.stretch(LOST_NS)
         if is_declared_gone or self._is_gone(job.sink, now):
             job.on_sink_missed(now + lost_ns)
         elif (since := self._silent_since(job, now)) is not None:

@@ -94,14 +94,15 @@ class Splitter:
     ) -> None:
         self._me = me
         self._router = router
-        self._pace = pace = router.pace
+        self._pace = router.pace
         self._store = store
         self._leases = leases
         self._replicator = replicator
         self._zones = zones
         self._scout = scout
         self._rng = rng
-        self._messenger = Messenger(me, "u", CHILD_PORT, protocols.CHILD, CHILD_MESSAGE_NS * pace)
+        lifetime_ns = self._pace.stretch(CHILD_MESSAGE_NS)
+        self._messenger = Messenger(me, "u", CHILD_PORT, protocols.CHILD, lifetime_ns)
 
     def takes(self, job: ActiveJob) -> bool:
         """Return whether a job runs in children, and make it do so from now on if it should."""
@@ -126,7 +127,7 @@ class Splitter:
         if split.sinks != len(job.row.sinks):
             effects += self._start_over(job, split, now)
         for child in list(split.children.values()):
-            if now >= child.heard_at + SILENCE_NS * self._pace:
+            if now >= child.heard_at + self._pace.stretch(SILENCE_NS):
                 effects += self._retire(job, split, child, "lease-expired", now)
             elif child.code and not child.arriving:
                 effects += self._retire(job, split, child, child.code, now)
@@ -138,7 +139,7 @@ class Splitter:
             effects += self._recruit(job, split, now)
         polls = (child.poll_at for child in split.children.values())
         job.on_attempt()
-        job.place_by(min([now + COMMIT_NS // 4 * self._pace, *polls]))
+        job.place_by(min([now + self._pace.stretch(COMMIT_NS // 4), *polls]))
         return effects
 
     def end(self, job: ActiveJob, now: Instant) -> list[Effect]:
@@ -150,7 +151,7 @@ class Splitter:
 
     def _recruit(self, job: ActiveJob, split: SplitState, now: Instant) -> list[Effect]:
         """Start children on this node and in sampled zones, until the job has enough."""
-        split.recruit_at = now + COMMIT_NS * self._pace
+        split.recruit_at = now + self._pace.stretch(COMMIT_NS)
         split.excluded = {host: until for host, until in split.excluded.items() if until > now}
         room = (1 if job.staged else split.width) - len(split.children)
         if room <= 0:
@@ -168,7 +169,7 @@ class Splitter:
         hosts += [site_address(site) for site in sampled if site not in excluded]
         if not hosts and not split.children:
             split.districts = self._scout.choose_districts(inside)
-            split.recruit_at += POLL_NS * self._pace
+            split.recruit_at += self._pace.stretch(POLL_NS)
         for host in hosts:
             effects += self._start(job, split, host, now)
         return effects
@@ -187,7 +188,7 @@ class Splitter:
                 job.lease(shard, host)
                 epochs[shard] = job.shards[shard].epoch
         name = JobId(f"{untagged(job.name)[:23]}{CHILD_MARK}{self._rng.getrandbits(64):016x}")
-        poll_at = now + POLL_NS * self._pace
+        poll_at = now + self._pace.stretch(POLL_NS)
         split.children[name] = ChildJob(name, host, shards, epochs, now, poll_at)
         return [self._messenger.send(host, StartChild(name, spec), now)]
 
@@ -205,7 +206,7 @@ class Splitter:
             return [*effects, *self._start(job, split, child.host, now)]
         for shard in undone:
             job.requeue(shard, is_replaced=code == "lease-expired")
-        split.excluded[child.host] = now + EXCLUSION_NS * self._pace
+        split.excluded[child.host] = now + self._pace.stretch(EXCLUSION_NS)
         if code == "shard-too-large":
             job.fail(code)
         if code == "no-candidates":
@@ -238,7 +239,7 @@ class Splitter:
         used = sum(len(each.arriving) + each.room for each in split.children.values())
         is_known = addressed_site(child.host) is None
         child.room = max(0, min(OUTCOMES_MAX, ARRIVING_MAX - used)) * is_known
-        child.poll_at = now + POLL_NS * self._pace
+        child.poll_at = now + self._pace.stretch(POLL_NS)
         poll = PollChild(child.name, child.received, child.room, job.sink, child.log_first)
         return [*effects, self._messenger.send(child.host, poll, now)]
 
@@ -273,7 +274,7 @@ class Splitter:
         child.received += len(report.outcomes)
         child.code = report.code
         if len(report.outcomes) >= child.room > 0 or not child.room:  # more may be waiting
-            child.poll_at = min(child.poll_at, now + POLL_NS // 8 * self._pace)
+            child.poll_at = min(child.poll_at, now + self._pace.stretch(POLL_NS // 8))
         child.room = 0
         job.place_by(now if child.code else child.poll_at)
         return effects
@@ -317,7 +318,7 @@ class Splitter:
     def _commit(self, job: ActiveJob, split: SplitState, now: Instant) -> list[Effect]:
         stored = split.stored
         split.stored = {}
-        split.commit_at = now + COMMIT_NS * self._pace
+        split.commit_at = now + self._pace.stretch(COMMIT_NS)
         if self._replicator and self._replicator.is_replicated(job.name):
             return self._replicator.propose(job.name, result_rows(job, stored), now)
         deliver = self._leases.deliver

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from meshd.base.waits import Backoff
+from meshd.base.waits import REAL_TIME, Backoff, Pace
 from meshd.core import Effect
 from meshd.routing.outages import Outages
 from meshd.routing.tolerances import PLACEMENT
@@ -65,7 +65,7 @@ class WorkStealing:
         me: NodeId,
         loads: LoadTable,
         runner: ShardRunner,
-        pace: int = 1,
+        pace: Pace = REAL_TIME,
         outages: Outages | None = None,
     ) -> None:
         self._me = me
@@ -110,7 +110,7 @@ class WorkStealing:
         elif self._search_at is not None and self._search_at <= now:
             return self._search(now)
         elif has_changed or has_new_queue:
-            soon = now + SEARCH_GAP_NS * self._pace
+            soon = now + self._pace.stretch(SEARCH_GAP_NS)
             self._search_at = min(soon, self._search_at or soon)
         return []
 
@@ -147,13 +147,14 @@ class WorkStealing:
         for node in sorted(due.difference(queue[0] for queue in worthwhile)):
             self._back_off(node, now)
         times = [backoffs[node].until if node in backoffs else now for node in queues]
-        self._search_at = max(min(times), now + SEARCH_GAP_NS * self._pace) if times else None
+        soon = now + self._pace.stretch(SEARCH_GAP_NS)
+        self._search_at = max(min(times), soon) if times else None
         return requests
 
     def _back_off(self, node: NodeId, start: Instant) -> None:
         before = self._backoffs.get(node)
         retries = before.retries + 1 if before else 0
-        delay_ns = STEAL_BACKOFF.delay_ns(retries) * self._pace
+        delay_ns = self._pace.stretch(STEAL_BACKOFF.delay_ns(retries))
         self._backoffs[node] = _Pause(start + delay_ns, retries)
 
     def _nearest_queues(self, now: Instant) -> list[tuple[NodeId, Duration, Duration]]:
@@ -187,7 +188,7 @@ class WorkStealing:
             return held[lease].offer.kind in steal.kinds
 
         lease = schedule.stealable(steal.speed, away_ns, now, is_runnable)
-        if lease is None and schedule.withdraw_proposals(now - REPROPOSE_NS * self._pace):
+        if lease is None and schedule.withdraw_proposals(now - self._pace.stretch(REPROPOSE_NS)):
             lease = schedule.stealable(steal.speed, away_ns, now, is_runnable)
         if lease is None:
             return []

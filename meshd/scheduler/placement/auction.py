@@ -21,6 +21,7 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.scheduler.placement.across_passes import AcrossPasses, away_slots, schedule_of
 from meshd.scheduler.placement.candidates import CROWDED_NS, NEVER_NS, CandidateTable, Longs
 from meshd.scheduler.placement.earliest_finish import (
@@ -282,12 +283,12 @@ class Auctioneer:
     """Runs a coordinator's auctions: probes nodes, collects bids and assigns shards.
 
     An auction waits at most for the round trip to its farthest probed node plus `PATIENCE_NS`.
-    `pace` scales that margin when mission time runs faster than real time.
+    `pace` stretches that margin.
     """
 
-    def __init__(self, rng: Random, pace: int = 1) -> None:
+    def __init__(self, rng: Random, pace: Pace = REAL_TIME) -> None:
         self._rng = rng
-        self._patience_ns = PATIENCE_NS * pace
+        self._patience_ns = pace.stretch(PATIENCE_NS)
         self._open: dict[int, Auction] = {}
         self._decided: list[Auction] = []
         self._last_id = 0

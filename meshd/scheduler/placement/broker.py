@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
 
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import Effect
 from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.auction import Auction, Auctioneer
@@ -74,7 +75,7 @@ class ResourceBroker:
         constraints: PlacementConstraints,
         transfer_costs: TransferCosts,
         rng: Random,
-        pace: int = 1,
+        pace: Pace = REAL_TIME,
         rule: OwnPlacement | None = None,
         estimates: RuntimeEstimates | None = None,
     ) -> None:

@@ -6,6 +6,7 @@ from collections import OrderedDict
 from typing import Generic, TypeVar
 
 import protocols
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import Effect, PayloadOffered, ReadBlob
 from meshd.network.blobs.disk_effects import BLOB_PORT
 from protocols.blob import Chunk
@@ -89,12 +90,12 @@ class JobMessenger(Messenger[JobMessage]):
     """The messenger of the job protocol, which also suppresses duplicate replies.
 
     Args:
-        pace: Factor by which timeouts are stretched when mission time runs faster than real time.
+        pace: Stretches the lifetime of messages and the interval between repeated replies.
     """
 
-    def __init__(self, me: NodeId, use: str, pace: int = 1) -> None:
-        super().__init__(me, use, JOB_PORT, protocols.JOB, MESSAGE_LIFETIME_NS * pace)
-        self._answer_gap_ns = ANSWER_GAP_NS * pace
+    def __init__(self, me: NodeId, use: str, pace: Pace = REAL_TIME) -> None:
+        super().__init__(me, use, JOB_PORT, protocols.JOB, pace.stretch(MESSAGE_LIFETIME_NS))
+        self._answer_gap_ns = pace.stretch(ANSWER_GAP_NS)
         self._answered: OrderedDict[tuple[NodeId, JobMessage], Instant] = OrderedDict()
 
     def answer(self, node: NodeId, message: JobMessage, now: Instant) -> list[Effect]:

@@ -111,7 +111,7 @@ class PassFinder:
     def __init__(self, router: Router, policy: LinkPolicy | None = None) -> None:
         self._router = router
         self._policy = policy
-        self._lead_ns = AHEAD_NS + SEARCH_NS * router.pace
+        self._lead_ns = AHEAD_NS + router.pace.stretch(SEARCH_NS)
         self._contacts: dict[int, SitePasses] = {}
         """The contacts of each station that has been asked about."""
         self._contacts_of: tuple[Geometry, Span] | None = None

@@ -45,7 +45,7 @@ class Courier:
         """
         trip = self._router.round_trip(node, now)
         trip_ns = trip[1].arrive - now if trip else 0
-        margin_ns = ANSWER_BACKOFF.delay_ns(tries) * self._router.pace
+        margin_ns = self._router.pace.stretch(ANSWER_BACKOFF.delay_ns(tries))
         payload = protocols.STANDING.encode(message)
         lifetime_ns = trip_ns + margin_ns + QUEUEING_NS
         packet = self._ids.next(now)

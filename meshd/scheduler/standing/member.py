@@ -42,6 +42,7 @@ from meshd.core.trust.trust import Trust
 from meshd.network.files.names import matches
 from meshd.network.files.published import PublishedFiles
 from meshd.routing.router import Router
+from meshd.routing.tolerances import PROMPT
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.sink import FETCH_NS
 from meshd.scheduler.jobs.states import JobStatus
@@ -63,7 +64,7 @@ from protocols.standing import (
     StandingReport,
     StandingStop,
 )
-from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Cid, Instant, JobId, NodeId
+from protocols.types import HOUR, MILLISECOND, MINUTE, Cid, Instant, JobId, NodeId
 
 ORDER_ROW = "standing-order/"
 """Prefix of the storage key of an `OrderRow`. The origin and the job's identity follow it."""
@@ -472,7 +473,7 @@ class StandingMember:
         """
         row = duty.row
         departure = self._courier.departure(row.origin, now)
-        if departure > now + SECOND * self._pace:
+        if PROMPT.stretched(self._pace).is_gap(departure - now):
             duty.report_at = departure
             duty.tries = 0
             return []
@@ -483,9 +484,8 @@ class StandingMember:
         sent = self._courier.send(row.origin, report, now, duty.tries)
         if duty.is_over:
             return [*self._discard(duty, "stopped"), sent]
-        wanted = [
-            BlobWanted(cid, row.origin, FETCH_NS * self._pace) for cid in sorted(duty.unfetched)
-        ]
+        patience_ns = self._pace.stretch(FETCH_NS)
+        wanted = [BlobWanted(cid, row.origin, patience_ns) for cid in sorted(duty.unfetched)]
         duty.unfetched.clear()
         duty.report_at = answer_due(sent, now) if duty.uncollected else None
         return [sent, *wanted]

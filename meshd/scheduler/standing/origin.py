@@ -370,7 +370,7 @@ class StandingOrigin:
             elif outcome.task not in member.fetching:
                 member.fetching[outcome.task] = set(outcome.cids)
                 priority = URGENT_PRIORITY if outcome.urgent else job.row.order.spec.priority
-                wait_ns = FETCH_NS * self._pace
+                wait_ns = self._pace.stretch(FETCH_NS)
                 node = member.row.node
                 effects += [BlobWanted(cid, node, wait_ns, priority) for cid in outcome.cids]
         if member.fetching:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.scheduler.zones.layout import ROUND_NS, ZoneLayout
 from protocols.types import Duration, Instant
 from protocols.zones import TALLIES_MAX, Tallies, Tally
@@ -15,12 +16,12 @@ TALLY_TTL_NS = 5 * ROUND_NS // 2
 class Aggregator:
     """Keeps the latest tallies of one district."""
 
-    def __init__(self, layout: ZoneLayout, district: int, pace: int = 1) -> None:
+    def __init__(self, layout: ZoneLayout, district: int, pace: Pace = REAL_TIME) -> None:
         self._layout = layout
         self._district = district
         self._since: Instant | None = None
         """The time of the first report."""
-        self._ttl_ns: Duration = TALLY_TTL_NS * pace
+        self._ttl_ns: Duration = pace.stretch(TALLY_TTL_NS)
         self._zones: dict[int, list[tuple[Tally, Instant]]] = {}
         """The tallies of each zone, by its first site, each with the time of its arrival."""
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import groupby
 
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import Effect
 from meshd.scheduler.placement.messenger import Messenger
 from meshd.scheduler.zones.aggregator import TALLY_TTL_NS, is_within
@@ -35,7 +36,7 @@ class ZoneDirectory:
     """Fetches and caches the tallies of districts."""
 
     def __init__(
-        self, layout: ZoneLayout, messenger: Messenger[ZoneMessage], pace: int = 1
+        self, layout: ZoneLayout, messenger: Messenger[ZoneMessage], pace: Pace = REAL_TIME
     ) -> None:
         self.layout = layout
         self._messenger = messenger
@@ -67,7 +68,7 @@ class ZoneDirectory:
                 continue
             sites = self.layout.aggregators(district, now)
             tries, at = self._asked.get(district, (0, now))
-            pause_ns = ANSWER_NS * self._pace if tries % len(sites) else self._round_ns
+            pause_ns = self._pace.stretch(ANSWER_NS) if tries % len(sites) else self._round_ns
             if not tries or now >= at + pause_ns:
                 self._asked[district] = tries + 1, now
                 address = site_address(sites[tries % len(sites)])
@@ -90,11 +91,11 @@ class ZoneDirectory:
 
     @property
     def _round_ns(self) -> int:
-        return ROUND_NS * self._pace
+        return self._pace.stretch(ROUND_NS)
 
     def known(self, now: Instant) -> list[int]:
         """Return the districts whose summaries are cached and have not expired."""
-        ttl_ns = TALLY_TTL_NS * self._pace
+        ttl_ns = self._pace.stretch(TALLY_TTL_NS)
         return sorted(each for each, (_, at) in self._answers.items() if now < at + ttl_ns)
 
 

@@ -98,10 +98,9 @@ class RollCalls:
         self._load = load
         self._rng = rng
         self._is_active = is_active
-        self._round_ns = ROUND_NS * router.pace
-        self._messenger = Messenger(
-            me, "z", ZONE_PORT, protocols.ZONE, ZONE_MESSAGE_NS * router.pace
-        )
+        self._round_ns = router.pace.stretch(ROUND_NS)
+        lifetime_ns = router.pace.stretch(ZONE_MESSAGE_NS)
+        self._messenger = Messenger(me, "z", ZONE_PORT, protocols.ZONE, lifetime_ns)
         self.directory = ZoneDirectory(layout, self._messenger, router.pace)
         self.liveness = LivenessMap(layout)
         self.aggregator: Aggregator | None = None

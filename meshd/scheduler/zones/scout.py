@@ -122,8 +122,7 @@ class Scout:
         """
         if self._zones is None or (retries := self._retries_if_due(purpose, now)) is None:
             return []
-        pace = self._router.pace
-        oldest = now - SEARCH_MEMORY_NS * pace
+        oldest = now - self._router.pace.stretch(SEARCH_MEMORY_NS)
         self._searches = {key: each for key, each in self._searches.items() if each.at > oldest}
         self._asked_at = {site: at for site, at in self._asked_at.items() if at > oldest}
         sites = list(wanted())
@@ -138,7 +137,7 @@ class Scout:
 
     def ping(self, sites: Iterable[int], now: Instant) -> list[PayloadOffered]:
         """Return a lookup for each of some sites, which also brings them this node's presence."""
-        lifetime_ns = LOOKUP_LIFETIME_NS * self._router.pace
+        lifetime_ns = self._router.pace.stretch(LOOKUP_LIFETIME_NS)
         return [
             PayloadOffered(self._ids.next(now), site_address(site), LOOKUP_PORT, b"", lifetime_ns)
             for site in sites
@@ -151,7 +150,7 @@ class Scout:
             return 0
         is_futile = last.sites and not any(map(self._router.directory.node_at, last.sites))
         retries = last.retries + 1 if is_futile else 0
-        due_at = last.at + SEARCH_BACKOFF.delay_ns(retries) * self._router.pace
+        due_at = last.at + self._router.pace.stretch(SEARCH_BACKOFF.delay_ns(retries))
         return retries if now >= due_at else None
 
     def _is_worth_asking(self, site: int, now: Instant) -> bool:
@@ -159,7 +158,8 @@ class Scout:
         bits = (self._router.liveness or b"")[site // 8 : site // 8 + 1]
         is_dead = self._router.geometry.is_satellite(site) and bits and not bits[0] >> site % 8 & 1
         asked_at = self._asked_at.get(site)
-        is_asked = asked_at is not None and now < asked_at + SEARCH_MEMORY_NS * self._router.pace
+        memory_ns = self._router.pace.stretch(SEARCH_MEMORY_NS)
+        is_asked = asked_at is not None and now < asked_at + memory_ns
         return not (is_dead or is_asked or self._router.directory.node_at(site))
 
     def _likely_sites(self, now: Instant) -> list[int]:

@@ -6,6 +6,7 @@ from collections.abc import Container
 
 from meshd.apps.serving.logic.controller import CLIENTS_MAX, MISSED_MAX, Deployment, ModelController
 from meshd.apps.serving.logic.coverage import PlaceCoverage
+from meshd.base.waits import REAL_TIME
 from meshd.scheduler.placement.succession import Place
 from protocols.serve import Directory, Load, ModelPart, ModelSpec, ReplicaState, Unload, Usage
 from protocols.types import SECOND, Cid, Instant, NodeId
@@ -29,7 +30,7 @@ class Hosts:
     def __init__(self, replicas_max: int = 1, old: tuple[NodeId, ...] = ()) -> None:
         deployment = Deployment(SPEC, 0, replicas_max=replicas_max, avoids_old_nodes=bool(old))
         self.old_nodes = lambda: set(old)
-        self.controller = ModelController(ME, deployment, self, pace=1)  # type: ignore[arg-type]
+        self.controller = ModelController(ME, deployment, self, REAL_TIME)  # type: ignore[arg-type]
         self.now = 0
         self.load = 0.0
         self.loaded: set[NodeId] = set()

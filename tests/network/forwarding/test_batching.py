@@ -6,6 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import protocols
+from meshd.base.waits import REAL_TIME
 from meshd.core import Note, PayloadAccepted, PayloadArrived, PayloadLost, PayloadOffered
 from meshd.network.forwarding.batching import (
     FULL_BYTES,
@@ -46,21 +47,21 @@ def parts(offer: PayloadOffered) -> list[str]:
 
 
 def test_an_idle_node_sends_each_payload_at_once() -> None:
-    batcher = PayloadBatcher(A, LocalHealth(), 1)
+    batcher = PayloadBatcher(A, LocalHealth(), REAL_TIME)
     for n in range(6):
         assert batcher.add(payload(n), 0, T0 + n // 2 * 2 * MILLISECOND) == [payload(n)]
     assert batcher.next_deadline() is None
 
 
 def test_a_burst_is_packed_and_leaves_in_the_same_instant() -> None:
-    batcher = PayloadBatcher(A, LocalHealth(), 1)
+    batcher = PayloadBatcher(A, LocalHealth(), REAL_TIME)
     assert [len(batcher.add(payload(n), 0, T0)) for n in range(5)] == [1, 1, 0, 0, 0]
     assert batcher.next_deadline() == T0
     assert [parts(parcel) for parcel in batcher.flush_due(T0)] == [["n2", "n3", "n4"]]
 
 
 def test_a_slow_node_batches_payloads_for_one_destination() -> None:
-    batcher = PayloadBatcher(A, busy(), 1)
+    batcher = PayloadBatcher(A, busy(), REAL_TIME)
     assert batcher.add(payload(0), 0, T0) == [
         payload(0)
     ]  # nothing was sent recently, so it is not delayed
@@ -75,14 +76,14 @@ def test_a_slow_node_batches_payloads_for_one_destination() -> None:
 
 
 def test_many_packets_in_custody_cause_batching_too() -> None:
-    batcher = PayloadBatcher(A, LocalHealth(), 1)
+    batcher = PayloadBatcher(A, LocalHealth(), REAL_TIME)
     assert batcher.add(payload(0), HELD_MANY, T0) == [payload(0)]
     assert batcher.add(payload(1), HELD_MANY, T0) == []
     assert batcher.next_deadline() == T0 + 50 * MILLISECOND
 
 
 def test_interactive_large_durable_and_urgent_payloads_do_not_wait() -> None:
-    batcher = PayloadBatcher(A, busy(), 1)
+    batcher = PayloadBatcher(A, busy(), REAL_TIME)
     batcher.add(payload(0), 0, T0)
     large = PayloadOffered(PacketId("l"), C, "job", bytes(SMALL_BYTES + 1), 30 * SECOND)
     durable = PayloadOffered(PacketId("d"), C, "job", b"", 30 * SECOND, durable=True)
@@ -101,7 +102,7 @@ def test_interactive_large_durable_and_urgent_payloads_do_not_wait() -> None:
 def test_payloads_leave_once_in_order_and_in_packets_of_bounded_size(
     sizes: list[int],
 ) -> None:
-    batcher = PayloadBatcher(A, busy(), 1)
+    batcher = PayloadBatcher(A, busy(), REAL_TIME)
     sent: list[PayloadOffered] = []
     for number, size in enumerate(sizes):
         name = PacketId(f"n{number}")
@@ -116,7 +117,7 @@ def test_payloads_leave_once_in_order_and_in_packets_of_bounded_size(
 
 
 def test_each_part_is_accepted_lost_and_delivered_like_a_packet_of_its_own() -> None:
-    batcher = PayloadBatcher(A, busy(), 1)
+    batcher = PayloadBatcher(A, busy(), REAL_TIME)
     for number in range(6):
         bulk = Priority.BULK if number > 2 else Priority.CONTROL
         batcher.add(payload(number, priority=bulk), 0, T0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import protocols
+from meshd.base.waits import REAL_TIME
 from meshd.core import (
     AddressesChanged,
     CloseLink,
@@ -83,6 +84,6 @@ def test_only_a_later_answer_on_the_first_link_proves_a_copy() -> None:
 
 
 def test_the_oldest_of_too_many_callers_is_forgotten() -> None:
-    callers = Callers(1)
+    callers = Callers(REAL_TIME)
     effects = [effect for n in range(CALLERS_MAX + 1) for effect in callers.add(NodeId(str(n)))]
     assert effects == [Persist("caller/0", None)]

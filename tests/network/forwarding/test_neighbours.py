@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 import protocols
+from meshd.base.waits import Pace
 from meshd.core import (
     CloseLink,
     Effect,
@@ -260,7 +261,7 @@ def test_back_off_doubles_and_is_bounded() -> None:
 
 def test_the_back_off_scales_with_the_speed_of_the_clock() -> None:
     """A 0.5 s backoff lasts 30 s of mission time if the clock runs at 60 times real time."""
-    retries = DialBackoff(pace=60)
+    retries = DialBackoff(Pace(60))
     for wait in (30, 60, 120, 240, 480, 480):
         retries.failed(B, T0, excluded=False)
         assert retries.is_waiting(B, T0 + wait * SECOND - 1)

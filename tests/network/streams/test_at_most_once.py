@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from meshd.base.waits import REAL_TIME
 from meshd.core import PayloadArrived
 from meshd.daemon.applications import opening_log, streams
 from meshd.daemon.applications.streams import MeshStream, MeshStreams, real_now
@@ -58,7 +59,7 @@ class Pair:
             clock=SimpleNamespace(now=real_now, real=real_now),
             driver=SimpleNamespace(post=post, report=lambda note: self.notes.append(note.code)),
             node=SimpleNamespace(
-                router=SimpleNamespace(directory=SimpleNamespace(members={}), pace=1),
+                router=SimpleNamespace(directory=SimpleNamespace(members={}), pace=REAL_TIME),
                 membership=SimpleNamespace(verdict=lambda node: None),
             ),
         )

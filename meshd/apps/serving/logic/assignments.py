@@ -15,6 +15,7 @@ from typing import Literal, NamedTuple, TypeAlias
 from msgspec.structs import replace
 
 from meshd.apps.serving.logic.coverage import PlaceCoverage
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.scheduler.placement.succession import AHEAD_NS, longest_stay
 from protocols.serve import ReplicaAssignment
 from protocols.types import MILLISECOND, SECOND, Instant, NodeId
@@ -68,16 +69,15 @@ class ReplicaAssigner:
         stages: The stage index of each assignment. Replicas of a whole model all have stage 0.
         keeps_standbys: If true, each assignment always has a successor, as a warm standby.
             Otherwise a successor is chosen only shortly before a planned handover.
-        pace: Speed of the mission clock as a multiple of real time.
     """
 
     def __init__(
-        self, place: str, stages: list[int], *, keeps_standbys: bool, pace: int = 1
+        self, place: str, stages: list[int], *, keeps_standbys: bool, pace: Pace = REAL_TIME
     ) -> None:
         self.assignments = [ReplicaAssignment(place, stage) for stage in stages]
         self._keeps_standbys = keeps_standbys
-        self._ahead_ns = max(AHEAD_NS, LOADING_NS * pace)
-        self._margin_ns = MARGIN_NS * pace
+        self._ahead_ns = max(AHEAD_NS, pace.stretch(LOADING_NS))
+        self._margin_ns = pace.stretch(MARGIN_NS)
 
     def advance(self, coverage: PlaceCoverage, is_ready: IsReady, now: Instant) -> list[Handover]:
         """Perform the handovers that are due, plan the next ones, and return those performed.

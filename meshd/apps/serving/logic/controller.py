@@ -4,8 +4,7 @@ The controller runs on the node where `meshd model serve` was called, or on a st
 `failover`). It tells nodes to load and unload replicas, tells clients where the replicas are, and
 announces each handover in advance. Inference requests go directly from clients to replicas.
 
-All times are mission time. Intervals that wait for software are multiplied by `pace`, the speed of
-the mission clock, so that they stay the same in real time.
+All times are mission time. Intervals that wait for software are stretched by `pace`.
 """
 
 from __future__ import annotations
@@ -21,6 +20,7 @@ from msgspec.structs import replace
 
 from meshd.apps.serving.logic.assignments import Handover, ReplicaAssigner
 from meshd.apps.serving.logic.coverage import CoverageReader, PlaceCoverage
+from meshd.base.waits import Pace
 from meshd.network.forwarding.liveness import Liveness
 from meshd.scheduler.placement.succession import Place
 from protocols.bounds import TEXT_MAX
@@ -132,11 +132,10 @@ class ModelController:
         me: The node on which the controller runs.
         deployment: The model to serve, and where to serve it.
         coverage_reader: Finds the nodes that can serve each place.
-        pace: Speed of the mission clock as a multiple of real time.
     """
 
     def __init__(
-        self, me: NodeId, deployment: Deployment, coverage_reader: CoverageReader, pace: int
+        self, me: NodeId, deployment: Deployment, coverage_reader: CoverageReader, pace: Pace
     ) -> None:
         self.deployment = deployment
         self.replicas: dict[tuple[NodeId, int], Replica] = {}
@@ -228,8 +227,8 @@ class ModelController:
         self._liveness.on_heard((node, state.stage))
         if state.state == "failed":
             self.failure = node, state
-            self._excluded[node] = now + EXCLUSION_NS * self._pace
-            replica.renew_at = now + LOAD_RETRY_NS * self._pace
+            self._excluded[node] = now + self._pace.stretch(EXCLUSION_NS)
+            replica.renew_at = now + self._pace.stretch(LOAD_RETRY_NS)
         elif state.state == "ready":
             if self.failure is not None and self.failure[1].stage == state.stage:
                 self.failure = None
@@ -263,7 +262,7 @@ class ModelController:
                 handovers that took place in this call.
         """
         self._excluded = {node: end for node, end in self._excluded.items() if end > now}
-        oldest = now - CLIENT_NS * self._pace
+        oldest = now - self._pace.stretch(CLIENT_NS)
         self.clients = {n: each for n, each in self.clients.items() if each.heard_at > oldest}
         self._assigners = {p: self._assigners.get(p) or self._assigner(p) for p in self._places()}
         self._inherited = ()
@@ -355,7 +354,7 @@ class ModelController:
         else:
             return
         self._resized_at = {p: at for p, at in self._resized_at.items() if at > now}
-        self._resized_at[place] = now + SETTLE_NS * self._pace
+        self._resized_at[place] = now + self._pace.stretch(SETTLE_NS)
 
     def _renew(self, now: Instant) -> Outgoing:
         """Return the load requests that are due, and unload requests for replicas no longer needed.
@@ -378,13 +377,13 @@ class ModelController:
             is_needed = (
                 replica.last.state == "ready" and stage in wanted and node not in self._excluded
             )
-            if now > replica.wanted_at + LINGER_NS * self._pace and not is_needed:
+            if now > replica.wanted_at + self._pace.stretch(LINGER_NS) and not is_needed:
                 del self.replicas[node, stage]
                 outgoing.append((node, Unload(self._spec.id, stage)))
             elif now >= replica.renew_at:
-                replica.renew_at = now + RENEW_NS * self._pace
+                replica.renew_at = now + self._pace.stretch(RENEW_NS)
                 if self._liveness.on_heartbeat_due((node, stage)):
-                    self._excluded[node] = now + EXCLUSION_NS * self._pace
+                    self._excluded[node] = now + self._pace.stretch(EXCLUSION_NS)
                 outgoing.append((node, Load(self._spec, stage, self.term)))
         self._liveness.retain(self.replicas)
         return outgoing
