@@ -39,6 +39,7 @@ class Letters:
         self._blocked = ""
         """Error code for why the store cannot accept incoming letters at present; "" if it can."""
         self._ids = PacketIds(me, "r")
+        self._lifetime_ns = router.pace.stretch(RECEIPT_LIFETIME_NS)
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Process one event and return its effects, with all `Persist` effects first.
@@ -93,5 +94,5 @@ class Letters:
         packet = self._ids.next(now)
         return [
             *effects,
-            PayloadOffered(packet, arrived.source, LETTER_PORT, payload, RECEIPT_LIFETIME_NS),
+            PayloadOffered(packet, arrived.source, LETTER_PORT, payload, self._lifetime_ns),
         ]

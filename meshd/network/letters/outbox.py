@@ -117,6 +117,7 @@ class LetterOutbox:
     def __init__(self, me: NodeId, router: Router) -> None:
         self._me = me
         self._router = router
+        self._pace = router.pace
         self._ids = PacketIds(me, "l")
         self._sending: dict[PacketId, LetterInTransit] = {}
         self._quotas = LetterQuotas()
@@ -214,7 +215,7 @@ class LetterOutbox:
         """Bring forward the retransmission of lost letters whose destination is now reachable."""
         for letter, sending in self._sending.items():
             if sending.lost and not self._waits_for_contact(sending.posted.destination, now):
-                wake_at = min(sending.wake_at, now + ROUTE_BACK_NS)
+                wake_at = min(sending.wake_at, now + self._pace.stretch(ROUTE_BACK_NS))
                 self._sending[letter] = replace(sending, wake_at=wake_at, lost=False)
         return []
 
@@ -223,7 +224,7 @@ class LetterOutbox:
         for sending in [other for other in self._sending.values() if other.wake_at <= now]:
             posted = sending.posted
             if sending.receipt_due > now and self._waits_for_contact(posted.destination, now):
-                wake_at = min(sending.receipt_due, now + REVIEW_NS)
+                wake_at = min(sending.receipt_due, now + self._pace.stretch(REVIEW_NS))
                 self._sending[posted.letter.id] = replace(sending, wake_at=wake_at)
             else:
                 effects += self._send(sending, now)
@@ -251,12 +252,12 @@ class LetterOutbox:
         tries = sending.tries + 1
         round_trip = self._router.round_trip(destination, now)
         there, back = (way.arrive for way in round_trip) if round_trip else (now, now)
-        late_at = back + RECEIPT_BACKOFF.delay_ns(sending.tries)
+        late_at = back + self._pace.stretch(RECEIPT_BACKOFF.delay_ns(sending.tries))
         receipt_due = min(late_at, letter.expires_at)
         awaited_until = sending.awaited_until
         if there < letter.expires_at and PROMPT.is_gap(back - now):
             awaited_until = max(awaited_until, late_at)
-        wake_at = min(receipt_due, now + REVIEW_NS)
+        wake_at = min(receipt_due, now + self._pace.stretch(REVIEW_NS))
         self._sending[letter.id] = LetterInTransit(
             sending.posted, packet, wake_at, tries, receipt_due, awaited_until=awaited_until
         )
@@ -292,7 +293,7 @@ class LetterOutbox:
     def _retry_later(self, sending: LetterInTransit, now: Instant) -> list[Effect]:
         """Schedule a letter's retransmission with exponential backoff."""
         self._forget_packet(sending)
-        backoff_ns = RETRY_BACKOFF.delay_ns(sending.tries)
+        backoff_ns = self._pace.stretch(RETRY_BACKOFF.delay_ns(sending.tries))
         wake_at = min(now + backoff_ns, sending.posted.letter.expires_at)
         if sending.awaited_until:
             wake_at = max(wake_at, now)

@@ -12,6 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import protocols
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import (
     Effect,
     LetterArrived,
@@ -30,7 +31,7 @@ from meshd.core import (
 from meshd.network.letters import mailbox as mailboxes
 from meshd.network.letters import outbox as outbox_module
 from meshd.network.letters import quotas
-from meshd.network.letters.letters import Letters
+from meshd.network.letters.letters import RECEIPT_LIFETIME_NS, Letters
 from meshd.network.letters.outbox import LETTER_PORT, REVIEW_NS
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import PredictedHop, Prediction
@@ -48,11 +49,11 @@ B = NodeId("B")
 class LetterNode:
     """One node's `Letters` state machine, with a simulated disk for its rows."""
 
-    def __init__(self, me: NodeId) -> None:
+    def __init__(self, me: NodeId, pace: Pace = REAL_TIME) -> None:
         self.me = me
         self.rows: dict[str, bytes] = {}
         self.reported: list[Effect] = []
-        self.machine = Letters(me, PlanRouter(me))
+        self.machine = Letters(me, PlanRouter(me, pace))
 
     def restart(self, now: Instant) -> None:
         self.machine = Letters(self.me, PlanRouter(self.me))
@@ -118,6 +119,21 @@ def test_a_letter_is_stored_then_sent_and_settled_by_its_receipt() -> None:
     assert a.get(receipt, B) == []
     assert a.reported[-1] == LetterSettled(PacketId("x"), B, "ok")
     assert a.rows == {} and a.machine.next_deadline() is None
+
+
+def test_a_receipt_is_awaited_for_real_seconds_under_a_fast_clock() -> None:
+    a = LetterNode(A, Pace(300))
+    a.post("x", lifetime_s=86_400)
+    assert [(a.wake()[0] - T0) // (300 * SECOND) for _ in range(4)] == [10, 30, 70, 110]
+
+
+def test_a_receipt_lives_and_a_lost_letter_pauses_for_real_seconds_under_a_fast_clock() -> None:
+    a = LetterNode(A, Pace(300))
+    (offer,) = a.post("x")
+    (receipt,) = LetterNode(B, Pace(300)).get(offer, A)
+    assert receipt.lifetime_ns == 300 * RECEIPT_LIFETIME_NS
+    a.machine.handle(PayloadLost(offer.packet, LETTER_PORT, B, "expired", A), T0)
+    assert a.machine.next_deadline() == T0 + 300 * 2 * SECOND
 
 
 class ContactRouter(PlanRouter):
