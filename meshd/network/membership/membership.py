@@ -197,7 +197,8 @@ class Membership:
             case StatementAccepted(author=author, body=LinkState(standing=standing)):
                 if author == self._me and event.issued_at < self._started_at:
                     peers = self._router.directory.tagged(link.peer for link in standing)
-                    self._expect(peers, now + RETURN_NS, restored=True)
+                    suspect_at = now + self._router.pace.stretch(RETURN_NS)
+                    self._expect(peers, suspect_at, restored=True)
                 return self._review_suspects(now)
             case PlanLoaded() | RosterLoaded() | OutagesChanged():
                 return self._review_suspects(now) + self._review_outages(event, now)
@@ -250,7 +251,8 @@ class Membership:
         """
         self._links.pop(lost.node, None)
         if not lost.expected and lost.code != "disconnected":
-            self._expect([lost.node], now if lost.code == "silent" else now + MISSED_NS)
+            grace_ns = 0 if lost.code == "silent" else self._router.pace.stretch(MISSED_NS)
+            self._expect([lost.node], now + grace_ns)
             if lost.node in self._missing and self._router.contact_end(lost.node, now) is not None:
                 self._missing[lost.node].planned = True
 

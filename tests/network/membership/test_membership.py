@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.base.waits import Pace
 from meshd.core import (
     Effect,
     Event,
@@ -110,6 +111,18 @@ def test_a_link_that_ended_has_two_seconds_to_come_back() -> None:
     assert harness.membership.next_deadline() is None
     harness.tell(LinkLost(LinkId(2), B, False, "peer-closed"), T0 + 2 * SECOND)
     assert published(harness.tell(TimerFired(), T0 + 2 * SECOND + MISSED_NS)) == [suspicion_of(B)]
+
+
+def test_a_neighbour_has_real_seconds_to_dial_again_under_a_fast_clock() -> None:
+    running = MembershipHarness()
+    running.router.pace = Pace(60)
+    running.tell(LinkLost(LinkId(1), B, False, "peer-closed"))
+    assert running.membership.next_deadline() == T0 + 60 * MISSED_NS
+    restarted = MembershipHarness()
+    restarted.router.pace = Pace(60)
+    restarted.membership.handle(Started(), T0)
+    restarted.tell(StatementAccepted(A, LinkState((StandingLink(tag_of(B), 5),), ()), T0 - SECOND))
+    assert restarted.membership.next_deadline() == T0 + 60 * RETURN_NS
 
 
 def test_a_node_that_no_neighbour_hears_is_gone_and_routes_avoid_it() -> None:
