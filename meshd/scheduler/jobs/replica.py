@@ -79,7 +79,7 @@ class ReplicatedJob:
 
     @property
     def lapses_at(self) -> Instant:
-        return self.raft.hard_state.ends_at + LAPSE_NS
+        return self.raft.hard_state.ends_at + self.raft.pace.stretch(LAPSE_NS)
 
     def next_deadline(self) -> Instant:
         look_at = self.membership.look_at if self.leads else None

@@ -181,7 +181,9 @@ class JobReplicator:
         self._router = router
         self.runs_earlier_release = router.directory.runs_earlier_release
         self._loads = loads
-        self._messenger = Messenger(me, "g", GUARD_PORT, protocols.GUARD, MESSAGE_LIFETIME_NS)
+        self._pace = router.pace
+        lifetime_ns = self._pace.stretch(MESSAGE_LIFETIME_NS)
+        self._messenger = Messenger(me, "g", GUARD_PORT, protocols.GUARD, lifetime_ns)
         self.replicas: dict[JobId, ReplicatedJob] = {}
         self.live: dict[JobId, ReplicatedJob] = {}
         """The replicas that still need timers. Lapsed and fully ended jobs are removed from it."""
@@ -303,7 +305,7 @@ class JobReplicator:
         replica.membership.wanted = wanted
         replica.leads = True
         replica.features = features
-        replica.accept_by = None if accepted else now + ACCEPT_NS
+        replica.accept_by = None if accepted else now + self._pace.stretch(ACCEPT_NS)
         first = tuple(others[: wanted - 1])
         replica.is_seeded = at_once and all(self._answers_until.get(n, 0) > now for n in first)
         founders = first if replica.is_seeded else ()
@@ -387,7 +389,7 @@ class JobReplicator:
             replica.raft.vouch(message.ends_at or now)
         output = replica.raft.on_message(source, message, now)
         if isinstance(message, AppendReply) and source in replica.raft.others:
-            self._answers_until[source] = now + LEADER_HEARTBEAT_NS
+            self._answers_until[source] = now + self._pace.stretch(LEADER_HEARTBEAT_NS)
             self._incarnations[source] = message.incarnation
         if output.refused:
             key, why = min(output.refused.items())
@@ -472,7 +474,7 @@ class JobReplicator:
                 del replica.fetching[cid]
                 replica.missing[cid] = None
                 gaps = (self._gap_ns(node, now) for node in replica.raft.others)
-                replica.fetch_at = now + FETCH_AGAIN_NS + min(gaps, default=0)
+                replica.fetch_at = now + self._pace.stretch(FETCH_AGAIN_NS) + min(gaps, default=0)
 
     def wake(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
@@ -499,7 +501,8 @@ class JobReplicator:
     # --- one job --------------------------------------------------------------------------------
 
     def _add(self, name: JobId) -> ReplicatedJob:
-        replica = ReplicatedJob(RaftNode(self._me, name, self._trip_ns, RecordCheck().faults))
+        raft = RaftNode(self._me, name, self._trip_ns, RecordCheck().faults, self._pace)
+        replica = ReplicatedJob(raft)
         replica.raft.readmits = lambda leader: not self.runs_earlier_release(leader)
         replica.raft.gaps = GapWaits(self._gap_ns, self._router.is_gap_planned)
         self.replicas[name] = self.live[name] = replica
@@ -526,7 +529,7 @@ class JobReplicator:
             until = (router.predict(node, self._me, there.arrive) or there).arrive
         else:
             until = None
-        return 0 if until is None else until - at + router.pace.stretch(LINK_SETUP_NS)
+        return 0 if until is None else until - at + self._pace.stretch(LINK_SETUP_NS)
 
     def _after(
         self, name: JobId, replica: ReplicatedJob, output: RaftOutput, now: Instant

@@ -13,6 +13,9 @@ from protocols.types import SECOND, Duration, Instant, NodeId
 RECHECK_NS = 30 * SECOND
 """Longest time for which a member relies on a predicted gap, since a new link may end it early."""
 
+WINDOW_SAMPLES = 6
+"""Number of times within an election timeout at which a follower looks for a gap."""
+
 GapTime = Callable[[NodeId, Instant], Duration]
 """A function that predicts how long an exchange with a node waits for contacts, or returns 0.
 
@@ -60,9 +63,9 @@ class GapWaits:
     def recent_gap_end(self, node: NodeId, window_ns: Duration, now: Instant) -> Instant:
         """Return the end of the latest planned gap towards a node in the past `window_ns`, or 0.
 
-        The gap may still last. The window is sampled once a second.
+        The gap may still last. The window is sampled at `WINDOW_SAMPLES` even steps.
         """
-        for at in range(now, now - window_ns, -SECOND):
+        for at in range(now, now - window_ns, -window_ns // WINDOW_SAMPLES):
             if (gap_ns := self._gap_ns(node, at)) and self._is_planned(node, at):
                 return at + gap_ns
         return 0

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from meshd.base.waits import Pace
 from meshd.scheduler.replication.state import NO_STATE, HardState, StateVersion, pack_rows
 from protocols.guard import AppendReply, AppendRows, Version
 from protocols.types import SECOND, Duration, Instant, JobId, NodeId
@@ -63,6 +64,7 @@ class FollowerProgress:
 class LeaderState:
     """The in-memory state that a Raft leader keeps for the duration of its term."""
 
+    pace: Pace
     first: Version = 1
     """The first version written in this term, which includes all rows from earlier terms."""
     formed: Version = 1
@@ -100,7 +102,8 @@ class LeaderState:
             progress.next_send_at = now
         elif progress.matched == state.held:
             # Align the heartbeats of all jobs in time, so that they can share packets.
-            progress.next_send_at = now - now % LEADER_HEARTBEAT_NS + LEADER_HEARTBEAT_NS
+            heartbeat_ns = self.pace.stretch(LEADER_HEARTBEAT_NS)
+            progress.next_send_at = now - now % heartbeat_ns + heartbeat_ns
         elif progress.matched >= progress.sent:
             progress.next_send_at = now
         else:  # More parts are in flight. Retransmit only if the replies stop.
@@ -115,8 +118,9 @@ class LeaderState:
         """
         progress = self.followers[node]
         progress.unanswered += 1
-        progress.extra_ns = (parts - 1) * PART_NS
-        retry_ns = min(2 * trip_ns + progress.unanswered * RETRY_NS, RETRY_MAX_NS)
+        progress.extra_ns = self.pace.stretch((parts - 1) * PART_NS)
+        margin_ns = self.pace.stretch(progress.unanswered * RETRY_NS)
+        retry_ns = min(2 * trip_ns + margin_ns, self.pace.stretch(RETRY_MAX_NS))
         progress.timeout_ns = retry_ns + progress.extra_ns
         progress.next_send_at = now + progress.timeout_ns
 

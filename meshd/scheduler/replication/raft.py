@@ -27,6 +27,7 @@ from dataclasses import dataclass, field
 import msgspec
 from msgspec.structs import replace
 
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.scheduler.replication.gap_waits import RECHECK_NS, GapWaits
 from meshd.scheduler.replication.leader import (
     LEADER_HEARTBEAT_NS,
@@ -103,15 +104,22 @@ class RaftNode:
     Args:
         trip_ns: Predicts the one-way delay to another node, which is added to every timeout.
         check: Validates rows from the leader before they are stored. Accepts all by default.
+        pace: Stretches the heartbeat interval and every timeout, but no predicted delay.
     """
 
     def __init__(
-        self, me: NodeId, job: JobId, trip_ns: TripTime, check: RowCheck = lambda held, new: {}
+        self,
+        me: NodeId,
+        job: JobId,
+        trip_ns: TripTime,
+        check: RowCheck = lambda held, new: {},
+        pace: Pace = REAL_TIME,
     ) -> None:
         self._check = check
         self.me = me
         self._job = job
         self._trip_ns = trip_ns
+        self.pace = pace
         self.hard_state = HardState()
         self.rows: dict[str, bytes] = {}
         self.has_blobs = False
@@ -218,11 +226,12 @@ class RaftNode:
             node
             for node in self._responsive_learners(now)
             if self._followers[node].has_blobs
-            or now - self._followers[node].since <= self.catch_up_ns
+            or now - self._followers[node].since <= self.pace.stretch(self.catch_up_ns)
         )
 
     def unresponsive(self, now: Instant, patience_ns: Duration) -> tuple[NodeId, ...]:
         """Return the followers silent for longer than `patience_ns` plus the predicted RTT."""
+        patience_ns = self.pace.stretch(patience_ns)
         return tuple(
             node
             for node, progress in self._followers.items()
@@ -238,7 +247,7 @@ class RaftNode:
         if self.is_job_ended or not (self.rows or self._partial.parts):
             return None
         if self.me not in self.hard_state.voters:
-            return self._election_at + LEARNER_NS
+            return self._election_at + self.pace.stretch(LEARNER_NS)
         return self._election_at
 
     # --- commands from the local node -----------------------------------------------------------
@@ -267,7 +276,7 @@ class RaftNode:
             absent=others or None,
         )
         self.has_blobs = True
-        self._leader = LeaderState()
+        self._leader = LeaderState(self.pace)
         self._pending = dict(rows)
         self._advance(output, now)
         return output
@@ -283,7 +292,7 @@ class RaftNode:
         self._election_at = now + self._election_timeout_ns(now)
         if hard_state.voice == self.me and hard_state.held.term == hard_state.term:
             version = hard_state.held.version
-            self._leader = LeaderState(version, changed=dict.fromkeys(rows, version))
+            self._leader = LeaderState(self.pace, version, changed=dict.fromkeys(rows, version))
             self._leader.set_followers(self.others, now)
 
     def vouch(self, ends_at: Instant) -> None:
@@ -633,10 +642,10 @@ class RaftNode:
     def _election_timeout_ns(self, now: Instant) -> Duration:
         """Return this node's election timeout, including the next heartbeat's predicted delay."""
         leader = self.hard_state.voice
-        timeout_ns = ELECTION_TIMEOUT_NS + self._rank() * STAGGER_NS
+        timeout_ns = self.pace.stretch(ELECTION_TIMEOUT_NS + self._rank() * STAGGER_NS)
         if leader is None or leader == self.me:
             return timeout_ns
-        return timeout_ns + self._trip_ns(leader, now + LEADER_HEARTBEAT_NS)
+        return timeout_ns + self._trip_ns(leader, now + self.pace.stretch(LEADER_HEARTBEAT_NS))
 
     def _leader_excused_until(self, now: Instant) -> Instant:
         """Return when the election timeout expires if it restarts after the latest gap.
@@ -646,7 +655,7 @@ class RaftNode:
         leader = self.hard_state.voice
         if leader is None or leader == self.me:
             return 0
-        gap_end = self.gaps.recent_gap_end(leader, ELECTION_TIMEOUT_NS, now)
+        gap_end = self.gaps.recent_gap_end(leader, self.pace.stretch(ELECTION_TIMEOUT_NS), now)
         is_excused = 0 < gap_end < self.hard_state.ends_at
         return gap_end + self._election_timeout_ns(now) if is_excused else 0
 
@@ -657,8 +666,8 @@ class RaftNode:
         """Become a candidate for the next term, starting with the PreVote round."""
         self._candidacy = Candidacy(max(self.hard_state.term, self._newest_term) + 1)
         farthest_ns = max((self._trip_ns(node, now) for node in self.others), default=0)
-        round_ns = 2 * min(farthest_ns, ELECTION_TIMEOUT_NS) + SECOND
-        self._election_at = now + round_ns + self._rank() * STAGGER_NS
+        round_ns = 2 * min(farthest_ns, self.pace.stretch(ELECTION_TIMEOUT_NS))
+        self._election_at = now + round_ns + self.pace.stretch(SECOND + self._rank() * STAGGER_NS)
         if self._candidacy.term > TERM_MAX:  # Only a faulty node gets this far. Let the job lapse.
             self._candidacy = None
         elif self.hard_state.is_majority({self.me}):
@@ -701,7 +710,7 @@ class RaftNode:
                 self._request_votes(candidacy, output, now)
                 return
         self._candidacy = None
-        self._leader = LeaderState(self.hard_state.held.version + 1)
+        self._leader = LeaderState(self.pace, self.hard_state.held.version + 1)
         self.hard_state = self.hard_state.with_absent(self.me, False)
         self._write(output, now)
         self._advance(output, now)

@@ -42,7 +42,7 @@ class MembershipChange:
         is_due = now >= self.look_at
         ready = raft.caught_up_learners(now)
         if is_due:
-            self.look_at = now + LOOK_NS
+            self.look_at = now + raft.pace.stretch(LOOK_NS)
         is_settled = raft.has_committed_in_term and not state.before
         if END_KEY in raft.rows or not is_settled or not (is_due or ready):
             return output

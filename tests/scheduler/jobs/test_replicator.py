@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
+from meshd.node.node import NodeConfig
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs.replica import LAPSE_NS
 from meshd.scheduler.jobs.sink_failover import LOST_NS
@@ -159,6 +162,21 @@ def test_a_job_whose_guardians_are_mostly_lost_ends_as_unknown() -> None:
     for lost in guardians(world, job)[1:]:
         world.kill(lost)
     world.run_for(MINUTE)
+    assert status(world, job) is JobStatus.RUNNING
+    world.run_for(LAPSE_NS)
+    assert status(world, job) is JobStatus.UNKNOWN
+
+
+def test_a_fast_clock_leaves_real_time_to_commit_a_late_end(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("sim.world.NodeConfig", partial(NodeConfig, pace=3))
+    world = ring()
+    job = submit(world, "a", "a", estimate_s=100.0, deadline_s=60.0)
+    world.run_for(SECOND)
+    for lost in guardians(world, job)[1:]:
+        world.kill(lost)
+    world.run_for(MINUTE + 2 * LAPSE_NS)
     assert status(world, job) is JobStatus.RUNNING
     world.run_for(LAPSE_NS)
     assert status(world, job) is JobStatus.UNKNOWN
