@@ -36,30 +36,30 @@ class Tolerance:
 
 
 NO_WAIT = Tolerance(0)
-"""For Raft, whose timeouts leave out the waits for contacts, so that each wait needs an excuse."""
+"""Raft's tolerance. Its timeouts leave out the waits for contacts, so each one needs an excuse."""
 
 MULTIPATH = Tolerance(100 * MILLISECOND)
-"""For the further paths of a blob, whose congestion control takes a longer wait for a queue."""
+"""Tolerance of a blob's further paths. Congestion control would take a longer wait for a queue."""
 
 PROMPT = Tolerance(SECOND)
-"""For those who take silence for failure, or promise a prompt answer.
+"""Tolerance of code that takes silence for failure, or that promises a prompt answer.
 
-These are suspicions, lease renewals, the receipts of letters, the reports of standing jobs and the
-notice of an outage. Their timeouts are a few seconds, of which a longer wait would take too much.
+It applies to suspicions, lease renewals, receipts of letters, reports of standing jobs and notices
+of outages. Their timeouts are a few seconds, of which a longer wait would take too much.
 """
 
 PLACEMENT = Tolerance(2 * SECOND)
-"""For placing shards and listing files, which ask a node in contact and await its answer.
+"""Tolerance of placement and of file listings, which ask a node in contact and await its answer.
 
 Placement applies it to the whole one-way delay, including light time. A node beyond it is not
 probed, and is judged by a forecast of its passes.
 """
 
 TRANSFER = Tolerance(10 * SECOND)
-"""For blobs, streams and letters. Their packets sit out a shorter wait, such as a handover."""
+"""Tolerance of blobs, streams and letters, whose packets sit out a wait as short as a handover."""
 
 STEADY = Tolerance(30 * SECOND)
-"""For lasting ties, which are costly to revise: a job's guardians and a blob's pending requests.
+"""Tolerance of choices that are costly to revise: a job's guardians and a blob's pending requests.
 
 A commit may have to wait this long for its quorum.
 """
