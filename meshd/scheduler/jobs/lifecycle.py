@@ -10,7 +10,7 @@ from enum import Enum, auto
 
 
 class JobState(Enum):
-    """What a job is doing, as seen by the node that coordinates it."""
+    """The state of a job on the node that coordinates it."""
 
     ACCEPTING = auto()
     """A strict submission waits to become durable, and is withdrawn if that takes too long."""
@@ -27,7 +27,7 @@ class JobState(Enum):
 
 
 class JobEvent(Enum):
-    """What can happen to a job as a whole."""
+    """An event that concerns a job as a whole."""
 
     BECAME_DURABLE = auto()
     LEASE_GRANTED = auto()
@@ -46,6 +46,7 @@ class JobEvent(Enum):
 
 
 _EXITS = {JobEvent.CLOSED: JobState.ENDED, JobEvent.DROPPED: JobState.DROPPED}
+"""The transitions of every job that has not ended."""
 
 _WORK = {
     JobEvent.SINK_MISSED: JobState.AWAITING_SINK,
@@ -55,6 +56,7 @@ _WORK = {
     JobEvent.STOPPED: JobState.ENDING,
     **_EXITS,
 }
+"""The transitions of an accepted job that has proposed neither a new sink nor its end."""
 
 TRANSITIONS: dict[JobState, dict[JobEvent, JobState]] = {
     JobState.ACCEPTING: {
