@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
@@ -49,10 +50,10 @@ def reaches_all(mesh: MixedMesh, name: str) -> bool:
     )
 
 
-def ring(mesh: MixedMesh, releases: list[bool]) -> list[str]:
+def ring(mesh: MixedMesh, releases: list[bool], *flags: str) -> list[str]:
     names = [f"n{number}" for number in range(len(releases))]
     for name, released in zip(names, releases, strict=True):
-        mesh.start(name, "--allow-command", released=released)
+        mesh.start(name, "--allow-command", *flags, released=released)
     for number, name in enumerate(names):
         mesh.client(name).post("/v1/connect", address=mesh.address(names[number - 1]))
     for name in names:
@@ -154,6 +155,18 @@ def test_jobs_finish_or_are_cancelled_on_the_other_release(mesh: MixedMesh, rele
     statuses = [mesh["leader"].wait(job)["status"] for job in ("long", "short")]
     assert statuses == ["cancelled", "completed"]
     assert mesh["third"].result("short") == outputs
+
+
+@since_0_4_0
+@pytest.mark.extended
+@pytest.mark.parametrize("releases", [[False, True, True], [False, False, True]], ids=str)
+def test_a_job_completes_under_a_fast_clock(mesh: MixedMesh, releases: list[bool]) -> None:
+    """Guardians of 0.4.0 do not stretch Raft's timeouts, so they may depose a newer leader."""
+    epoch = f"2026-01-01T00:00:00Z@{format_time(time.time_ns())}"
+    first, *_ = ring(mesh, releases, "--speed=10", f"--epoch={epoch}")
+    job = Job(command=("sh", "-c", "sleep 3; echo {shard}"), shards=3, limits=Limits(wall_s=600))
+    assert mesh[first].wait(mesh[first].submit(job, "fast"))["status"] == "completed"
+    assert mesh[first].result("fast") == [b"0\n", b"1\n", b"2\n"]
 
 
 @only_0_2_0
