@@ -45,7 +45,6 @@ class Finding(NamedTuple):
     """One row of the table."""
 
     measurement: str
-    goal: str
     result: str
     lateness: str = ""
 
@@ -83,7 +82,7 @@ def _lateness(totals: LoopTotals) -> str:
     return f"{late.median_ns / MILLISECOND:.2f}, {late.p99_ns / MILLISECOND:.2f}; {verdict}"
 
 
-def first_reply(constellation: str, goal: str) -> Finding:
+def first_reply(constellation: str) -> Finding:
     """Time `meshsim emulate` from its start until it prints the reply to a ping."""
     command = [MESHSIM, "emulate", "--constellation", constellation, "--no-out"]
     began = time.monotonic()
@@ -96,7 +95,7 @@ def first_reply(constellation: str, goal: str) -> Finding:
         assert process.stdout is not None
         replies = [time.monotonic() - began for line in process.stdout if "bytes from" in line]
     result = f"{replies[0]:.1f} s" if replies else "no reply"
-    return Finding(f"first reply after the command, {constellation}", goal, result)
+    return Finding(f"first reply after the command, {constellation}", result)
 
 
 def ping_error() -> Finding:
@@ -115,10 +114,10 @@ def ping_error() -> Finding:
         errors_ms.append(abs(float(rtt_ms) - predicted_ns / MILLISECOND))
     found = f"{median(errors_ms):.2f} ms"
     what = "ping against the prediction, median, London to Sydney"
-    return Finding(what, "within 1 ms", found, _lateness(result.totals))
+    return Finding(what, found, _lateness(result.totals))
 
 
-def tcp_flow(target: str, rate_mbps: int, goal: str) -> Finding:
+def tcp_flow(target: str, rate_mbps: int) -> Finding:
     """Measure the goodput of one Cubic flow after 3 s of slow start."""
     client = f"iperf3 -c {target.lower()} -C cubic -O 3 -t 6 -J"
     emulator = {"rate": f"{rate_mbps}Mbps", "queue": 10 * rate_mbps}
@@ -127,7 +126,7 @@ def tcp_flow(target: str, rate_mbps: int, goal: str) -> Finding:
     cpu_us = result.totals.cpu_ns / result.totals.packets / 1e3
     what = f"one TCP flow over {rate_mbps:,} Mb/s, London to {target}"
     found = f"{mbps:.0f} Mb/s, {cpu_us:.0f} µs of CPU a packet"
-    return Finding(what, goal, found, _lateness(result.totals))
+    return Finding(what, found, _lateness(result.totals))
 
 
 def shared_link() -> Finding:
@@ -141,7 +140,7 @@ def shared_link() -> Finding:
     mbps = [each * 1500 / 1472 / 1e6 for each in payload_bps]
     found = f"{mbps[0]:.1f} + {mbps[1]:.1f} Mb/s, {abs(sum(mbps) / 50 - 1):.1%} off"
     what = "two UDP flows that share a link of 50 Mb/s"
-    return Finding(what, "within 2%", found, _lateness(result.totals))
+    return Finding(what, found, _lateness(result.totals))
 
 
 def _generate_trace(path: Path) -> Path:
@@ -179,7 +178,7 @@ def measured_trace(folder: Path) -> Finding:
         errors.append(abs(size - recorded) / max(recorded, 1))
     what = f"a saturating flow on {'the measured' if named else 'a generated'} trace, each second"
     found = f"{median(errors):.1%} at the median, {max(errors):.1%} at most"
-    return Finding(what, "within 5%", found, _lateness(result.totals))
+    return Finding(what, found, _lateness(result.totals))
 
 
 def many_sites() -> Finding:
@@ -203,16 +202,16 @@ def many_sites() -> Finding:
     verdict = "fell behind" if metrics["fell_behind"] else "kept up"
     lateness = f"{metrics['late_ms_p50']:.2f}, {metrics['late_ms_p99']:.2f}; {verdict}"
     what = f"{len(cities)} sites, each of which pings the next"
-    return Finding(what, "under 300 MB, on time", f"{peak_bytes / 1e6:.0f} MB", lateness)
+    return Finding(what, f"{peak_bytes / 1e6:.0f} MB", lateness)
 
 
 def findings() -> Iterator[Finding]:
     """Yield the rows. The ping comes first, so kernels are compiled before starts are timed."""
     yield ping_error()
-    yield first_reply("starlink-1", "5 s")
-    yield first_reply("spacex-odc", "10 s")
-    yield tcp_flow("Paris", 100, "90 Mb/s")
-    yield tcp_flow("Paris", 550, "500 Mb/s")
+    yield first_reply("starlink-1")
+    yield first_reply("spacex-odc")
+    yield tcp_flow("Paris", 100)
+    yield tcp_flow("Paris", 550)
     yield shared_link()
     with tempfile.TemporaryDirectory() as folder:
         yield measured_trace(Path(folder))
@@ -220,8 +219,8 @@ def findings() -> Iterator[Finding]:
 
 
 def show(console: Console) -> None:
-    """Print each measurement beside its goal, and how late the packets left."""
-    table = Table("measurement", "goal", "result", "late (ms): median, p99")
+    """Print each measurement, and how late the packets left."""
+    table = Table("measurement", "result", "late (ms): median, p99")
     for finding in findings():
         table.add_row(*finding)
     console.print(table)

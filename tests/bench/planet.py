@@ -60,28 +60,26 @@ def show_run(console: Console, folder: Path, cpu_s: float) -> None:
     ratios = _urgent_ratios(outcome)
     completed = sum(job.status == "completed" for job in outcome.jobs)
     size = sum(path.stat().st_size for path in folder.rglob("*") if path.is_file())
-    table = Table("measurement", "result", "goal", box=None)
+    table = Table("measurement", "result", box=None)
     for row in (
-        ("live nodes declared dead", f"{counters.get('note.node-gone', 0):.0f}", "0"),
-        ("live nodes suspected", f"{counters.get('note.node-suspected', 0):.0f}", "0"),
-        ("jobs completed", f"{completed} of {len(outcome.jobs)}", ""),
-        ("shards placed again", f"{steps['replaced']} of {steps['offered']} offers", "0"),
+        ("live nodes declared dead", f"{counters.get('note.node-gone', 0):.0f}"),
+        ("live nodes suspected", f"{counters.get('note.node-suspected', 0):.0f}"),
+        ("jobs completed", f"{completed} of {len(outcome.jobs)}"),
+        ("shards placed again", f"{steps['replaced']} of {steps['offered']} offers"),
         (
             f"error of {len(errors)} predicted finish times, median",
             f"{_rank(errors, 50):.2%}",
-            "5%",
         ),
-        ("the same, p90", f"{_rank(errors, 90):.2%}", ""),
-        ("results of the standing job", f"{len(outcome.results):,}", ""),
+        ("the same, p90", f"{_rank(errors, 90):.2%}"),
+        ("results of the standing job", f"{len(outcome.results):,}"),
         (
             f"latency of {len(ratios)} urgent results / earliest, median",
             f"{_rank(ratios, 50):.3f}",
-            "1.1",
         ),
-        ("the same, p90", f"{_rank(ratios, 90):.3f}", "1.1"),
-        ("events", f"{counters['events']:,.0f}", ""),
-        ("CPU time", f"{cpu_s:.0f} s", "300 s"),
-        ("size of the run's folder", f"{size / 1e6:.1f} MB", "50 MB"),
+        ("the same, p90", f"{_rank(ratios, 90):.3f}"),
+        ("events", f"{counters['events']:,.0f}"),
+        ("CPU time", f"{cpu_s:.0f} s"),
+        ("size of the run's folder", f"{size / 1e6:.1f} MB"),
     ):
         table.add_row(*row)
     console.print(table)

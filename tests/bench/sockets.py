@@ -1,6 +1,6 @@
 """Measures throughput and latency between real daemons, against a raw py-libp2p stream.
 
-`python -m tests.bench.sockets offer HOME ADDRESS NODE [COUNT]` runs the daemon that sends packets.
+`python -m tests.bench.sockets offer HOME ADDRESS NODE` runs the daemon that sends packets.
 """
 
 from __future__ import annotations
@@ -19,6 +19,11 @@ import trio
 from rich.console import Console
 from rich.table import Table
 
+from meshd.core import PayloadOffered
+from meshd.daemon.api.schema import ConnectRequest
+from meshd.daemon.daemon import Daemon, DaemonEnvironment
+from meshd.host.config import load_config
+from protocols.types import SECOND, NodeId, PacketId
 from tests.bench.line import Line, line
 from tests.bench.measure import ROOT
 from tests.bench.raw import raw_mb_s
@@ -77,8 +82,7 @@ def forwarding(mesh: Line, folder: Path) -> tuple[float, float]:
     command = [sys.executable, "-m", "tests.bench.sockets", "offer", str(folder / "sender")]
     command += [mesh.facts[1]["addresses"][0], mesh.facts[0]["id"]]
     process = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True)
-    count, took, _ = (float(field) for field in process.stdout.split())
-    return count / took, (sum(middle.cpu_times()[:2]) - before) / count
+    return PACKETS / float(process.stdout), (sum(middle.cpu_times()[:2]) - before) / PACKETS
 
 
 def show(console: Console) -> None:
@@ -118,16 +122,8 @@ async def _until(done: Callable[[], bool]) -> None:
         await trio.sleep(0.001)
 
 
-async def offer(home: Path, address: str, to: str, count: int = PACKETS) -> None:
-    """Run a daemon that sends packets as fast as they are accepted; print count, time, CPU."""
-    # These are the paths of release 0.3.0, whose daemon runs this function too.
-    from meshd.api.schema import ConnectRequest
-    from meshd.config import load_config
-
-    from meshd.core import PayloadOffered
-    from meshd.daemon.daemon import Daemon, DaemonEnvironment
-    from protocols.types import SECOND, NodeId, PacketId
-
+async def offer(home: Path, address: str, to: str) -> None:
+    """Run a daemon that sends packets as fast as they are accepted; print the seconds taken."""
     config = load_config(home, {"name": "sender"}, {})
     daemon = Daemon(home, config, DaemonEnvironment.for_config(config))
     async with trio.open_nursery() as nursery:
@@ -141,16 +137,14 @@ async def offer(home: Path, address: str, to: str, count: int = PACKETS) -> None
         clock = daemon.shared.clock
         await _until(lambda: router.next_hop(node, clock.now(), (), 256) is not None)
         started = time.perf_counter()
-        cpu_before = time.process_time()
-        for number in range(count):
+        for number in range(PACKETS):
             await _until(lambda: len(unaccepted) + len(inbox) < OFFERED_MAX)
             packet = (PacketId(f"bench{number}"), node, "bench", bytes(256), 60 * SECOND)
             daemon.driver.post(PayloadOffered(*packet))
         await _until(lambda: not unaccepted and not inbox)
-        took = time.perf_counter() - started, time.process_time() - cpu_before
-        print(count, *took, flush=True)  # noqa: T201 - read by the bench
+        print(time.perf_counter() - started, flush=True)  # noqa: T201 - read by the bench
         os._exit(0)
 
 
 if __name__ == "__main__":
-    trio.run(offer, Path(sys.argv[2]), sys.argv[3], sys.argv[4], *map(int, sys.argv[5:]))
+    trio.run(offer, Path(sys.argv[2]), sys.argv[3], sys.argv[4])
