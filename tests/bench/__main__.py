@@ -21,6 +21,7 @@ from tests.bench import (
     million,
     model_shapes,
     moving_clients,
+    one_pair,
     outages,
     overhead,
     placement,
@@ -71,6 +72,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "clients": moving_clients.show,
     "dashboard": dashboard.show,
     "million": million.show,
+    "pair": one_pair.show,
     "filing": million.show_filing,
     "emulator": emulator.show,
     "waits": waits.show,
@@ -79,7 +81,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
 
 SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
-    *("filing", "emulator", "waits"),
+    *("pair", "filing", "emulator", "waits"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 

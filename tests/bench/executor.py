@@ -1,4 +1,4 @@
-"""Measures the Python executor beside Dask and Ray, each with two workers on this machine."""
+"""Measures the Python executor beside Dask, Ray and a process pool, each with two workers."""
 
 from __future__ import annotations
 
@@ -19,10 +19,13 @@ from rich.table import Table
 from meshd.client import Mesh
 from tests.bench.line import Line, line
 from tests.bench.measure import ROOT
-from tests.bench.task_peers import AT_ONCE, RUNS
+from tests.bench.task_peers import AT_ONCE, BATCHES
 
 WORKERS = 2
 """Number of workers of each system. meshd has one on the caller's daemon and one across a link."""
+
+RUNS = 3
+"""Number of rounds in which the systems take turns, of which the median is reported."""
 
 ARRAY_BYTES = 100_000_000
 """Size of the array that all calls use."""
@@ -31,7 +34,9 @@ ARRAY_CALLS = 1_000
 """Number of calls that use the array."""
 
 ROWS = {
-    "at_once": (f"{AT_ONCE:,} tiny calls at once (calls per second)", "{:,.0f}"),
+    "singly": (f"{AT_ONCE:,} tiny calls, submitted singly (calls per second)", "{:,.0f}"),
+    **{f"batch_{size}": (f"the same in batches of {size:,}", "{:,.0f}") for size in BATCHES},
+    "arrays": ("the same, with each batch's results in an array", "{:,.0f}"),
     "in_turn": ("one call after another (calls per second)", "{:,.0f}"),
     "efficiency": ("calls of 100 ms (share of the ideal speed-up)", "{:.1%}"),
 }
@@ -39,34 +44,37 @@ ROWS = {
 
 
 def show(console: Console) -> None:
-    """Print the call rates of the three systems, then meshd's start-up time and traffic."""
+    """Print the call rates of all systems, then meshd's start-up time and traffic."""
+    systems = {"meshd": ([sys.executable], "meshd"), "Dask": ([sys.executable], "dask")}
+    try:
+        systems["Ray"] = _python_with_ray(), "ray"
+    except subprocess.CalledProcessError:
+        console.print("Ray cannot be installed here.")
+    systems["ProcessPoolExecutor"] = [sys.executable], "processes"
     flags = ("--slots=1", "--allow-command")
     with tempfile.TemporaryDirectory() as text, line(Path(text), WORKERS, *flags) as daemons:
-        ours = _figures([sys.executable], "meshd", MESHD_HOME=str(daemons.home(0)))
-        first_s = _first_result_s(Mesh(daemons.home(0)))
+        home = daemons.home(0)
+        rounds = [
+            {name: _figures(*system, home) for name, system in systems.items()} for _ in range(RUNS)
+        ]
+        first_s = _first_result_s(Mesh(home))
         crossings = _array_crossings(daemons)
-    peers = {}
-    for name, python in (("Dask", lambda: [sys.executable]), ("Ray", _python_with_ray)):
-        try:
-            peers[name] = _figures(python(), name.lower())
-        except subprocess.CalledProcessError:
-            console.print(f"{name} cannot be installed or started here.")
-    table = Table("measurement", "meshd", *peers, "meshd over the faster peer", box=None)
+    table = Table("measurement", *systems, box=None)
     for key, (label, form) in ROWS.items():
-        theirs = [each[key] for each in peers.values()]
-        ratio = f"{ours[key] / max(theirs):.2f}" if theirs else ""
-        table.add_row(label, *map(form.format, (ours[key], *theirs)), ratio)
+        medians = (statistics.median(each[name][key] for each in rounds) for name in systems)
+        table.add_row(label, *map(form.format, medians))
     table.add_row("first result, with a cached environment (s)", f"{first_s:.2f}")
     label = f"copies of a 100 MB array that cross the link for {ARRAY_CALLS:,} calls"
     table.add_row(label, f"{crossings:.2f}")
     console.print(table)
 
 
-def _figures(python: list[str], system: str, **variables: str) -> dict[str, float]:
+def _figures(python: list[str], system: str, home: Path) -> dict[str, float]:
     """Run `task_peers.py` for one system in a process of its own."""
     command = [*python, "-P", str(Path(__file__).with_name("task_peers.py")), system, str(WORKERS)]
-    environment = os.environ | variables
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
+    environment = os.environ | {"MESHD_HOME": str(home)}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, f"{system} failed: {done.stderr[-2_000:]}"
     return json.loads(done.stdout.splitlines()[-1])
 
 

@@ -10,7 +10,7 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -20,7 +20,10 @@ from rich.console import Console
 from rich.table import Table
 
 BUDGET_S = 1.2
-"""Time after which `median_s` starts no further calls."""
+"""Time after which `median_s` starts no further calls, by default."""
+
+TURNS = 5
+"""Number of turns that `compare` gives each contender, which together take about `BUDGET_S`."""
 
 ROOT = Path(__file__).parents[2]
 """Root folder of the checkout."""
@@ -52,31 +55,44 @@ class Row:
     baseline_s: float | None = None
 
 
-def median_s(run: Callable[[], object], runs_max: int = 200, warm: bool = True) -> float:
-    """Return the median duration of `run`, called until `BUDGET_S` or `runs_max` is reached.
+def median_s(run: Callable[[], object], runs_max: int = 200, budget_s: float = BUDGET_S) -> float:
+    """Return the median CPU time of `run`, called until `budget_s` or `runs_max` is reached.
 
-    If `warm` is true, one untimed call comes first.
+    One untimed call comes first.
     """
-    if warm:
-        run()
+    run()
     gc.collect()
     spent: list[float] = []
     started = time.perf_counter()
-    while len(spent) < runs_max and (not spent or time.perf_counter() - started < BUDGET_S):
-        start = time.perf_counter()
+    while len(spent) < runs_max and (not spent or time.perf_counter() - started < budget_s):
+        start = time.process_time()
         run()
-        spent.append(time.perf_counter() - start)
+        spent.append(time.process_time() - start)
     return statistics.median(spent)
 
 
-def per_call(run: Callable[[], object], calls: int = 500) -> float:
-    """Return the duration of a call that is too fast to time alone, by timing batches of it."""
+def compare(
+    what: str,
+    ours: Callable[[], object],
+    baselines: Mapping[str, Callable[[], object]],
+    calls: int = 1,
+) -> list[Row]:
+    """Time meshd and its baselines in turns, and return a row of medians for each baseline.
 
-    def run_many() -> None:
-        for _ in range(calls):
-            run()
+    Args:
+        calls: Number of calls that are timed together, for a call that is too fast to time alone.
+    """
 
-    return median_s(run_many) / calls
+    def turn_s(run: Callable[[], object]) -> float:
+        def run_many() -> None:
+            for _ in range(calls):
+                run()
+
+        return median_s(run_many, budget_s=BUDGET_S / TURNS) / calls
+
+    turns = [[turn_s(run) for run in (ours, *baselines.values())] for _ in range(TURNS)]
+    ours_s, *theirs_s = map(statistics.median, zip(*turns, strict=True))
+    return [Row(what, ours_s, *each) for each in zip(baselines, theirs_s, strict=True)]
 
 
 def show(seconds: float | None) -> str:

@@ -1,4 +1,4 @@
-"""Measures meshd on the million satellites of `spacex-odc`, beside SciPy and rustworkx.
+"""Measures meshd on the million satellites of `spacex-odc`.
 
 Each part runs in a process of its own, whose peak resident memory the operating system reports. A
 function in `PARTS` returns some rows of the table.
@@ -115,15 +115,12 @@ def path_rows() -> Iterator[Figure]:
     yield Figure("the process of all these searches", f"{run.peak_mb:.0f} MB")
 
 
-def baseline_rows() -> Iterator[Figure]:
-    """Check paths against Dijkstra's algorithm on the whole graph, and time two libraries."""
-    for library, search in (("scipy", "one source"), ("rustworkx", "one pair")):
-        run = measure_process("-m", "tests.bench.million", library)
-        found = run.output
-        equal = f"{found['equal']:,} of {found['paths']:,}"
-        times = f"{duration(found['build_s'])} + {duration(found['search_s'])}"
-        cost = f"graph + Dijkstra for {search}: {times}, {run.peak_mb:.0f} MB"
-        yield Figure(f"paths as short as those of {library}", equal, cost)
+def exactness_rows() -> Iterator[Figure]:
+    """Check paths against SciPy's Dijkstra on the whole graph, and give that process's memory."""
+    run = measure_process("-m", "tests.bench.million", "exactness")
+    equal = f"{run.output['equal']:,} of {run.output['paths']:,}"
+    memory = f"a process with the whole graph: {run.peak_mb:.0f} MB"
+    yield Figure("paths as short as those of scipy", equal, memory)
 
 
 def gossip_rows() -> Iterator[Figure]:
@@ -163,7 +160,7 @@ PARTS: tuple[Callable[[], Iterator[Figure]], ...] = (
     command_rows,
     daemon_rows,
     path_rows,
-    baseline_rows,
+    exactness_rows,
     gossip_rows,
 )
 """The functions that measure the rows of the table, in order."""
@@ -230,47 +227,25 @@ def _paths() -> dict[str, Any]:
     return results
 
 
-def _against(library: str) -> dict[str, Any]:
-    """Compare the costs of meshd's paths with a library's, and time the library."""
+def _exactness() -> dict[str, Any]:
+    """Compare the costs of meshd's paths with SciPy's."""
     from tests.orbits.lattice.whole_graph import WholeGraph
 
     finder = _filed()
     lattice = finder.lattice
-    began = time.process_time()
     graph = WholeGraph(lattice, START)
-    search = _rustworkx(graph) if library == "rustworkx" else None
-    build_s = time.process_time() - began
     rng = np.random.default_rng(2)
     cities = range(lattice.n_satellites, lattice.n_sites)
     sources = [*rng.choice(lattice.n_satellites, 3).tolist(), *rng.choice(cities, 3).tolist()]
-    spent = []
     equal = []
     for source in sources:
-        some = rng.choice(lattice.n_satellites, 100).tolist()
-        targets = some[:1] if search else [*some, *cities]
-        began = time.process_time()
-        costs = search(source, targets[0]) if search else graph.costs_from(source)
-        spent.append(time.process_time() - began)
-        for target in targets:
+        costs = graph.costs_from(source)
+        for target in [*rng.choice(lattice.n_satellites, 100).tolist(), *cities]:
             path = finder.find(source, target, START, lookahead_ns=0)
             equal.append(bool(abs(graph.cost_of(path) - costs[target]) < 1e-3))
-    return {"build_s": build_s, "search_s": median(spent), "paths": len(equal), "equal": sum(equal)}
-
-
-def _rustworkx(graph: Any) -> Callable[[int, int], Any]:
-    """Copy a whole graph into rustworkx, and return its Dijkstra search that stops at a target."""
-    import rustworkx
-
-    edges = graph.edges.tocoo()
-    rust = rustworkx.PyDiGraph()
-    rust.add_nodes_from(range(edges.shape[0]))
-    for first in range(0, edges.nnz, 100_000):
-        some = (column[first : first + 100_000].tolist() for column in (*edges.coords, edges.data))
-        rust.extend_from_weighted_edge_list(list(zip(*some, strict=True)))
-    return lambda source, goal: rustworkx.dijkstra_shortest_path_lengths(rust, source, float, goal)
+    return {"paths": len(equal), "equal": sum(equal)}
 
 
 if __name__ == "__main__":
-    sys.stdout.write(
-        json.dumps(_paths() if sys.argv[1] == "paths" else _against(sys.argv[1])) + "\n"
-    )
+    parts = {"paths": _paths, "exactness": _exactness}
+    sys.stdout.write(json.dumps(parts[sys.argv[1]]()) + "\n")

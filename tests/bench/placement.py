@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Callable
 from functools import cache, partial
 from random import Random
 
-import networkx
+import numpy as np
+from scipy.sparse.csgraph import dijkstra
 
 from meshd.core import PlanLoaded, StatementAccepted
 from meshd.orbits.contacts import ContactPlan, build_plan, policy_for
@@ -21,8 +21,8 @@ from meshd.scheduler.placement.transfer_cost import TransferCosts
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.record import Beacon, Power, Presence
 from protocols.types import MINUTE, SECOND, Cid, JobId, NodeId
-from tests.bench.measure import Row, median_s
-from tests.bench.routes import edges
+from tests.bench.measure import Row, compare, median_s
+from tests.bench.routes import matrix_of
 
 AT = parse_time("2026-01-01T12:00:00Z")
 """Time at which the contact plan starts and the decisions are made."""
@@ -41,15 +41,13 @@ def rows() -> list[Row]:
         decide, decide_with_input, decide_a_second_later = _decisions(shards)
         size = "1 shard" if shards == 1 else f"{shards} shards"
         rank, search_and_rank = _baselines(shards)
-        plain = "ranking by delay and wait", median_s(rank)
         results += [
-            Row(size, median_s(decide), *plain),
-            Row(f"{size}, with 100 MB of input to fetch", median_s(decide_with_input), *plain),
-            Row(
+            *compare(size, decide, {"numpy, ranking by delay and wait": rank}, calls=10),
+            Row(f"{size}, with 100 MB of input to fetch", median_s(decide_with_input)),
+            *compare(
                 f"{size}, with routes to recompute",
-                median_s(decide_a_second_later),
-                "networkx, then that ranking",
-                median_s(search_and_rank),
+                decide_a_second_later,
+                {"scipy, then that ranking": search_and_rank},
             ),
         ]
     return results
@@ -62,17 +60,16 @@ def _plan() -> ContactPlan:
 
 
 def _baselines(shards: int) -> tuple[Callable[[], object], Callable[[], object]]:
-    """Return two functions that rank all satellites in plain Python, the second after a search.
+    """Return two functions that rank all satellites with NumPy, the second after a search.
 
     They ignore batteries, inputs, constraints and the competition between a job's shards.
     """
-    graph = networkx.Graph()
-    graph.add_weighted_edges_from(zip(*edges(_plan()), strict=True))
-    waits = {site: site % 7 * SECOND for site in graph}
-    search = partial(networkx.single_source_dijkstra_path_length, graph, 0)
+    matrix = matrix_of(_plan())
+    waits = np.arange(matrix.shape[0]) % 7 * SECOND
+    search = partial(dijkstra, matrix, indices=0)
 
-    def rank(delays: dict[int, float]) -> list[int]:
-        return heapq.nsmallest(4 * shards, delays, lambda site: 2 * delays[site] + waits[site])
+    def rank(delays: np.ndarray) -> np.ndarray:
+        return np.argpartition(2 * delays + waits, 4 * shards)[: 4 * shards]
 
     return partial(rank, search()), lambda: rank(search())
 

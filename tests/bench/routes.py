@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 import networkx
@@ -18,11 +17,14 @@ from meshd.orbits.sky import CITIES as CITIES_KNOWN
 from meshd.orbits.sky import Sky, find_city, parse_time, sky_from_preset
 from meshd.routing import earliest_arrival, snapshot_route, snapshot_tree
 from meshd.routing.graph import graph_of
-from protocols.types import MINUTE
-from tests.bench.measure import Row, median_s
+from protocols.types import MINUTE, SECOND, SPEED_OF_LIGHT_KM_S
+from tests.bench.measure import Row, compare, median_s
 
 AT = parse_time("2026-01-01T12:00:00Z")
 """Time at which the plans start and the routes are computed."""
+
+CALLS = 10
+"""Number of searches that are timed together."""
 
 CITIES = ("London", "Sydney", "New York", "Tokyo", "Sao Paulo", "Johannesburg")
 """The ground stations that are added to each constellation."""
@@ -39,7 +41,7 @@ def rows() -> list[Row]:
         def build() -> None:
             plans.append(build_plan(constellation, policy, AT, AT + minutes * MINUTE))  # noqa: B023
 
-        took = median_s(build, runs_max=3, warm=False)
+        took = median_s(build, runs_max=3)
         results.append(Row(f"{name}: build a contact plan of {minutes} min", took))
         results += routes(name, plans[-1])
     return [*results, *step_of_hypatia()]
@@ -54,24 +56,32 @@ def step_of_hypatia() -> list[Row]:
     n = constellation.n_satellites
     assert graph is not None
     stations = np.arange(n, plan.n_sites, dtype=np.int32)
-    a, b, light = edges(plan)
-    matrix = csr_array((np.array(light), (a, b)), shape=(plan.n_sites,) * 2)
-    ours = median_s(lambda: all_next_hops(snapshot_at(graph, AT), stations))
-    theirs = median_s(lambda: dijkstra(matrix, False, stations, return_predecessors=True))
-    label = "starlink-1: links and all next hops to 100 cities"
-    return [Row(label, ours, "scipy, paths only", theirs)]
+    matrix = matrix_of(plan)
+    return compare(
+        "starlink-1: links and all next hops to 100 cities",
+        lambda: all_next_hops(snapshot_at(graph, AT), stations),
+        {"scipy": lambda: dijkstra(matrix, indices=stations, return_predecessors=True)},
+    )
 
 
 def sky(name: str) -> Sky:
     return sky_from_preset(name, [find_city(city) for city in CITIES])
 
 
-def edges(plan: ContactPlan) -> tuple[list[int], list[int], list[float]]:
-    """Return the two ends and the light time of every link that is open at `AT`."""
+def matrix_of(plan: ContactPlan) -> Any:
+    """Return the light times of the links that are open at `AT`, as SciPy searches them fastest.
+
+    That is with 32-bit indices and both directions of each link. SciPy would otherwise convert or
+    transpose the matrix in every search.
+    """
+    assert plan.trajectory is not None
     rows = plan.open_rows(AT)
-    a = plan.a[rows].tolist()
-    b = plan.b[rows].tolist()
-    return a, b, [float(plan.light_time_ns(x, y, AT)) for x, y in zip(a, b, strict=True)]
+    a = plan.a[rows].astype(np.int32)
+    b = plan.b[rows].astype(np.int32)
+    places = plan.trajectory.positions_km(AT)
+    light_ns = np.linalg.norm(places[a] - places[b], axis=1) * (SECOND / SPEED_OF_LIGHT_KM_S)
+    ends = np.concatenate([a, b]), np.concatenate([b, a])
+    return csr_array((np.tile(light_ns, 2), ends), shape=(plan.n_sites,) * 2)
 
 
 def routes(name: str, plan: ContactPlan) -> list[Row]:
@@ -80,41 +90,35 @@ def routes(name: str, plan: ContactPlan) -> list[Row]:
     The baselines search a snapshot of the links at `AT`, so they never wait for a later contact.
     """
     source = plan.index_of("London")
-    a, b, light = edges(plan)
-    n = plan.n_sites
-    graph = networkx.Graph()
-    graph.add_nodes_from(range(n))
-    graph.add_weighted_edges_from(zip(a, b, light, strict=True))
-    matrix = csr_array((np.array(light), (a, b)), shape=(n, n))
-    rust = rustworkx.PyGraph()
-    rust.add_nodes_from(range(n))
-    rust.add_edges_from(list(zip(a, b, light, strict=True)))
-
-    def from_the_plan() -> Any:
-        a, b, light = edges(plan)
-        return dijkstra(csr_array((np.array(light), (a, b)), shape=(n, n)), False, source)
-
-    reached = int(np.isfinite(dijkstra(matrix, directed=False, indices=source)).sum())
-    assert reached > 0.9 * n, f"{name}: too few sites are reachable ({reached} of {n})"
-    baselines: dict[str, Callable[[], Any]] = {
-        "scipy, building its graph": from_the_plan,
-        "networkx dijkstra": lambda: networkx.single_source_dijkstra_path_length(graph, source),
-        "scipy csgraph dijkstra": lambda: dijkstra(matrix, False, source),
-        "rustworkx dijkstra": lambda: rustworkx.dijkstra_shortest_path_lengths(rust, source, float),
-    }
-    graph_now = graph_of(plan)
-    assert graph_now is not None
-    tree = median_s(lambda: snapshot_tree(graph_now, source, AT))
-    label = f"{name} ({n:,} sites): shortest paths to all"
-    trees = [Row(label, tree, baseline, median_s(run)) for baseline, run in baselines.items()]
-    ours = median_s(lambda: earliest_arrival(plan, source, AT))
-    label = f"{name} ({n:,} sites): earliest arrivals at all"
-    rows = [Row(label, ours, baseline, median_s(run)) for baseline, run in baselines.items()]
     target = plan.index_of("Sydney")
-    single = median_s(lambda: snapshot_route(plan, source, target, AT))
-    pair = median_s(lambda: networkx.dijkstra_path_length(graph, source, target))
+    matrix = matrix_of(plan)
+    graph = networkx.from_scipy_sparse_array(matrix)
+    rust = rustworkx.PyGraph()
+    rust.add_nodes_from(range(plan.n_sites))
+    rust.add_edges_from(list(graph.edges(data="weight")))
+    lengths = dijkstra(matrix, indices=source)
+    assert np.isfinite(lengths).mean() > 0.9, f"{name}: too few sites are reachable"
+    limit = lengths[target] + 1
+    contacts = graph_of(plan)
+    assert contacts is not None
+    to_all = {
+        "scipy, building its graph": lambda: dijkstra(matrix_of(plan), indices=source),
+        "scipy": lambda: dijkstra(matrix, indices=source),
+        "rustworkx": lambda: rustworkx.dijkstra_shortest_path_lengths(rust, source, float),
+        "networkx": lambda: networkx.single_source_dijkstra_path_length(graph, source),
+    }
+    to_one = {
+        "scipy, with the length as limit": lambda: dijkstra(matrix, indices=source, limit=limit),
+        "rustworkx, with a goal": lambda: rustworkx.dijkstra_shortest_path_lengths(
+            rust, source, float, target
+        ),
+        "networkx, bidirectional": lambda: networkx.bidirectional_dijkstra(graph, source, target),
+    }
+    tree = f"{name} ({plan.n_sites:,} sites): shortest paths to all"
+    pair = f"{name}: shortest path from London to Sydney"
+    arrivals_s = median_s(lambda: earliest_arrival(plan, source, AT))
     return [
-        *trees,
-        *rows,
-        Row(f"{name}: shortest path from London to Sydney", single, "networkx dijkstra", pair),
+        *compare(tree, lambda: snapshot_tree(contacts, source, AT), to_all, CALLS),
+        Row(f"{name}: earliest arrivals at all", arrivals_s),
+        *compare(pair, lambda: snapshot_route(plan, source, target, AT), to_one, CALLS),
     ]

@@ -33,7 +33,6 @@ from protocols.types import HOUR, SECOND
 from tests.bench.measure import in_a_process, median_s, memory_peak_mb, show
 
 SHELLS = {
-    1_584: "D:550:53:1584/72/39",
     10_000: "D:550:53:10000/100/50",
     100_000: "D:550:53:100000/400/200",
     1_000_000: "D:550:53:1000000/1000/500",
@@ -93,9 +92,8 @@ def floor_of(nodes: int) -> Callable[[int], float]:
 
 def matrix_of(snapshot: Snapshot) -> Any:
     nodes = snapshot.first.size - 1
-    return csr_array(
-        (snapshot.length_ns.astype(float), snapshot.peer, snapshot.first), (nodes,) * 2
-    )
+    first = snapshot.first.astype(np.int32)  # SciPy would convert wider indices in every search.
+    return csr_array((snapshot.length_ns.astype(float), snapshot.peer, first), (nodes,) * 2)
 
 
 def rust_of(snapshot: Snapshot) -> rustworkx.PyGraph[int, float]:

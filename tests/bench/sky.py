@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import io
 import math
+from collections.abc import Callable
+from functools import partial
 
 import numpy as np
 from sgp4 import omm
@@ -19,8 +21,9 @@ from meshd.orbits.sky import (
     sky_from_preset,
 )
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM, j2_rates_rad_s, mean_motion_rad_s
-from meshd.orbits.sky.timescale import julian_dates
-from tests.bench.measure import Row, median_s
+from meshd.orbits.sky.timescale import IntArray, julian_dates
+from meshd.orbits.sky.walker import Shell
+from tests.bench.measure import Row, compare, median_s
 
 READ = 8_325
 """Number of element sets to parse: the size of Starlink's catalogue in September 2025."""
@@ -31,12 +34,9 @@ def rows() -> list[Row]:
     hundred = CircularJ2.of(shells_of("odc-100k"))
     million = CircularJ2.of(shells_of("odc-1m"))
     at = np.array([WALKER_EPOCH + 10**15])
-    baselines = {"numpy, J2": plain_seconds(at), "sgp4 SatrecArray": sgp4_seconds(at)}
-    ours = median_s(lambda: hundred.states(at))
-    results = [
-        Row(f"propagate {hundred.count:,} satellites", ours, name, took)
-        for name, took in baselines.items()
-    ]
+    baselines = {"numpy, J2": numpy_states(at), "sgp4 SatrecArray": sgp4_states(at)}
+    label = f"propagate {hundred.count:,} satellites"
+    results = compare(label, lambda: hundred.states(at), baselines)
     took = median_s(lambda: million.states(at))
     results.append(Row(f"propagate {million.count:,} satellites", took))
     results.append(
@@ -45,39 +45,36 @@ def rows() -> list[Row]:
     return [*results, *reading()]
 
 
-def plain_seconds(at: np.ndarray[tuple[int], np.dtype[np.int64]]) -> float:
-    """Time the propagation of the preset odc-100k by a straightforward NumPy implementation."""
-    columns = []
-    for shell in shells_of("odc-100k"):
-        rates = j2_rates_rad_s(shell.altitude_km, shell.inclination_deg)
-        plane, slot = np.divmod(np.arange(shell.total), shell.slots)
-        lead = slot / shell.slots + plane * shell.phasing / shell.total
-        constants = (EARTH_RADIUS_KM + shell.altitude_km, math.radians(shell.inclination_deg))
-        fixed = [np.full(shell.total, value) for value in (*constants, rates.node, rates.latitude)]
-        columns.append([*fixed, 2 * math.pi * plane / shell.planes, 2 * math.pi * lead])
-    r, i, node_rate, rate, node, latitude = (np.concatenate(c) for c in zip(*columns, strict=True))
-    ci = np.cos(i)
-    si = np.sin(i)
-
-    def states() -> tuple[object, object]:
-        t = (at[0] - WALKER_EPOCH) / 1e9
-        n = node + node_rate * t
-        u = latitude + rate * t
-        cn = np.cos(n)
-        sn = np.sin(n)
-        cu = np.cos(u)
-        su = np.sin(u)
-        x = r * (cn * cu - sn * su * ci)
-        y = r * (sn * cu + cn * su * ci)
-        vx = r * rate * (-cn * su - sn * cu * ci) - node_rate * y
-        vy = r * rate * (-sn * su + cn * cu * ci) + node_rate * x
-        return np.stack([x, y, r * su * si], axis=1), np.stack([vx, vy, r * rate * cu * si], axis=1)
-
-    return median_s(states)
+def numpy_states(at: IntArray) -> Callable[[], object]:
+    """Return a function that propagates the preset odc-100k with NumPy, a shell at a time."""
+    shells = shells_of("odc-100k")
+    seconds = (at[0] - WALKER_EPOCH) / 1e9
+    return lambda: [_shell_states(shell, seconds) for shell in shells]
 
 
-def sgp4_seconds(at: np.ndarray[tuple[int], np.dtype[np.int64]]) -> float:
-    """Time the propagation of as many orbits as odc-100k has by the sgp4 package."""
+def _shell_states(shell: Shell, seconds: float) -> tuple[object, object]:
+    """Return positions and velocities, with one sine for each plane and slot, as meshd has."""
+    rates = j2_rates_rad_s(shell.altitude_km, shell.inclination_deg)
+    r = EARTH_RADIUS_KM + shell.altitude_km
+    ci = math.cos(math.radians(shell.inclination_deg))
+    si = math.sin(math.radians(shell.inclination_deg))
+    plane = 2 * math.pi * np.arange(shell.planes)[:, None]
+    node = plane / shell.planes + rates.node * seconds
+    lead = plane * shell.phasing / shell.total + rates.latitude * seconds
+    turn = np.exp(1j * lead) * np.exp(2j * math.pi * np.arange(shell.slots) / shell.slots)
+    cu = r * turn.real
+    su = r * turn.imag
+    cn = np.cos(node)
+    sn = np.sin(node)
+    x = cn * cu - sn * ci * su
+    y = sn * cu + cn * ci * su
+    vx = -rates.latitude * cn * su - rates.latitude * sn * ci * cu - rates.node * y
+    vy = -rates.latitude * sn * su + rates.latitude * cn * ci * cu + rates.node * x
+    return (x, y, si * su), (vx, vy, rates.latitude * si * cu)
+
+
+def sgp4_states(at: IntArray) -> Callable[[], object]:
+    """Return a function that propagates as many orbits as odc-100k has with the sgp4 package."""
     records = []
     for shell in shells_of("odc-100k"):
         turns = mean_motion_rad_s(shell.altitude_km) * 60
@@ -86,9 +83,7 @@ def sgp4_seconds(at: np.ndarray[tuple[int], np.dtype[np.int64]]) -> float:
             angles = (0.0, math.radians(shell.inclination_deg), number * 0.1 % 6.28, turns, 0.0)
             record.sgp4init(WGS72, "i", 1, 27_000.0, 0.0, 0.0, 0.0, 1e-6, *angles)
             records.append(record)
-    array = SatrecArray(records)
-    (jd, fraction) = julian_dates(at)
-    return median_s(lambda: array.sgp4(jd, fraction), runs_max=5)
+    return partial(SatrecArray(records).sgp4, *julian_dates(at))
 
 
 def reading() -> list[Row]:
@@ -108,6 +103,8 @@ def reading() -> list[Row]:
         for fields in omm.parse_csv(io.StringIO(text)):
             omm.initialize(Satrec(), fields, WGS72)
 
-    took = median_s(lambda: sky_from_catalog(parse_catalog(text)), runs_max=5)
-    baseline_s = median_s(theirs, runs_max=5)
-    return [Row(f"read and validate {READ:,} OMM rows", took, "sgp4.omm, no checks", baseline_s)]
+    return compare(
+        f"read and validate {READ:,} OMM rows",
+        lambda: sky_from_catalog(parse_catalog(text)),
+        {"sgp4.omm, no checks": theirs},
+    )

@@ -1,7 +1,7 @@
-"""Measures Python calls in meshd's executor, Dask or Ray, each used as its own manual recommends.
+"""Measures Python calls in meshd's executor, Dask, Ray or `ProcessPoolExecutor`.
 
-Usage: `python task_peers.py meshd|dask|ray WORKERS`. meshd uses the daemon in `MESHD_HOME`. The
-script prints one JSON object, and imports only the system that it measures.
+Usage: `python task_peers.py meshd|dask|ray|processes WORKERS`. meshd uses the daemon in
+`MESHD_HOME`. The script prints one JSON object, and imports only the system that it measures.
 """
 
 from __future__ import annotations
@@ -11,13 +11,19 @@ import os
 import statistics
 import sys
 import time
+from array import array
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
-from itertools import count
+from functools import partial
+from itertools import chain
 from typing import Any
 
 AT_ONCE = 10_000
 """Number of tiny calls that are submitted together."""
+
+BATCHES = (100, 1_000, 5_000)
+"""Numbers of calls in a batch that is made by hand. The largest gives each worker one batch."""
 
 IN_TURN = 200
 """Number of tiny calls that are submitted one after another."""
@@ -28,13 +34,13 @@ SLOW_S = 0.1
 SLOW_CALLS = 30
 """Number of slow calls for each worker."""
 
-RUNS = 3
-"""Number of runs of each measurement, of which the median is reported."""
+REPEAT_S = 0.5
+"""Time for which a short measurement is repeated, of which the median is reported."""
 
-Map = Callable[[Sequence[int]], list[int]]
-"""A function that runs a call for each number on the workers, and returns the results."""
+Map = Callable[[Sequence[Any]], list[Any]]
+"""A function that submits one task for each item to the workers, and returns the results."""
 
-Remote = Callable[[Callable[[int], int]], Map]
+Remote = Callable[[Callable[[Any], Any]], Map]
 """A function that prepares a plain function for running on the workers."""
 
 
@@ -44,7 +50,7 @@ def meshd(workers: int) -> Iterator[Remote]:
 
     with Mesh().executor(workers) as pool:
         pool.wait_for_workers(workers, 60)
-        yield lambda function: lambda numbers: list(pool.map(function, numbers))
+        yield lambda function: lambda items: list(pool.map(function, items))
 
 
 @contextmanager
@@ -54,7 +60,8 @@ def dask(workers: int) -> Iterator[Remote]:
     with Client(
         n_workers=workers, threads_per_worker=1, host="127.0.0.1", dashboard_address=None
     ) as client:
-        yield lambda function: lambda numbers: client.gather(client.map(function, numbers))
+        # A pure function would have its arguments hashed, and its earlier results reused.
+        yield lambda function: lambda items: client.gather(client.map(function, items, pure=False))
 
 
 @contextmanager
@@ -62,16 +69,31 @@ def ray(workers: int) -> Iterator[Remote]:
     os.environ.update(RAY_USAGE_STATS_ENABLED="0", RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER="0")
     import ray
 
-    def remote(function: Callable[[int], int]) -> Map:
+    def remote(function: Callable[[Any], Any]) -> Map:
         task = ray.remote(function)
-        return lambda numbers: ray.get([task.remote(number) for number in numbers])
+        return lambda items: ray.get([task.remote(item) for item in items])
 
     with ray.init("local", num_cpus=workers, include_dashboard=False, _node_ip_address="127.0.0.1"):
         yield remote
 
 
+@contextmanager
+def processes(workers: int) -> Iterator[Remote]:
+    with ProcessPoolExecutor(workers) as pool:
+        yield lambda function: lambda items: list(pool.map(function, items))
+
+
 def square(number: int) -> int:
     return number * number
+
+
+def squares(numbers: Sequence[int]) -> list[int]:
+    return [square(number) for number in numbers]
+
+
+def packed_squares(numbers: Sequence[int]) -> Sequence[int]:
+    """Return the results of a batch as an array, which Dask serializes much faster than a list."""
+    return array("q", map(square, numbers))
 
 
 def slow_square(number: int) -> int:
@@ -79,30 +101,45 @@ def slow_square(number: int) -> int:
     return number * number
 
 
-def figures(remote: Remote, workers: int) -> dict[str, float]:
-    """Return the calls per second in turn and at once, and the slow calls' share of the ideal."""
-    fresh = count()  # Dask would reuse the result of a call with the same argument
+def in_turn(run: Map, numbers: Sequence[int]) -> list[int]:
+    """Submit each call only after the result of the one before has arrived."""
+    return [run([number])[0] for number in numbers]
 
-    def rate(run: Map, batches: int, size: int) -> float:
+
+def in_batches(run: Map, size: int, numbers: Sequence[int]) -> list[int]:
+    """Submit one task for every `size` calls, as `chunksize` does in a process pool."""
+    batches = [numbers[first : first + size] for first in range(0, len(numbers), size)]
+    return list(chain.from_iterable(run(batches)))
+
+
+def rate(run: Map, calls: int) -> float:
+    """Return the median calls per second of `run`, and check its results."""
+    expected = squares(range(calls))
+    spent: list[float] = []
+    while sum(spent) < REPEAT_S:
         began = time.perf_counter()
-        for _ in range(batches):
-            numbers = [next(fresh) for _ in range(size)]
-            assert run(numbers) == [number * number for number in numbers]
-        return batches * size / (time.perf_counter() - began)
+        results = run(range(calls))
+        spent.append(time.perf_counter() - began)
+        assert results == expected
+    return calls / statistics.median(spent)
 
-    def median_rate(run: Map, batches: int, size: int) -> float:
-        return statistics.median(rate(run, batches, size) for _ in range(RUNS))
 
+def figures(remote: Remote, workers: int) -> dict[str, float]:
+    """Return the calls per second of each way to submit, and the slow calls' share of the ideal."""
     tiny = remote(square)
-    rate(tiny, 1, 100)
+    batched = remote(squares)
+    rate(tiny, 100)  # until every worker has started and has the functions
+    rate(partial(in_batches, batched, 10), 100)
     return {
-        "in_turn": median_rate(tiny, IN_TURN, 1),
-        "at_once": median_rate(tiny, 1, AT_ONCE),
-        "efficiency": median_rate(remote(slow_square), 1, SLOW_CALLS * workers) * SLOW_S / workers,
+        **{f"batch_{size}": rate(partial(in_batches, batched, size), AT_ONCE) for size in BATCHES},
+        "in_turn": rate(partial(in_turn, tiny), IN_TURN),
+        "efficiency": rate(remote(slow_square), SLOW_CALLS * workers) * SLOW_S / workers,
+        "singly": rate(tiny, AT_ONCE),
+        "arrays": rate(partial(in_batches, remote(packed_squares), BATCHES[-1]), AT_ONCE),
     }
 
 
 if __name__ == "__main__":
-    system: Any = {"meshd": meshd, "dask": dask, "ray": ray}[sys.argv[1]]
+    system: Any = {"meshd": meshd, "dask": dask, "ray": ray, "processes": processes}[sys.argv[1]]
     with system(int(sys.argv[2])) as prepare:
         print(json.dumps(figures(prepare, int(sys.argv[2]))))  # noqa: T201 - read by the bench

@@ -1,9 +1,12 @@
-"""Measures packet encoding and authentication against JSON and plain Ed25519 signatures."""
+"""Measures packet encoding and authentication against the bare libraries for that work."""
 
 from __future__ import annotations
 
-import base64
-import json
+import hmac
+import os
+
+import msgspec
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 import protocols
 from meshd.host.adapters.identity import Identity, SignatureCache, verify
@@ -15,106 +18,100 @@ from protocols.cipher import decrypt_packet, encrypt_packet
 from protocols.forward import Hop, Packet, authentic, is_authentic
 from protocols.record import DOMAIN, Presence, Statement, sign
 from protocols.types import SECOND, NodeId, PacketId
-from tests.bench.measure import Row, per_call
+from tests.bench.measure import Row, compare, median_s
 
 AT = parse_time("2026-01-01T12:00:00Z")
 """Timestamp of the sample packets and statements."""
 
 
+CALLS = 100
+"""Number of calls that are timed together."""
+
+KEY = bytes(32)
+"""The key of the baselines, which do not have to look it up."""
+
+
 def rows() -> list[Row]:
-    return packets() + codes() + ciphers() + signatures()
+    sizes = 256, CHUNK_BYTES_MAX
+    protections = [row for measure in (codes, ciphers) for size in sizes for row in measure(size)]
+    return packets() + protections + signatures()
 
 
 def packets() -> list[Row]:
+    """Time the codec of a link against msgpack for the same fields, without a schema."""
     hops = tuple(Hop(NodeId(f"12D3KooW{i:044}"), AT + i) for i in range(6))
     packet = Packet(
         PacketId("p" * 30), hops[0].node, hops[5].node, "app", bytes(1024), AT, AT, 64, hops
     )
-    as_json = {
-        **{name: getattr(packet, name) for name in ("id", "source", "destination", "port")},
-        "payload": base64.b64encode(packet.payload).decode(),
-        "hops": [[hop.node, hop.arrived_at] for hop in hops],
-        "times": [packet.sent_at, packet.expires_at, packet.hop_limit],
-    }
     data = protocols.LINK.encode(packet)
-    text = json.dumps(as_json)
-    encode = protocols.LINK.encode
-    decode = protocols.LINK.decode
+    encode = msgspec.msgpack.Encoder().encode
+    decode = msgspec.msgpack.Decoder().decode
+    fields = decode(data)
     return [
-        Row(
+        *compare(
             "encode a packet of 1 kB",
-            per_call(lambda: encode(packet)),
-            "json, base64",
-            per_call(
-                lambda: json.dumps({**as_json, "p": base64.b64encode(packet.payload).decode()})
-            ),
+            lambda: protocols.LINK.encode(packet),
+            {"msgspec, plain lists": lambda: encode(fields)},
+            CALLS,
         ),
-        Row(
+        *compare(
             "decode and validate a packet of 1 kB",
-            per_call(lambda: decode(data)),
-            "json, base64, no checks",
-            per_call(lambda: base64.b64decode(json.loads(text)["payload"])),
+            lambda: protocols.LINK.decode(data),
+            {"msgspec, no checks": lambda: decode(data)},
+            CALLS,
         ),
     ]
 
 
-def codes() -> list[Row]:
-    """Time the pairwise MAC of a packet against signing and verifying its payload."""
+def _packet_and_ends(size: int) -> tuple[Packet, Identity, Identity]:
+    """Return a packet with `size` bytes of payload, its sender and its receiver."""
     sender, receiver = (Identity.from_seed(bytes([number]) * 32) for number in (1, 2))
+    ends = sender.node_id, receiver.node_id
+    return Packet(PacketId("p" * 30), *ends, "app", bytes(size), AT, AT, 64), sender, receiver
+
+
+def codes(size: int) -> list[Row]:
+    """Time the pairwise MAC of a packet against the standard library's HMAC of its payload."""
+    packet, sender, receiver = _packet_and_ends(size)
     ends = PairwiseMac(sender).authenticate, PairwiseMac(receiver).authenticate
-    results = []
-    for size in (256, CHUNK_BYTES_MAX):
-        name = PacketId("p" * 30)
-        payload = bytes(size)
-        packet = Packet(name, sender.node_id, receiver.node_id, "app", payload, AT, AT, 64)
 
-        def proved(packet: Packet = packet) -> bool:
-            return is_authentic(authentic(packet, ends[0]), receiver.node_id, ends[1])
+    def proved() -> bool:
+        return is_authentic(authentic(packet, ends[0]), receiver.node_id, ends[1])
 
-        def signed(payload: bytes = payload) -> bool:
-            return verify(sender.node_id, payload, sender.sign(payload))
+    def bare() -> bool:
+        code = hmac.digest(KEY, packet.payload, "sha256")
+        return hmac.compare_digest(code, hmac.digest(KEY, packet.payload, "sha256"))
 
-        assert proved()
-        times = per_call(proved), per_call(signed, calls=50)
-        label = f"add and verify the MAC of {size:,} B"
-        results.append(Row(label, times[0], "Ed25519 sign and verify", times[1]))
-    return results
+    assert proved()
+    return compare(f"add and verify the MAC of {size:,} B", proved, {"HMAC-SHA-256": bare}, CALLS)
 
 
-def ciphers() -> list[Row]:
-    """Time the encryption of a packet against the MAC that a packet in plain text gets."""
-    sender, receiver = (Identity.from_seed(bytes([number]) * 32) for number in (1, 2))
-    macs = PairwiseMac(sender).authenticate, PairwiseMac(receiver).authenticate
+def ciphers(size: int) -> list[Row]:
+    """Time the encryption of a packet against AES-GCM of its payload under one fixed key."""
+    packet, sender, receiver = _packet_and_ends(size)
     ends = PairwiseCipher(sender), PairwiseCipher(receiver)
-    results = []
-    for size in (256, CHUNK_BYTES_MAX):
-        name = PacketId("p" * 30)
-        packet = Packet(name, sender.node_id, receiver.node_id, "app", bytes(size), AT, AT, 64)
+    cipher = AESGCM(KEY)
 
-        def encrypted(packet: Packet = packet) -> bool:
-            sealed = encrypt_packet(packet, ends[0])
-            return sealed is not None and decrypt_packet(sealed, ends[1]) is not None
+    def encrypted() -> bool:
+        sealed = encrypt_packet(packet, ends[0])
+        return sealed is not None and decrypt_packet(sealed, ends[1]) is not None
 
-        def proved(packet: Packet = packet) -> bool:
-            return is_authentic(authentic(packet, macs[0]), receiver.node_id, macs[1])
+    def bare() -> bytes:
+        nonce = os.urandom(12)
+        return cipher.decrypt(nonce, cipher.encrypt(nonce, packet.payload, None), None)
 
-        assert encrypted()
-        label = f"encrypt and decrypt {size:,} B"
-        results.append(Row(label, per_call(encrypted), "add and verify the MAC", per_call(proved)))
-    return results
+    assert encrypted()
+    return compare(f"encrypt and decrypt {size:,} B", encrypted, {"AES-256-GCM": bare}, CALLS)
 
 
 def signatures() -> list[Row]:
+    """Time the verification of a gossip statement that is new, and of one that was seen before."""
     me = Identity.from_seed(bytes(range(32)))
     record = sign(Statement(me.node_id, 1, AT, SECOND, Presence("a", "", ())), me.sign)
-    message = DOMAIN + record.statement
-    verifier = SignatureCache()
-    verifier.verify(me.node_id, message, record.signature)
+    signed = me.node_id, DOMAIN + record.statement, record.signature
+    cache = SignatureCache()
+    cached_s = median_s(lambda: [cache.verify(*signed) for _ in range(CALLS)]) / CALLS
     return [
-        Row(
-            "verify a cached signature",
-            per_call(lambda: verifier.verify(me.node_id, message, record.signature)),
-            "Ed25519 verify",
-            per_call(lambda: verify(me.node_id, message, record.signature), calls=50),
-        )
+        Row("verify a new Ed25519 signature", median_s(lambda: verify(*signed))),
+        Row("verify a cached signature", cached_s),
     ]
