@@ -131,11 +131,11 @@ def figures(remote: Remote, workers: int) -> dict[str, float]:
     rate(tiny, 100)  # until every worker has started and has the functions
     rate(partial(in_batches, batched, 10), 100)
     return {
+        "arrays": rate(partial(in_batches, remote(packed_squares), BATCHES[-1]), AT_ONCE),
         **{f"batch_{size}": rate(partial(in_batches, batched, size), AT_ONCE) for size in BATCHES},
         "in_turn": rate(partial(in_turn, tiny), IN_TURN),
         "efficiency": rate(remote(slow_square), SLOW_CALLS * workers) * SLOW_S / workers,
-        "singly": rate(tiny, AT_ONCE),
-        "arrays": rate(partial(in_batches, remote(packed_squares), BATCHES[-1]), AT_ONCE),
+        "singly": rate(tiny, AT_ONCE),  # last, as Dask is then busy releasing those tasks
     }
 
 
