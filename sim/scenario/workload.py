@@ -10,9 +10,10 @@ import msgspec
 from meshd.core import FilePublished, StandingJobWanted
 from meshd.network.files.names import name_fault
 from meshd.scheduler.jobs.states import JobView, Phase
+from protocols.bounds import WORK_NS_MAX
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, Limits, ShardSpec, StageSpec
-from protocols.types import Cid, Instant, NodeId
+from protocols.types import SECOND, Cid, Instant, NodeId
 from sim.engine.modelled_shards import ROUTINE_MARK, URGENT_MARK, VARYING, filter_command
 from sim.engine.random_streams import random_stream
 from sim.engine.repeated_bytes import PATTERN_BYTES, RepeatedBytes
@@ -49,8 +50,9 @@ def _file(seed: int, size: int, *key: int | str) -> bytes:
 
 def modelled_job(submit: Submit, sink: NodeId, inputs: list[Cid], model: Cid) -> JobSpec:
     """Build the spec of a simulated job, whose shards run for exactly their estimated time."""
+    limits = _limits(submit.estimate_s, submit.checkpoint_s)
     rows = submit.stages - 1 + submit.gather
-    stage = StageSpec("next", "onnx", model, estimate_s=submit.estimate_s, limits=_limits(submit))
+    stage = StageSpec("next", "onnx", model, estimate_s=submit.estimate_s, limits=limits)
     return JobSpec(
         name=submit.name,
         kind="onnx",
@@ -60,7 +62,7 @@ def modelled_job(submit: Submit, sink: NodeId, inputs: list[Cid], model: Cid) ->
         model=model,
         deadline_s=submit.deadline_s,
         estimate_s=submit.estimate_s,
-        limits=_limits(submit),
+        limits=limits,
         verify=submit.verify,
         guardians=submit.guardians,
     )
@@ -108,16 +110,17 @@ def stored_request(
         (ShardSpec(command=filter_command(action.output_bytes, action.urgent_bytes)),),
         model=store(model),
         estimate_s=action.estimate_s,
-        limits=Limits(wall_s=max(60.0, 10 * action.estimate_s)),
+        limits=_limits(action.estimate_s),
     )
     nodes = tuple(map(id_of, as_names(action.on)))
     encoded = msgspec.msgpack.encode(spec)
     return StandingJobWanted(action.name, encoded, action.pattern, nodes)
 
 
-def _limits(submit: Submit) -> Limits:
-    wall_s = max(60.0, 10 * submit.estimate_s)
-    return Limits(wall_s=wall_s, checkpoint_s=submit.checkpoint_s)
+def _limits(estimate_s: float, checkpoint_s: float = 0.0) -> Limits:
+    """Return limits that leave a run ten times its estimate, as far as a job may ask for that."""
+    wall_s = min(max(60.0, 10 * estimate_s), WORK_NS_MAX / SECOND)
+    return Limits(wall_s=wall_s, checkpoint_s=checkpoint_s)
 
 
 def _shards(submit: Submit, inputs: list[Cid]) -> tuple[ShardSpec, ...]:

@@ -5,17 +5,19 @@ from __future__ import annotations
 from dataclasses import replace
 from itertools import pairwise
 
+import msgspec
 import pytest
 from sample_worlds import START, cabled, planned, submit
 
 from meshd.core import BlobWanted, JobCancelled, ShardFinished
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
-from meshd.scheduler.jobs.states import JobStatus
+from meshd.scheduler.jobs.states import JobStatus, job_specs
 from meshd.scheduler.power.spacecraft import SPACECRAFT
-from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
+from protocols.cid import cid_of
+from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, NodeId
 from sim.engine.modelled_shards import HostWorkers
-from sim.scenario.actions import ClearDisk, FillDisk, Serve, Swallow
-from sim.scenario.workload import modelled_service_turn
+from sim.scenario.actions import ClearDisk, FillDisk, Serve, Submit, Swallow
+from sim.scenario.workload import modelled_job, modelled_service_turn
 from sim.world import World, WorldOptions
 from tests.stored_scenarios import violation_in
 
@@ -359,3 +361,10 @@ def test_a_suspect_is_not_declared_dead_because_its_outage_begins():
 def test_a_stage_does_not_resume_from_a_checkpoint_of_another_input():
     """Guard against resuming after the stage before it has run again, with another output."""
     assert violation_in("checkpoint-of-another-input") == ""
+
+
+def test_a_simulated_shard_may_run_for_hours():
+    """Guard against a wall-time limit of ten estimates, which exceeded what a job may ask for."""
+    action = Submit(source="a", sink="a", shards=1, estimate_s=14_400.0, deadline_s=20_000.0)
+    spec = modelled_job(action, NodeId("a"), [cid_of(b"input")], cid_of(b"model"))
+    assert job_specs.decode(msgspec.msgpack.encode(spec)).limits.wall_s == 86_400
