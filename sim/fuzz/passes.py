@@ -1,7 +1,7 @@
 """Random scenarios with gaps of hours: satellites without lasers, which pass over a few stations.
 
 They have a generator of their own, because their work and faults must be timed by the passes.
-Heartbeats are modelled and most fleets have one station, so that idle hours cost little CPU time.
+Heartbeats are modelled and many fleets have one station, so that idle hours cost little CPU time.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class PassScenario:
 
     def __init__(self, rng: Random) -> None:
         self._rng = rng
-        self._stations = tuple(f"g{k}" for k in range(rng.choice((1, 1, 1, 2, 2, 3))))
+        self._stations = tuple(f"g{k}" for k in range(rng.choice((1, 1, 1, 2, 3, 3))))
         # Stations that are linked gossip all the time, so their runs are kept shorter.
         self._orbit_s = 60 * rng.choice((95, 130, 240) if len(self._stations) == 1 else (35, 65))
         self._satellites = tuple(f"s{k}" for k in range(rng.randint(1, 3)))
@@ -49,9 +49,10 @@ class PassScenario:
         """Return the scenario, whose jobs fail at their deadlines if they take too long."""
         rng = self._rng
         busy_s = BUSY_ORBITS * self._orbit_s
-        sizes = [
-            (rng.randint(2, 10), rng.choice((60, 300, 600))) for _ in range(rng.choice((1, 1, 2)))
-        ]
+        # A station runs short work itself. Only hours of work are worth a wait for passes.
+        lengths_s = (60, 600, self._orbit_s // 2, self._orbit_s)
+        job_count = rng.choice((1, 1, 2))
+        sizes = [(rng.choice((1, 2, 4, 7)), rng.choice(lengths_s)) for _ in range(job_count)]
         due_s = busy_s + sum(n * each_s for n, each_s in sizes) + SPARE_ORBITS * self._orbit_s
         end_s = due_s + self._orbit_s  # The last holder learns of the end at its next pass.
         self._passes = {sat: self._draw_passes(end_s + self._orbit_s) for sat in self._satellites}
