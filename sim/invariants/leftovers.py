@@ -65,6 +65,9 @@ class Leftovers:
             return False
         if packet.port == FILE_PORT:  # A follower polls for as long as it runs.
             return True
+        is_fresh = self._simulator.now <= packet.sent_at + EXPIRY_SLACK_NS
+        if packet.port == REPORT_PORT and is_fresh and self._gone:
+            return True  # A packet for a node that is gone may have just expired.
         is_periodic = host.config.lattice is not None and packet.port in LATTICE_PORTS
         return is_periodic or packet.destination in self._gone
 

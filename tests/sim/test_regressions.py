@@ -368,3 +368,9 @@ def test_a_simulated_shard_may_run_for_hours():
     action = Submit(source="a", sink="a", shards=1, estimate_s=14_400.0, deadline_s=20_000.0)
     spec = modelled_job(action, NodeId("a"), [cid_of(b"input")], cid_of(b"model"))
     assert job_specs.decode(msgspec.msgpack.encode(spec)).limits.wall_s == 86_400
+
+
+@pytest.mark.long
+def test_a_packet_for_a_destroyed_node_may_expire_as_the_run_ends():
+    """Guard against taking the report of that loss for a packet that stays in custody."""
+    assert violation_in("expiry-at-the-end") == ""
