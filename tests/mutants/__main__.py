@@ -16,7 +16,7 @@ from functools import partial
 from rich.console import Console
 from rich.table import Table
 
-from tests.mutants.hunt import MUTANTS, Catch, hunt, hunt_stored, shrunk, store
+from tests.mutants.hunt import MUTANTS, Catch, hunt, hunt_stored, remember, shrunk, store
 
 
 def main() -> int:
@@ -30,6 +30,8 @@ def main() -> int:
         hunts = {name: pool.submit(_searcher(options), name) for name in names}
         for name, future in hunts.items():
             catch = future.result()
+            if catch.by and not options.stored:
+                remember(name, catch.by.seed)
             if options.shrink:
                 catch = pool.submit(shrunk, catch).result()
             if options.store and catch.by and (violation := store(catch)):

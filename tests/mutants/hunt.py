@@ -6,6 +6,7 @@ Any module of this folder may register mutants. The folder `scenarios` holds a s
 from __future__ import annotations
 
 import importlib
+import json
 import multiprocessing
 import os
 from collections.abc import Iterable, Iterator
@@ -23,6 +24,9 @@ from tests.stored_scenarios import StoredScenario
 
 SCENARIOS = Path(__file__).with_name("scenarios")
 """The folder of the stored scenarios that catch the mutants."""
+
+LAST_CATCHES = Path(__file__).with_name("last_catches.json")
+"""The file with the seed of the swarm that last caught each mutant."""
 
 STALE_MUTANT_ERRORS = ("TypeError", "AttributeError", "NameError")
 """Exceptions that mean that a mutant no longer fits the code it patches, not that it was caught."""
@@ -51,12 +55,23 @@ class Catch:
 def hunt(name: str, seeds: Iterable[int]) -> Catch:
     """Run the swarm's scenario of each seed with the named mutant planted, until one fails.
 
-    The seed of the mutant's stored scenario goes first, because it has often caught it before.
+    The seed that caught the mutant last time goes first, which usually saves all other runs.
     """
-    known = {stored.seed for _, stored in stored_for(name)}
-    ordered = sorted(seeds, key=lambda seed: seed not in known)
+    last = last_catches().get(name)
+    ordered = sorted(seeds, key=lambda seed: seed != last)
     drawn = (StoredScenario(generate_scenario(seed).scenario, seed) for seed in ordered)
     return _first_catch(name, drawn)
+
+
+def last_catches() -> dict[str, int]:
+    return json.loads(LAST_CATCHES.read_text(encoding="utf-8"))
+
+
+def remember(name: str, seed: int) -> None:
+    """Record that a seed of the swarm catches the named mutant, and forget removed mutants."""
+    seeds = last_catches() | {name: seed}
+    kept = {each: seeds[each] for each in sorted(seeds) if each in MUTANTS}
+    LAST_CATCHES.write_text(json.dumps(kept, indent=2) + "\n", encoding="utf-8")
 
 
 def hunt_stored(name: str) -> Catch:
