@@ -217,6 +217,8 @@ def _members(hosts: list[Host], lately: Instant) -> None:
             )
             verdict = host.running.membership.verdict(other.id)
             require(verdict is None, "no live node is suspected", host.name, other.name, verdict)
+        linked = filter(host.running.neighbours.ready_link, host.running.membership.missing)
+        require(not any(linked), "no linked neighbour is still missed", host.name)
         held = {(s.author, type(s.body).__name__): s.sequence for s in host.running.gossip.view()}
         for key, sequence in newest.items():
             level = held.get(key, 0) == sequence
