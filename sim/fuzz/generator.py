@@ -84,7 +84,7 @@ def _generate_mesh_scenario(seed: int) -> GeneratedScenario:
     contact_light = f"{rng.choice((2, 5, 15))}ms"
     link = _link_rules(rng, mesh)
     commit = f"{rng.choice((0, 0, 2, 10, 80))}ms"
-    packets = _packets(rng, mesh)
+    packets = _packets(rng, mesh) + _first_ping(random_stream(seed, "first ping"), mesh)
     letters = _letters(rng, mesh)
     jobs = _all_jobs(seed, rng, mesh, timeline)
     lasting = LastingFaults(mesh, scope, jobs, faults, node)
@@ -223,6 +223,13 @@ def _packets(rng: Random, mesh: RandomTopology) -> tuple[PacketFlow, ...]:
             )
         )
     return tuple(flows)
+
+
+def _first_ping(rng: Random, mesh: RandomTopology) -> tuple[PacketFlow, ...]:
+    """Generate, for half of the lattices, a ping to a node whose presence is not known yet."""
+    if mesh.shape != "lattice" or rng.random() < 0.5:
+        return ()
+    return (PacketFlow(count=1, pairs=((mesh.members[0], mesh.members[2]),), at="0s", ping=True),)
 
 
 def _letters(rng: Random, mesh: RandomTopology) -> tuple[LetterFlow, ...]:

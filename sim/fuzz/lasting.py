@@ -26,6 +26,7 @@ from sim.scenario.actions import (
     Cancel,
     Destroy,
     Drain,
+    Falsify,
     Kill,
     Outage,
     Pause,
@@ -104,6 +105,7 @@ class LastingFaults:
             "colliding ids": (0.10, self._colliding_ids),
             "lost sink": (0.05, self._lost_sink),
             "wiped sink": (0.05, self._wiped_sink),
+            "outvoted node": (0.05, self._outvoted_node),
             "backlog": (0.06, self._backlog),
             "late backlog": (0.15, self._late_backlog),
             "split job": (0.20, self._split_job),
@@ -322,6 +324,14 @@ class LastingFaults:
         shards = 2 * len(self._scope.names)
         job = self._submit(rng, SECOND_WAVE, end_s - 48, shards=shards, estimate_s=44.0)
         self._add("lost disk", Wipe(nodes=(job.sink,), lasting="0.5s"), end_s - 1)
+
+    def _outvoted_node(self, rng: Random) -> None:
+        """Let a node falsify its results while it runs shards of a verified job."""
+        if len(self._scope.names) >= 4:
+            at_s = self._time_s(rng, before_s=15)
+            job = self._submit(rng, "verified", at_s, shards=3, estimate_s=1.0)
+            self.jobs[-1] = replace(job, verify="dup")
+            self._add("wrong results", Falsify(nodes=(job.source,), lasting="10s"), at_s)
 
     # --- building blocks ------------------------------------------------------------------------
 

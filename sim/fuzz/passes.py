@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections import Counter
 from random import Random
 
+from msgspec.structs import replace
+
 from sim.faults.registry import format_seconds
-from sim.scenario.actions import Action, Cut, Destroy, Kill, Submit
+from sim.scenario.actions import Action, Cut, Destroy, Kill, MapCalls, Submit
 from sim.scenario.schema import Cable, ContactWindow, Liveness, NodeRules, Scenario
 
 PASS_LENGTHS_S = (2, 40, 240, 240, 480, 480)
@@ -58,6 +60,11 @@ class PassScenario:
         self._passes = {sat: self._draw_passes(end_s + self._orbit_s) for sat in self._satellites}
         jobs = tuple(self._job(number, *size, due_s) for number, size in enumerate(sizes))
         timeline = tuple(self._fault(jobs) for _ in range(rng.choice((0, 0, 1, 2))))
+        node = NodeRules(commit=f"{rng.choice((0, 10))}ms", roster="all")
+        if not timeline and rng.random() < 0.3:
+            jobs += (self._job_on_board(len(jobs), due_s),)
+        if rng.random() < 0.3:
+            timeline += (self._calls_across_a_gap(),)
         return Scenario(
             name=name,
             question="Does every invariant hold across gaps of hours?",
@@ -67,7 +74,7 @@ class PassScenario:
             members=(*self._stations, *self._satellites),
             cables=(Cable(("g0", "g1"), "20ms"),) if len(self._stations) > 1 else (),
             contacts=self._contacts(end_s + self._orbit_s),
-            node=NodeRules(commit=f"{rng.choice((0, 10))}ms", roster="all"),
+            node=node,
             jobs=jobs,
             timeline=timeline,
             liveness=Liveness(f"{busy_s}s", f"{end_s - busy_s}s"),
@@ -92,6 +99,7 @@ class PassScenario:
         first_s = rng.choice((0, rng.randrange(self._orbit_s - 1_200)))
         for begin in range(first_s, until_s, self._orbit_s):
             length_s = rng.choice(PASS_LENGTHS_S) * rng.uniform(0.02, 1.0)
+            length_s /= 20 if length_s < 1 else 1  # It ends while the dial is under way.
             passes.append((rng.choice(self._stations), float(begin), begin + length_s))
             if length_s < 30:
                 passes.append((rng.choice(self._stations), begin + 700.0, begin + 800.0))
@@ -114,6 +122,22 @@ class PassScenario:
             deadline_s=float(round(due_s - at_s)),
             at=format_seconds(at_s),
         )
+
+    def _job_on_board(self, number: int, due_s: int) -> Submit:
+        """Return a job of one shard, whose result waits on its satellite for the next pass."""
+        sat = self._rng.choice(self._satellites)
+        station, _, finish = self._passes[sat][0]
+        job = self._job(number, 1, 10, due_s)
+        at_s = finish + 20
+        at = format_seconds(at_s)
+        return replace(job, source=sat, sink=station, at=at, deadline_s=float(round(due_s - at_s)))
+
+    def _calls_across_a_gap(self) -> MapCalls:
+        """Return an executor whose calls go on for a minute beyond the end of a long pass."""
+        sat = self._rng.choice(self._satellites)
+        station, begin, finish = max(self._passes[sat][:2], key=lambda each: each[2] - each[1])
+        at = format_seconds(max(begin + 3, finish - 40))
+        return MapCalls(source=station, on=(station, sat), count=100, rate_hz=1.0, at=at)
 
     def _fault(self, jobs: tuple[Submit, ...]) -> Action:
         """Return a fault that spoils one pass, a restart in a gap, or the loss of a satellite."""
