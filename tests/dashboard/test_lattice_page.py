@@ -65,5 +65,7 @@ def test_every_panel_works_among_a_million_satellites(browser: Browser, tmp_path
         expect(page.locator("#key")).to_contain_text("0 of 23,862 zones")
         page.keyboard.press("f")
         expect(page.locator("#key")).to_contain_text("all satellites would not fit")
-        page.evaluate("location.hash = 'node=spacex-odc-9-9-9-9'")
+        # The page's delayed write of its view may come between a new address and its event.
+        write = "history.replaceState(history.state, '', '#view=globe')"
+        page.evaluate(f"location.hash = 'node=spacex-odc-9-9-9-9'; {write}")
         expect(panel).to_contain_text("No such node or site")

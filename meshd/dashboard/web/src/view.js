@@ -144,4 +144,8 @@ export function readAddress() {
   changes.notify();
 }
 
-owner.addEventListener("hashchange", () => (mesh.scene ? readAddress() : location.reload()));
+owner.addEventListener("hashchange", ({ newURL }) => {
+  // A delayed write of the view may have replaced the new address before this event arrived.
+  owner.history.replaceState(owner.history.state, "", newURL);
+  return mesh.scene ? readAddress() : location.reload();
+});
