@@ -34,6 +34,9 @@ MODEL_SHARE = 0.12
 TWINS_SHARE = 0.06
 """Share of the seeds that serve two models under one name, on two sides of a partition."""
 
+LOST_REPLICA_SHARE = 0.03
+"""Share of the seeds in which a model's only replica crashes while it computes a frame."""
+
 LANGUAGE_MODEL_SHARE = 0.03
 """Share of the seeds that serve a language model."""
 
@@ -59,6 +62,7 @@ def application_actions(
         "streams": (STREAMS_SHARE, _streams),
         "model": (MODEL_SHARE, _model),
         "twins": (TWINS_SHARE, _twins),
+        "lost replica": (LOST_REPLICA_SHARE, _lost_replica),
         "chat": (LANGUAGE_MODEL_SHARE, _language_model),
         "revoked": (REVOKED_ORIGIN_SHARE * bool(revoked), partial(_revoked_model, revoked)),
         "executors": (EXECUTOR_SHARE, _executors),
@@ -151,6 +155,19 @@ def _forgetful_nodes(rng: Random, scope: FaultScope, origin: str, at_s: float) -
         Backup(nodes=(origin,), at=format_seconds(scope.begin_s)),
         Rollback(nodes=(origin,), at=at, lasting="2s"),
         Kill(nodes=others, at=at, lasting="1s"),
+    ]
+
+
+def _lost_replica(rng: Random, scope: FaultScope) -> list[Action]:
+    """Generate a model that is always busy, and the crash of the node that runs it."""
+    origin, host = rng.sample(scope.names, 2)
+    at_s = rng.uniform(scope.begin_s + 5, scope.finish_s - 20)
+    model = ServeModel(source=origin, name="busy", on=(host,), compute="300ms", model_bytes=1_000)
+    client = Infer(source=origin, model="busy", count=10, rate_hz=5.0, size_bytes=100, wait="100s")
+    return [
+        replace(model, at="6s"),
+        replace(client, at=format_seconds(at_s)),
+        Kill(nodes=(host,), at=format_seconds(at_s + 1), lasting="5s"),
     ]
 
 
