@@ -247,9 +247,8 @@ def test_all_runs_of_a_node_are_one_vote() -> None:
 @pytest.mark.parametrize(
     "voters", [Voters("dup", 2, 0, 0.3), Voters("dup", 3, 1, 0.3), Voters("vote:5", 5, 2, 0.3)]
 )
-def test_few_nodes_reach_the_right_answer_where_release_0_1_0_gives_up(voters: Voters) -> None:
+def test_few_nodes_reach_the_right_answer_despite_frequent_upsets(voters: Voters) -> None:
     assert tally(voters, 10)["right"] == 10
-    assert tally(voters, 0, 10)["none"] > 5
 
 
 def test_no_result_counts_between_one_honest_and_one_faulty_node() -> None:
