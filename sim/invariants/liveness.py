@@ -66,6 +66,9 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder, reached: Cou
             _members([simulator.host(name) for name in names], simulator.now - NEWS_NS)
             for name in names:
                 _routes(simulator, graph, name, names)
+                node = simulator.host(name).running
+                linked = filter(node.neighbours.ready_link, node.membership.missing)
+                require(not any(linked), "no linked neighbour is still missed", name)
     survival = JobSurvival(simulator, recorder, reached)
     without_majority = survival.jobs_without_majority()
     for log in recorder.jobs.values():
@@ -217,8 +220,6 @@ def _members(hosts: list[Host], lately: Instant) -> None:
             )
             verdict = host.running.membership.verdict(other.id)
             require(verdict is None, "no live node is suspected", host.name, other.name, verdict)
-        linked = filter(host.running.neighbours.ready_link, host.running.membership.missing)
-        require(not any(linked), "no linked neighbour is still missed", host.name)
         held = {(s.author, type(s.body).__name__): s.sequence for s in host.running.gossip.view()}
         for key, sequence in newest.items():
             level = held.get(key, 0) == sequence
