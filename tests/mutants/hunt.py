@@ -71,7 +71,9 @@ def remember(name: str, seed: int) -> None:
     """Record that a seed of the swarm catches the named mutant, and forget removed mutants."""
     seeds = last_catches() | {name: seed}
     kept = {each: seeds[each] for each in sorted(seeds) if each in MUTANTS}
-    LAST_CATCHES.write_text(json.dumps(kept, indent=2) + "\n", encoding="utf-8")
+    written = LAST_CATCHES.with_suffix(".new")
+    written.write_text(json.dumps(kept, indent=2) + "\n", encoding="utf-8")
+    written.replace(LAST_CATCHES)  # Other processes read the file meanwhile.
 
 
 def hunt_stored(name: str) -> Catch:
