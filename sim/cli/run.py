@@ -45,6 +45,7 @@ from sim.outcomes.outcome import Outcome
 from sim.outcomes.parity import ParityResult, compare_outcomes
 from sim.outcomes.result import (
     RunResult,
+    expectation_text,
     lateness_warning,
     measurement_rows,
     measurement_table,
@@ -429,6 +430,7 @@ def _clock_progress(scenario: Scenario, doing: str = "simulating") -> Iterator[T
 
 
 def _show_run(scenario: Scenario, result: RunResult, outcome: Outcome, json: bool) -> None:
+    print_warnings(result.warnings)
     if json:
         print_json(result)
         return
@@ -441,8 +443,7 @@ def _show_run(scenario: Scenario, result: RunResult, outcome: Outcome, json: boo
     if rows:
         print_table(header, rows, "")
     for item in result.expectations:
-        detail = f"{item.name} = {item.measured:g} (expected {item.expected:g})"
-        print_verdict("met" if item.met else "not met", detail, good=item.met)
+        print_verdict("met" if item.met else "not met", expectation_text(item), good=item.met)
     for claim in result.broken:
         print_verdict("broken", claim, good=False)
 

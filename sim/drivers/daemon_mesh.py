@@ -183,7 +183,7 @@ class DaemonMesh(ABC):
 
     async def outcome(self) -> Outcome:
         recorder = self.recorder
-        counts = check_packet_conservation(recorder, await self._held())
+        check_packet_conservation(recorder, await self._held())
         counted = await self._execute_all([(host, GetCounters()) for host in self.groups])
         views = await self._jobs()
         return Outcome(
@@ -201,7 +201,6 @@ class DaemonMesh(ABC):
             samples=tuple(self._samples),
             counters={
                 **{what: sum(counts[what] for counts in counted) for what in counted[0]},
-                "packets_held": counts["held"],
                 "packets_repeated": recorder.repeated,
                 **{f"note.{code}": count for code, count in sorted(recorder.notes.items())},
             },

@@ -174,7 +174,7 @@ class NodeMesh:
         world = self.world
         recorder = self.world.recorder
         world.settle()
-        counts = world.count_packets()
+        world.count_packets()
         packets = tuple(map(copy, recorder.sent.values()))
         outcome = Outcome(
             driver="heap",
@@ -192,7 +192,6 @@ class NodeMesh:
             counters={
                 "events": world.events,
                 "trace_items": world.trace.count,
-                "packets_held": counts["held"],
                 "packets_repeated": recorder.repeated,
                 **({"service_turns": self._service_turns()} if self._service_nodes else {}),
                 **({FLOW_BYTES_COUNTER: world.flows.moved_bytes} if world.flows else {}),

@@ -408,6 +408,7 @@ class ExperimentMesh:
             holds: The condition.
             what: A description of the condition, which is reported if it is false.
         """
+        self._runner.claims += 1
         if not holds:
             self._runner.failed_claims.append(str(what))
 

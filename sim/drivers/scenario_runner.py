@@ -64,7 +64,9 @@ class ScenarioRunner:
         self.mesh = mesh
         self.timeline: list[TimelineEvent] = []
         self.measured: dict[str, float] = {}
+        self.claims = 0
         self.failed_claims: list[str] = []
+        self.warnings: list[str] = []
         self._report_time = tell
         self._steps: deque[ScheduledAction] = deque(schedule_of(scenario, setting, mesh.seed))
         self._sample_ns = parse_duration(scenario.sample_every)
@@ -151,6 +153,8 @@ class ScenarioRunner:
             measured=self.measured,
             results=tuple(self.mesh.recorder.results),
             broken=(*outcome.broken, *self.failed_claims),
+            claims=self.claims,
+            warnings=(*outcome.warnings, *self.warnings),
         )
 
     async def _holder(self, action: Kill | Restart) -> tuple[str, ...]:

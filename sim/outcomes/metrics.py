@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from functools import cached_property
-from math import nan
-from typing import Literal, TypeAlias
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, replace
+from functools import cached_property, partial
+from math import inf, nan
+from typing import Literal, NamedTuple, TypeAlias
 
 from meshd.base.names import did_you_mean
-from meshd.scheduler.jobs.states import JobStatus, Phase
+from meshd.scheduler.jobs.states import Phase
 from protocols.types import MICROSECOND, MILLISECOND, SECOND
+from sim.outcomes.durations import (
+    Durations,
+    PacketTime,
+    Percentile,
+    Timing,
+    job_timing,
+    letter_timing,
+    packet_timing,
+    request_timing,
+)
 from sim.outcomes.flows import emulator_metric_names
 from sim.outcomes.outcome import Outcome, Sample
 from sim.outcomes.parity import TOLERANCE_NS
@@ -22,9 +32,63 @@ _COUNTERS = ("note.", "trace_items", "late_ms")
 """Name prefixes of the driver counters, whose full names are known only after a run."""
 
 
-def _rank(ordered: Sequence[float], percent: float) -> float:
-    """Return the nearest-rank percentile of sorted values, or NaN if there are none."""
-    return ordered[max(0, -int(-len(ordered) * percent // 100) - 1)] if ordered else float("nan")
+RANKS = {"p50": 50.0, "p90": 90.0, "p99": 99.0, "worst": 100.0}
+"""The percentiles that are reported of each time, by the suffix of their metric."""
+
+
+class TimedQuantity(NamedTuple):
+    """A time that is measured for each packet, letter, request or job."""
+
+    meaning: str
+    unit_ns: int
+    timings: Callable[[Outcome], Iterable[Timing | None]]
+    failures: str
+    """Name of the metric that counts the items that have failed."""
+
+
+def _packet_timings(part: PacketTime, outcome: Outcome) -> Iterable[Timing | None]:
+    is_measured = part in ("latency_ns", "excess_ns") or outcome.driver == "heap"
+    return (packet_timing(each, outcome.finish, part) for each in outcome.packets if is_measured)
+
+
+def _of_packets(meaning: str, part: PacketTime, unit_ns: int = MICROSECOND) -> TimedQuantity:
+    return TimedQuantity(meaning, unit_ns, partial(_packet_timings, part), "packets_lost")
+
+
+TIMES = {
+    "latency_ms": _of_packets("latency of all packets", "latency_ns", MILLISECOND),
+    "excess_us": _of_packets("latency beyond the router's prediction", "excess_ns"),
+    "sending_us": _of_packets("serialisation delay over all hops", "sending_ns"),
+    "queued_us": _of_packets("queueing delay over all hops", "queued_ns"),
+    "waited_us": _of_packets("delay from waits for links and detours", "waited_ns"),
+    "letter_ms": TimedQuantity(
+        "time from posting a letter to its receipt",
+        MILLISECOND,
+        lambda outcome: (letter_timing(each, outcome.finish) for each in outcome.letters),
+        "letters_failed",
+    ),
+    "request_ms": TimedQuantity(
+        "time from a request to its answer",
+        MILLISECOND,
+        lambda outcome: (request_timing(each, outcome.finish) for each in outcome.requests),
+        "requests_failed",
+    ),
+    "job_s": TimedQuantity(
+        "time from a job's submission to its completion",
+        SECOND,
+        lambda outcome: (job_timing(each, outcome.finish) for each in outcome.jobs),
+        "jobs_failed",
+    ),
+}
+"""The times whose percentiles are metrics, by the name that those metrics begin with."""
+
+_PERCENTILES = {f"{time}_{rank}": (time, RANKS[rank]) for time in TIMES for rank in RANKS}
+"""The key in `TIMES` and the percentage of each metric that is a percentile."""
+
+
+def durations_of(outcome: Outcome, time: str) -> Durations:
+    """Return the distribution of one of the `TIMES`, such as "job_s", in the unit of its name."""
+    return Durations.of(TIMES[time].timings(outcome), TIMES[time].unit_ns)
 
 
 @dataclass(frozen=True)
@@ -32,53 +96,16 @@ class _Figures:
     """Intermediate values of an outcome that several metrics share, each computed once."""
 
     outcome: Outcome
+    _durations: dict[str, Durations] = field(default_factory=dict)
 
-    @cached_property
-    def latency_ns(self) -> list[int]:
-        found = (packet.latency_ns for packet in self.outcome.packets)
-        return sorted(value for value in found if value is not None)
+    def times(self, time: str) -> Durations:
+        if time not in self._durations:
+            self._durations[time] = durations_of(self.outcome, time)
+        return self._durations[time]
 
-    @cached_property
-    def excess_ns(self) -> list[int]:
-        return self._of_arrived("excess_ns")
-
-    @cached_property
-    def sending_ns(self) -> list[int]:
-        return self._of_arrived("sending_ns")
-
-    @cached_property
-    def queued_ns(self) -> list[int]:
-        return self._of_arrived("queued_ns")
-
-    @cached_property
-    def waited_ns(self) -> list[int]:
-        return self._of_arrived("waited_ns")
-
-    def _of_arrived(self, what: str) -> list[int]:
-        """Return the sorted values of the attribute `what` of all delivered packets that
-        have it.
-        """
-        found = (getattr(p, what) for p in self.outcome.packets if p.arrived_at is not None)
-        return sorted(value for value in found if value is not None)
-
-    @cached_property
-    def letter_ns(self) -> list[int]:
-        """The sorted times from posting each delivered letter to receiving its acknowledgement."""
-        ended = ((each.settled_at, each) for each in self.outcome.letters)
-        return sorted(
-            at - each.posted_at for at, each in ended if at is not None and each.state == "ok"
-        )
-
-    @cached_property
-    def request_ns(self) -> list[int]:
-        """The sorted times from sending each request to a served model to receiving its answer."""
-        ended = ((each.ended_at, each) for each in self.outcome.requests if not each.code)
-        return sorted(at - each.sent_at for at, each in ended if at is not None)
-
-    @cached_property
-    def job_ns(self) -> list[int]:
-        ended = ((job.ended_at, job.submitted_at) for job in self.outcome.jobs)
-        return sorted(end - begin for end, begin in ended if end is not None)
+    def percentile(self, metric: str) -> Percentile:
+        time, percent = _PERCENTILES[metric]
+        return self.times(time).percentile(percent)
 
     @cached_property
     def series(self) -> dict[str, list[Sample]]:
@@ -125,56 +152,48 @@ class _Figures:
         found = [value for shard in shards if (value := getattr(shard, of)) is not None]
         return sum(found) / 3_600 if found else nan
 
-    def lost(self) -> int:
-        return sum(
-            packet.lost != "" and packet.arrived_at is None for packet in self.outcome.packets
-        )
-
 
 _Measure: TypeAlias = Callable[[_Figures], float]
 
 
-def _percentiles(name: str, of: str, unit_ns: int, meaning: str) -> dict[str, tuple[str, _Measure]]:
-    """Define the metrics `<name>_p50`, `_p90`, `_p99` and `_worst` of a list of durations.
+def _percentiles(time: str) -> dict[str, tuple[str, _Measure]]:
+    """Define the metrics `<time>_p50`, `_p90`, `_p99` and `_worst` of one of the `TIMES`."""
 
-    Args:
-        of: The attribute of `_Figures` that holds the sorted durations in nanoseconds.
-        unit_ns: The unit of the metrics, in nanoseconds.
-        meaning: The description of the durations, for people.
-    """
+    def measure(metric: str) -> _Measure:
+        return lambda figures: figures.percentile(metric).value
 
-    def measure(percent: float) -> _Measure:
-        return lambda figures: _rank(getattr(figures, of), percent) / unit_ns
-
-    words = {"p50": 50.0, "p90": 90.0, "p99": 99.0, "worst": 100.0}
-    return {
-        f"{name}_{word}": (f"{meaning}, {word}", measure(percent))
-        for word, percent in words.items()
-    }
+    meaning = TIMES[time].meaning
+    return {f"{time}_{rank}": (f"{meaning}, {rank}", measure(f"{time}_{rank}")) for rank in RANKS}
 
 
 METRICS: dict[str, tuple[str, _Measure]] = {
     "packets_sent": ("packets sent by applications", lambda f: len(f.outcome.packets)),
-    "packets_delivered": ("packets that arrived", lambda f: len(f.latency_ns)),
-    "packets_lost": ("packets dropped with an error code", lambda f: f.lost()),
+    "packets_delivered": ("packets that arrived", lambda f: len(f.times("latency_ms").finished)),
+    "packets_lost": ("packets that will never arrive", lambda f: f.times("latency_ms").failed),
     "packets_held": (
-        "packets still in a node's custody at the end",
-        lambda f: len(f.outcome.packets) - len(f.latency_ns) - f.lost(),
+        "packets of applications that are still under way at the end",
+        lambda f: len(f.times("latency_ms").unfinished),
     ),
     "packets_repeated": (
         "duplicate deliveries of packets",
         lambda f: f.outcome.counters.get("packets_repeated", 0.0),
     ),
-    **_percentiles("latency_ms", "latency_ns", MILLISECOND, "latency of delivered packets"),
-    **_percentiles("excess_us", "excess_ns", MICROSECOND, "latency beyond the router's prediction"),
-    **_percentiles("sending_us", "sending_ns", MICROSECOND, "serialisation delay over all hops"),
-    **_percentiles("queued_us", "queued_ns", MICROSECOND, "queueing delay over all hops"),
-    **_percentiles("waited_us", "waited_ns", MICROSECOND, "delay from waits for links and detours"),
+    **_percentiles("latency_ms"),
+    **_percentiles("excess_us"),
+    **_percentiles("sending_us"),
+    **_percentiles("queued_us"),
+    **_percentiles("waited_us"),
     "letters_posted": ("letters sent by applications", lambda f: len(f.outcome.letters)),
-    "letters_delivered": ("letters whose delivery was acknowledged", lambda f: len(f.letter_ns)),
-    **_percentiles(
-        "letter_ms", "letter_ns", MILLISECOND, "time from posting a letter to its receipt"
+    "letters_delivered": (
+        "letters whose delivery was acknowledged",
+        lambda f: len(f.times("letter_ms").finished),
     ),
+    "letters_failed": ("letters that ended with an error", lambda f: f.times("letter_ms").failed),
+    "letters_unfinished": (
+        "letters whose senders still wait for a receipt at the end",
+        lambda f: len(f.times("letter_ms").unfinished),
+    ),
+    **_percentiles("letter_ms"),
     "streams_opened": ("streams opened by applications", lambda f: len(f.outcome.streams)),
     "streams_completed": (
         "streams that delivered all their bytes and were closed",
@@ -185,16 +204,28 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         lambda f: sum(each.delivered_bytes for each in f.outcome.streams),
     ),
     "requests_sent": ("requests to served models", lambda f: len(f.outcome.requests)),
-    "requests_answered": ("requests that got the model's output", lambda f: len(f.request_ns)),
+    "requests_answered": (
+        "requests that got the model's output",
+        lambda f: len(f.times("request_ms").finished),
+    ),
     "requests_failed": (
         "requests that ended with an error code",
-        lambda f: sum(each.code != "" for each in f.outcome.requests),
+        lambda f: f.times("request_ms").failed,
     ),
-    **_percentiles("request_ms", "request_ns", MILLISECOND, "time from a request to its answer"),
+    "requests_unfinished": (
+        "requests that still wait for their answers at the end",
+        lambda f: len(f.times("request_ms").unfinished),
+    ),
+    **_percentiles("request_ms"),
     "jobs_submitted": ("jobs submitted to a node", lambda f: len(f.outcome.jobs)),
     "jobs_completed": (
         "jobs with every result delivered",
-        lambda f: sum(job.status == JobStatus.COMPLETED for job in f.outcome.jobs),
+        lambda f: len(f.times("job_s").finished),
+    ),
+    "jobs_failed": ("jobs that failed or were refused", lambda f: f.times("job_s").failed),
+    "jobs_unfinished": (
+        "jobs that were cancelled, or have not ended by the end of the run",
+        lambda f: len(f.times("job_s").unfinished),
     ),
     "shards_delivered": (
         "shards whose result reached the sink",
@@ -204,14 +235,7 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         "times that a shard was placed again",
         lambda f: sum(job.replaced for job in f.outcome.jobs),
     ),
-    "job_s_worst": (
-        "seconds from a job's submission to its end, worst",
-        lambda f: _rank(f.job_ns, 100) / SECOND,
-    ),
-    "job_s_p50": (
-        "seconds from a job's submission to its end, median",
-        lambda f: _rank(f.job_ns, 50) / SECOND,
-    ),
+    **_percentiles("job_s"),
     "service_turns": (
         "turns completed by the services of `serve` actions, at nodes that are running",
         lambda f: f.outcome.counters.get("service_turns", nan),
@@ -264,35 +288,86 @@ A function returns NaN if the run has nothing to measure.
 """
 
 
+class RunMetrics:
+    """The metrics of one outcome, each computed once."""
+
+    def __init__(self, outcome: Outcome) -> None:
+        self._outcome = outcome
+        self._figures = _Figures(outcome)
+
+    @cached_property
+    def built_in(self) -> dict[str, float]:
+        """The built-in metrics and the driver's counters, by name."""
+        # The built-in metrics are about daemons, which the emulator does not run.
+        table = {} if self._outcome.programs else METRICS
+        computed = {name: float(compute(self._figures)) for name, (_, compute) in table.items()}
+        return {**computed, **self._outcome.counters}
+
+    @cached_property
+    def values(self) -> dict[str, float]:
+        """All metrics by name. One that the script has recorded replaces a built-in one."""
+        return {**self.built_in, **self._outcome.measured}
+
+    @cached_property
+    def lower_bounds(self) -> tuple[str, ...]:
+        """Names of the built-in percentiles that fall on unfinished items."""
+        names = (name for name in _PERCENTILES if name not in self._outcome.measured)
+        return tuple(name for name in names if self._figures.percentile(name).is_lower_bound)
+
+    def evaluate(self, scenario: Scenario) -> tuple[Expectation, ...]:
+        """Evaluate each clause of the scenario's `expect` table.
+
+        Under the real driver, upper bounds on `excess_us` are widened for software overhead.
+
+        Raises:
+            ScenarioError: If a clause names an unknown metric.
+        """
+        clauses = []
+        for clause, expected in scenario.expect.items():
+            name, holds = _clause(clause, self.values)
+            if name.startswith("excess_us") and clause.endswith("_max"):
+                expected += _software_us(self._outcome)
+            value, remark = self._judged(name, scenario)
+            clauses.append(Expectation(clause, expected, value, holds(value, expected), remark))
+        return tuple(clauses)
+
+    def _judged(self, name: str, scenario: Scenario) -> tuple[float, str]:
+        """Return the value with which a clause about a metric is compared, and a remark on it.
+
+        A scenario that expects some failures has a clause of its own for them. Its bounds on times
+        are then about the other items, because no time could meet them otherwise.
+        """
+        if name not in _PERCENTILES or name in self._outcome.measured:
+            return self.values[name], ""
+        time, percent = _PERCENTILES[name]
+        durations = self._figures.times(time)
+        failures = TIMES[time].failures
+        allowing = [clause for clause in (failures, f"{failures}_max") if clause in scenario.expect]
+        remarks = []
+        if allowing and durations.failed:
+            remarks.append(f"without the {durations.failed:,} that {allowing[0]} covers")
+            durations = replace(durations, failed=0)
+        value, is_lower_bound = durations.percentile(percent)
+        if value == inf:
+            remarks.append(f"{durations.failed:,} of {len(durations):,} failed")
+        if is_lower_bound:
+            count = len(durations.unfinished)
+            remarks.append(f"at least, with {count:,} of {len(durations):,} unfinished")
+        return value, "; ".join(remarks)
+
+
 def compute_metrics(outcome: Outcome) -> dict[str, float]:
     """Return all built-in metrics of an outcome, its counters and its script's metrics, by name."""
-    if outcome.programs:  # The built-in metrics are about daemons, which the emulator does not run.
-        return {**outcome.counters, **outcome.measured}
-    figures = _Figures(outcome)
-    return {
-        **{name: float(compute(figures)) for name, (_, compute) in METRICS.items()},
-        **outcome.counters,
-        **outcome.measured,
-    }
+    return RunMetrics(outcome).values
 
 
 def evaluate_expectations(scenario: Scenario, outcome: Outcome) -> tuple[Expectation, ...]:
     """Evaluate each clause of the scenario's `expect` table against the outcome.
 
-    Under the real driver, upper bounds on `excess_us` are widened to allow for software overhead.
-
     Raises:
         ScenarioError: If a clause names an unknown metric.
     """
-    values = compute_metrics(outcome)
-    clauses = []
-    for clause, expected in scenario.expect.items():
-        name, holds = _clause(clause, values)
-        if name.startswith("excess_us") and clause.endswith("_max"):
-            expected += _software_us(outcome)
-        value = values[name]
-        clauses.append(Expectation(clause, expected, value, holds(value, expected)))
-    return tuple(clauses)
+    return RunMetrics(outcome).evaluate(scenario)
 
 
 def _software_us(outcome: Outcome) -> float:

@@ -272,3 +272,7 @@ class Outcome(msgspec.Struct, frozen=True):
     programs: tuple[ProgramOutcome, ...] = ()
     paths: tuple[FlowPath, ...] = ()
     """The paths of the emulator's flows. Those of one flow are in time order."""
+    claims: int = 0
+    """Number of claims that the script made, whether they held or not."""
+    warnings: tuple[str, ...] = ()
+    """Messages about what may make the run's figures differ from what its author meant."""

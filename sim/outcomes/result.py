@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 
 import msgspec
 
-from meshd.scheduler.jobs.states import Phase
 from protocols.types import SECOND
 from sim.outcomes.flows import BEHIND_COUNTER, behind_warning, lateness_text
-from sim.outcomes.metrics import compute_metrics, evaluate_expectations
+from sim.outcomes.metrics import RANKS, RunMetrics
 from sim.outcomes.outcome import FLOW_BYTES_COUNTER, LATENESS_COUNTER, WHOLE_PEAK_COUNTER, Outcome
 from sim.scenario.schema import WHOLE_MODES, Expectation, Scenario
 
@@ -31,7 +31,9 @@ class RunResult(msgspec.Struct, frozen=True):
     sim_seconds: float
     wall_seconds: float
     metrics: dict[str, float]
-    """The value of each metric by name; NaN (null in JSON) if there was nothing to measure."""
+    """The value of each metric by name. It is NaN if there was nothing to measure, and infinite
+    if it is the time of something that failed. JSON has null for both.
+    """
     lost: dict[str, int]
     """Number of packets that were dropped, by error code."""
     timeline: tuple[tuple[float, str, tuple[str, ...]], ...]
@@ -41,6 +43,25 @@ class RunResult(msgspec.Struct, frozen=True):
     measured: tuple[str, ...] = ()
     """Names of the entries in `metrics` that the experiment's script recorded."""
     mode: str = "full"
+    infinite: tuple[str, ...] = ()
+    """Names of the entries in `metrics` that are infinite."""
+    lower_bounds: tuple[str, ...] = ()
+    """Names of the entries in `metrics` that unfinished items may still raise."""
+    replaced: dict[str, float] = {}
+    """The true values of the built-in metrics that the script replaced in `metrics`."""
+    claims: int = 0
+    """Number of claims that the script made."""
+    warnings: tuple[str, ...] = ()
+
+    @property
+    def true_metrics(self) -> dict[str, float]:
+        """The metrics by name, with the true values of those that the script replaced."""
+        return {**self.metrics, **self.replaced}
+
+    @property
+    def has_checks(self) -> bool:
+        """Whether the run had an expectation or a claim, so that `met` says something about it."""
+        return bool(self.expectations or self.claims or self.broken)
 
     @property
     def met(self) -> bool:
@@ -75,6 +96,7 @@ def summarize_run(scenario: Scenario, outcome: Outcome, wall_seconds: float) -> 
     for packet in sorted(outcome.packets, key=lambda packet: packet.lost):
         if packet.lost and packet.arrived_at is None:
             lost[packet.lost] = lost.get(packet.lost, 0) + 1
+    metrics = RunMetrics(outcome)
     return RunResult(
         scenario=scenario.name,
         driver=outcome.driver,
@@ -83,15 +105,20 @@ def summarize_run(scenario: Scenario, outcome: Outcome, wall_seconds: float) -> 
         nodes=len(outcome.nodes) + outcome.dormant,
         sim_seconds=(outcome.finish - outcome.start) / SECOND,
         wall_seconds=round(wall_seconds, 3),
-        metrics=compute_metrics(outcome),
+        metrics=metrics.values,
         lost=lost,
         timeline=tuple(
             ((done.at - outcome.start) / SECOND, done.what, done.nodes) for done in outcome.happened
         ),
-        expectations=evaluate_expectations(scenario, outcome),
+        expectations=metrics.evaluate(scenario),
         broken=outcome.broken,
         measured=tuple(outcome.measured),
         mode=outcome.mode,
+        infinite=tuple(name for name, value in metrics.values.items() if value == math.inf),
+        lower_bounds=metrics.lower_bounds,
+        replaced={name: v for name, v in metrics.built_in.items() if name in outcome.measured},
+        claims=outcome.claims,
+        warnings=outcome.warnings,
     )
 
 
@@ -104,12 +131,10 @@ def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
     """Format a run's summary for the terminal, as rows of (label, value)."""
     if outcome.programs:
         return _emulation_rows(result, outcome)
-    got = result.metrics
+    got = result.true_metrics
     lost = ", ".join(f"{count} {code}" for code, count in result.lost.items()) or "none"
     events = got.get("events", 0.0)
     speed = f" ({events / max(result.wall_seconds, 1e-9):,.0f} a second)" if events else ""
-    shards = sum(len(job.shards) for job in outcome.jobs)
-    delivered = sum(s.phase == Phase.DELIVERED for job in outcome.jobs for s in job.shards)
     rows = [
         ("driver, seed", f"{result.driver}, {result.seed}"),
         ("mode", result.mode + flow_share(result)),
@@ -122,23 +147,16 @@ def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
             f"{got['packets_held']:.0f} held",
         ),
         ("packets lost", lost),
-        ("latency", _spread(got, "latency_ms", "ms")),
-        ("beyond prediction", _spread(got, "excess_us", "us")),
-        (
-            "jobs",
-            f"{got['jobs_submitted']:.0f} submitted, {got['jobs_completed']:.0f} completed; "
-            f"{delivered} of {shards} shards delivered, {got['shards_replaced']:.0f} replaced",
-        ),
+        ("latency", _spread(result, "latency_ms", "ms")),
+        ("beyond prediction", _spread(result, "excess_us", "us")),
+        *_job_rows(result, outcome),
     ]
-    if not math.isnan(got["job_s_p50"]):
-        times = f"p50 {got['job_s_p50']:.3f} s, worst {got['job_s_worst']:.3f} s"
-        rows.append(("job time", times))
     if outcome.results or any(what == "standing" for _, what, _ in result.timeline):
         urgent = sum(each.urgent for each in outcome.results)
         failed = sum(each.code != "ok" for each in outcome.results)
         counts = f"{len(outcome.results)} collected, of which {urgent} urgent and {failed} failed"
         rows.append(("standing results", counts))
-    rows += _application_rows(got)
+    rows += _application_rows(result)
     if LATENESS_COUNTER in outcome.counters:
         late = f"at worst {outcome.counters[LATENESS_COUNTER]:.1f} ms"
         rows.append(("behind real time", f"{late}, when this computer could not keep up"))
@@ -184,20 +202,37 @@ def measurement_table(measured: dict[str, float]) -> tuple[tuple[str, ...], list
     ]
 
 
-def _application_rows(metrics: dict[str, float]) -> list[tuple[str, str]]:
-    """Format the rows about streams and requests to served models, if the run had any."""
-    rows = []
-    if opened := metrics.get("streams_opened"):
-        rows.append(
-            ("streams", f"{opened:.0f} opened, {metrics['streams_completed']:.0f} completed")
-        )
-    if sent := metrics.get("requests_sent"):
-        ends = (
-            f"{metrics['requests_answered']:.0f} answered, {metrics['requests_failed']:.0f} failed"
-        )
-        rows.append(("requests", f"{sent:.0f} sent, {ends}"))
-        rows.append(("request latency", _spread(metrics, "request_ms", "ms")))
+def _job_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
+    got = result.true_metrics
+    shards = f"{got['shards_delivered']:.0f} of {sum(len(job.shards) for job in outcome.jobs)}"
+    jobs = _counts(result, "jobs", "submitted", "completed")
+    rows = [("jobs", f"{jobs}; {shards} shards delivered, {got['shards_replaced']:.0f} replaced")]
+    if outcome.jobs:
+        rows.append(("job time", _spread(result, "job_s", "s", ("p50", "worst"))))
     return rows
+
+
+def _application_rows(result: RunResult) -> list[tuple[str, str]]:
+    """Format the rows about letters, streams and requests to served models, if the run had any."""
+    got = result.true_metrics
+    rows = []
+    if got["letters_posted"]:
+        rows.append(("letters", _counts(result, "letters", "posted", "delivered")))
+        rows.append(("time to receipt", _spread(result, "letter_ms", "ms")))
+    if got["streams_opened"]:
+        rows.append(("streams", _counts(result, "streams", "opened", "completed")))
+    if got["requests_sent"]:
+        rows.append(("requests", _counts(result, "requests", "sent", "answered", "failed")))
+        rows.append(("request latency", _spread(result, "request_ms", "ms")))
+    return rows
+
+
+def _counts(result: RunResult, items: str, *states: str) -> str:
+    """Count the items in the given states, and the failed and unfinished ones if there are any."""
+    got = result.true_metrics
+    others = (state for state in ("failed", "unfinished") if got.get(f"{items}_{state}"))
+    shown = dict.fromkeys((*states, *others))
+    return ", ".join(f"{got[f'{items}_{state}']:.0f} {state}" for state in shown)
 
 
 def flow_share(result: RunResult) -> str:
@@ -219,10 +254,24 @@ def _few(names: tuple[str, ...]) -> str:
     return ", ".join(names[:4]) + more
 
 
-def _spread(metrics: dict[str, float], name: str, unit: str) -> str:
-    values = {word: metrics[f"{name}_{word}"] for word in ("p50", "p90", "p99", "worst")}
-    known = [f"{word} {value:.3f} {unit}" for word, value in values.items() if value == value]
-    return ", ".join(known) or "-"
+def _spread(result: RunResult, time: str, unit: str, ranks: Iterable[str] = RANKS) -> str:
+    """Format percentiles of a time. One that falls on a failed item is "never"."""
+    parts = []
+    for rank in ranks:
+        value = result.true_metrics[f"{time}_{rank}"]
+        at_least = "≥ " if f"{time}_{rank}" in result.lower_bounds else ""
+        if value == math.inf:
+            parts.append(f"{rank} never")
+        elif not math.isnan(value):
+            parts.append(f"{rank} {at_least}{value:.3f} {unit}")
+    return ", ".join(parts) or "-"
+
+
+def expectation_text(item: Expectation) -> str:
+    """Format a clause of `expect` with its measured value, for the terminal."""
+    measured = "never" if item.measured == math.inf else f"{item.measured:g}"
+    remark = f"; {item.remark}" if item.remark else ""
+    return f"{item.name} = {measured} (expected {item.expected:g}{remark})"
 
 
 def _three_digits(value: float) -> str:

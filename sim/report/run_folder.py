@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import cache
 from importlib.metadata import version
+from math import inf, nan
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -504,14 +505,20 @@ def read_record(path: Path) -> RunRecord:
 
 
 def decode_record(text: bytes) -> RunRecord:
-    """Parse the contents of `result.json`, turning null measurements back into NaN."""
+    """Parse the contents of `result.json`, turning null measurements back into NaN or infinity."""
     data: dict[str, Any] = msgspec.json.decode(text)
     if isinstance(data, dict):
-        metrics = data.get("metrics") or {}
-        data["metrics"] = {k: float("nan") if v is None else v for k, v in metrics.items()}
+        infinite = data.get("infinite") or ()
+        for key, never in (("metrics", infinite), ("replaced", ())):
+            data[key] = {
+                name: (inf if name in never else nan) if value is None else value
+                for name, value in (data.get(key) or {}).items()
+            }
         for clause in data.get("expectations") or ():
             if clause.get("measured") is None:
-                clause["measured"] = float("nan")
+                name = str(clause.get("name"))
+                metric = name if name in data["metrics"] else name.rpartition("_")[0]
+                clause["measured"] = inf if metric in infinite else nan
         link = (data.get("asked") or {}).get("link") or {}
         if link.get("loss") and data.get("driver") == "heap":
             link.setdefault("lost_frames", "dropped")  # the behaviour of release 0.1.0

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import isinf
+
 SHARE = "of 1"
 """The unit shown for a fraction between 0 and 1."""
 
@@ -50,9 +52,11 @@ def metric_title(metric: str) -> str:
 
 
 def format_number(value: float) -> str:
-    """Format a number for display, with thousands separators. NaN becomes "none"."""
+    """Format a number with thousands separators. NaN becomes "none", and infinity "never"."""
     if value != value:
         return "none"
+    if isinf(value):
+        return "never" if value > 0 else "-∞"
     if value == int(value) and abs(value) < 1e15:
         return f"{int(value):,}"
     if abs(value) >= 100:

@@ -347,3 +347,5 @@ class Expectation(msgspec.Struct, frozen=True):
     expected: float
     measured: float
     met: bool
+    remark: str = ""
+    """How failed or unfinished items affect `measured`; "" if they do not."""
