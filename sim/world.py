@@ -383,10 +383,10 @@ class World(Simulator):
         custody = packets_held_by(host.node)
         for event in host.backlog.waiting if host.backlog else ():
             if isinstance(event, PayloadOffered):
-                self.recorder.died.add(event.packet)
+                self.recorder.on_node_killed([event.packet], self.now)
         chance = random_bits(self.seed, "crash", name, host.incarnation) if torn else 0
         survived, lost = host.disk.crash(chance)
-        self.recorder.on_node_killed(set(custody).difference(packets_held_on(host.rows)))
+        self.recorder.on_node_killed(set(custody).difference(packets_held_on(host.rows)), self.now)
         self.sometimes("a crash lost rows that were not yet on disk", lost)
         self.sometimes("rows on their way to disk survived a crash", survived)
         self.links.host_died(host)
@@ -398,7 +398,7 @@ class World(Simulator):
         """Crash a node and erase its database and blobs. It keeps its key, and stays down."""
         host = self.hosts[name]
         self.kill(name)
-        self.recorder.on_node_killed(packets_held_on(host.rows))
+        self.recorder.on_node_killed(packets_held_on(host.rows), self.now)
         self.replace_rows(host, {})
         self._executors[host.index].replace_store()
         host.model_blobs.clear()

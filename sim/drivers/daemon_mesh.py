@@ -193,6 +193,7 @@ class DaemonMesh(ABC):
             finish=self.now,
             nodes=self.names,
             packets=tuple(map(copy, recorder.sent.values())),
+            lost_at=dict(recorder.lost_at),
             letters=tuple(map(copy, recorder.letters.values())),
             jobs=tuple(
                 job_outcome(log, view, self._name_of)
@@ -270,7 +271,7 @@ class DaemonMesh(ABC):
         for name in as_names(action.nodes):
             if self._alive.pop(name, None) is not None:
                 custody = await self._group_of(name).execute(KillDaemon(name))
-                self.recorder.on_node_killed(custody)
+                self.recorder.on_node_killed(custody, self.now)
 
     async def _restart(self, action: Restart) -> None:
         """Restart daemons in the background, as soon as the killed ones have released

@@ -183,6 +183,7 @@ class NodeMesh:
             finish=world.now,
             nodes=self.names,
             packets=packets,
+            lost_at=dict(recorder.lost_at),
             letters=tuple(map(copy, recorder.letters.values())),
             jobs=tuple(
                 job_outcome(replace(log, job=key), world.job(key), world.name_of)

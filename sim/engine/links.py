@@ -239,7 +239,7 @@ class LinkLayer:
         """Record that a black-hole node has acknowledged a packet and dropped it."""
         simulator = self._simulator
         simulator.sometimes("a black hole swallowed a packet")
-        simulator.recorder.swallowed.add(packet)
+        simulator.recorder.on_packet_swallowed(packet, simulator.now)
         if simulator.checker:
             simulator.checker.on_packet_swallowed(packet)
 

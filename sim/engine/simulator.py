@@ -90,8 +90,6 @@ class Observer(Protocol):
 class Recorder(Protocol):
     """A collector of the outcomes of packets, letters and jobs."""
 
-    swallowed: set[PacketId]
-    """The packets that black-hole nodes have dropped."""
     falsified: set[JobId]
     """The jobs for which some shard has produced a wrong result."""
     equivalents: dict[Cid, Cid]
@@ -100,7 +98,8 @@ class Recorder(Protocol):
     def record(self, effect: Effect | Event, now: Instant) -> None: ...
     def on_packet_sent(self, frame: bytes, queued_ns: Duration, sending_ns: Duration) -> None: ...
     def on_packet_left(self, packet: PacketId, queued: Duration, sending: Duration) -> None: ...
-    def on_node_killed(self, custody: Iterable[PacketId]) -> None: ...
+    def on_node_killed(self, custody: Iterable[PacketId], now: Instant) -> None: ...
+    def on_packet_swallowed(self, packet: PacketId, now: Instant) -> None: ...
 
 
 class Simulator(ABC):
@@ -401,7 +400,7 @@ class Simulator(ABC):
     def _commit(self, host: Host, incarnation: int, rest: list[Effect]) -> None:
         if host.incarnation != incarnation or host.disk.failing:
             reports = (each for each in rest if isinstance(each, PayloadArrived | PayloadLost))
-            self.recorder.on_node_killed(each.packet for each in reports)
+            self.recorder.on_node_killed((each.packet for each in reports), self.now)
         if host.incarnation != incarnation:
             return
         commit = host.disk.unsynced.popleft()

@@ -142,7 +142,7 @@ class FaultInjector:
         if host.node is not None:
             self._simulator.kill(host.name)
         forgotten = set(packets_held_on(host.rows)).difference(packets_held_on(host.disk.backup))
-        self._recorder.on_node_killed(forgotten)
+        self._recorder.on_node_killed(forgotten, self._simulator.now)
         self._simulator.replace_rows(host, host.disk.backup)
         self._simulator.sometimes("a node came back on an old copy of its database")
 

@@ -276,3 +276,9 @@ class Outcome(msgspec.Struct, frozen=True):
     """Number of claims that the script made, whether they held or not."""
     warnings: tuple[str, ...] = ()
     """Messages about what may make the run's figures differ from what its author meant."""
+    lost_at: dict[str, Instant] = {}
+    """The time at which each packet was dropped, by id. Releases up to 0.4.0 did not record it.
+
+    An entry counts only if the packet is `lost`, since another copy may have survived. A packet
+    whose source was down has no entry.
+    """

@@ -85,6 +85,8 @@ class OutcomeRecorder:
         """Packets that a black-hole node accepted and dropped."""
         self.died: set[PacketId] = set()
         """Packets that were in the custody of a node when that node was killed."""
+        self.lost_at: dict[str, Instant] = {}
+        """The time of each packet's first error code, or else of its last silent drop."""
         self.falsified: set[JobId] = set()
         """Jobs in which at least one shard has produced a wrong result."""
         self.equivalents: dict[Cid, Cid] = {}
@@ -104,7 +106,7 @@ class OutcomeRecorder:
             case PayloadArrived():
                 self._arrived(effect, now)
             case PayloadLost(packet=packet, code=code):
-                self._lost(packet, code)
+                self._lost(packet, code, now)
             case Note(code=code, fields=fields):
                 self.notes[code] += 1
                 if code == BAD_FUNCTION:
@@ -112,7 +114,7 @@ class OutcomeRecorder:
                 if code == "standing-result":
                     self._result_arrived(fields, now)
                 if code == "packet-dropped":
-                    self._lost(PacketId(str(fields["packet"])), str(fields["code"]))
+                    self._lost(PacketId(str(fields["packet"])), str(fields["code"]), now)
             case ReportJob():
                 self.record_report(self.jobs.get(effect.job), effect, now)
             case LetterKept(letter=letter):
@@ -168,10 +170,11 @@ class OutcomeRecorder:
         self.arrivals.append(arrival)
         self.on_arrival()
 
-    def _lost(self, packet: PacketId, code: str) -> None:
+    def _lost(self, packet: PacketId, code: str, now: Instant) -> None:
         sent = self.sent.get(packet) or self.sent.get(PacketId(packet.removesuffix(PONG)))
-        if sent is not None:
-            sent.lost = sent.lost or code
+        if sent is not None and not sent.lost:
+            sent.lost = code
+            self.lost_at[sent.packet] = now
 
     def job_key(self, job: JobId, origin: NodeId) -> JobId:
         """Return the key in `jobs` of the job that is submitted at `origin` with this id."""
@@ -192,9 +195,16 @@ class OutcomeRecorder:
             holder = self._name_of(report.node) if report.node else ""
             self._add(Arrival(now, "result", log.job, holder, log.sink, report.shard))
 
-    def on_node_killed(self, custody: Iterable[PacketId]) -> None:
+    def on_node_killed(self, custody: Iterable[PacketId], now: Instant) -> None:
         """Record that a node was killed before it could pass on or report these packets."""
-        self.died.update(PacketId(packet.removesuffix(PONG)) for packet in custody)
+        for packet in custody:
+            self.died.add(PacketId(packet.removesuffix(PONG)))
+            self._lost(packet, "", now)
+
+    def on_packet_swallowed(self, packet: PacketId, now: Instant) -> None:
+        """Record that a black-hole node has acknowledged a packet and dropped it."""
+        self.swallowed.add(packet)
+        self._lost(packet, "", now)
 
     # --- outcomes so far ------------------------------------------------------------------------
 
