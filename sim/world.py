@@ -93,13 +93,14 @@ from sim.engine.random_streams import random_bits, random_stream
 from sim.engine.simulator import Simulator
 from sim.faults.injector import FaultInjector
 from sim.invariants.checker import InvariantChecker
-from sim.invariants.packets import count_packets
+from sim.invariants.packets import check_packet_conservation
 from sim.outcomes.outcome import LetterOutcome, PacketOutcome
 from sim.outcomes.recorder import (
     JobLog,
     OutcomeRecorder,
     job_view,
     letter_payload,
+    packets_held_at,
     packets_held_by,
     packets_held_on,
     predicted_arrival,
@@ -201,6 +202,8 @@ class World(Simulator):
             trace_lines_max=options.trace_lines_max,
         )
         self._packet_ids: dict[str, PacketIds] = {}
+        self.unoffered: set[PacketId] = set()
+        """The packets sent at this instant that the event queue has yet to pass to their source."""
         self._roster: Roster | None = None
         self._standing_links: dict[str, list[StandingLinkRequested]] = {}
         """The standing links that each node has been told to keep, by node name."""
@@ -491,8 +494,13 @@ class World(Simulator):
         offer = PayloadOffered(packet, to.id, port, payload, round(lifetime_ns), durable)
         sent = PacketOutcome(packet, host.name, to.name, port, len(payload), self.now)
         self.recorder.sent[packet] = sent
-        self.schedule(self.now, self._offer, (host, offer, sent))
+        self.unoffered.add(packet)
+        self.schedule(self.now, self._take_offer, (host, offer, sent))
         return packet
+
+    def _take_offer(self, host: Host, offer: PayloadOffered, sent: PacketOutcome) -> None:
+        self.unoffered.remove(offer.packet)
+        self._offer(host, offer, sent)
 
     def _offer(self, host: Host, offer: PayloadOffered, sent: PacketOutcome) -> None:
         if host.node is None:
@@ -638,7 +646,19 @@ class World(Simulator):
         Raises:
             Violation: If a packet is neither delivered, nor held, nor reported as lost.
         """
-        return count_packets(self.recorder, self.hosts.values())
+        return check_packet_conservation(self.recorder, self.packets_held())
+
+    def packets_held(self) -> set[PacketId]:
+        """Return the packets that are in custody, or wait for a paused or busy node to take them.
+
+        Unlike `settle`, this does not change the course of the run.
+        """
+        held = set(self.unoffered)
+        for host in self.hosts.values():
+            held.update(packets_held_at(host))
+            waiting = host.backlog.waiting if host.backlog else ()
+            held.update(each.packet for each in waiting if isinstance(each, PayloadOffered))
+        return held
 
 
 def post_letter(

@@ -220,6 +220,11 @@ class Driver:
         if self._wakeup:
             self._wakeup.unpark()
 
+    @property
+    def unhandled(self) -> tuple[Event, ...]:
+        """The events that have been posted and that the node has not handled yet."""
+        return tuple(self._inbox)
+
     def report(self, note: Note) -> None:
         """Publish a note that comes from the daemon itself; the node does not see it."""
         self._notify(note)

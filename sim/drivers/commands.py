@@ -155,6 +155,10 @@ class GetSnapshots(Command[tuple[NodeSnapshot, ...]], frozen=True):
     """Requests a snapshot of the state of every running daemon in the group."""
 
 
+class GetHeld(Command[tuple[PacketId, ...]], frozen=True):
+    """Requests the ids of the packets that running daemons have in custody or have yet to take."""
+
+
 class GetJobs(Command[tuple[JobView | None, ...]], frozen=True):
     """Requests the state of jobs, given as (daemon name, job id) pairs.
 
@@ -185,6 +189,7 @@ AnyCommand: TypeAlias = (
     | SetImpairment
     | StartClock
     | GetSnapshots
+    | GetHeld
     | GetJobs
     | GetCounters
 )

@@ -35,6 +35,7 @@ from sim.drivers.commands import (
     AnnounceOutage,
     Command,
     GetCounters,
+    GetHeld,
     GetJobs,
     GetPresences,
     GetSnapshots,
@@ -103,6 +104,7 @@ class LocalDaemonGroup:
             SetPaused: self._set_paused,
             SetClockSkew: self._skew,
             GetSnapshots: self._snapshots,
+            GetHeld: self._held,
             GetJobs: self._jobs,
             GetCounters: self._counters,
         }
@@ -181,7 +183,7 @@ class LocalDaemonGroup:
         if daemon is None:
             return ()
         self._handled += daemon.driver.handled
-        custody = packets_held_by(daemon.node)
+        custody = _held_by(daemon)
         self._environment.disconnect(command.name)
         self.fleet.kill(command.name)
         return custody
@@ -272,6 +274,9 @@ class LocalDaemonGroup:
         nodes = {name: daemon.node for name, daemon in self.fleet.daemons.items()}
         return tuple(snapshot_nodes(nodes, self._setting.plan, self._ids, self.now))
 
+    def _held(self, command: GetHeld) -> tuple[PacketId, ...]:
+        return tuple(each for daemon in self.fleet.daemons.values() for each in _held_by(daemon))
+
     def _jobs(self, command: GetJobs) -> tuple[JobView | None, ...]:
         daemons = [(self._daemon(name), job) for name, job in command.jobs]
         return tuple(d.node.scheduler.find(job) if d else None for d, job in daemons)
@@ -282,6 +287,12 @@ class LocalDaemonGroup:
 
     def _daemon(self, name: str) -> Daemon | None:
         return self.fleet.daemons.get(name)
+
+
+def _held_by(daemon: Daemon) -> tuple[PacketId, ...]:
+    """Return the ids of the packets in a daemon's custody, and of those offered in its inbox."""
+    offers = (each for each in daemon.driver.unhandled if isinstance(each, PayloadOffered))
+    return (*packets_held_by(daemon.node), *(offer.packet for offer in offers))
 
 
 def _store(daemon: Daemon, data: bytes) -> Cid:

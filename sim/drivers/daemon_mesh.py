@@ -23,6 +23,7 @@ from sim.drivers.commands import (
     AnnounceOutage,
     Command,
     GetCounters,
+    GetHeld,
     GetJobs,
     GetPresences,
     GetSnapshots,
@@ -40,7 +41,7 @@ from sim.drivers.commands import (
     SubmitJob,
 )
 from sim.engine.identity import node_id
-from sim.invariants.packets import check_packet_conservation
+from sim.invariants.packets import check_packet_conservation, packets_so_far
 from sim.outcomes.outcome import LetterOutcome, Outcome, PacketOutcome, Sample
 from sim.outcomes.recorder import JobLog, OutcomeRecorder, job_outcome
 from sim.outcomes.samples import NodeSnapshot, census_of, samples_of
@@ -181,9 +182,12 @@ class DaemonMesh(ABC):
         views = await self._jobs()
         return busiest_holder((view for view in views if view is not None), self._name_of)
 
+    async def finish(self) -> None:
+        check_packet_conservation(self.recorder, await self._held())
+
     async def outcome(self) -> Outcome:
         recorder = self.recorder
-        check_packet_conservation(recorder, await self._held())
+        packets = packets_so_far(recorder, await self._held())
         counted = await self._execute_all([(host, GetCounters()) for host in self.groups])
         views = await self._jobs()
         return Outcome(
@@ -192,7 +196,7 @@ class DaemonMesh(ABC):
             start=self.start,
             finish=self.now,
             nodes=self.names,
-            packets=tuple(map(copy, recorder.sent.values())),
+            packets=packets,
             lost_at=dict(recorder.lost_at),
             letters=tuple(map(copy, recorder.letters.values())),
             jobs=tuple(
@@ -400,8 +404,9 @@ class DaemonMesh(ABC):
         return [one for many in seen for one in many]
 
     async def _held(self) -> set[PacketId]:
-        """Return the ids of the packets that any daemon has in custody."""
-        return {packet for one in await self._snapshots() for packet in one.packets_held}
+        """Return the ids of the packets that any daemon has in custody or has yet to take."""
+        held = await self._execute_all([(host, GetHeld()) for host in self.groups])
+        return {packet for packets in held for packet in packets}
 
     async def _jobs(self) -> list[JobView | None]:
         """Return the state of each job, in submission order; None if its submitter is down."""

@@ -33,6 +33,7 @@ from sim.engine.simulator import rare_collections
 from sim.engine.trace import TraceSink
 from sim.faults.announcements import announce_outage
 from sim.history.log import HistoryLog
+from sim.invariants.packets import packets_so_far
 from sim.lazy_world import LazyWorld
 from sim.outcomes.lazy_census import LazyCensus
 from sim.outcomes.outcome import (
@@ -170,12 +171,17 @@ class NodeMesh:
         views = map(self.world.job, self.world.recorder.jobs)
         return busiest_holder((view for view in views if view is not None), self.world.name_of)
 
+    async def finish(self) -> None:
+        world = self.world
+        if world.unoffered:
+            world.run_until(world.now)
+        world.settle()
+        world.count_packets()
+
     async def outcome(self) -> Outcome:
         world = self.world
         recorder = self.world.recorder
-        world.settle()
-        world.count_packets()
-        packets = tuple(map(copy, recorder.sent.values()))
+        packets = packets_so_far(recorder, world.packets_held())
         outcome = Outcome(
             driver="heap",
             seed=self.seed,

@@ -61,6 +61,17 @@ class Mesh(Protocol):
         """
         ...
 
+    async def finish(self) -> None:
+        """Bring the mesh's state up to date at the end of a run, and check it.
+
+        Raises:
+            Violation: If a packet has vanished without an explanation.
+        """
+        ...
+
     async def outcome(self) -> Outcome:
-        """Return the results so far: all packets, letters, jobs, samples and counters."""
+        """Return the results so far: all packets, letters, jobs, samples and counters.
+
+        This may be called at any time. It checks nothing, and does not change the run.
+        """
         ...

@@ -68,6 +68,9 @@ class PathWorld(PacketWorld):
     def settle(self) -> None:
         self.links.settle_all()
 
+    def packets_held(self) -> set[PacketId]:
+        return super().packets_held() | self.links.unacknowledged()
+
 
 class PlannedWorld(PathWorld):
     """A `paths` world for scenarios without failures, in which nodes do not gossip.

@@ -142,6 +142,7 @@ class ScenarioRunner:
             Violation: If an invariant is violated (heap driver only).
         """
         await self.run_until(self.scenario.end)
+        await self.mesh.finish()
         return await self.outcome()
 
     async def outcome(self) -> Outcome:

@@ -30,7 +30,7 @@ from protocols.bounds import HOP_LIMIT_MAX, PAYLOAD_BYTES_MAX
 from protocols.cipher import is_encrypted
 from protocols.forward import Accepted, Hop, Packet
 from protocols.priority import Priority
-from protocols.types import Duration, Instant
+from protocols.types import Duration, Instant, PacketId
 from sim.engine.host import Host
 from sim.engine.links import LinkLayer
 from sim.engine.medium import Link, Medium, Transmission
@@ -286,6 +286,11 @@ class FastPath(LinkLayer):
                 arrival = (host, hop.link, _encode(Accepted(*key)), hop.answer)
                 simulator.schedule(hop.answer.arrive, self._on_frame, arrival)
         simulator.schedule_wake(host, node.next_deadline())
+
+    def unacknowledged(self) -> set[PacketId]:
+        """Return the packets that `settle_all` would hand to forwarders, without doing so."""
+        hops = (hop for sent in self._unsettled.values() for hop in sent.by_key.values())
+        return {hop.packet.id for hop in hops if _is_unacknowledged(hop, self._simulator.now)}
 
     def settle_all(self) -> None:
         """Hand all unacknowledged fast-path packets to the forwarders of their senders.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Set
+from copy import copy
 
 import protocols
 from meshd.core import Effect, Note, PayloadArrived, PayloadLost, SendFrame, Started
@@ -18,6 +19,7 @@ from sim.engine.host import Host
 from sim.invariants.encryption import plain_text_of
 from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.waivers import Waiver, waive
+from sim.outcomes.outcome import PacketOutcome
 from sim.outcomes.recorder import OutcomeRecorder, packets_held_at
 
 PACKET_TAGS = (b"\xa6packet", b"\xa6routed")
@@ -279,14 +281,32 @@ class SourceAuthenticity(Invariant):
             )
 
 
-def check_packet_conservation(recorder: OutcomeRecorder, held: Set[PacketId]) -> dict[str, int]:
-    """Check that every packet sent is delivered, lost with an error code, or still held.
+def packets_so_far(recorder: OutcomeRecorder, held: Set[PacketId]) -> tuple[PacketOutcome, ...]:
+    """Return a copy of each packet's outcome so far. The recorder is not changed.
 
-    A packet that existed only in the memory of a killed node is marked as lost with the code
-    "node-killed", and one that a black hole dropped with "black-hole".
+    A packet that existed only in the memory of a killed node gets the code "node-killed", and one
+    that a black hole dropped gets "black-hole".
 
     Args:
         held: The packets in custody of running nodes, or on the disks of nodes that are down.
+    """
+    packets = tuple(map(copy, recorder.sent.values()))
+    for sent in packets:
+        if sent.arrived_at is not None or sent.lost or _is_held(sent, held):
+            continue
+        if sent.packet in recorder.died:
+            sent.lost = "node-killed"
+        elif {sent.packet, f"{sent.packet}~"} & recorder.swallowed:
+            sent.lost = "black-hole"
+    return packets
+
+
+def _is_held(sent: PacketOutcome, held: Set[PacketId]) -> bool:
+    return any(f"{sent.packet}{suffix}" in held for suffix in ("", "~", "!", "~!"))
+
+
+def check_packet_conservation(recorder: OutcomeRecorder, held: Set[PacketId]) -> dict[str, int]:
+    """Check that every packet sent is delivered, lost with an error code, or among the `held`.
 
     Returns:
         The numbers of packets that are "sent", "delivered", "lost" and "held".
@@ -294,22 +314,15 @@ def check_packet_conservation(recorder: OutcomeRecorder, held: Set[PacketId]) ->
     Raises:
         Violation: If a packet has vanished without an explanation.
     """
-    counts = {
-        "sent": len(recorder.sent),
-        "delivered": len(recorder.delivered()),
-        "lost": 0,
-        "held": 0,
-    }
-    for sent in recorder.missing():
-        if {sent.packet, f"{sent.packet}~", f"{sent.packet}!", f"{sent.packet}~!"} & held:
+    counts = {"sent": len(recorder.sent), "delivered": 0, "lost": 0, "held": 0}
+    for sent in packets_so_far(recorder, held):
+        if sent.arrived_at is not None:
+            counts["delivered"] += 1
+        elif _is_held(sent, held):
             counts["held"] += 1
-            continue
-        if not sent.lost and sent.packet in recorder.died:
-            sent.lost = "node-killed"
-        if not sent.lost and {sent.packet, f"{sent.packet}~"} & recorder.swallowed:
-            sent.lost = "black-hole"
-        require(sent.lost != "", "a packet does not vanish", sent)
-        counts["lost"] += 1
+        else:
+            require(sent.lost != "", "a packet does not vanish", sent)
+            counts["lost"] += 1
     return counts
 
 

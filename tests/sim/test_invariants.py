@@ -26,6 +26,7 @@ from sim.engine.host import IDLE_WAKES_MAX, Host, MemoryBlobStore
 from sim.engine.identity import modelled_verifier
 from sim.engine.medium import LinkChannel, Transmission
 from sim.invariants.checker import InvariantChecker, Violation
+from sim.invariants.packets import packets_so_far
 from sim.outcomes.outcome import PacketOutcome
 from sim.scenario.actions import Pause, Resume, Slow
 from sim.world import World
@@ -119,7 +120,8 @@ def test_a_packet_does_not_vanish():
         world.count_packets()
     world.recorder.died.add(packet)
     assert world.count_packets()["lost"] == 1
-    assert world.recorder.lost() == {"node-killed": 1}
+    (outcome,) = packets_so_far(world.recorder, world.packets_held())
+    assert outcome.lost == "node-killed"
 
 
 def test_a_parcel_is_given_up_when_each_payload_in_it_is() -> None:
