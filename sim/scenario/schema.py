@@ -304,7 +304,7 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether the modes `full` and `flows` check the invariants after every event."""
     epoch_within: str = ""
     """If set, the run starts at a random whole second within this duration after `epoch`."""
-    parameters: dict[str, float] | UnsetType = UNSET
+    parameters: dict[str, int | float] | UnsetType = UNSET
     """Named numbers for the script, which `--set parameters.NAME=VALUE` changes.
 
     A script reads them from `mesh.parameters` or `world.options.parameters`.
