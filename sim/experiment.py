@@ -292,7 +292,7 @@ async def run_script(script: Callable[..., Any], runner: ScenarioRunner) -> None
         runner.report_from_event_queue(runner.mesh.world)
         returned = script(runner.mesh.world)
         runner.timeline += [TimelineEvent(at, what, (name,)) for at, what, name in lives]
-        _record_metrics(returned, runner.measured)
+        _record_metrics(returned, runner)
     else:
         raise ScenarioError("a plain `def experiment(world)` needs the heap driver")
 
@@ -301,8 +301,8 @@ class _BadMetrics(ScenarioError):
     """The return value of a script is not a mapping from names to numbers."""
 
 
-def _record_metrics(returned: Any, measured: dict[str, float]) -> None:
-    """Add the metrics that a script returned to `measured`, as plain numbers. None becomes NaN.
+def _record_metrics(returned: Any, runner: ScenarioRunner) -> None:
+    """Add the metrics that a script returned to the run, as plain numbers. None becomes NaN.
 
     Raises:
         _BadMetrics: If any entry is not a named number. The other entries are still added.
@@ -321,7 +321,7 @@ def _record_metrics(returned: Any, measured: dict[str, float]) -> None:
         if number is None or not isinstance(name, str):
             rejected[name] = value
         else:
-            measured[str(name)] = int(value) if isinstance(value, Integral) else number
+            runner.measure(str(name), int(value) if isinstance(value, Integral) else number)
     if rejected:
         raise _BadMetrics(f"`experiment` returned {reprlib.repr(rejected)}; {advice}")
 

@@ -42,7 +42,7 @@ from sim.drivers.commands import (
 )
 from sim.engine.identity import node_id
 from sim.invariants.packets import check_packet_conservation, packets_so_far
-from sim.outcomes.outcome import LetterOutcome, Outcome, PacketOutcome, Sample
+from sim.outcomes.outcome import JobOutcome, LetterOutcome, Outcome, PacketOutcome, Sample
 from sim.outcomes.recorder import JobLog, OutcomeRecorder, job_outcome
 from sim.outcomes.samples import NodeSnapshot, census_of, samples_of
 from sim.scenario.actions import (
@@ -70,7 +70,7 @@ from sim.scenario.actions import (
     Start,
     Submit,
 )
-from sim.scenario.driver_support import check_unannounced, unsupported_reason
+from sim.scenario.driver_support import unsupported_reason
 from sim.scenario.node_selection import as_names, select_nodes
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
@@ -120,7 +120,7 @@ class DaemonMesh(ABC):
             Kill: self._kill,
             Restart: self._restart,
             Partition: lambda action: self._partition(names=as_names(action.nodes)),
-            Outage: self._begin_outage,
+            Outage: lambda action: self._outage(as_names(action.nodes), out=True),
             Announce: lambda action: self._each(
                 action, lambda name: AnnounceOutage(name, action.warning, action.lasting)
             ),
@@ -181,6 +181,12 @@ class DaemonMesh(ABC):
     async def busiest_holder(self) -> str:
         views = await self._jobs()
         return busiest_holder((view for view in views if view is not None), self._name_of)
+
+    async def job(self, key: JobId) -> JobOutcome:
+        log = self.recorder.jobs[key]
+        name = self._name_of(log.node)
+        (view,) = await self._group_of(name).execute(GetJobs(((name, log.job),)))
+        return job_outcome(log, view, self._name_of)
 
     async def finish(self) -> None:
         check_packet_conservation(self.recorder, await self._held())
@@ -339,10 +345,6 @@ class DaemonMesh(ABC):
 
     async def _partition(self, names: tuple[str, ...]) -> None:
         await self._set_partitions(replace(self._partitions, isolated_group=names))
-
-    async def _begin_outage(self, action: Outage) -> None:
-        check_unannounced(action)
-        await self._outage(as_names(action.nodes), out=True)
 
     async def _outage(self, names: tuple[str, ...], *, out: bool) -> None:
         others = tuple(name for name in self._partitions.isolated_each if name not in names)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from copy import copy
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, get_args
 
 import msgspec
 
@@ -22,7 +22,7 @@ from meshd.orbits.sky import parse_duration
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from protocols.errors import InputError
 from protocols.outage import PlannedOutage
-from protocols.types import Instant
+from protocols.types import Instant, JobId
 from sim.drivers.history_clients import HistoryClients
 from sim.drivers.job_client import JobClient
 from sim.drivers.mesh import Mesh
@@ -39,6 +39,7 @@ from sim.outcomes.lazy_census import LazyCensus
 from sim.outcomes.outcome import (
     FLOW_BYTES_COUNTER,
     WHOLE_PEAK_COUNTER,
+    JobOutcome,
     Outcome,
     PacketOutcome,
     Sample,
@@ -69,14 +70,13 @@ from sim.scenario.actions import (
     Wipe,
 )
 from sim.scenario.dishes import dishes_of
-from sim.scenario.driver_support import check_unannounced
 from sim.scenario.errors import ScenarioError
 from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.modes import TRAFFIC, can_fail
 from sim.scenario.node_selection import as_names, select_nodes
 from sim.scenario.schedule import schedule_of
 from sim.scenario.schema import WHOLE_MODES, Mode, Scenario
-from sim.scenario.script_source import script_use_of
+from sim.scenario.script_actions import may_do
 from sim.scenario.topology import PLAN_MARGIN_NS, Topology, roster_of
 from sim.scenario.workload import busiest_holder, modelled_service_turn, stored_request
 from sim.world import World, WorldOptions, post_letter
@@ -154,7 +154,7 @@ class NodeMesh:
             word = type(action).__struct_config__.tag
             message = f"the heap driver cannot {word!r}"
             if isinstance(action, ApplicationAction):
-                message += " unless the scenario's timeline has a stream or a served model"
+                message += f' unless the script spells the word out, as in do("{word}", **keys)'
             raise InputError("unsupported-action", message)
         if not isinstance(action, TRAFFIC):
             self.world.settle()
@@ -170,6 +170,10 @@ class NodeMesh:
     async def busiest_holder(self) -> str:
         views = map(self.world.job, self.world.recorder.jobs)
         return busiest_holder((view for view in views if view is not None), self.world.name_of)
+
+    async def job(self, key: JobId) -> JobOutcome:
+        log = replace(self.recorder.jobs[key], job=key)
+        return job_outcome(log, self.world.job(key), self.world.name_of)
 
     async def finish(self) -> None:
         world = self.world
@@ -191,10 +195,7 @@ class NodeMesh:
             packets=packets,
             lost_at=dict(recorder.lost_at),
             letters=tuple(map(copy, recorder.letters.values())),
-            jobs=tuple(
-                job_outcome(replace(log, job=key), world.job(key), world.name_of)
-                for key, log in recorder.jobs.items()
-            ),
+            jobs=tuple([await self.job(key) for key in recorder.jobs]),
             samples=(*self._samples, *link_totals(world.links.all_links, self._name, world.now)),
             counters={
                 "events": world.events,
@@ -292,7 +293,6 @@ class NodeMesh:
             self.users.check_liveness()
 
     def _outage(self, action: Outage) -> None:
-        check_unannounced(action)
         self._cut_off(self._out | set(as_names(action.nodes)))
 
     def _announce(self, action: Announce) -> None:
@@ -309,13 +309,8 @@ class NodeMesh:
         return self.world.hosts_by_index[index].name
 
 
-def _has_applications(scenario: Scenario) -> bool:
-    return any(isinstance(action, ApplicationAction) for action in scenario.timeline)
-
-
-def _publishes(scenario: Scenario, setting: Topology) -> bool:
-    in_script = "publish" in script_use_of(scenario, setting.folder).members
-    return in_script or any(isinstance(action, Publish) for action in scenario.timeline)
+def _has_applications(scenario: Scenario, setting: Topology) -> bool:
+    return may_do(scenario, setting.folder, *get_args(ApplicationAction))
 
 
 def _users_of(
@@ -325,7 +320,7 @@ def _users_of(
 
     Only such a scenario imports the daemon's code, which takes a second.
     """
-    if not _has_applications(scenario):
+    if not _has_applications(scenario, setting):
         return None
     from sim.drivers.application_users import ApplicationUsers
 
@@ -394,13 +389,13 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
         lattice=setting.lattice,
         placement=setting.placement,
         parameters=scenario.parameters or {},
-        has_files=_publishes(scenario, setting),
+        has_files=may_do(scenario, setting.folder, Publish),
         has_flows=mode == "flows",
     )
     flying = WorkPolicy(node.slots, craft=read_craft(node.craft, setting.folder))
     known = setting.selectable
     asleep = set(select_nodes(known, node.asleep, "node.asleep")) if node.asleep else set()
-    if setting.is_lazy and _has_applications(scenario):
+    if setting.is_lazy and _has_applications(scenario, setting):
         raise ScenarioError(f"streams and served models need {ALL_WHOLE}", "node.whole")
     if setting.is_lazy:
         span = scenario.start, scenario.end + PLAN_MARGIN_NS
@@ -427,7 +422,7 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
 
 def _world_type(scenario: Scenario, setting: Topology, mode: Mode) -> type[World]:
     """Return the fastest `World` class that can simulate the scenario in this mode."""
-    if _has_applications(scenario):
+    if _has_applications(scenario, setting):
         from sim.drivers.application_world import ApplicationWorld
 
         return ApplicationWorld

@@ -2,41 +2,49 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import inspect
+import math
+import reprlib
+from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
-from typing import Any, TypeAlias, TypeVar, get_args
+from numbers import Real
+from pathlib import Path, PurePath
+from typing import Any, TypeAlias, TypeVar
 
 import msgspec
 import numpy as np
 
 from meshd.base.names import did_you_mean
 from meshd.orbits.sky import parse_duration
-from protocols.errors import MeshError
-from protocols.types import SECOND, Instant, PacketId
+from meshd.orbits.sky.regions import RADIUS_KM
+from protocols.types import SECOND, Instant, JobId
 from sim.drivers.scenario_runner import ScenarioRunner
 from sim.outcomes.outcome import Arrival, JobOutcome, LetterOutcome, PacketOutcome
 from sim.scenario.actions import (
+    ACTIONS,
+    DURATION_FIELDS,
     Action,
-    Heal,
-    Kill,
     Outage,
-    Partition,
     Ping,
     Post,
     Publish,
-    Restart,
-    Restore,
     Send,
-    Skew,
     Standing,
-    Start,
     Submit,
-    TemporaryAction,
 )
-from sim.scenario.errors import ScenarioError
-from sim.scenario.schedule import resolve_nodes
+from sim.scenario.draws import DRAWN_PLANE
+from sim.scenario.errors import ScenarioError, UnknownId, at_key
+from sim.scenario.files import action_from_mapping
+from sim.scenario.regions import satellites_over
+from sim.scenario.schedule import HOLDER, ScheduledAction, steps_of
 
-A = TypeVar("A", bound=Action)
+T = TypeVar("T")
+
+_QUEUED_ACTIONS = (Send, Ping, Post, Submit, Publish, Standing)
+"""The actions that wait for their node if a script performs them before the nodes have started."""
+
+_OWN_PACKAGES = ("sim.drivers.", "sim.scenario.", "meshd.")
+"""Prefixes of the modules whose lines a warning skips, to name the line of the script instead."""
 
 TimeSpan: TypeAlias = float | str
 """A duration, either as a number of seconds or as text such as `90s`."""
@@ -48,17 +56,22 @@ class ExperimentMesh:
     Time advances only in `run_for`, `run_until` and `next_arrival`; all else acts at once.
     Durations are seconds, or text such as "90s". Nodes are given by name or by a wildcard pattern
     such as `iridium-4-*`. Where one node is needed, a pattern selects its first match.
+
+    The methods that inject faults take the other keys of their timeline actions as `do` does, such
+    as `lasting="10s"`, or `over="europe"` in place of nodes. They raise the same errors.
     """
 
     def __init__(self, runner: ScenarioRunner) -> None:
         self._runner = runner
         self._mesh = runner.mesh
+        self._is_unstarted = True
+        """Whether an action at 0 s must first start the nodes, as an advance of time does."""
         self.seed = runner.mesh.seed
         """The random seed of this run."""
         self.names = runner.setting.names
         """Names of all nodes of the mesh, or only of its stations with `whole = "reached"`."""
         self.parameters = dict(runner.scenario.parameters or {})
-        """The scenario's `parameters`, by name."""
+        """The scenario's `parameters`, by name. One that is written as 4 is an `int`."""
         self.stations = runner.setting.stations
         """Names of the ground stations, or of all nodes if the mesh has no ground station."""
         self.plan = runner.setting.plan
@@ -122,110 +135,130 @@ class ExperimentMesh:
         arrivals = self._mesh.recorder.arrivals
         return arrivals.popleft() if arrivals else None
 
-    async def do(self, action: Action) -> str:
-        """Perform any timeline action now.
+    async def do(self, action: str | Mapping[str, Any] | Action, **keys: Any) -> str:
+        """Perform any action of the timeline, such as `do("cut", between=["a", "b"])`.
 
         Args:
-            action: An action from `sim.scenario.actions`. A fault with `lasting` (the key `for`)
-                ends by itself after that time. `at` does not apply: call `run_until` first.
+            action: The action's word, or a whole entry of the timeline as a dictionary. An object
+                from `sim.scenario.actions` is also accepted, but its `at` does not apply.
+            keys: The keys of the entry. Write `lasting` for `for`, and `source` for `from`.
+                Durations may be seconds. With `at`, the action is scheduled for that time after the
+                start. Otherwise it is performed now, or an outage after its `warning`.
 
         Returns:
-            The id of the packet or job that the action created, or "".
+            The id of the packet, letter or job that the action created now, or "".
 
         Raises:
-            ScenarioError: If a name or pattern matches no node, or an outage has a `warning`.
+            ScenarioError: If a scenario file with this entry would be refused, or `at` has passed.
             InputError: "unsupported-action" if the driver does not support the action.
         """
-        if isinstance(action, Outage) and action.warning:
-            advice = "do an Announce first, and the Outage when its time has come"
-            raise ScenarioError(f"an outage that begins now cannot have a warning: {advice}")
-        resolved = resolve_nodes(action, self._runner.setting.selectable)
-        if isinstance(resolved, get_args(TemporaryAction)) and resolved.lasting:
-            self._runner.schedule(self.now + _ns(resolved.lasting), resolved.undo())
-        return await self._runner.act(resolved)
+        runner = self._runner
+        entry = _entry(action, keys)
+        at = entry.pop("at", None)
+        checked = _action(entry, is_bounded=not isinstance(action, Submit))
+        if isinstance(action, msgspec.Struct) and action.at != "0s":
+            self._warn(f'`at` is ignored here: use do("{entry["do"]}", at=...), or run_until')
+        if self._is_unstarted and not self.now_s and not isinstance(checked, _QUEUED_ACTIONS):
+            self._is_unstarted = False
+            await runner.run_until(self.now)
+        now = self.now
+        timed = ScheduledAction(self._time_of(checked, at, now), checked)
+        name = ""
+        for step in steps_of(timed, runner.scenario, runner.setting, self.seed, "", self._warn):
+            if step.at > now:
+                runner.schedule(step.at, step.action)
+            else:
+                name = await runner.act(step.action)
+        return name
 
-    async def start(self, *nodes: str) -> None:
-        """Start nodes that the scenario lists in `node.asleep`.
+    def _time_of(self, action: Action, at: TimeSpan | None, now: Instant) -> Instant:
+        """Return the instant of an action, which must leave time for an outage's warning."""
+        earliest = now + _ns(action.warning or 0) if isinstance(action, Outage) else now
+        if at is None:
+            return earliest
+        scenario = self._runner.scenario
+        instant = scenario.start + _ns(at)
+        if not earliest <= instant <= scenario.end:
+            span = f"{(earliest - scenario.start) / SECOND:g} s to the end, {scenario.duration}"
+            raise ScenarioError(f"`at` counts from the start, and must be from {span}; it is {at}")
+        return instant
+
+    def _warn(self, message: str) -> None:
+        """Add a warning to the run, once for each line of the script."""
+        where = _calling_line()
+        self._runner.warn(f"{where}: {message}", where)
+
+    async def _do_to(self, word: str, nodes: tuple[Any, ...], keys: dict[str, Any]) -> None:
+        """Perform an action on the nodes that a method has received as its positional arguments."""
+        entry: dict[str, Any] = {"do": word}
+        match nodes:
+            case [str(name)] if name in (HOLDER, DRAWN_PLANE) and name not in self.names:
+                entry["nodes"] = name
+            case [several] if not isinstance(several, str):
+                entry["nodes"] = several
+            case _ if nodes or keys.keys().isdisjoint(("over", "nodes")):
+                entry["nodes"] = nodes
+        await self.do(entry, **keys)
+
+    def satellites_over(self, region: str, radius_km: float = RADIUS_KM) -> tuple[str, ...]:
+        """Return the names of the satellites that are over a region now, whether up or down.
 
         Args:
-            nodes: Names or patterns of nodes that are not running.
+            region: A continent, ocean, country or city, coordinates, `sunlit` or a GeoJSON file.
+            radius_km: The distance from the point or the outline that still counts as inside.
 
         Raises:
-            ScenarioError: If a name or pattern matches no node.
+            ScenarioError: If the region is unknown or invalid, or the mesh has no orbits.
         """
-        await self.do(Start(nodes=nodes))
+        scenario = self._runner.scenario
+        topology = self._runner.setting
+        with at_key(""):
+            return satellites_over(scenario, topology, str(region), radius_km, self.now, self._warn)
 
-    async def kill(self, *nodes: str) -> None:
-        """Crash nodes, which lose all state that is not on disk.
+    async def start(self, *nodes: str, **keys: Any) -> None:
+        """Start nodes that the scenario lists in `node.asleep`."""
+        await self._do_to("start", nodes, keys)
 
-        Args:
-            nodes: Names or patterns of the nodes to crash.
+    async def kill(self, *nodes: str, **keys: Any) -> None:
+        """Crash nodes, which lose all state that is not on disk."""
+        await self._do_to("kill", nodes, keys)
 
-        Raises:
-            ScenarioError: If a name or pattern matches no node.
-        """
-        await self.do(Kill(nodes=nodes))
+    async def restart(self, *nodes: str, **keys: Any) -> None:
+        """Restart crashed nodes from the state on their disks."""
+        await self._do_to("restart", nodes, keys)
 
-    async def restart(self, *nodes: str) -> None:
-        """Restart crashed nodes from the state on their disks.
-
-        Args:
-            nodes: Names or patterns of the nodes to restart.
-
-        Raises:
-            ScenarioError: If a name or pattern matches no node.
-        """
-        await self.do(Restart(nodes=nodes))
-
-    async def partition(self, *nodes: str) -> None:
-        """Silently drop all frames between the given nodes and the other nodes, until `heal`.
-
-        Args:
-            nodes: Names or patterns of the nodes on one side of the partition.
-
-        Raises:
-            ScenarioError: If a name or pattern matches no node.
-        """
-        await self.do(Partition(nodes=nodes))
+    async def partition(self, *nodes: str, **keys: Any) -> None:
+        """Silently drop all frames between the given nodes and the other nodes, until `heal`."""
+        await self._do_to("partition", nodes, keys)
 
     async def heal(self) -> None:
         """End every partition, outage and cut."""
-        await self.do(Heal())
+        await self.do("heal")
 
-    async def outage(self, *nodes: str) -> None:
-        """Isolate each given node from all other nodes, until `restore` or `heal`.
+    async def outage(self, *nodes: str, **keys: Any) -> None:
+        """Isolate each given node from all other nodes, until `restore` or `heal`."""
+        await self._do_to("outage", nodes, keys)
 
-        Args:
-            nodes: Names or patterns of the nodes to isolate.
+    async def restore(self, *nodes: str, **keys: Any) -> None:
+        """End the outage of nodes that `outage` has isolated."""
+        await self._do_to("restore", nodes, keys)
 
-        Raises:
-            ScenarioError: If a name or pattern matches no node.
-        """
-        await self.do(Outage(nodes=nodes))
+    async def cut(self, a: str, b: str, **keys: Any) -> None:
+        """Silently drop all frames on the link between two nodes, until `mend` or `heal`."""
+        await self.do("cut", between=(a, b), **keys)
 
-    async def restore(self, *nodes: str) -> None:
-        """End the outage of nodes.
+    async def mend(self, a: str, b: str, **keys: Any) -> None:
+        """End the cut between two nodes."""
+        await self.do("mend", between=(a, b), **keys)
 
-        Args:
-            nodes: Names or patterns of nodes that `outage` has isolated.
-
-        Raises:
-            ScenarioError: If a name or pattern matches no node.
-        """
-        await self.do(Restore(nodes=nodes))
-
-    async def skew(self, *nodes: str, by: str) -> None:
+    async def skew(self, *nodes: str, by: TimeSpan, **keys: Any) -> None:
         """Offset the clocks of nodes from the true time.
 
         Args:
             nodes: Names or patterns of the nodes.
-            by: The offset as text. With "-5s" the clocks are 5 s behind; "0s" removes the offset.
-
-        Raises:
-            ScenarioError: If a name or pattern matches no node.
-            MeshError: If `by` is not a duration.
+            by: The offset. With "-5s" the clocks are 5 s behind; "0s" removes the offset.
         """
-        await self.do(Skew(nodes=nodes, by=by))
+        await self._do_to("skew", nodes, {"by": by, **keys})
 
     async def send(
         self,
@@ -251,8 +284,8 @@ class ExperimentMesh:
         Raises:
             ScenarioError: If a name matches no node, or the size or lifetime is invalid.
         """
-        keys = {"size_bytes": size_bytes, "lifetime": _text(lifetime), "durable": durable}
-        return await self.do(_action(Send, source=source, destination=destination, **keys))
+        keys = {"size_bytes": size_bytes, "lifetime": lifetime, "durable": durable}
+        return await self.do("send", source=source, to=destination, **keys)
 
     async def ping(self, source: str, destination: str, *, lifetime: TimeSpan = "60s") -> str:
         """Send an echo request, without waiting. It counts as arrived when the reply is back.
@@ -268,7 +301,7 @@ class ExperimentMesh:
         Raises:
             ScenarioError: If a name matches no node, or `lifetime` is not a duration.
         """
-        return await self.do(Ping(source=source, destination=destination, lifetime=_text(lifetime)))
+        return await self.do("ping", source=source, to=destination, lifetime=lifetime)
 
     async def post(
         self,
@@ -294,8 +327,8 @@ class ExperimentMesh:
         Raises:
             ScenarioError: If a name matches no node, or the size or lifetime is invalid.
         """
-        keys = {"size_bytes": size_bytes, "stream": stream, "lifetime": _text(lifetime)}
-        return await self.do(_action(Post, source=source, destination=destination, **keys))
+        keys = {"size_bytes": size_bytes, "stream": stream, "lifetime": lifetime}
+        return await self.do("post", source=source, to=destination, **keys)
 
     async def submit(self, source: str, sink: str, **spec: Any) -> str:
         """Submit a job, without waiting for it to finish.
@@ -309,11 +342,10 @@ class ExperimentMesh:
             The job's id, to be passed to `job`.
 
         Raises:
-            ScenarioError: If a name matches no node, or `spec` has an unknown key.
+            ScenarioError: If a name matches no node, or `spec` has an unknown key or a bad value.
         """
-        _check_keys(spec, Submit, "a job")
-        plain = {key: _without_numpy(value) for key, value in spec.items()}
-        return await self.do(Submit(source=source, sink=sink, **plain))
+        entry = _entry({"do": "submit", "from": source, "to": sink}, spec)
+        return await self.do(_action(entry, is_bounded=False))
 
     async def publish(
         self, node: str, name: str, size_bytes: int = 100_000, *, urgent: bool = False
@@ -332,18 +364,19 @@ class ExperimentMesh:
         Raises:
             ScenarioError: If `node` matches no node, or the name or size is invalid.
         """
-        action = _action(Publish, source=node, name=name, size_bytes=size_bytes, urgent=urgent)
-        return bool(await self.do(action))
+        keys = {"name": name, "size_bytes": size_bytes, "urgent": urgent}
+        return bool(await self.do("publish", source=node, **keys))
 
     async def standing(
-        self, source: str, pattern: str, on: str | Sequence[str], **spec: Any
+        self, source: str, pattern: str, on: str | Sequence[str] = "", **spec: Any
     ) -> str:
         """Start a standing job, which runs on each file that some nodes publish from now on.
 
         Args:
             source: Name of the node that submits the job and receives its results.
             pattern: Selects files by their names, such as `images/*`.
-            on: Names or patterns of the nodes that run the job on their own files.
+            on: Names or patterns of the nodes that run the job on their own files. They may be left
+                out if `spec` has a region in `over`.
             spec: Other keys of the action `standing`, such as `estimate_s` and `urgent_bytes`.
 
         Returns:
@@ -352,8 +385,7 @@ class ExperimentMesh:
         Raises:
             ScenarioError: If a name matches no node, or `spec` has an unknown key or a bad value.
         """
-        _check_keys(spec, Standing, "a standing job")
-        return await self.do(_action(Standing, source=source, pattern=pattern, on=on, **spec))
+        return await self.do("standing", source=source, pattern=pattern, on=on, **spec)
 
     async def packet(self, name: str) -> PacketOutcome:
         """Return the outcome of a packet so far: its arrival time and path, or why it was lost.
@@ -362,10 +394,15 @@ class ExperimentMesh:
             name: The id that `send` or `ping` returned.
 
         Raises:
-            RuntimeError: If no packet has this id.
+            ScenarioError: If no packet has this id. The error is also a `RuntimeError`.
         """
-        packets = (await self._mesh.outcome()).packets
-        return next(packet for packet in packets if packet.packet == name)
+        recorder = self._mesh.recorder
+        sent = _find(recorder.sent, name, "packet", "`send` or `ping`")
+        is_open = sent.arrived_at is None and not sent.lost
+        if is_open and (name in recorder.died or recorder.swallowed):
+            # Only a search of all nodes tells whether another copy of the packet has survived.
+            return next(p for p in (await self._mesh.outcome()).packets if p.packet == name)
+        return copy(sent)
 
     async def letter(self, name: str) -> LetterOutcome:
         """Return the outcome of a letter so far: when it arrived, and what its sender knows.
@@ -376,10 +413,7 @@ class ExperimentMesh:
         Raises:
             ScenarioError: If no letter has this id.
         """
-        letter = self._mesh.recorder.letters.get(PacketId(name))
-        if letter is None:
-            raise ScenarioError(f"no letter has the id {name!r}; pass the id that `post` returned")
-        return copy(letter)
+        return copy(_find(self._mesh.recorder.letters, name, "letter", "`post`"))
 
     async def job(self, name: str) -> JobOutcome:
         """Return the outcome of a job so far: its status and the state of each shard.
@@ -388,18 +422,29 @@ class ExperimentMesh:
             name: The id that `submit` returned.
 
         Raises:
-            RuntimeError: If no job has this id.
+            ScenarioError: If no job has this id. The error is also a `RuntimeError`.
         """
-        return next(job for job in (await self._mesh.outcome()).jobs if job.job == name)
+        _find(self._mesh.recorder.jobs, name, "job", "`submit`")
+        return await self._mesh.job(JobId(name))
 
-    def measure(self, name: str, value: float) -> None:
+    def measure(self, name: str, value: float | None) -> None:
         """Record a custom metric, which is reported with the run and can be used in `expect`.
+
+        The run gets a warning if this replaces a built-in metric or an earlier value.
 
         Args:
             name: Name of the metric.
-            value: Value of the metric. It replaces any earlier value with the same name.
+            value: Value of the metric, or None if there was nothing to measure.
+
+        Raises:
+            ScenarioError: If the value is not a number.
         """
-        self._runner.measured[str(name)] = float(value)
+        try:
+            number = math.nan if value is None else float(value)
+        except (TypeError, ValueError):
+            message = f"cannot measure {name!r}: {reprlib.repr(value)} is not a number"
+            raise ScenarioError(message) from None
+        self._runner.measure(str(name), number, _calling_line())
 
     def claim(self, holds: bool, what: str) -> None:
         """Assert a condition. If it is false the run continues, but is reported as failed.
@@ -413,43 +458,92 @@ class ExperimentMesh:
             self._runner.failed_claims.append(str(what))
 
 
-def _check_keys(spec: dict[str, Any], kind: type[Action], what: str) -> None:
-    for word in spec:
-        if word not in kind.__struct_fields__:
-            raise ScenarioError(
-                f"{what} has no {word!r}{did_you_mean(word, kind.__struct_fields__)}"
-            )
+def _entry(action: str | Mapping[str, Any] | Action, keys: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the arguments of `do` as an entry of a timeline, with the keys of a scenario file."""
+    if isinstance(action, msgspec.Struct):
+        given = msgspec.structs.asdict(action) | {"do": action.__struct_config__.tag}
+        given = {key: value for key, value in given.items() if value is not msgspec.UNSET}
+        del given["at"]
+    else:
+        given = dict(action) if isinstance(action, Mapping) else {"do": action}
+    word = given.pop("do", None)
+    if not isinstance(word, str) or word not in ACTIONS:
+        hint = did_you_mean(str(word), ACTIONS) or '; write, for example, do("kill", nodes="a")'
+        raise ScenarioError(f"no action is called {word!r}{hint}")
+    kind = ACTIONS[word]
+    in_file = dict(zip(kind.__struct_fields__, kind.__struct_encode_fields__, strict=True))
+    in_script = {key: field for field, key in in_file.items()}
+    entry = {"do": str(word)}
+    for key, value in (*given.items(), *keys.items()):
+        field = in_script.get(str(key).removesuffix("_"), key)
+        if field not in in_file:
+            what = {"submit": "a job", "standing": "a standing job"}.get(word, f"`{word}`")
+            hint = did_you_mean(str(key), in_file) or f"; it has {', '.join(in_file)}"
+            raise ScenarioError(f"{what} has no {key!r}{hint}")
+        if in_file[field] in entry:
+            raise ScenarioError(f"cannot {word}: `{in_file[field]}` is given twice")
+        is_seconds = field in DURATION_FIELDS and isinstance(value, Real)
+        entry[in_file[field]] = (
+            _text(value, is_signed=field == "by") if is_seconds else _plain(value)
+        )
+    return {key: value for key, value in entry.items() if value is not None}
 
 
-def _action(kind: type[A], **fields: Any) -> A:
-    """Create an action, and check its values as those of a scenario's file are checked."""
+def _action(entry: dict[str, Any], *, is_bounded: bool) -> Action:
+    """Create an action, and check its values as those of a scenario's file are checked.
+
+    Args:
+        is_bounded: If false, a job may be larger than in a file, as `submit` has always allowed.
+    """
+    sizes = () if is_bounded else ("shards", "stages", "model_bytes", "input_bytes")
+    large = {key: entry[key] for key in sizes if type(entry.get(key)) is int and entry[key] > 1}
     try:
-        return msgspec.convert(msgspec.to_builtins(kind(**fields), enc_hook=_number), kind)
-    except msgspec.ValidationError as error:
-        raise ScenarioError(f"cannot {kind.__struct_config__.tag}: {error}") from None
+        action = action_from_mapping(entry | dict.fromkeys(large, 1))
+    except ScenarioError as error:
+        raise ScenarioError(f"cannot {entry['do']}: {error.message}") from None
+    return msgspec.structs.replace(action, **large)
 
 
-def _without_numpy(value: Any) -> Any:
-    """Return one of NumPy's scalars as Python's own type, and any other value unchanged."""
-    return value.item() if isinstance(value, np.generic) else value
+def _plain(value: Any) -> Any:
+    """Convert NumPy's values, paths and collections, which scripts compute, to those of a file."""
+    if isinstance(value, np.generic | np.ndarray):
+        return value.tolist()
+    if isinstance(value, str | PurePath):
+        return str(value)
+    if isinstance(value, Iterable) and not isinstance(value, Mapping | bytes):
+        return list(map(_plain, sorted(value) if isinstance(value, set | frozenset) else value))
+    return value
 
 
-def _number(value: Any) -> Any:
-    """Convert a NumPy scalar, which scripts often compute, to the Python number that it holds."""
-    return value.item() if isinstance(value, np.generic) else str(value)
+def _find(items: Mapping[Any, T], name: str, what: str, calls: str) -> T:
+    """Return the packet, letter or job with this id, which one of the methods `calls` returns."""
+    if not isinstance(name, str) or name not in items:
+        raise UnknownId(f"no {what} has the id {name!r}; pass the id that {calls} returned")
+    return items[name]
 
 
-def _text(length: TimeSpan) -> str:
-    """Return a duration as the text that an action takes."""
-    if (length_ns := _ns(length)) < 0:
-        raise ScenarioError(f"a duration cannot be negative, but {length} is")
-    return f"{length_ns // SECOND}.{length_ns % SECOND:09}s"
+def _calling_line() -> str:
+    """Return the file name and line of the script's call that is being performed."""
+    frame = inspect.currentframe()
+    while frame and frame.f_globals.get("__name__", "").startswith(_OWN_PACKAGES):
+        frame = frame.f_back
+    return f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}" if frame else "the script"
+
+
+def _text(seconds: float, *, is_signed: bool) -> str:
+    """Return a number of seconds as the text of a duration."""
+    if (length_ns := _ns(seconds)) < 0 and not is_signed:
+        raise ScenarioError(f"a duration cannot be negative, but {seconds} is")
+    whole, fraction = divmod(abs(length_ns), SECOND)
+    return f"{'-' * (length_ns < 0)}{whole}.{fraction:09}s"
 
 
 def _ns(length: TimeSpan) -> int:
-    if not isinstance(length, str):
-        return round(length * SECOND)
+    if isinstance(length, str):
+        with at_key(""):
+            return parse_duration(length)
     try:
-        return parse_duration(length)
-    except MeshError as error:
-        raise ScenarioError(error.message) from None
+        return round(length * SECOND if type(length) is int else float(length) * SECOND)
+    except (TypeError, ValueError, OverflowError):
+        advice = 'give a number of seconds, or text such as "90s"'
+        raise ScenarioError(f"not a duration: {reprlib.repr(length)}; {advice}") from None

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from protocols.types import Instant
-from sim.outcomes.outcome import Outcome
+from protocols.types import Instant, JobId
+from sim.outcomes.outcome import JobOutcome, Outcome
 from sim.outcomes.recorder import OutcomeRecorder
 from sim.scenario.actions import Action
 
@@ -59,6 +59,10 @@ class Mesh(Protocol):
 
         Shards of all jobs are counted, and ties are broken by name.
         """
+        ...
+
+    async def job(self, key: JobId) -> JobOutcome:
+        """Return the outcome so far of the job with this key in `recorder.jobs`."""
         ...
 
     async def finish(self) -> None:

@@ -12,6 +12,7 @@ from meshd.orbits.sky import parse_duration
 from protocols.types import MILLISECOND, Instant
 from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
+from sim.outcomes.metrics import is_built_in
 from sim.outcomes.outcome import Outcome, TimelineEvent
 from sim.scenario.actions import (
     Action,
@@ -28,6 +29,7 @@ from sim.scenario.errors import ScenarioError
 from sim.scenario.node_selection import as_names
 from sim.scenario.schedule import HOLDER, ScheduledAction, schedule_of
 from sim.scenario.schema import Scenario
+from sim.scenario.script_actions import place_of_metric
 from sim.scenario.topology import Topology
 from sim.world import World
 
@@ -67,8 +69,9 @@ class ScenarioRunner:
         self.claims = 0
         self.failed_claims: list[str] = []
         self.warnings: list[str] = []
+        self._warned_of: set[str] = set()
         self._report_time = tell
-        self._steps: deque[ScheduledAction] = deque(schedule_of(scenario, setting, mesh.seed))
+        self._steps = deque(schedule_of(scenario, setting, mesh.seed, self.warn))
         self._sample_ns = parse_duration(scenario.sample_every)
         self._sample_at: Instant = scenario.start
 
@@ -119,6 +122,8 @@ class ScenarioRunner:
         """
         if isinstance(action, Kill | Restart) and action.nodes == HOLDER:
             action = msgspec.structs.replace(action, nodes=await self._holder(action))
+            if isinstance(action, Kill) and not action.nodes:
+                self.warn(f"`kill` of the {HOLDER} did nothing, because no node held a shard")
         if isinstance(action, Standing):
             origin = self.mesh.recorder.standing.setdefault(action.name, action.source)
             if origin != action.source:
@@ -130,6 +135,25 @@ class ScenarioRunner:
             what = str(type(action).__struct_config__.tag)
             self.timeline.append(TimelineEvent(self.mesh.now, what, as_names(nodes)))
         return name
+
+    def warn(self, message: str, subject: str = "") -> None:
+        """Add a warning to the outcome, unless it has this one or one about the same subject."""
+        if (subject or message) not in self._warned_of:
+            self._warned_of.add(subject or message)
+            self.warnings.append(message)
+
+    def measure(self, name: str, value: float, where: str = "") -> None:
+        """Record a script's metric, with a warning if it replaces another value.
+
+        Args:
+            where: The file and line to report. By default, the script is searched for the name.
+        """
+        if is_built_in(name) or name in self.measured:
+            where = where or place_of_metric(self.setting.folder / self.scenario.script, name)
+            what = "the built-in metric" if is_built_in(name) else "its earlier value"
+            advice = "`expect` sees the script's last value, so use another name"
+            self.warn(f"{where}: {name!r} replaces {what}; {advice}", name)
+        self.measured[name] = value
 
     def schedule(self, at: Instant, action: Action) -> None:
         """Add an action to the schedule, after those that are due at the same instant."""

@@ -47,9 +47,9 @@ from sim.scenario.driver_support import check_supported
 from sim.scenario.errors import ScenarioError, at_key
 from sim.scenario.files import ScenarioFile
 from sim.scenario.modes import mode_of
-from sim.scenario.schedule import schedule_of
+from sim.scenario.schedule import ScheduledAction, schedule_of
 from sim.scenario.schema import Scenario
-from sim.scenario.topology import Topology, build_topology
+from sim.scenario.topology import build_topology
 
 OutputCallback: TypeAlias = Callable[[int, bytes], None]
 """Receives the index of a program and a piece of its output."""
@@ -93,13 +93,14 @@ def prepare_emulation(document: ScenarioFile, seed: int) -> Emulation:
         topology = build_topology(replace(scenario, duration="1s"), document.folder)
         topology = dataclasses.replace(topology, folder=document.folder)
         planner = RoutePlanner.from_scenario(scenario, topology, seed)
-        timeline = tuple(_timeline(scenario, topology, seed))
+        warnings = list(topology.warnings)
+        timeline = tuple(_timeline(schedule_of(scenario, topology, seed, warnings.append)))
         programs = tuple(_programs(scenario, planner))
         _check_expected_flows(scenario, planner)
     except ScenarioError as error:
         raise document.with_location(error) from None
     require_support()
-    return Emulation(scenario, seed, planner, programs, timeline, topology.warnings)
+    return Emulation(scenario, seed, planner, programs, timeline, tuple(warnings))
 
 
 def _programs(scenario: Scenario, planner: RoutePlanner) -> Iterator[Program]:
@@ -222,8 +223,8 @@ def _counters(totals: LoopTotals) -> dict[str, float]:
     }
 
 
-def _timeline(scenario: Scenario, topology: Topology, seed: int) -> Iterator[TimelineEvent]:
-    for step in schedule_of(scenario, topology, seed):
+def _timeline(steps: Sequence[ScheduledAction]) -> Iterator[TimelineEvent]:
+    for step in steps:
         action = step.action
         nodes = getattr(action, "between", None) or getattr(action, "nodes", None) or ()
         yield TimelineEvent(step.at, str(action.__struct_config__.tag), tuple(nodes))

@@ -22,7 +22,13 @@ from sim.outcomes.durations import (
     request_timing,
 )
 from sim.outcomes.flows import emulator_metric_names
-from sim.outcomes.outcome import Outcome, Sample
+from sim.outcomes.outcome import (
+    FLOW_BYTES_COUNTER,
+    LATENESS_COUNTER,
+    WHOLE_PEAK_COUNTER,
+    Outcome,
+    Sample,
+)
 from sim.outcomes.parity import TOLERANCE_NS
 from sim.scenario.errors import ScenarioError
 from sim.scenario.schema import Expectation, Scenario
@@ -354,6 +360,12 @@ class RunMetrics:
             count = len(durations.unfinished)
             remarks.append(f"at least, with {count:,} of {len(durations):,} unfinished")
         return value, "; ".join(remarks)
+
+
+def is_built_in(name: str) -> bool:
+    """Return whether a name belongs to a built-in metric or to a counter of a driver."""
+    counters = ("trace_items", FLOW_BYTES_COUNTER, LATENESS_COUNTER, WHOLE_PEAK_COUNTER)
+    return name in METRICS or name in counters or name.startswith("note.")
 
 
 def compute_metrics(outcome: Outcome) -> dict[str, float]:

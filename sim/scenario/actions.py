@@ -6,10 +6,10 @@ selects the struct.
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Literal, TypeAlias, get_args
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.jobspec import VERIFY
@@ -36,10 +36,22 @@ class _Action(
     """Time of the action, as a duration after the start of the scenario."""
 
 
-class _NodeAction(_Action, frozen=True, kw_only=True):
+class RegionalAction(_Action, frozen=True, kw_only=True):
+    """Base class of the actions whose nodes can be the satellites over a region."""
+
+    over: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
+    """A region's name, coordinates or a GeoJSON file. It selects the satellites that are in the
+    region at the time of the action, and of those only the named ones if nodes are named too.
+    """
+    radius_km: Annotated[float, Meta(ge=0, le=20_040)] | UnsetType = UNSET
+    """Distance from the region's point or outline that counts as inside; 1,000 km by default."""
+
+
+class _NodeAction(RegionalAction, frozen=True, kw_only=True):
     """Base class of the actions that apply to selected nodes."""
 
-    nodes: NodeSelector
+    nodes: NodeSelector = ""
+    """The nodes to which the action applies. They may be left out only if `over` is given."""
 
 
 class _TemporaryNodeAction(_NodeAction, frozen=True, kw_only=True):
@@ -160,7 +172,7 @@ class Publish(_Action, frozen=True, kw_only=True, tag="publish"):
     """Whether the file has the content that a standing job with `urgent_bytes` looks for."""
 
 
-class Standing(_Action, frozen=True, kw_only=True, tag="standing"):
+class Standing(RegionalAction, frozen=True, kw_only=True, tag="standing"):
     """An action that starts a standing job, whose results go to the node `from`.
 
     Each node in `on` runs the job on every file that it publishes from then on under a name that
@@ -169,7 +181,7 @@ class Standing(_Action, frozen=True, kw_only=True, tag="standing"):
 
     source: str = msgspec.field(name="from")
     pattern: Annotated[str, Meta(min_length=1, max_length=200)] = "**"
-    on: NodeSelector
+    on: NodeSelector = ""
     name: Annotated[str, Meta(min_length=1, pattern=JOB_ID)] = "standing"
     estimate_s: Positive = 1.0
     """Run time for one file on a node of speed 1, in seconds."""
@@ -237,7 +249,7 @@ class Infer(_Action, frozen=True, kw_only=True, tag="infer"):
     """Time without an answer after which the frames in flight fail with `time-out`."""
 
 
-class MapCalls(_Action, frozen=True, kw_only=True, tag="map"):
+class MapCalls(RegionalAction, frozen=True, kw_only=True, tag="map"):
     """An action that opens an executor at the node `from`, and makes `count` calls at `rate_hz`."""
 
     source: str = msgspec.field(name="from")
@@ -600,6 +612,17 @@ Action: TypeAlias = (
     | Recover
     | Settled
 )
+
+ACTIONS: dict[str, type[Action]] = {
+    str(kind.__struct_config__.tag): kind for kind in get_args(Action)
+}
+"""The struct type of each timeline action, keyed by its `do` value."""
+
+DURATION_FIELDS = (
+    *("lasting", "lifetime", "by", "lag", "delay", "every"),
+    *("warning", "compute", "wait", "strict", "idle"),
+)
+"""The fields of timeline actions whose values are durations."""
 
 ApplicationAction: TypeAlias = OpenStream | ServeModel | StopModel | Infer | MapCalls
 """The actions that use the daemon's streams or model serving, which run above the node."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import get_args
 
-from protocols.errors import InputError
 from sim.scenario.actions import (
     Action,
     ApplicationAction,
@@ -110,17 +109,6 @@ def unsupported_reason(action: Action, driver: str) -> str:
             return ""
         case _:
             return _HEAP_ONLY.get(type(action), "")
-
-
-def check_unannounced(outage: Outage) -> None:
-    """Check an outage that begins now. A timeline has already turned its warning into `announce`.
-
-    Raises:
-        InputError: "unsupported-action" if a script has given the outage a warning.
-    """
-    if outage.warning:
-        message = "an outage that begins now can have no warning: do `announce` beforehand"
-        raise InputError("unsupported-action", message)
 
 
 def check_supported(scenario: Scenario, driver: str) -> None:

@@ -12,9 +12,14 @@ class ScenarioError(InputError):
     """An error in a scenario that prevents it from running. Its code is "bad-scenario"."""
 
     def __init__(self, message: str, where: str = "") -> None:
+        where = where.removeprefix(".")  # A script's action has no path before its keys.
         super().__init__("bad-scenario", f"{message}, at {where}" if where else message)
         self.where = where
         """Path of the offending key, such as `timeline[2].nodes`; "" for the whole scenario."""
+
+
+class UnknownId(ScenarioError, RuntimeError):
+    """An error for a script that asks about a packet, letter or job that does not exist."""
 
 
 @contextmanager

@@ -30,10 +30,18 @@ from meshd.scheduler.power.spacecraft import is_craft_file, spacecraft_named
 from meshd.scheduler.power.spacecraft_table import SpacecraftTable
 from protocols.errors import MeshError
 from protocols.types import HOUR
-from sim.scenario.actions import Action, FaultAction, Submit
+from sim.scenario.actions import (
+    ACTIONS,
+    DURATION_FIELDS,
+    Action,
+    FaultAction,
+    RegionalAction,
+    Submit,
+)
 from sim.scenario.dishes import with_access
 from sim.scenario.errors import ScenarioError, at_key
 from sim.scenario.own_functions import check_names, with_sources
+from sim.scenario.regions import with_outlines
 from sim.scenario.schema import (
     Cable,
     ContactWindow,
@@ -78,11 +86,6 @@ LISTS: dict[str, Any] = {
 `to_toml` writes.
 """
 
-_ACTIONS: dict[str, type[msgspec.Struct]] = {
-    str(kind.__struct_config__.tag): kind for kind in get_args(Action)
-}
-"""The struct type of each timeline action, keyed by its `do` value."""
-
 
 @dataclass(frozen=True, slots=True)
 class ScenarioFile:
@@ -102,8 +105,9 @@ class ScenarioFile:
     def with_scenario(self, scenario: Scenario) -> ScenarioFile:
         """Return a copy that holds the given scenario, validated and made self-contained.
 
-        Station files, the access profile, the spacecraft and the source of the user's functions are
-        embedded in the scenario, so that its digest covers them and a sweep's workers receive them.
+        Station files, the access profile, the spacecraft, GeoJSON outlines and the source of the
+        user's functions are embedded in the scenario, so that its digest covers them and a sweep's
+        workers receive them.
 
         Raises:
             ScenarioError: If a referenced file cannot be read, or the scenario is invalid.
@@ -114,7 +118,7 @@ class ScenarioFile:
             raise self.with_location(ScenarioError(error.message, "stations")) from None
         try:
             scenario = with_access(with_sources(scenario, self.folder), self.folder)
-            scenario = with_craft(scenario, self.folder)
+            scenario = with_outlines(with_craft(scenario, self.folder), self.folder)
         except ScenarioError as error:
             raise self.with_location(error) from None
         changed = replace(self, scenario=msgspec.structs.replace(scenario, stations=stations))
@@ -221,9 +225,10 @@ def scenario_from_mapping(data: dict[str, Any]) -> Scenario:
     for key, table in TABLES.items():
         if key in data:
             _convert(data[key], table, key)
-    expect = data.get("expect")
-    for name, value in expect.items() if isinstance(expect, dict) else ():
-        _convert(value, float, f"expect.{name}")
+    for key in ("expect", "parameters"):
+        numbers = data.get(key)
+        for name, value in numbers.items() if isinstance(numbers, dict) else ():
+            _convert(value, float, f"{key}.{name}")
     scenario: Scenario = _convert(data, Scenario, "")
     check_scenario(scenario)
     if "sample_every" in data:
@@ -265,11 +270,18 @@ def check_scenario(scenario: Scenario) -> None:
     _parse(parse_time, scenario.epoch, "epoch")
     for where, text in _durations(scenario):
         _parse(parse_duration, text, where)
+    for index, action in enumerate(scenario.timeline):
+        _check_action(action, f"timeline[{index}].")
     for where, text in _instants(scenario):
         if _parse(parse_duration, text, where) > scenario.duration_ns:
             raise ScenarioError(f"{text} is after the end, {scenario.duration}", where)
     if scenario.liveness is not None:
         _check_liveness(scenario.liveness, scenario)
+    _check_packets(scenario)
+
+
+def _check_packets(scenario: Scenario) -> None:
+    """Check that each flow of packets has exactly one way to choose its pairs of nodes."""
     ends = scenario.stations or scenario.members
     for index, flow in enumerate(scenario.packets):
         if not flow.pairs and len(ends) < 2 and not any(map(is_station_file, ends)):
@@ -301,11 +313,30 @@ def _check_liveness(liveness: Liveness, scenario: Scenario) -> None:
             raise ScenarioError(message, where)
 
 
-_DURATION_FIELDS = (
-    *("lasting", "lifetime", "by", "lag", "delay"),
-    *("warning", "compute", "wait", "strict"),
-)
-"""The fields of timeline actions whose values are durations."""
+def action_from_mapping(data: dict[str, Any]) -> Action:
+    """Build and validate an action from a mapping with the keys of a `[[timeline]]` entry.
+
+    Raises:
+        ScenarioError: If the mapping is not a valid action. Its key path is the offending key.
+    """
+    action: Action = _convert(data, Action, "")
+    _check_action(action, "")
+    return action
+
+
+def _check_action(action: Action, prefix: str) -> None:
+    """Check an action's durations and its choice of nodes. `prefix` begins each key path."""
+    for field in DURATION_FIELDS:
+        if text := getattr(action, field, ""):
+            where = prefix + ("for" if field == "lasting" else field)
+            _parse(parse_duration, text.removeprefix("-") if field == "by" else text, where)
+    if not isinstance(action, RegionalAction) or action.over:
+        return
+    if action.radius_km is not msgspec.UNSET:
+        raise ScenarioError("a radius needs a region: add `over`", f"{prefix}radius_km")
+    for key in ("nodes", "on"):
+        if getattr(action, key, None) == "":
+            raise ScenarioError(f"give `{key}`, or a region in `over`", prefix + key)
 
 
 def _durations(scenario: Scenario) -> Iterator[tuple[str, str]]:
@@ -325,11 +356,6 @@ def _durations(scenario: Scenario) -> Iterator[tuple[str, str]]:
     for index, window in enumerate(scenario.contacts):
         yield f"contacts[{index}].from", window.begin
         yield f"contacts[{index}].to", window.finish
-    for index, action in enumerate(scenario.timeline):
-        for field in _DURATION_FIELDS:
-            if text := getattr(action, field, ""):
-                key = "for" if field == "lasting" else field
-                yield f"timeline[{index}].{key}", text.removeprefix("-")
     for index, job in enumerate(scenario.jobs):
         yield f"jobs[{index}].strict", job.strict or "0s"
     if scenario.liveness is not None:
@@ -379,7 +405,7 @@ def _convert(data: Any, kind: Any, where: str) -> Any:
     message = _ERROR_PATH.sub("", text)
     place = f"{where}{inner}".lstrip(".")
     tag = str(data.get("do")) if isinstance(data, dict) else ""
-    table = _ACTIONS.get(tag) if kind is Action else kind
+    table = ACTIONS.get(tag) if kind is Action else kind
     if unknown := _UNKNOWN_KEY.search(text):
         key = unknown["key"]
         hint = did_you_mean(key, table.__struct_encode_fields__ if table else ())
@@ -390,7 +416,7 @@ def _convert(data: Any, kind: Any, where: str) -> Any:
         value = invalid["value"]
         message = f"{value!r} is not a valid value{did_you_mean(value, _choices(table, inner[1:]))}"
     if inner == ".do":
-        message = f"no action is called {data['do']!r}{did_you_mean(tag, _ACTIONS)}"
+        message = f"no action is called {data['do']!r}{did_you_mean(tag, ACTIONS)}"
     raise ScenarioError(message[0].lower() + message[1:], place)
 
 

@@ -18,6 +18,7 @@ from sim.scenario import actions
 from sim.scenario.errors import ScenarioError
 from sim.scenario.lattice_plan import has_lattice
 from sim.scenario.schema import Mode, Scenario
+from sim.scenario.script_actions import ScriptActions, script_actions
 from sim.scenario.script_source import ScriptUse, script_use_of
 
 PACKET_METRICS = (
@@ -41,9 +42,7 @@ QUICK_ACTIONS = (
 All other actions involve jobs, letters, disks or Byzantine faults, or check invariants.
 """
 
-_WORK_CALLS = frozenset(
-    ("submit", "job", "post", "letter", "publish", "standing", "next_arrival", "do")
-)
+_WORK_CALLS = frozenset(("submit", "job", "post", "letter", "publish", "standing", "next_arrival"))
 """The `ExperimentMesh` methods that may involve more than packets, and so need mode `full`."""
 
 
@@ -64,7 +63,7 @@ def mode_of(scenario: Scenario, folder: Path, driver: str) -> Mode:
         _check_flows(scenario)
         return "flows"
     use = script_use_of(scenario, folder)
-    need = _need_of_whole_nodes(scenario, use)
+    need = _need_of_whole_nodes(scenario, use, script_actions(scenario, folder))
     need_of_events = _need_of_events(scenario)
     if scenario.mode == "auto":
         if need or not _expects_packets_alone(scenario, use):
@@ -109,11 +108,12 @@ def can_fail(scenario: Scenario) -> bool:
     )
 
 
-def _need_of_whole_nodes(scenario: Scenario, use: ScriptUse) -> str:
+def _need_of_whole_nodes(scenario: Scenario, use: ScriptUse, done: ScriptActions) -> str:
     """Describe the first feature of a scenario that requires mode `full`; "" if there is none."""
     others = (action for action in scenario.timeline if not isinstance(action, QUICK_ACTIONS))
     tags = [str(action.__struct_config__.tag) for action in others]
     calls = sorted(use.members & _WORK_CALLS)
+    words = sorted(str(each.__struct_config__.tag) for each in done.kinds - {*QUICK_ACTIONS})
     needs = {
         "the link policy lattice needs whole nodes": has_lattice(scenario),
         "this scenario has jobs": scenario.jobs,
@@ -122,6 +122,8 @@ def _need_of_whole_nodes(scenario: Scenario, use: ScriptUse) -> str:
         "node.craft needs the power model of jobs": scenario.node.craft != "none",
         f"the timeline has `{''.join(tags[:1])}`": tags,
         f"the script calls `{''.join(calls[:1])}`": calls,
+        "the script calls `do` without a literal word": not done.is_exact,
+        f"the script does `{''.join(words[:1])}`": words,
         "the script's use of its argument cannot be analysed": not use.is_complete,
     }
     return next((need for need, applies in needs.items() if applies), "")

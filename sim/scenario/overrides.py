@@ -33,6 +33,8 @@ _UNSET_KEYS = (
     "link.step",
     "node.whole",
     "node.placement",
+    "timeline.over",
+    "timeline.radius_km",
 )
 """Optional keys that may be overridden although an encoded scenario omits them while unset."""
 
@@ -93,7 +95,8 @@ def _key(table: dict[str, Any] | list[Any], step: str, path: str) -> str | int:
             return int(step)
         message = f"{step!r} is not an index of this list, whose length is {len(table)}"
         raise ScenarioError(f"{message}; indices start at 0", path)
-    if step in table or path in _UNSET_KEYS or path.split(".")[0] in _OPEN_TABLES:
+    without_indices = ".".join(each for each in _STEPS.findall(path) if not each.isdigit())
+    if step in table or without_indices in _UNSET_KEYS or path.split(".")[0] in _OPEN_TABLES:
         return step
     raise ScenarioError(f"unknown key {step!r}{did_you_mean(step, table)}", path)
 

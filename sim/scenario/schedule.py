@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import get_args
 
@@ -15,22 +15,24 @@ from sim.scenario.actions import (
     Action,
     Announce,
     Cut,
+    Kill,
     Mend,
     NodeSelector,
     Outage,
     Ping,
     Post,
     Recover,
+    RegionalAction,
+    Restart,
     Send,
-    ServeModel,
     Settled,
-    Standing,
     StopModel,
     TemporaryAction,
 )
 from sim.scenario.draws import DRAWN_PLANE, drawn_pairs, drawn_plane
-from sim.scenario.errors import ScenarioError
+from sim.scenario.errors import ScenarioError, at_key
 from sim.scenario.node_selection import as_names, select_nodes
+from sim.scenario.regions import radius_of, satellites_over
 from sim.scenario.schema import LetterFlow, NodePair, PacketFlow, Scenario
 from sim.scenario.topology import Topology
 
@@ -46,11 +48,17 @@ class ScheduledAction:
     action: Action
 
 
-def schedule_of(scenario: Scenario, topology: Topology, seed: int) -> tuple[ScheduledAction, ...]:
+def schedule_of(
+    scenario: Scenario,
+    topology: Topology,
+    seed: int,
+    warn: Callable[[str], None] = lambda message: None,
+) -> tuple[ScheduledAction, ...]:
     """Return all actions of a scenario sorted by time, with simultaneous ones in scenario order.
 
     Packet and letter flows are expanded into single sends, and node patterns are resolved. The end
     of a fault with `for`, and the recovery and check of `liveness`, become separate actions.
+    `warn` is told of each action that is left out because it selects no node.
 
     Raises:
         ScenarioError: If a name or pattern matches no node.
@@ -73,14 +81,9 @@ def schedule_of(scenario: Scenario, topology: Topology, seed: int) -> tuple[Sche
         for number, at in enumerate(_instants(letters, scenario)):
             steps.append(ScheduledAction(at, _letter(letters, *pairs[number % len(pairs)])))
     for index, action in enumerate(scenario.timeline):
-        resolved = _resolve_drawn(action, topology, seed, f"timeline[{index}]")
         at = scenario.start + parse_duration(action.at)
-        if isinstance(resolved, Outage) and resolved.warning:
-            steps.append(_announcement(resolved, at, f"timeline[{index}].warning"))
-            resolved = msgspec.structs.replace(resolved, warning="")
-        steps.append(ScheduledAction(at, resolved))
-        if isinstance(resolved, get_args(TemporaryAction)) and resolved.lasting:
-            steps.append(ScheduledAction(at + parse_duration(resolved.lasting), resolved.undo()))
+        entry = ScheduledAction(at, action)
+        steps += steps_of(entry, scenario, topology, seed, f"timeline[{index}]", warn)
     if scenario.liveness is not None:
         at = scenario.start + parse_duration(scenario.liveness.at)
         steps.append(ScheduledAction(at, Recover()))
@@ -88,12 +91,61 @@ def schedule_of(scenario: Scenario, topology: Topology, seed: int) -> tuple[Sche
     return tuple(sorted(steps, key=lambda step: step.at))
 
 
-def _announcement(outage: Outage, at: Instant, where: str) -> ScheduledAction:
+def steps_of(
+    entry: ScheduledAction,
+    scenario: Scenario,
+    topology: Topology,
+    seed: int,
+    where: str,
+    warn: Callable[[str], None],
+) -> list[ScheduledAction]:
+    """Expand an entry of the timeline, or a script's action, into steps on named nodes.
+
+    The steps are the announcement that a `warning` asks for, the action itself, and the end that
+    `for` asks for. All apply to the same nodes, which are selected for the time of the action.
+
+    Args:
+        where: The key path of the entry, or "" for a script's action.
+        warn: Is told if the action selects no node. There are no steps then.
+
+    Raises:
+        ScenarioError: If a name, a pattern, a region or the `warning` is invalid.
+    """
+    at = entry.at
+    action = _resolve_drawn(entry.action, topology, seed, where)
+    what = f"`{action.__struct_config__.tag}`" + (f" of {where}" if where else "")
+    key = "nodes" if hasattr(action, "nodes") else "on"
+    if isinstance(action, RegionalAction) and action.over:
+        with at_key(f"{where}.over"):
+            inside = satellites_over(scenario, topology, action.over, radius_of(action), at, warn)
+        if named := getattr(action, key):
+            inside = tuple(filter(frozenset(inside).__contains__, named))
+        if not inside:
+            time = f"{(at - scenario.start) / SECOND:g} s"
+            which = "none of its nodes" if named else "no satellite of the mesh"
+            warn(f"{what} does nothing at {time}, because {which} is over {action.over}")
+            return []
+        changes = {key: inside, "over": msgspec.UNSET, "radius_km": msgspec.UNSET}
+        action = msgspec.structs.replace(action, **changes)
+    elif getattr(action, "nodes", None) == ():
+        warn(f"{what} does nothing, because its list of nodes is empty")
+        return []
+    steps = []
+    if isinstance(action, Outage) and action.warning:
+        steps.append(_announcement(action, at, scenario, f"{where}.warning"))
+        action = msgspec.structs.replace(action, warning="")
+    steps.append(ScheduledAction(at, action))
+    if isinstance(action, get_args(TemporaryAction)) and action.lasting:
+        steps.append(ScheduledAction(at + parse_duration(action.lasting), action.undo()))
+    return steps
+
+
+def _announcement(outage: Outage, at: Instant, scenario: Scenario, where: str) -> ScheduledAction:
     """Return the announcement that the `warning` of an outage at time `at` asks for."""
     warning_ns = parse_duration(outage.warning)
     if not outage.lasting:
         raise ScenarioError('an announced outage needs a length, such as for = "10m"', where)
-    if warning_ns > parse_duration(outage.at):
+    if at - warning_ns < scenario.start:
         message = f"the warning would come before the start: set at to {outage.warning} or later"
         raise ScenarioError(message, where)
     action = Announce(nodes=outage.nodes, warning=outage.warning, lasting=outage.lasting)
@@ -115,18 +167,20 @@ def resolve_nodes(action: Action, known: Sequence[str] | Sky, where: str = "") -
         changes["between"] = tuple(
             select_nodes(known, name, f"{where}.between")[0] for name in action.between
         )
-    if isinstance(action, ServeModel | Standing) and action.on:
-        matches = (select_nodes(known, each, f"{where}.on") for each in as_names(action.on))
+    if on := getattr(action, "on", ()):
+        matches = (select_nodes(known, each, f"{where}.on") for each in as_names(on))
         changes["on"] = tuple(dict.fromkeys(name for names in matches for name in names))
-    nodes: NodeSelector | None = getattr(action, "nodes", None)
-    if nodes is not None and nodes != HOLDER:
+    nodes: NodeSelector = getattr(action, "nodes", "")
+    if nodes and not (nodes == HOLDER and isinstance(action, Kill | Restart) and not action.over):
         changes["nodes"] = select_nodes(known, nodes, f"{where}.nodes")
     return msgspec.structs.replace(action, **changes)
 
 
 def _resolve_drawn(action: Action, topology: Topology, seed: int, where: str) -> Action:
     if getattr(action, "nodes", None) == DRAWN_PLANE:
-        return msgspec.structs.replace(action, nodes=drawn_plane(topology, seed, f"{where}.nodes"))
+        action = msgspec.structs.replace(
+            action, nodes=drawn_plane(topology, seed, f"{where}.nodes")
+        )
     return resolve_nodes(action, topology.selectable, where)
 
 

@@ -307,12 +307,15 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     parameters: dict[str, int | float] | UnsetType = UNSET
     """Named numbers for the script, which `--set parameters.NAME=VALUE` changes.
 
-    A script reads them from `mesh.parameters` or `world.options.parameters`.
+    A script reads them from `mesh.parameters` or `world.options.parameters`. Each keeps the type
+    with which it is written: 4 is an `int`, and 4.0 is a `float`.
     """
     programs: tuple[SiteProgram, ...] | UnsetType = UNSET
     """Unmodified programs that exchange real IP packets. They need the emulator."""
     traces: tuple[MeasuredLink, ...] | UnsetType = UNSET
     emulator: EmulatorRules | UnsetType = UNSET
+    outlines: tuple[tuple[str, str], ...] | UnsetType = UNSET
+    """Path and polygons of each GeoJSON file of the timeline, filled in on opening the scenario."""
 
     @property
     def emulator_rules(self) -> EmulatorRules:

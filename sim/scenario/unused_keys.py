@@ -15,9 +15,10 @@ import msgspec
 
 from meshd.orbits.contacts import LinkPolicy
 from meshd.orbits.sky import Sky
-from sim.scenario.actions import Disturb, Serve, ServeModel, Standing, Submit
+from sim.scenario.actions import Disturb, MapCalls, Serve, ServeModel, Standing, Submit
 from sim.scenario.errors import ScenarioError
 from sim.scenario.modes import mode_of
+from sim.scenario.regions import with_outlines
 from sim.scenario.schema import WHOLE_MODES, Mode, Scenario
 from sim.scenario.topology import sky_and_policy
 
@@ -168,7 +169,8 @@ RULES = (
         "node.slots node.ground_slots node.speed node.blobs node.upsets_per_h node.placement"
         " slow.speed",
         lambda use: (
-            use.mode not in WHOLE_MODES or not use.may_do(Submit, Serve, ServeModel, Standing)
+            use.mode not in WHOLE_MODES
+            or not use.may_do(Submit, Serve, ServeModel, Standing, MapCalls)
         ),
         "the scenario runs no jobs, services or models",
     ),
@@ -179,12 +181,18 @@ RULES = (
 
 
 def unused_key_warnings(scenario: Scenario, folder: Path, driver: str) -> Iterator[str]:
-    """Yield a warning for each key that a scenario sets, but that has no effect under a driver."""
+    """Yield a warning for each key that a scenario sets, but that has no effect under a driver.
+
+    The parts of its GeoJSON files that are skipped or ambiguous get a warning too.
+    """
+    about_outlines: list[str] = []
     try:
+        with_outlines(scenario, folder, about_outlines.append)
         mode = mode_of(scenario, folder, driver)
         loaded, policy = (None, None) if scenario.members else sky_and_policy(scenario, folder)
     except ScenarioError:  # The run reports it, with its line.
         return
+    yield from about_outlines
     for where, key, table in _given_keys(scenario, "", ""):
         use = KeyUse(scenario, driver, mode, loaded.sky if loaded else None, policy, table)
         reasons = (rule.reason for rule in RULES if key in rule.keys.split() and rule.applies(use))

@@ -93,3 +93,42 @@ def test_values_of_numpy_give_the_same_run_as_plain_ones(tmp_path: Path, functio
 
     drawn = saved("drawn", "*np.array(['a', 'b']), np.float64(0.5), np.int64(3)")
     assert drawn == saved("plain", "'a', 'b', 0.5, 3")
+
+
+def with_script(folder: Path, function: str, *options: str, parameters: str = "{}"):
+    path = folder / "own.py"
+    path.write_text(f"{HEAD}SCENARIO['parameters'] = {parameters}\n{function}", encoding="utf-8")
+    return CliRunner().invoke(app, ["run", str(path), *options])
+
+
+@pytest.mark.long
+def test_parameters_keep_their_types_in_a_run_and_its_repetition(tmp_path: Path):
+    function = "async def experiment(mesh): print(mesh.parameters)"
+    options = ("--set", "parameters.c=5", "--set", "parameters.d=5.0", "--out", "run")
+    first = with_script(tmp_path, function, *options, parameters="dict(a=4, b=4.0, c=0.5, d=1)")
+    again = CliRunner().invoke(app, ["run", "run/repeat.toml", "--no-out"])
+    expected = "{'a': 4, 'b': 4.0, 'c': 5, 'd': 5.0}"
+    assert expected in first.output and expected in again.output
+    assert repr(read_run(tmp_path / "run").record.asked.parameters) == expected
+
+
+@pytest.mark.long
+def test_a_replaced_metric_gets_one_warning_with_its_line(tmp_path: Path):
+    function = """async def experiment(mesh):
+    for value in range(3):
+        mesh.measure("packets_sent", value)
+        mesh.measure("own", value)
+    mesh.measure("once", 1)
+"""
+    result = with_script(tmp_path, function, "--set", "expect.packets_sent=2", "--out", "run")
+    assert result.exit_code == 0, result.output
+    built_in, earlier = read_run(tmp_path / "run").outcome.warnings
+    assert built_in.startswith("own.py:12: 'packets_sent' replaces the built-in metric")
+    assert earlier.startswith("own.py:13: 'own' replaces its earlier value")
+    assert result.stderr.count("replaces") == 2
+
+
+def test_a_returned_metric_warns_if_it_is_built_in(tmp_path: Path):
+    result = run(tmp_path, "{\n'own': 1,\n'alive': 2}", "--no-out")
+    assert result.stderr.count("replaces") == 1
+    assert "returns.py:11: 'alive' replaces the built-in metric" in result.stderr

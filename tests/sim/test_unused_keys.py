@@ -19,7 +19,7 @@ from tests.sim.modes.drawn_traffic import run_in, scenario_with
 ALWAYS_USED = {
     "": "name question method expectation duration constellation catalog members contacts cables"
     " subset epoch link node packets letters jobs timeline liveness script sample_every expect mode"
-    " epoch_within parameters programs",
+    " epoch_within parameters programs outlines",
     "programs": "on run at name background interactive",
     "traces": "site file direction",
     "emulator": "rate loss switch queue rain pcap",
@@ -43,7 +43,7 @@ ALWAYS_USED = {
     "publish": "name size_bytes urgent",
     "standing": "pattern on name estimate_s model_bytes output_bytes urgent_bytes",
     "stream": "size_bytes writes rate_hz",
-    "serve-model": "name on over replicas compute stages model_bytes",
+    "serve-model": "name on replicas compute stages model_bytes",
     "stop-model": "name",
     "infer": "model count rate_hz size_bytes tokens",
     "map": "count rate_hz compute workers on retries idle stateful",
@@ -61,7 +61,7 @@ ALWAYS_USED = {
 }
 """The keys of each table and action that have an effect wherever they are not refused."""
 
-OF_EVERY_ACTION = ("at", "nodes", "for", "from", "to")
+OF_EVERY_ACTION = ("at", "nodes", "for", "from", "to", "over", "radius_km")
 
 JOB = {"jobs": [{"from": "a", "to": "a", "shards": 2, "estimate_s": 0.5}]}
 CABLED = {"duration": "3s", "members": ["a", "b"], "cables": [{"between": ["a", "b"]}]}

@@ -1,0 +1,84 @@
+"""Selection of the satellites that are over a region, for the key `over` of timeline actions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from meshd.host.adapters.region_files import read_outline
+from meshd.orbits.sky.regions import RADIUS_KM, find_region
+from protocols.errors import InputError
+from protocols.types import Instant
+from sim.scenario.actions import RegionalAction
+from sim.scenario.errors import at_key
+from sim.scenario.schema import Scenario
+from sim.scenario.topology import Topology
+
+
+def satellites_over(
+    scenario: Scenario,
+    topology: Topology,
+    place: str,
+    radius_km: float,
+    at: Instant,
+    warn: Callable[[str], None],
+) -> tuple[str, ...]:
+    """Return the satellites of a mesh that are in a region at an instant, whether up or down.
+
+    Args:
+        place: The name of a region, coordinates, or the path of a GeoJSON file.
+        radius_km: The distance from the point or the outline that still counts as inside.
+        warn: Receives the warnings about a GeoJSON file that the scenario does not contain.
+
+    Raises:
+        MeshError: If the region is unknown or invalid, or the mesh has no orbits.
+    """
+    from meshd.queries.region_capacity import positions_of  # Most runs do not need this import.
+
+    sky = topology.sky
+    if sky is None:
+        advice = "name the nodes, or use `constellation` or `catalog`"
+        raise InputError(
+            "bad-region", f"`members` have no orbits, so none is over {place}: {advice}"
+        )
+    outline = dict(scenario.outlines or ()).get(place)
+    if outline is None:
+        place, outline = read_outline(place, radius_km, topology.folder, warn)
+    sites = positions_of(sky, at).inside(find_region(place, radius_km, outline))
+    running = frozenset(topology.names)
+    names = (sky.names[site] for site in sites.tolist())
+    return tuple(name for name in names if topology.is_lazy or name in running)
+
+
+def radius_of(action: RegionalAction) -> float:
+    """Return the radius of an action's region in km, which has the same default as for a job."""
+    return RADIUS_KM if action.radius_km is UNSET else action.radius_km
+
+
+def with_outlines(
+    scenario: Scenario, folder: Path, warn: Callable[[str], None] | None = None
+) -> Scenario:
+    """Return the scenario with the polygons of its timeline's GeoJSON files in `outlines`.
+
+    Polygons that the scenario already has are kept if their file is absent, as in a run's folder.
+
+    Raises:
+        ScenarioError: If a file cannot be read from `folder`, or does not define an area.
+    """
+    saved = dict(scenario.outlines or ())
+    outlines = {}
+    regions = (
+        (radius_of(action), index, action.over)
+        for index, action in enumerate(scenario.timeline)
+        if isinstance(action, RegionalAction) and action.over
+    )
+    for radius_km, index, place in sorted(regions):  # The smallest radius needs the most detail.
+        if place in saved and not (folder / Path(place).expanduser()).exists():
+            outlines[place] = saved[place]
+        elif place not in outlines:
+            with at_key(f"timeline[{index}].over"):
+                outlines[place] = read_outline(place, radius_km, folder, warn)[1]
+    return replace(scenario, outlines=tuple(pair for pair in outlines.items() if pair[1]) or UNSET)

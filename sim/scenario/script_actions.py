@@ -1,0 +1,81 @@
+"""Static analysis of the timeline actions that an experiment script may perform with `do`.
+
+The heap driver must know them before the run, because they decide the simulation mode and the
+protocol features that every node advertises.
+"""
+
+from __future__ import annotations
+
+import ast
+from pathlib import Path
+from typing import NamedTuple
+
+from meshd.host.adapters.user_files import read_user_text
+from protocols.errors import MeshError
+from sim.scenario.actions import ACTIONS, Action, Publish
+from sim.scenario.schema import Scenario
+
+
+class ScriptActions(NamedTuple):
+    """The types of action that a script may perform."""
+
+    kinds: frozenset[type[Action]] = frozenset()
+    is_exact: bool = True
+    """Whether every call of `do` has a literal word, so that the script can do no other action."""
+
+
+def script_actions(scenario: Scenario, folder: Path) -> ScriptActions:
+    """Return the actions of a scenario's script.
+
+    If some call of `do` has no literal word, every action whose word or class the source mentions
+    counts.
+    """
+    if not scenario.script:
+        return ScriptActions()
+    nodes = _nodes_of(folder / scenario.script)
+    members = [node.attr for node in nodes if isinstance(node, ast.Attribute)]
+    words = [word for word in map(_word_of_do, nodes) if word]
+    is_exact = len(words) == members.count("do")
+    if not is_exact:
+        words = [*members, *map(_mention, nodes)]
+    kinds = {kind for word, kind in ACTIONS.items() if word in words or kind.__name__ in words}
+    return ScriptActions(frozenset(kinds | {Publish} if "publish" in members else kinds), is_exact)
+
+
+def may_do(scenario: Scenario, folder: Path, *kinds: type[Action]) -> bool:
+    """Return whether a scenario's timeline or its script may have an action of one of the types."""
+    used = script_actions(scenario, folder).kinds.union(map(type, scenario.timeline))
+    return not used.isdisjoint(kinds)
+
+
+def place_of_metric(script: Path, name: str) -> str:
+    """Return the file and line at which a script last spells a metric's name, else `experiment`."""
+    nodes = _nodes_of(script)
+    lines = [node.lineno for node in nodes if isinstance(node, ast.Constant) and node.value == name]
+    functions = (node for node in nodes if isinstance(node, ast.FunctionDef))
+    lines = lines or [node.lineno for node in functions if node.name == "experiment"]
+    return f"{script.name}:{max(lines)}" if lines else script.name
+
+
+def _nodes_of(path: Path) -> list[ast.AST]:
+    """Return all nodes of a file's syntax tree, or none if loading the file will fail anyway."""
+    try:
+        return list(ast.walk(ast.parse(read_user_text(path))))
+    except (MeshError, SyntaxError, ValueError):
+        return []
+
+
+def _word_of_do(node: ast.AST) -> str:
+    """Return the word of a call such as `mesh.do("cut")`, or "" for any other node."""
+    match node:
+        case ast.Call(ast.Attribute(attr="do"), [ast.Constant(str(word)), *_]):
+            return word
+    return ""
+
+
+def _mention(node: ast.AST) -> str:
+    """Return the text of a string, or the name of a variable or an import; "" for other nodes."""
+    match node:
+        case ast.Constant(str(text)) | ast.Name(text) | ast.alias(text):
+            return text
+    return ""

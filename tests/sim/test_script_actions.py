@@ -1,0 +1,215 @@
+"""Tests that a script performs every action as a scenario's timeline does."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from protocols.types import SECOND
+from sim.outcomes.outcome import Outcome
+from sim.scenario.actions import ACTIONS
+from sim.scenario.errors import ScenarioError
+from tests.sim.test_script_calls import run
+
+LINE = {
+    "members": ["a", "b", "c"],
+    "contacts": [],
+    "cables": [{"between": ["a", "b"]}, {"between": ["b", "c"]}],
+    "duration": "8s",
+    "mode": "full",
+    "packets": [{"count": 6, "rate_hz": 1.0, "pairs": [["a", "c"]], "at": "1.5s"}],
+}
+"""A scenario of three nodes in a line, whose packets notice any fault of the middle one."""
+
+JOB = {"do": "submit", "from": "a", "to": "c", "shards": 2, "estimate_s": 3}
+MODEL = {"do": "serve-model", "from": "a", "on": "b"}
+STANDING = {"do": "standing", "from": "a", "on": "b*", "estimate_s": 0.5}
+ENDS = {"from": "a", "to": "c"}
+B = {"nodes": "b"}
+BRIEFLY = {"nodes": "b*", "for": "2s"}
+
+TIMELINES: dict[str, list[dict[str, Any]]] = {
+    **{word: [{"do": word, **ENDS}] for word in ("send", "ping", "post", "stream")},
+    **{
+        word: [JOB, {"do": word, **BRIEFLY}]
+        for word in ("kill", "wipe", "drain", "partition", "outage", "pause", "slow", "swallow")
+    },
+    **{word: [{"do": word, **BRIEFLY}, JOB] for word in ("fill-disk", "falsify", "rollback")},
+    **{word: [{"do": word, **B}, JOB] for word in ("destroy", "revoke", "fail-commit")},
+    **{
+        word: [{"do": fault, **B}, {"do": word, **B}, JOB]
+        for fault, word in (
+            *(("kill", "restart"), ("drain", "undrain"), ("outage", "restore")),
+            *(("pause", "resume"), ("fill-disk", "clear-disk"), ("swallow", "behave")),
+        )
+    },
+    "submit": [JOB],
+    "cancel": [JOB, {"do": "cancel"}],
+    "retry": [JOB, {"do": "cancel", "job": "job-1"}, {"do": "retry"}],
+    "serve": [{"do": "serve", "from": "a", "every": "1s"}],
+    "standing": [STANDING],
+    "publish": [STANDING, {"do": "publish", "from": "b", "name": "x"}],
+    "serve-model": [MODEL],
+    "infer": [MODEL, {"do": "infer", "from": "c", "count": 3}],
+    "stop-model": [MODEL, {"do": "stop-model"}],
+    "map": [{"do": "map", "from": "a", "on": "b*", "count": 2}],
+    "start": [{"do": "start", **B}],
+    "bootstrap": [{"do": "bootstrap", "nodes": "c", "to": "a"}],
+    "heal": [{"do": "partition", **B}, {"do": "heal"}],
+    "announce": [{"do": "announce", "warning": "1s", **BRIEFLY}],
+    "cut": [{"do": "cut", "between": ["a", "b"], "for": "2s", "one_way": True}],
+    "mend": [{"do": "cut", "between": ["a", "b"]}, {"do": "mend", "between": ["a", "b"]}],
+    "disturb": [{"do": "disturb", "delay": "50ms", **BRIEFLY}],
+    "calm": [{"do": "disturb", "loss": 0.5, **B}, {"do": "calm", **B}],
+    "skew": [{"do": "skew", "by": "-1s", **BRIEFLY}],
+    "backup": [{"do": "backup", **B}, {"do": "rollback", **B}],
+    "tell": [{"do": "tell", "lie": "forged", **B}],
+    "recover": [{"do": "kill", **B}, {"do": "recover"}],
+    "settled": [{"do": "settled"}],
+}
+"""A timeline for each action, in which it has an effect. Its entries are a second apart."""
+
+NODE_RULES = {"start": {"asleep": "b"}, "revoke": {"operators": 1}}
+APPLICATIONS = ("stream", "serve-model", "infer", "stop-model", "map")
+
+
+def call_of(entry: dict[str, Any]) -> str:
+    """Return the call that the manual gives for an entry of a timeline."""
+    names = {"for": "lasting", "from": "source"}
+    keys = [f"{names.get(key, key)}={value!r}" for key, value in entry.items() if key != "do"]
+    return f"await mesh.do({entry['do']!r}, {', '.join(keys)})"
+
+
+def events_of(outcome: Outcome) -> list[tuple[float, str, str]]:
+    return [((e.at - outcome.start) / SECOND, e.what, "".join(e.nodes)) for e in outcome.happened]
+
+
+@pytest.mark.parametrize(
+    "word",
+    [pytest.param(word, marks=[pytest.mark.long] * (word in APPLICATIONS)) for word in ACTIONS],
+)
+def test_a_call_gives_the_same_outcome_as_an_entry(tmp_path: Path, word: str):
+    entries = list(enumerate(TIMELINES[word], 1))
+    keys = LINE | {"node": NODE_RULES.get(word, {})}
+    if word == "settled":
+        keys["packets"] = []
+    body = "\n".join(f"await mesh.run_until({at})\n{call_of(entry)}" for at, entry in entries)
+    timeline = [entry | {"at": f"{at}s"} for at, entry in entries]
+    assert run(tmp_path, body, **keys) == run(tmp_path, "pass", timeline=timeline, **keys)
+
+
+@pytest.mark.parametrize(
+    ("body", "entry"),
+    [
+        ('await mesh.kill("b")', {"do": "kill", **B}),
+        ('await mesh.kill(["b"], at=2, for_=1.5)', {"do": "kill", **B, "at": "2s", "for": "1.5s"}),
+        (
+            'await mesh.run_for(1); await mesh.outage("b", warning="2s", lasting=3)',
+            {"do": "outage", **B, "at": "3s", "warning": "2s", "for": "3s"},
+        ),
+        (
+            'await mesh.do({"do": "outage", "nodes": "b", "at": "4s", "warning": 2, "for": "1s"})',
+            {"do": "outage", **B, "at": "4s", "warning": "2s", "for": "1s"},
+        ),
+        (
+            'await mesh.run_for(2); await mesh.cut("a", "b"); await mesh.mend("a", "b", at="3s")',
+            {"do": "cut", "between": ["a", "b"], "at": "2s", "for": "1s"},
+        ),
+        (
+            'await mesh.run_for(2); await mesh.kill("holder", lasting="1s")',
+            {"do": "kill", "nodes": "holder", "at": "2s", "for": "1s"},
+        ),
+        (
+            'for word in ["publish"]: await mesh.do(word, source="a", name="x", at="1s")',
+            {"do": "publish", "from": "a", "name": "x", "at": "1s"},
+        ),
+    ],
+)
+def test_other_spellings_give_the_same_outcome(tmp_path: Path, body: str, entry: dict[str, Any]):
+    keys = LINE | {"jobs": [JOB | {"at": "1s"}]}
+    assert run(tmp_path, body, **keys) == run(tmp_path, "pass", timeline=[entry], **keys)
+
+
+@pytest.mark.long
+def test_daemons_get_an_announced_outage_and_a_cut(tmp_path: Path):
+    body = """
+        await mesh.run_until(1)
+        await mesh.outage("b", warning="1s", lasting="1s", at="3s")
+        await mesh.cut("a", "b", lasting=2, at=5)
+        await mesh.run_until(8)
+        job = await mesh.submit("a", "a", shards=1)
+        mesh.claim((await mesh.job(job)).job == job, "the job is found")
+    """
+    outcome = run(tmp_path, body, "full", **LINE | {"packets": []})
+    words = [event.what for event in outcome.happened]
+    assert words == ["announce", "outage", "restore", "cut", "mend"]
+    assert [at for at, _, _ in events_of(outcome)] == [2, 3, 4, 5, 7]
+
+
+@pytest.mark.parametrize(
+    ("body", "mode"),
+    [
+        ('await mesh.cut("a", "b")', "paths"),
+        ('await mesh.do("pause", nodes="b", lasting=1)', "paths"),
+        ('await mesh.do("drain", nodes="b")', "full"),
+        ('await mesh.do("pau" + "se", nodes="b")', "full"),
+    ],
+)
+def test_the_mode_follows_the_words_of_the_script(tmp_path: Path, body: str, mode: str):
+    assert run(tmp_path, body, **LINE | {"mode": "auto"}).mode == mode
+
+
+@pytest.mark.parametrize(
+    ("body", "says"),
+    [
+        ('mesh.do("cutt")', "no action is called 'cutt'.*cut"),
+        ('mesh.do("cut", betwen=["a", "b"])', "`cut` has no 'betwen'.*between"),
+        ('mesh.do("cut", between=["a"])', "cannot cut: .*length 2.*between"),
+        ('mesh.cut("a", "x")', "'x'.*, at between"),
+        ('mesh.do("kill")', "give `nodes`, or a region"),
+        ('mesh.kill("a", lasting="soon")', "not a duration.*at for"),
+        ('mesh.kill("a", lasting="-1s")', "not a duration.*at for"),
+        ('mesh.kill("a", lasting=1, for_=2)', "`for` is given twice"),
+        ('mesh.kill("a", at="9s")', "must be from 0 s to the end, 8s"),
+        ('mesh.outage("a", warning=3, lasting=1, at=2)', "must be from 3 s"),
+        ('mesh.outage("a", warning=3)', "needs a length"),
+        ('mesh.outage("holder")', "'holder'.*, at nodes"),
+        ('mesh.do("disturb", nodes="a", loss=2)', "<= 1.0, at loss"),
+        ('mesh.do("submit", source="a", to="b", shards=10_001)', "<= 10000, at shards"),
+        ('mesh.submit("a", "b")', "missing required field `shards`"),
+        ('mesh.submit("a", "b", shards=2.5)', "expected `int`, got `float`, at shards"),
+        ('mesh.do("str" + "eam", source="a", to="b")', "spells the word out"),
+        ("mesh.run_for(None)", "not a duration: None"),
+        ('mesh.packet("x")', "no packet has the id 'x'"),
+        ('mesh.job("x")', "no job has the id 'x'"),
+        ('mesh.measure("x", "many")', "'many' is not a number"),
+    ],
+)
+def test_a_bad_action_is_refused_with_its_line(tmp_path: Path, body: str, says: str):
+    with pytest.raises(ScenarioError, match=f"script.py:4: .*{says}"):
+        run(tmp_path, f"await {body}", **LINE)
+
+
+def test_an_unknown_id_is_still_a_runtime_error(tmp_path: Path):
+    body = """
+        try:
+            await mesh.packet("x")
+        except RuntimeError:
+            mesh.measure("caught", 1)
+    """
+    assert run(tmp_path, body, **LINE).measured == {"caught": 1}
+
+
+def test_a_packet_that_dies_with_its_node_is_seen_as_lost(tmp_path: Path):
+    body = """
+        await mesh.run_for(1)
+        await mesh.cut("a", "b")
+        name = await mesh.send("a", "c")
+        await mesh.run_for(0.1)
+        mesh.claim(not (await mesh.packet(name)).lost, "it is held")
+        await mesh.kill("a")
+        mesh.claim((await mesh.packet(name)).lost == "node-killed", "it is lost")
+    """
+    run(tmp_path, body, **LINE)
