@@ -290,6 +290,7 @@ async def run_script(script: Callable[..., Any], runner: ScenarioRunner) -> None
         lives = runner.mesh.world.recorder.lives
         lives.clear()
         runner.report_from_event_queue(runner.mesh.world)
+        runner.sample_from_event_queue(runner.mesh)
         returned = script(runner.mesh.world)
         runner.timeline += [TimelineEvent(at, what, (name,)) for at, what, name in lives]
         _record_metrics(returned, runner)

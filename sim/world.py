@@ -565,6 +565,11 @@ class World(Simulator):
             return identity_of(job, host.id, now)
         return host.node.scheduler.identity_for(job, now)
 
+    def _arrive_from_outside(self, host: Host, event: Event) -> None:
+        if host.node is None:
+            self.recorder.on_source_down(event, host.id, self.now)
+        super()._arrive_from_outside(host, event)
+
     def _read_letter(self, host: Host, arrived: LetterArrived) -> None:
         if host.node is not None and (payload := letter_payload(host.node, arrived)):
             self.recorder.record(payload, self.now)

@@ -16,7 +16,7 @@ from protocols.features import V4
 from protocols.forward import addressed_site
 from protocols.record import StandingLink
 from protocols.tag import tag_of
-from protocols.types import Duration, NodeId
+from protocols.types import Duration, Instant, NodeId
 
 
 class Directory:
@@ -31,6 +31,8 @@ class Directory:
         self.tags = TagDirectory(me)
         self.verdicts: dict[NodeId, str] = {}
         """The verdict, "suspect" or "gone", on each node that is not considered alive."""
+        self.grew_at: Instant = 0
+        """The time at which the router last added a member that was not known before."""
         self._sites = SiteDirectory(self.members)
 
     # --- changes --------------------------------------------------------------------------------

@@ -209,7 +209,7 @@ class Router(ABC):
             case RosterLoaded(roster=roster):
                 self.directory.load_roster(roster)
             case StatementAccepted(author=author, body=Presence() as presence):
-                if not self.directory.update(Member(author, presence, event.issued_at)):
+                if not self._learn(Member(author, presence, event.issued_at), now):
                     return []
             case StatementAccepted(author=author, body=LinkState() as state):
                 if author == self._me and state != self._link_state():
@@ -244,6 +244,12 @@ class Router(ABC):
         if verdict != "alive":
             self.directory.verdicts[node] = verdict
         return self._routes_changed() if "gone" in (before, verdict) else []
+
+    def _learn(self, member: Member, now: Instant) -> bool:
+        """Record a node's presence, and return whether it changes the node's details or site."""
+        if member.node not in self.directory.members:
+            self.directory.grew_at = now
+        return self.directory.update(member)
 
     def _update_plan(self, event: PlanLoaded | OutagesChanged) -> None:
         """Apply the known outages to the contact plan that was loaded last."""

@@ -57,7 +57,7 @@ from sim.drivers.commands import (
 from sim.drivers.environment import ExperimentEnvironment
 from sim.engine.simulator import LETTER_READ_DELAY_NS
 from sim.outcomes.recorder import letter_payload, packets_held_by, predicted_arrival
-from sim.outcomes.samples import NodeSnapshot, snapshot_nodes
+from sim.outcomes.samples import NodeSnapshot, planned_pairs, snapshot_nodes
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
 from sim.scenario.workload import each_job_file, modelled_job, stored_request
@@ -272,7 +272,8 @@ class LocalDaemonGroup:
 
     def _snapshots(self, command: GetSnapshots) -> tuple[NodeSnapshot, ...]:
         nodes = {name: daemon.node for name, daemon in self.fleet.daemons.items()}
-        return tuple(snapshot_nodes(nodes, self._setting.plan, self._ids, self.now))
+        planned = planned_pairs(self._setting.plan, self._setting.cabled, self.now)
+        return tuple(snapshot_nodes(nodes, planned, self._ids, self.now))
 
     def _held(self, command: GetHeld) -> tuple[PacketId, ...]:
         return tuple(each for daemon in self.fleet.daemons.values() for each in _held_by(daemon))

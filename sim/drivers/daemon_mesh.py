@@ -42,9 +42,9 @@ from sim.drivers.commands import (
 )
 from sim.engine.identity import node_id
 from sim.invariants.packets import check_packet_conservation, packets_so_far
-from sim.outcomes.outcome import JobOutcome, LetterOutcome, Outcome, PacketOutcome, Sample
+from sim.outcomes.outcome import JobOutcome, LetterOutcome, Outcome, PacketOutcome
 from sim.outcomes.recorder import JobLog, OutcomeRecorder, job_outcome
-from sim.outcomes.samples import NodeSnapshot, census_of, samples_of
+from sim.outcomes.samples import Census, NodeSnapshot, SampleLog, census_of, planned_pairs
 from sim.scenario.actions import (
     Action,
     Announce,
@@ -53,6 +53,7 @@ from sim.scenario.actions import (
     Disturb,
     Heal,
     Kill,
+    LifecycleAction,
     Mend,
     Outage,
     Partition,
@@ -107,7 +108,7 @@ class DaemonMesh(ABC):
         """The addresses of the daemons that are running, by name."""
         self._ever_started: dict[str, None] = {}
         """The names of all daemons that have been started at least once, as an ordered set."""
-        self._samples: list[Sample] = []
+        self._log = SampleLog(scenario.start)
         self._partitions = SetPartitions()
         self._table: dict[type, Callable[[Any], Coroutine[Any, Any, str | None]]] = {
             Send: self._send,
@@ -172,11 +173,17 @@ class DaemonMesh(ABC):
             word = type(action).__struct_config__.tag
             message = f"the {self.driver} driver cannot {word!r}: {why}"
             raise InputError("unsupported-action", message)
+        if self._log.awaits_convergence and isinstance(action, LifecycleAction):
+            self._log.observe(await self._census(), self.now)
         return await self._table[type(action)](action) or ""
 
     async def sample(self) -> None:
-        census = census_of(await self._snapshots(), self._setting.plan, self.now)
-        self._samples += samples_of(census, self.now)
+        self._log.add(await self._census(), self.now)
+
+    async def _census(self) -> Census:
+        snapshots = await self._snapshots()
+        setting = self._setting
+        return census_of(snapshots, planned_pairs(setting.plan, setting.cabled, self.now))
 
     async def busiest_holder(self) -> str:
         views = await self._jobs()
@@ -209,7 +216,7 @@ class DaemonMesh(ABC):
                 job_outcome(log, view, self._name_of)
                 for log, view in zip(recorder.jobs.values(), views, strict=True)
             ),
-            samples=tuple(self._samples),
+            samples=tuple(self._log.samples),
             counters={
                 **{what: sum(counts[what] for counts in counted) for what in counted[0]},
                 "packets_repeated": recorder.repeated,
@@ -331,6 +338,8 @@ class DaemonMesh(ABC):
         self.recorder.jobs[job] = log
         taken = await self._group_of(action.source).execute(SubmitJob(job, number, action))
         log.at = taken or log.at
+        if taken is None:
+            log.refusal = (log.at, "source-down")
         return job
 
     async def _store_and_request(self, action: Publish | Standing) -> str:

@@ -42,10 +42,10 @@ from sim.outcomes.outcome import (
     JobOutcome,
     Outcome,
     PacketOutcome,
-    Sample,
 )
 from sim.outcomes.recorder import job_outcome
-from sim.outcomes.samples import NodeCensus, TrafficSampler, link_totals, samples_of
+from sim.outcomes.samples import NodeCensus, SampleLog
+from sim.outcomes.traffic import TrafficSampler, link_totals
 from sim.scenario.actions import (
     Action,
     Announce,
@@ -53,6 +53,7 @@ from sim.scenario.actions import (
     Destroy,
     Heal,
     Kill,
+    LifecycleAction,
     NodeSelector,
     Outage,
     Partition,
@@ -105,11 +106,11 @@ class NodeMesh:
         self._clients = HistoryClients.attached_to(world, self.history) if has_history else None
         self.users = _users_of(world, scenario, setting, self.history)
         """The programs that use streams and served models, or None if the scenario has none."""
-        self._census = _census_of(world, mode)
-        self._samples: list[Sample] = []
+        self._census = _census_of(world, setting, mode)
+        self._log = SampleLog(scenario.start)
         self._service_nodes: set[str] = set()
         """Names of the nodes at which `serve` actions have started services."""
-        self._traffic = TrafficSampler(scenario.start)
+        self._traffic = TrafficSampler(scenario.start, parse_duration(scenario.sample_every))
         self._out: set[str] = set()
         self._job_client = JobClient(world)
         self._operator = MeshOperator(world)
@@ -158,14 +159,22 @@ class NodeMesh:
             raise InputError("unsupported-action", message)
         if not isinstance(action, TRAFFIC):
             self.world.settle()
+        if self._log.awaits_convergence and isinstance(action, LifecycleAction):
+            self._log.observe(self._census.take(self.now), self.now)
         if self._clients:
             self._clients.before_action(action)
         return perform(action) or ""
 
     async def sample(self) -> None:
-        self.world.settle()
-        self._samples += samples_of(self._census.take(self.now), self.now)
-        self._samples += self._traffic.sample(self.world.links.all_links, self.now)
+        self.sample_now()
+
+    def sample_now(self) -> None:
+        """Do what `sample` does, for a caller that is not a coroutine."""
+        world = self.world
+        world.settle()
+        self._log.add(self._census.take(self.now), self.now)
+        links = world.links.all_links
+        self._log.samples += self._traffic.sample(links, world.hosts_by_index, self.now)
 
     async def busiest_holder(self) -> str:
         views = map(self.world.job, self.world.recorder.jobs)
@@ -196,7 +205,10 @@ class NodeMesh:
             lost_at=dict(recorder.lost_at),
             letters=tuple(map(copy, recorder.letters.values())),
             jobs=tuple([await self.job(key) for key in recorder.jobs]),
-            samples=(*self._samples, *link_totals(world.links.all_links, self._name, world.now)),
+            samples=(
+                *self._log.samples,
+                *link_totals(world.links.all_links, self._name, world.now),
+            ),
             counters={
                 "events": world.events,
                 "trace_items": world.trace.count,
@@ -327,12 +339,14 @@ def _users_of(
     return ApplicationUsers(world, setting, history)
 
 
-def _census_of(world: World, mode: Mode) -> PlannedCensus | NodeCensus:
+def _census_of(world: World, setting: Topology, mode: Mode) -> PlannedCensus | NodeCensus:
     if isinstance(world, PlannedWorld):
         return PlannedCensus(world)
     if isinstance(world, LazyWorld):
         return LazyCensus(world.hosts_by_index, world.fleet)
-    return NodeCensus(world.hosts_by_index, world.plan, has_work=mode in WHOLE_MODES)
+    return NodeCensus(
+        world.hosts_by_index, world.plan, setting.cabled, has_work=mode in WHOLE_MODES
+    )
 
 
 def _hash_of(packets: tuple[PacketOutcome, ...]) -> str:

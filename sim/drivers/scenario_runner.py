@@ -105,6 +105,16 @@ class ScenarioRunner:
             at = self._next_report(self.scenario.end)
             world.schedule(min(at, self.scenario.end), self.report_from_event_queue, (world,))
 
+    def sample_from_event_queue(self, mesh: NodeMesh) -> None:
+        """Take each sample at its time from now on, even while a script advances the world."""
+
+        def sample() -> None:
+            mesh.sample_now()
+            self._sample_at += self._sample_ns
+            self.sample_from_event_queue(mesh)
+
+        mesh.world.schedule(self._sample_at, sample, ())
+
     def _next_report(self, at: Instant) -> Instant:
         """Return the latest time at which to pause the run for a progress report.
 
@@ -165,8 +175,16 @@ class ScenarioRunner:
         Raises:
             Violation: If an invariant is violated (heap driver only).
         """
+        late = sum(step.at < self.mesh.now for step in self._steps)
+        if late and isinstance(self.mesh, NodeMesh):
+            self.warnings.append(
+                f"{late:,} of the scenario's packets, letters, jobs and actions began late, when"
+                " `experiment(world)` had returned; use `async def experiment(mesh)` to have them"
+                " on time"
+            )
         await self.run_until(self.scenario.end)
         await self.mesh.finish()
+        await self.mesh.sample()
         return await self.outcome()
 
     async def outcome(self) -> Outcome:

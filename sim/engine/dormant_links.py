@@ -48,7 +48,8 @@ class DormantLinks(LinkLayer):
         dialler, listener = (host, other) if host.id < other.id else (other, host)
         channel = self._medium.channel_between(dialler.index, listener.index, self._simulator.now)
         if channel is not None:
-            link = Link(LinkId(len(self.all_links) + 1), (dialler.index, listener.index), channel)
+            ends = dialler.index, listener.index
+            link = Link(LinkId(len(self.all_links) + 1), ends, channel, self._simulator.now)
             self.all_links.append(link)
             host.links[link.id] = other.links[link.id] = link
 

@@ -97,7 +97,9 @@ class LinkLayer:
         if (other.node is None and not other.is_dormant) or not self._passes(dial):
             self._fail(host, dial.effect, max(dial.timeout, simulator.now))
             return
-        link = Link(LinkId(len(self.all_links) + 1), (host.index, other.index), channel)
+        link = Link(
+            LinkId(len(self.all_links) + 1), (host.index, other.index), channel, simulator.now
+        )
         self.all_links.append(link)
         other.links[link.id] = link
         if channel.finish is not None:

@@ -119,9 +119,11 @@ class Medium:
         depart = transmitter.free_at if transmitter.free_at > now else now
         rate = channel.rate_at(depart, side)
         room = OUTBOX_BYTES_MAX
+        share = 1.0
         impairment = self.impairment_on(link, side)
         if impairment is not None:
-            rate *= max(impairment.rate, RATE_SHARE_MIN)
+            share = max(impairment.rate, RATE_SHARE_MIN)
+            rate *= share
             room = impairment.outbox_bytes or room
         if (depart - now) * rate / (8 * SECOND) + transmitter.waiting_bytes + size > room:
             return "outbox-full"
@@ -130,6 +132,8 @@ class Medium:
         self.bytes_carried += size + LENGTH_BYTES
         transmitter.free_at = depart + round((size + LENGTH_BYTES) * 8 * SECOND / rate)
         transmitter.taken_bytes += size + LENGTH_BYTES
+        transmitter.rate_share = share
+        transmitter.forgone_bytes += (size + LENGTH_BYTES) * (1 / share - 1)
         if self.partitions.any and not self.partitions.is_open(
             link.ends[side], link.ends[1 - side]
         ):
@@ -261,6 +265,10 @@ class Transmitter:
     frame, it is sent in order. None until the first frame is queued.
     """
     waiting_bytes: int = 0
+    rate_share: float = 1.0
+    """The fraction of the link's rate that a fault left for the latest frame."""
+    forgone_bytes: float = 0.0
+    """Bytes that the full rate would have sent in addition while a fault slowed frames down."""
 
 
 @dataclass(slots=True)
@@ -271,6 +279,8 @@ class Link:
     ends: tuple[int, int]
     """The indices of the two hosts: first the dialler (side 0), then the listener (side 1)."""
     channel: LinkChannel
+    up_at: Instant = 0
+    """The time from which the link could carry frames."""
     transmitters: tuple[Transmitter, Transmitter] = field(
         default_factory=lambda: (Transmitter(), Transmitter())
     )
@@ -280,13 +290,20 @@ class Link:
         return 0 if self.ends[0] == end else 1
 
     def sent_bytes(self, side: int, now: Instant) -> float:
-        """Return the number of bytes that have left `side` by `now`, excluding those
-        still queued.
-        """
+        """Return the number of bytes that have left `side` by `now`, without those still queued."""
         transmitter = self.transmitters[side]
-        rate_bps = self.channel.rate_at(now, side)
-        waiting = max(0, transmitter.free_at - now) * rate_bps / (8 * SECOND)
+        waiting = self._backlog_bytes(side, now) * transmitter.rate_share
         return max(0.0, transmitter.taken_bytes - waiting)
+
+    def busy_bytes(self, side: int, now: Instant) -> float:
+        """Return the time for which `side` has transmitted by `now`, in bytes at the full rate."""
+        transmitter = self.transmitters[side]
+        taken = transmitter.taken_bytes + transmitter.forgone_bytes
+        return max(0.0, taken - self._backlog_bytes(side, now))
+
+    def _backlog_bytes(self, side: int, now: Instant) -> float:
+        backlog_ns = max(0, self.transmitters[side].free_at - now)
+        return backlog_ns * self.channel.rate_at(now, side) / (8 * SECOND)
 
 
 class Transmission(NamedTuple):

@@ -146,11 +146,12 @@ class PlannedLinks(FastPath):
         now = self._simulator.now
         channel = self._medium.channel_between(dialler.index, listener.index, now)
         assert channel is not None and channel.finish is not None
-        link = Link(LinkId(len(self.all_links) + 1), (dialler.index, listener.index), channel)
+        accepted = now + HANDSHAKE_LIGHT_TIMES * channel.light_time(now)
+        ends = dialler.index, listener.index
+        link = Link(LinkId(len(self.all_links) + 1), ends, channel, accepted)
         self.all_links.append(link)
         self._latest[sites] = (link, 0)
         self._latest[sites[1], sites[0]] = (link, 1)
-        accepted = now + HANDSHAKE_LIGHT_TIMES * channel.light_time(now)
         hosts = (dialler, listener)
         up = (accepted + channel.light_time(accepted), accepted)
         arrivals = [self._send_hello(plan, hosts[side], link, up[side], 0) for side in (0, 1)]

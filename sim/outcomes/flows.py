@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from math import nan
+from math import inf, nan
 from statistics import median_low
 
 from sim.outcomes.outcome import LATENESS_COUNTER, FlowPath, Outcome, Sample
@@ -35,7 +35,7 @@ TOTAL_METRICS = {
 
 FLOW_METRICS = {
     RATE: "mean rate of a flow from its first packet to its last, with IP headers",
-    "rtt_ms": "median of a flow's sampled round-trip times, including queues",
+    "rtt_ms": "median of a flow's sampled round-trip times, with queues; a total loss is infinite",
     "queue_ms": "median of a flow's longest wait in one queue in each sampling interval",
     "dropped": "packets of a flow that were dropped",
     "path_changes": "times that the path of a flow changed",
@@ -103,8 +103,12 @@ def flow_metrics(outcome: Outcome, expected: Iterable[str]) -> dict[str, float]:
     metrics = {}
     for flow in (*list(busiest_flows(outcome.samples))[:FLOWS_MAX], *expected):
         metrics[f"{flow}.{RATE}"] = mean_rate(outcome, series[flow, RATE])
-        for name in ("rtt_ms", "queue_ms"):
-            metrics[f"{flow}.{name}"] = median_low([s.value for s in series[flow, name]] or [nan])
+        # A flow has a rate of 0 only in an interval in which all its packets were dropped.
+        failed = [inf for sample in series[flow, RATE] if not sample.value]
+        rtts = [*(sample.value for sample in series[flow, "rtt_ms"]), *failed]
+        waits = [sample.value for sample in series[flow, "queue_ms"]]
+        metrics[f"{flow}.rtt_ms"] = median_low(rtts or [nan])
+        metrics[f"{flow}.queue_ms"] = median_low(waits or [nan])
         metrics[f"{flow}.dropped"] = float(sum(s.value for s in series[flow, "dropped"]))
         metrics[f"{flow}.path_changes"] = float(changed.count(flow))
     return metrics

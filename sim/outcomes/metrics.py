@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
-from math import inf, nan
+from math import inf, isnan, nan
 from typing import Literal, NamedTuple, TypeAlias
 
 from meshd.base.names import did_you_mean
@@ -130,22 +130,23 @@ class _Figures:
         return max((sample.value for sample in self.series.get(metric, ())), default=of_none)
 
     def first_s(self, metric: str, at_least: float) -> float:
-        """Return the seconds from the start until a metric first reached `at_least`; NaN
-        if never.
+        """Return the seconds from the start until a metric first reached `at_least`.
+
+        The result is infinite if it never did, and NaN if the metric was not measured.
         """
         for sample in self.series.get(metric, ()):
             if sample.value >= at_least:
                 return (sample.at - self.outcome.start) / SECOND
-        return float("nan")
+        return nan if isnan(self.last(metric)) else inf
 
     @cached_property
     def path_changes(self) -> int:
         """The number of packets whose path differs from the previous one between the same nodes."""
-        last: dict[tuple[str, str], tuple[str, ...]] = {}
+        last: dict[tuple[str, str, bool], tuple[str, ...]] = {}
         changes = 0
         for packet in self.outcome.packets:
             if packet.path:
-                pair = (packet.source, packet.destination)
+                pair = (packet.source, packet.destination, packet.port == "ping")
                 changes += last.get(pair, packet.path) != packet.path
                 last[pair] = packet.path
         return changes
@@ -262,7 +263,7 @@ METRICS: dict[str, tuple[str, _Measure]] = {
     "alive": ("nodes alive at the end", lambda f: f.last("alive")),
     "nodes_whole": ("nodes that were simulated in full", lambda f: len(f.outcome.nodes)),
     "links_missing": (
-        "planned links that are not up at the end",
+        "contacts and cables between running nodes that are not up at the end",
         lambda f: f.last("links_planned") - f.last("links_up"),
     ),
     "known_share": (
@@ -270,11 +271,11 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         lambda f: f.last("known_share"),
     ),
     "known_s": (
-        "seconds until all live nodes knew each other",
+        "time until all live nodes first knew each other",
         lambda f: f.first_s("known_share", 1.0),
     ),
     "held_most": (
-        "highest sampled number of packets in one node's custody",
+        "highest sampled number of packets in one node's custody, the daemons' own included",
         lambda f: f.most("held_max", 0.0),
     ),
     "path_changes": (

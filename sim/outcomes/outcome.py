@@ -168,7 +168,10 @@ class JobOutcome(msgspec.Struct, frozen=True):
     """Name of the node at which the job was submitted."""
     submitted_at: Instant
     status: str
-    """The job's status as its daemon reports it; "unknown" while that daemon is down."""
+    """The job's status as its daemon reports it, or "failed" if the job was refused.
+
+    It is "unknown" while that daemon is down, unless the job had ended before.
+    """
     code: str = ""
     ended_at: Instant | None = None
     shards: tuple[ShardOutcome, ...] = ()

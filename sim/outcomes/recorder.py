@@ -18,8 +18,10 @@ from meshd.base.intake.functions import CODE as BAD_FUNCTION
 from meshd.core import (
     Effect,
     Event,
+    JobSubmitted,
     LetterArrived,
     LetterKept,
+    LetterPosted,
     LetterSettled,
     Note,
     PayloadArrived,
@@ -29,7 +31,7 @@ from meshd.core import (
 from meshd.network.forwarding.custody import restore_packets
 from meshd.node.node import Node
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.states import JobStatus, JobView
+from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from protocols.forward import Packet
 from protocols.receipt import SignedReceipt, read_receipt
 from protocols.types import Cid, Duration, Instant, JobId, NodeId, PacketId
@@ -51,6 +53,9 @@ ARRIVALS_MAX = 100_000
 
 PONG = "~"
 """The suffix that turns a ping's packet id into the id of its reply (`forwarding/echo.py`)."""
+
+ENDINGS = ("completed", "failed", "cancelled", "unknown")
+"""The reports that end a job, which are also its final statuses. An earlier one overrules."""
 
 NameOf: TypeAlias = Callable[[NodeId], str]
 
@@ -191,9 +196,22 @@ class OutcomeRecorder:
             log.steps.append((now, report))
         if report.what in ("completed", "failed", "cancelled"):
             log.ended_at = now
+        if report.what in ENDINGS:
+            log.endings.setdefault(report.what, (now, report.code))
+        if report.what == "refused":
+            log.refusal = log.refusal or (now, report.code)
         if report.what == "delivered":
             holder = self._name_of(report.node) if report.node else ""
             self._add(Arrival(now, "result", log.job, holder, log.sink, report.shard))
+
+    def on_source_down(self, request: Event, origin: NodeId, now: Instant) -> None:
+        """Record that a user's letter or job has failed, because its node was not running."""
+        if isinstance(request, LetterPosted) and request.letter in self.letters:
+            self.letters[request.letter].state = "source-down"
+        if isinstance(request, JobSubmitted):
+            log = self.jobs.get(self.job_key(request.job, origin))
+            if log is not None:
+                log.refusal = log.refusal or (now, "source-down")
 
     def on_node_killed(self, custody: Iterable[PacketId], now: Instant) -> None:
         """Record that a node was killed before it could pass on or report these packets."""
@@ -234,6 +252,10 @@ class JobLog:
     steps: list[tuple[Instant, ReportJob]] = field(default_factory=list)
     """The job's first `STEPS_MAX` progress reports, each with its time."""
     ended_at: Instant | None = None
+    endings: dict[str, tuple[Instant, str]] = field(default_factory=dict)
+    """The time and the error code of the first report of each of the `ENDINGS`."""
+    refusal: tuple[Instant, str] | None = None
+    """The time at which a submission was first refused or found its node down, and the code."""
     is_strict: bool = False
     """Whether the job may be accepted only once it is durable."""
     durable_among: int = 0
@@ -258,7 +280,11 @@ def letter_payload(node: Node, arrived: LetterArrived) -> PayloadArrived | None:
 
 
 def job_outcome(log: JobLog, view: JobView | None, name_of: NameOf) -> JobOutcome:
-    """Build a job's outcome from its log and its daemon's `view`, which is None if that is down."""
+    """Build a job's outcome from its log and its daemon's `view`.
+
+    The view is None if that daemon is down or has forgotten the job, and its times are those of the
+    daemon's clock. So the end of a job is taken from the log if it was reported.
+    """
     steps = tuple(
         JobEvent(
             at, r.what, r.shard, name_of(r.node) if r.node else "", r.code, log.expected.get(n)
@@ -266,7 +292,33 @@ def job_outcome(log: JobLog, view: JobView | None, name_of: NameOf) -> JobOutcom
         for n, (at, r) in enumerate(log.steps)
     )
     outcome = JobOutcome(log.job, log.name, name_of(log.node), log.at, "unknown", steps=steps)
-    return outcome if view is None else with_job_view(outcome, view, name_of)
+    outcome = _with_reports(outcome, log) if view is None else with_job_view(outcome, view, name_of)
+    possible = ENDINGS if outcome.ended_at is None else (outcome.status,)
+    for status in possible:
+        if status in log.endings:
+            ended_at, code = log.endings[status]
+            return msgspec.structs.replace(outcome, status=status, code=code, ended_at=ended_at)
+    if view is None and log.refusal and not log.reports["accepted"]:
+        ended_at, code = log.refusal
+        return msgspec.structs.replace(outcome, status="failed", code=code, ended_at=ended_at)
+    return outcome
+
+
+def _with_reports(outcome: JobOutcome, log: JobLog) -> JobOutcome:
+    """Return a job's outcome with what its reports say about its shards, for want of a view."""
+    phase = Phase.DELIVERED.value if "completed" in log.endings else "unknown"
+    shards = [ShardOutcome(index, phase, "", 0) for index in range(log.shards)]
+    held = set()
+    replaced = 0
+    for step in outcome.steps:
+        if step.what == "held":
+            held.add(step.shard)
+        elif step.what == "replaced" and step.shard in held:
+            held.remove(step.shard)
+            replaced += 1
+        elif step.what == "delivered" and step.shard is not None:
+            shards[step.shard] = ShardOutcome(step.shard, Phase.DELIVERED.value, step.node, 0)
+    return msgspec.structs.replace(outcome, shards=tuple(shards), replaced=replaced)
 
 
 def with_job_view(outcome: JobOutcome, view: JobView, name_of: NameOf) -> JobOutcome:

@@ -1,14 +1,14 @@
 """Periodic measurements of nodes and links, from which metrics over time are computed.
 
-`samples_of` turns a `Census` into samples. `NodeCensus` takes the census of the nodes in this
-process, and `census_of` combines `NodeSnapshot`s from several processes. `TrafficSampler` and
-`link_totals` measure the traffic on a simulator's links.
+`samples_of` turns a `Census` into samples, and `SampleLog` keeps those. `NodeCensus` takes the
+census of the nodes in this process, and `census_of` combines `NodeSnapshot`s from several
+processes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple, TypeAlias
 
 import msgspec
 
@@ -17,14 +17,16 @@ from meshd.node.node import Node
 from meshd.orbits.contacts import ContactPlan
 from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
-from protocols.types import SECOND, Instant, LinkId, NodeId, PacketId
+from protocols.types import Instant, NodeId, PacketId
 from sim.engine.host import Host
-from sim.engine.medium import Link
 from sim.outcomes.outcome import Sample
 from sim.outcomes.recorder import packets_held_by
 
 _NOBODY: frozenset[NodeId] = frozenset()
 """The empty set of nodes, shared to avoid an allocation for each node in a census."""
+
+Pair: TypeAlias = tuple[str, str]
+"""The names of the nodes at the two ends of a link."""
 
 
 class Census(NamedTuple):
@@ -42,6 +44,8 @@ class Census(NamedTuple):
     shards: Mapping[str, int]
     supplies: Mapping[str, tuple[float, float]]
     """State of charge (0 to 1) and temperature in kelvins of each solar-powered node."""
+    learned_at: Instant = 0
+    """The latest time at which a node learned of a node that it did not know."""
 
 
 class NodeSnapshot(msgspec.Struct, frozen=True):
@@ -57,26 +61,36 @@ class NodeSnapshot(msgspec.Struct, frozen=True):
     """The nodes of the mesh, running or not, that this node has not heard of."""
     shards: int
     """Number of shards whose lease this node holds."""
+    learned_at: Instant
+    """The latest time at which this node learned of a node that it did not know."""
     charge: float | None = None
     """State of charge of the node's battery, from 0 to 1; None on mains power."""
     temperature_k: float = 0.0
 
 
+def planned_pairs(plan: ContactPlan | None, cables: Sequence[Pair], now: Instant) -> list[Pair]:
+    """Return the links that should be up at `now`: the plan's open contacts, and all cables."""
+    if plan is None:
+        return list(cables)
+    rows = plan.open_rows(now)
+    ends = zip(plan.a[rows].tolist(), plan.b[rows].tolist(), strict=True)
+    names = plan.names
+    cabled = {*cables, *((b, a) for a, b in cables)}
+    contacts = ((names[a], names[b]) for a, b in ends)
+    return [*cables, *(pair for pair in contacts if pair not in cabled)]
+
+
 def snapshot_nodes(
-    nodes: Mapping[str, Node],
-    plan: ContactPlan | None,
-    ids: Mapping[str, NodeId],
-    now: Instant,
+    nodes: Mapping[str, Node], planned: Sequence[Pair], ids: Mapping[str, NodeId], now: Instant
 ) -> Iterator[NodeSnapshot]:
     """Yield a snapshot of each node in `nodes`, which is keyed by name.
 
     Args:
+        planned: The links that should be up, from `planned_pairs`.
         ids: The ids of all nodes of the mesh by name, including those in other processes.
     """
     linked: dict[str, list[str]] = {name: [] for name in nodes}
-    names = plan.names if plan is not None else ()
-    for a, b in plan.open_at(now) if plan is not None else ():
-        ends = names[a], names[b]
+    for ends in planned:
         for here, there in (ends, ends[::-1]):
             if here in nodes and there in ids and nodes[here].neighbours.ready_link(ids[there]):
                 linked[here].append(there)
@@ -89,6 +103,7 @@ def snapshot_nodes(
             linked=frozenset(linked[name]),
             unknown_nodes=node.router.directory.unknown_among(everyone) - {node.config.node},
             shards=len(node.scheduler.runner.view()),
+            learned_at=node.router.directory.grew_at,
             **_supply(node, now),
         )
 
@@ -102,11 +117,11 @@ def _supply(node: Node, now: Instant) -> dict[str, float]:
     return {"charge": charge, "temperature_k": state.temperature_k}
 
 
-def census_of(snapshots: Sequence[NodeSnapshot], plan: ContactPlan | None, now: Instant) -> Census:
+def census_of(snapshots: Sequence[NodeSnapshot], planned: Sequence[Pair]) -> Census:
     """Combine the snapshots of all running nodes into a census of the mesh."""
     return Census(
         len(snapshots),
-        *count_links({snapshot.name: snapshot for snapshot in snapshots}, plan, now),
+        *count_links({snapshot.name: snapshot for snapshot in snapshots}, planned),
         known_share({snapshot.node: snapshot.unknown_nodes for snapshot in snapshots}),
         held={each.name: len(each.packets_held) for each in snapshots if each.packets_held},
         shards={each.name: each.shards for each in snapshots if each.shards},
@@ -115,6 +130,7 @@ def census_of(snapshots: Sequence[NodeSnapshot], plan: ContactPlan | None, now: 
             for each in snapshots
             if each.charge is not None
         },
+        learned_at=max((each.learned_at for each in snapshots), default=0),
     )
 
 
@@ -124,9 +140,17 @@ class NodeCensus:
     If `has_work` is false, shards and batteries are not read.
     """
 
-    def __init__(self, hosts: Sequence[Host], plan: ContactPlan | None, *, has_work: bool) -> None:
+    def __init__(
+        self,
+        hosts: Sequence[Host],
+        plan: ContactPlan | None,
+        cables: Sequence[Pair] = (),
+        *,
+        has_work: bool,
+    ) -> None:
         self._hosts = hosts
         self._plan = plan
+        self._cables = cables
         self._has_work = has_work
 
     def take(self, now: Instant) -> Census:
@@ -142,17 +166,14 @@ class NodeCensus:
             held={name: count for name, count in held.items() if count},
             shards={name: count for name, count in shards.items() if count},
             supplies={n: (s["charge"], s["temperature_k"]) for n, s in supplies.items() if s},
+            learned_at=max(map(_learned_at, self._hosts), default=0),
         )
 
     def _count_links(self, nodes: Mapping[str, Node], now: Instant) -> tuple[int, int]:
-        if (plan := self._plan) is None:
-            return 0, 0
-        at_site = [nodes.get(name) for name in plan.names]
-        rows = plan.open_rows(now)
         planned = up = 0
-        for a, b in zip(plan.a[rows].tolist(), plan.b[rows].tolist(), strict=True):
-            near = at_site[a]
-            far = at_site[b]
+        for a, b in planned_pairs(self._plan, self._cables, now):
+            near = nodes.get(a)
+            far = nodes.get(b)
             if near is not None and far is not None:
                 planned += 1
                 if near.neighbours.ready_link(far.config.node):
@@ -177,13 +198,21 @@ class NodeCensus:
         return known_share(unknown)
 
 
+def _learned_at(host: Host) -> Instant:
+    """Return the true time at which a host's node last learned of another; 0 if it is down."""
+    if host.node is None:
+        return 0
+    at = host.node.router.directory.grew_at
+    return at if host.clock is None else host.clock.true_time_of(at)
+
+
 def samples_of(census: Census, now: Instant) -> Iterator[Sample]:
     """Yield the samples of a census.
 
     The mesh-wide samples are:
 
     - `alive`: the number of running nodes
-    - `links_planned`, `links_up`: the links planned between running nodes, and those that are up
+    - `links_planned`, `links_up`: the contacts and cables of running nodes, and those that are up
     - `held`, `held_max`: the packets in custody, in total and at the fullest node
     - `known_share`: the fraction of ordered pairs of running nodes in which one knows the other
     - `shards_held`: the shards leased to nodes
@@ -210,16 +239,12 @@ def samples_of(census: Census, now: Instant) -> Iterator[Sample]:
         yield from (Sample(now, "temperature_c", name, value) for name, value in heats.items())
 
 
-def count_links(
-    snapshots: Mapping[str, NodeSnapshot], plan: ContactPlan | None, now: Instant
-) -> tuple[int, int]:
-    """Count the links planned now between running nodes, and those of them ready at both ends."""
-    if plan is None:
-        return 0, 0
+def count_links(snapshots: Mapping[str, NodeSnapshot], pairs: Sequence[Pair]) -> tuple[int, int]:
+    """Count the `pairs` whose nodes both run, and those of them that are ready at both ends."""
     planned = up = 0
-    for a, b in plan.open_at(now):
-        near = snapshots.get(plan.names[a])
-        far = snapshots.get(plan.names[b])
+    for a, b in pairs:
+        near = snapshots.get(a)
+        far = snapshots.get(b)
         if near is None or far is None:
             continue
         planned += 1
@@ -240,59 +265,34 @@ def known_share(unknown: Mapping[NodeId, frozenset[NodeId]]) -> float:
     return 1.0 - sum(len(nodes & alive) for nodes in unknown.values() if nodes) / pairs
 
 
-class TrafficSampler:
-    """Measures throughput and link utilisation from the bytes sent since the previous sample."""
+class SampleLog:
+    """The samples of a run in time order, with an extra one when all nodes first know each other.
+
+    The driver passes it a census at each sampling time, and before it starts or stops a node.
+    """
 
     def __init__(self, start: Instant) -> None:
-        self._at = start
-        self._left: dict[LinkId, tuple[float, float]] = {}
+        self.samples: list[Sample] = []
+        self.awaits_convergence = True
+        """Whether the running nodes have never all known each other yet."""
+        self._observed_at = start
+        self._latest = slice(0, 0)
+        """The position in `samples` of the latest census."""
 
-    def sample(self, links: Iterable[Link], now: Instant) -> Iterator[Sample]:
-        """Yield the mesh's throughput and link utilisation since the previous sample.
+    def observe(self, census: Census, now: Instant) -> None:
+        """Record when the nodes first knew each other, if that was since the previous census."""
+        if self.awaits_convergence and census.alive and not census.known_share < 1:
+            self.awaits_convergence = False
+            known_at = min(max(self._observed_at, census.learned_at), now)
+            if census.known_share == 1 and self.samples:
+                self.samples.append(Sample(known_at, "known_share", "", 1.0))
+        self._observed_at = now
 
-        The samples are `traffic_bytes_s`, `link_utilisation_mean` and `link_utilisation_worst`. A
-        link's utilisation is the fraction of its capacity that its busier direction has used, and
-        only links whose channel is open count. Frames still in a send buffer do not count as sent.
-        """
-        since = self._at
-        span_s = (now - self._at) / SECOND
-        self._at = now
-        if span_s <= 0:
-            return
-        bytes_sent = 0.0
-        shares = [0.0]
-        open_count = 0
-        for link in links:
-            (out, back) = link.transmitters
-            finish = link.channel.finish
-            is_open = finish is None or now < finish
-            open_count += is_open
-            if out.free_at < since and back.free_at < since and link.id in self._left:
-                continue  # skip idle links, which are the majority in a large mesh
-            left = (link.sent_bytes(0, now), link.sent_bytes(1, now))
-            before = self._left.get(link.id, (0.0, 0.0))
-            sent = (left[0] - before[0], left[1] - before[1])
-            self._left[link.id] = left
-            bytes_sent += sum(sent)
-            if is_open:
-                rates = (link.channel.rate_at(now, side) * span_s for side in (0, 1))
-                shares.append(max(n * 8 / rate for n, rate in zip(sent, rates, strict=True)))
-        yield Sample(now, "traffic_bytes_s", "", bytes_sent / span_s)
-        if open_count:
-            yield Sample(now, "link_utilisation_mean", "", sum(shares) / open_count)
-            yield Sample(now, "link_utilisation_worst", "", max(shares))
-
-
-def link_totals(
-    links: Iterable[Link], name: Callable[[int], str], now: Instant
-) -> Iterator[Sample]:
-    """Yield a `link_bytes` sample for each pair of nodes that ever had a link, the busiest first.
-
-    The value is the total of both directions. `name` maps a host index to its node name.
-    """
-    total: dict[tuple[str, str], float] = {}
-    for link in links:
-        a, b = sorted(map(name, link.ends))
-        total[a, b] = total.get((a, b), 0.0) + link.sent_bytes(0, now) + link.sent_bytes(1, now)
-    for a, b in sorted(total, key=lambda pair: (-total[pair], pair)):
-        yield Sample(now, "link_bytes", f"{a}|{b}", round(total[a, b]))
+    def add(self, census: Census, now: Instant) -> None:
+        """Add the samples of a census. They replace those of a census at the same instant."""
+        if any(sample.at == now for sample in self.samples[self._latest]):
+            del self.samples[self._latest]
+        self.observe(census, now)
+        begin = len(self.samples)
+        self.samples += samples_of(census, now)
+        self._latest = slice(begin, len(self.samples))

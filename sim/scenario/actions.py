@@ -647,3 +647,6 @@ TemporaryAction: TypeAlias = (
 
 FaultAction: TypeAlias = TemporaryAction | Destroy | Revoke | FailCommit | Tell
 """All actions that inject a fault. A scenario may not have one at or after `liveness.at`."""
+
+LifecycleAction: TypeAlias = Start | Kill | Restart | Destroy | Wipe | Skew | Recover
+"""An action that changes which nodes are running, or sets their clocks."""

@@ -89,6 +89,11 @@ class Topology:
         """The nodes that a scenario may name, as `select_nodes` takes them."""
         return self.sky if self.is_lazy and self.sky else self.names
 
+    @property
+    def cabled(self) -> list[tuple[str, str]]:
+        """The names of the nodes at the ends of each cable."""
+        return [(a, b) for a, b, _ in self.cables]
+
     def is_site(self, name: str) -> bool:
         """Return whether the contact plan has a satellite or station with this name."""
         return self.plan is not None and name in self.plan.names

@@ -27,6 +27,7 @@ from sim.emulator.routes_faults import SUPPORTED_ACTIONS
 from sim.emulator.session import SessionResult
 from sim.emulator.support import missing_support
 from sim.experiment import open_scenario
+from sim.outcomes.flows import FLOW_METRICS, TOTAL_METRICS
 from sim.outcomes.result import summarize_run
 from sim.report.flow_report import programs_html
 from sim.report.flow_scene import scene_of
@@ -164,6 +165,38 @@ def test_flows_are_measured_and_an_idle_one_misses_its_expectation(session: Any)
     assert result.metrics["a>c.throughput_mbps"] == pytest.approx(4)
     assert (result.metrics["a>c.rtt_ms"], result.metrics["a>c.path_changes"]) == (20, 2)
     assert [each.met for each in result.expectations] == [True, False]
+
+
+def test_every_metric_of_an_emulation_has_the_value_worked_out_by_hand(session: Any) -> None:
+    def interval(number: int, size_bytes: int, dropped: int, rtt_ms: int, queue_ms: int) -> Samples:
+        rtt_ns = rtt_ms * MILLISECOND if size_bytes else None
+        counts = (size_bytes // 1000, size_bytes, dropped)
+        flow = FlowSample(number * STEP, 0, 2, *counts, rtt_ns, rtt_ns, queue_ms * MILLISECOND)
+        return Samples(number * STEP, [flow], SESSION.samples[min(number, 4) - 1].path_changes, 0)
+
+    # 250,000 bytes arrive in 0.4 s. Nothing arrives in the third of the four intervals, so the
+    # round trips are 20, 30, 40 ms and never, and the waits in queues are 0, 1, 2 and 3 ms.
+    samples = [
+        interval(1, 100_000, 0, 20, 1),
+        interval(2, 100_000, 2, 40, 3),
+        interval(3, 0, 5, 0, 0),
+        interval(4, 50_000, 0, 30, 2),
+    ]
+    late = Lateness(MILLISECOND, 2 * MILLISECOND, 3 * MILLISECOND)
+    totals = LoopTotals(packets=250, drops={"queue": 2, "no-route": 5}, written_late=late)
+    session(samples=samples, totals=totals, exits=(ProgramExit(0, STEP, 3),))
+    expected = {
+        **{"throughput_mbps": 5, "programs_failed": 1, "path_changes": 2, "fell_behind": 0},
+        **{"ip_packets_delivered": 250, "ip_packets_dropped": 7, "ip_packets_overflowed": 2},
+        **{"late_ms_p50": 1, "late_ms_p99": 2, "late_ms_worst": 3},
+        **{"a>c.throughput_mbps": 5, "a>c.rtt_ms": 30, "a>c.queue_ms": 1},
+        **{"a>c.dropped": 7, "a>c.path_changes": 2},
+    }
+    assert set(expected) == {*TOTAL_METRICS, *(f"a>c.{name}" for name in FLOW_METRICS)}
+    metrics = result_of(LINE + PROGRAM).metrics
+    assert {name: metrics[name] for name in expected} == pytest.approx(expected)
+    session(samples=[samples[0], interval(2, 0, 5, 0, 0), samples[2]])
+    assert result_of(LINE + PROGRAM).metrics["a>c.rtt_ms"] == float("inf")
 
 
 def test_a_failed_program_fails_the_run_unless_that_is_expected(session: Any) -> None:

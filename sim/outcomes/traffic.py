@@ -1,0 +1,104 @@
+"""Measurements of the traffic on a simulator's links: throughput, utilisation and totals."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import pairwise
+from typing import NamedTuple
+
+from protocols.types import SECOND, Duration, Instant, LinkId
+from sim.engine.host import Host
+from sim.engine.medium import Link
+from sim.outcomes.outcome import Sample
+
+WINDOW_MIN_NS = SECOND
+"""Shortest time over which utilisation is measured, unless the sampling interval is shorter.
+
+A link that opens just before a sample would otherwise seem saturated by its handshake.
+"""
+
+
+class _Totals(NamedTuple):
+    """The bytes that a link has sent, and `Link.busy_bytes` of each of its sides."""
+
+    sent: float = 0.0
+    busy_out: float = 0.0
+    busy_back: float = 0.0
+
+
+_IDLE = _Totals()
+"""The totals of a link that has sent nothing."""
+
+
+class TrafficSampler:
+    """Measures throughput and link utilisation from the bytes sent since the previous sample."""
+
+    def __init__(self, start: Instant, interval_ns: Duration) -> None:
+        self._at = start
+        self._window_min_ns = min(WINDOW_MIN_NS, interval_ns)
+        self._totals: dict[LinkId, _Totals] = {}
+
+    def sample(
+        self, links: Iterable[Link], hosts: Sequence[Host], now: Instant
+    ) -> Iterator[Sample]:
+        """Yield the mesh's throughput and link utilisation since the previous sample.
+
+        The samples are `traffic_bytes_s`, `link_utilisation_mean` and `link_utilisation_worst`. A
+        link's utilisation is the fraction of the time for which its busier direction has
+        transmitted while the link existed. The mean is over the links that are up or have sent
+        something. Frames still in a send buffer do not count as sent.
+        """
+        since = self._at
+        self._at = now
+        if now <= since:
+            return
+        bytes_sent = 0.0
+        shares = []
+        for link in links:
+            added = self._added_since(link, since, now)
+            if added != _IDLE:
+                bytes_sent += added.sent
+                shares.append(self._utilisation(link, added, since, now))
+            elif link.id in hosts[link.ends[0]].links and link.channel.open_at(now):
+                shares.append(0.0)
+        yield Sample(now, "traffic_bytes_s", "", bytes_sent * SECOND / (now - since))
+        yield Sample(now, "link_utilisation_mean", "", sum(shares) / max(1, len(shares)))
+        yield Sample(now, "link_utilisation_worst", "", max(shares, default=0.0))
+
+    def _added_since(self, link: Link, since: Instant, now: Instant) -> _Totals:
+        """Return how much a link's totals have grown since the previous sample."""
+        out, back = link.transmitters
+        if out.free_at < since and back.free_at < since and link.id in self._totals:
+            return _IDLE  # Most links of a large mesh are idle.
+        before = self._totals.get(link.id, _IDLE)
+        sent = link.sent_bytes(0, now) + link.sent_bytes(1, now)
+        totals = _Totals(sent, link.busy_bytes(0, now), link.busy_bytes(1, now))
+        self._totals[link.id] = totals
+        return _Totals(*(new - old for new, old in zip(totals, before, strict=True)))
+
+    def _utilisation(self, link: Link, added: _Totals, since: Instant, now: Instant) -> float:
+        channel = link.channel
+        finish = now if channel.finish is None else min(now, channel.finish)
+        begin = min(max(since, link.up_at), finish - self._window_min_ns)
+        edges = (begin, *(at for at, _ in channel.later_rates if begin < at < finish), finish)
+        out_bits, back_bits = (
+            sum(channel.rate_at(a, side) * (b - a) for a, b in pairwise(edges)) / SECOND
+            for side in (0, 1)
+        )
+        # The last frame of a contact may end a little after it.
+        return min(1.0, 8 * max(added.busy_out / out_bits, added.busy_back / back_bits))
+
+
+def link_totals(
+    links: Iterable[Link], name: Callable[[int], str], now: Instant
+) -> Iterator[Sample]:
+    """Yield a `link_bytes` sample for each pair of nodes that ever had a link, the busiest first.
+
+    The value is the total of both directions. `name` maps a host index to its node name.
+    """
+    total: dict[tuple[str, str], float] = {}
+    for link in links:
+        a, b = sorted(map(name, link.ends))
+        total[a, b] = total.get((a, b), 0.0) + link.sent_bytes(0, now) + link.sent_bytes(1, now)
+    for a, b in sorted(total, key=lambda pair: (-total[pair], pair)):
+        yield Sample(now, "link_bytes", f"{a}|{b}", round(total[a, b]))
