@@ -37,13 +37,15 @@ from meshd.orbits.sky.walker import WALKER_EPOCH
 from meshd.orbits.sunlight import (
     ALWAYS_SUNLIT,
     Shadow,
+    SunlightHistory,
     SunlightProfile,
     sunlight,
+    sunlight_history,
     sunlight_profiles,
 )
 from protocols.errors import NotFound
 from protocols.jobspec import RegionSpec
-from protocols.types import HOUR, SECOND, Duration, Instant
+from protocols.types import HOUR, MILLISECOND, SECOND, Duration, Instant
 
 NEAR_GRID = (SECOND, 64)
 """The interval between samples of a stay in its first hour, and the number computed at a time."""
@@ -127,6 +129,13 @@ class Geometry(ABC):
     @abstractmethod
     def sunlight(self, site: int | None, shadow: Shadow = "cylinder") -> SiteSunlight:
         """Return the visible fraction of the Sun at a site over time, or 1 if it has no orbit."""
+
+    @abstractmethod
+    def sunlight_history(self, site: int, shadow: Shadow, since: Instant) -> SunlightHistory:
+        """Return the sunlight at a site that has an orbit, including its past.
+
+        It is exact from the start of a plan, or from `since` in a lattice, and periodic before.
+        """
 
     @abstractmethod
     def passes(
@@ -229,6 +238,9 @@ class PlanGeometry(Geometry):
     def sunlight(self, site: int | None, shadow: Shadow = "cylinder") -> SiteSunlight:
         return ALWAYS_SUNLIT if site is None else sunlight(self._plan, site, shadow)
 
+    def sunlight_history(self, site: int, shadow: Shadow, since: Instant) -> SunlightHistory:
+        return sunlight_history(self._plan, site, shadow)
+
     def passes(
         self,
         region: RegionSpec,
@@ -298,6 +310,15 @@ class LatticeGeometry(Geometry):
 
     def sunlight(self, site: int | None, shadow: Shadow = "cylinder") -> SiteSunlight:
         return ALWAYS_SUNLIT if site is None else LatticeSunlight(self.lattice, site, shadow)
+
+    def sunlight_history(self, site: int, shadow: Shadow, since: Instant) -> SunlightHistory:
+        period_ns = 24 * HOUR
+        if self.is_satellite(site):
+            here, there = self.positions_km(np.full(2, site), np.array([since, since + SECOND]))
+            period_s = math.tau * np.linalg.norm(here) / np.linalg.norm(there - here)
+            period_ns = round(period_s * 1_000) * MILLISECOND
+        light = self.sunlight(site, shadow)
+        return SunlightHistory(light, light, since, period_ns)
 
     def passes(
         self,

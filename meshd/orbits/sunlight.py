@@ -16,7 +16,7 @@ from typing import Literal, Protocol, TypeAlias
 import numpy as np
 
 from meshd.orbits.contacts.plan import ContactPlan
-from meshd.orbits.contacts.trajectory import FloatArray, IntArray, Trajectory
+from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
 from meshd.orbits.sky.sun import sun_direction, sunlight_margin_km
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
@@ -134,6 +134,39 @@ class SimulatedSun:
 
 
 @dataclass(frozen=True, slots=True)
+class SunlightHistory:
+    """The sunlight at a site at any time, even before a contact plan begins.
+
+    From `end` on it is `light`. Before, it repeats the `period_ns` of `orbit` that end at `end`.
+    """
+
+    light: Sunlight
+    orbit: Sunlight
+    end: Instant
+    period_ns: Duration
+
+    @classmethod
+    def without_orbit(cls, light: Sunlight, since: Instant) -> SunlightHistory:
+        """Return the history of a lamp. Any other light counts as full sunlight before `since`."""
+        if isinstance(light, SimulatedSun):
+            return cls(light, light, LAST, light.period_ns)
+        return cls(light, ALWAYS_SUNLIT, LAST if light == ALWAYS_SUNLIT else since, AHEAD_NS)
+
+    def share(self, at: Instant) -> float:
+        return self.light.share(at) if at >= self.end else self.orbit.share(self._repeated(at))
+
+    def next_change(self, at: Instant) -> Instant | None:
+        if at >= self.end:
+            return self.light.next_change(at)
+        later = self._repeated(at)
+        return at - later + min(self.end, self.orbit.next_change(later) or self.end)
+
+    def _repeated(self, at: Instant) -> Instant:
+        """Return the time in the last period that has the same phase as `at`."""
+        return self.end - self.period_ns + (at - self.end) % self.period_ns
+
+
+@dataclass(frozen=True, slots=True)
 class SunlightProfiles:
     """The sunlight profiles of several sites as arrays, with one column per site."""
 
@@ -192,10 +225,27 @@ def sunlight(plan: ContactPlan, site: int, shadow: Shadow = "cylinder") -> Sunli
         count = max(1, min(SITES_AT_ONCE, SAMPLES_AT_ONCE // steps))
         first = site - site % count
         sites = np.arange(first, min(first + count, plan.n_sites))
-        orbits = _Orbits(plan.trajectory, np.array([kind == "ground" for kind in plan.kinds]))
+        orbits = _Orbits(plan, backwards=False)
         start = max(plan.start, plan.trajectory.start)
         profiles = sunlight_profiles(orbits.positions_km, sites, start, plan.end, shadow)
         by_site.update(zip(sites.tolist(), profiles, strict=True))
+    return by_site[site]
+
+
+def sunlight_history(plan: ContactPlan, site: int, shadow: Shadow) -> SunlightHistory:
+    """Return a site's sunlight, with its orbit extrapolated backwards from the start of the plan.
+
+    The plan must have a trajectory. Histories are cached in the plan.
+    """
+    assert plan.trajectory is not None
+    by_site: dict[int, SunlightHistory] = plan.cache.setdefault(f"history by {shadow}", {})
+    if site not in by_site:
+        orbits = _Orbits(plan, backwards=True)
+        end = max(plan.start, plan.trajectory.start)
+        period_ns = round(math.tau / orbits.rates[site] * 1_000) * MILLISECOND
+        span = end - period_ns, end - AHEAD_NS
+        (orbit,) = sunlight_profiles(orbits.positions_km, np.array([site]), *span, shadow)
+        by_site[site] = SunlightHistory(sunlight(plan, site, shadow), orbit, end, period_ns)
     return by_site[site]
 
 
@@ -237,30 +287,39 @@ def sunlight_profiles(
 
 
 class _Orbits:
-    """The positions of sites, extrapolated beyond the end of a trajectory.
+    """The positions of sites, extrapolated beyond the end of a plan, or `backwards` from its start.
 
     Satellites continue on circular orbits, and ground stations rotate with the Earth.
     """
 
-    def __init__(self, trajectory: Trajectory, ground: np.ndarray) -> None:
-        self._trajectory = trajectory
-        last, velocities = trajectory.states_at_knot(len(trajectory.knots()) - 1)
+    def __init__(self, plan: ContactPlan, *, backwards: bool) -> None:
+        assert plan.trajectory is not None
+        self._trajectory = trajectory = plan.trajectory
+        self._backwards = backwards
+        ground = np.array([kind == "ground" for kind in plan.kinds])
+        last, velocities = trajectory.states_at_knot(
+            0 if backwards else len(trajectory.knots()) - 1
+        )
         momentum = np.cross(last, velocities)
         size = np.linalg.norm(momentum, axis=-1, keepdims=True)
         self._last = last
         self._axis = np.where(ground[:, None], (0.0, 0.0, 1.0), momentum / size)
         rates = size[:, 0] / np.sum(last**2, axis=-1)
-        self._rate = np.where(ground, EARTH_RATE_RAD_S, rates)
+        self.rates = np.where(ground, EARTH_RATE_RAD_S, rates)
+        """The angular velocity of each site, in radians per second."""
 
     def positions_km(self, sites: IntArray, instants: IntArray) -> FloatArray:
         """Return the position of each `sites[i]` at `instants[i]`, as an array of shape (n, 3)."""
-        end = self._trajectory.end
-        positions = self._trajectory.site_positions_km(sites, np.minimum(instants, end))
-        beyond = np.flatnonzero(instants > end)
+        trajectory = self._trajectory
+        end = trajectory.start if self._backwards else trajectory.end
+        positions = trajectory.site_positions_km(
+            sites, instants.clip(trajectory.start, trajectory.end)
+        )
+        beyond = np.flatnonzero(instants < end if self._backwards else instants > end)
         if not beyond.size:
             return positions
         site = sites[beyond]
-        angle = self._rate[site] * (instants[beyond] - end) / SECOND
+        angle = self.rates[site] * (instants[beyond] - end) / SECOND
         cosine = np.cos(angle)[:, None]
         sine = np.sin(angle)[:, None]
         axis = self._axis[site]

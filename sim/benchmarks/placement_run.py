@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import count
 from typing import Any, Protocol, Self, TypeAlias
 
@@ -20,7 +20,7 @@ from meshd.scheduler.jobs.lease_deadline import lease_length_ns
 from meshd.scheduler.placement.estimates import RuntimeEstimates
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.solar_supply import SolarSupply
-from meshd.scheduler.power.spacecraft import SPACECRAFT
+from meshd.scheduler.power.spacecraft import SPACECRAFT, InitialConditions
 from meshd.scheduler.power.supply import Mains, PowerSupply, Usage
 from protocols.errors import InputError
 from protocols.record import Power
@@ -42,10 +42,12 @@ from sim.benchmarks.workloads import (
 )
 from sim.engine.random_streams import random_stream
 
-CRAFT = SPACECRAFT["bench"]
+CRAFT = replace(SPACECRAFT["bench"], start=InitialConditions(0, 0.94152, 293.0))
 """Spacecraft model for the workloads that limit power.
 
-With all slots busy, its battery lasts for half of an eclipse and it overheats within seconds.
+With all slots busy, its battery lasts for half of an eclipse and it overheats within seconds. A
+run is too short to reach the steady state of a busy fleet, so every satellite starts warm, and
+short of the charge that its bus draws in one eclipse.
 """
 
 DAYS = 10

@@ -24,7 +24,6 @@ from meshd.daemon.daemon import Daemon
 from meshd.daemon.driver import Notification
 from meshd.daemon.planner import PlanSource
 from meshd.demo.fleet import DaemonFleet
-from meshd.host.adapters.craft_files import read_craft
 from meshd.host.config import Config
 from meshd.scheduler.jobs.states import JobView
 from protocols.letter import INBOX
@@ -58,6 +57,7 @@ from sim.drivers.environment import ExperimentEnvironment
 from sim.engine.simulator import LETTER_READ_DELAY_NS
 from sim.outcomes.recorder import letter_payload, packets_held_by, predicted_arrival
 from sim.outcomes.samples import NodeSnapshot, planned_pairs, snapshot_nodes
+from sim.scenario.craft import craft_of
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
 from sim.scenario.workload import each_job_file, modelled_job, stored_request
@@ -138,7 +138,7 @@ class LocalDaemonGroup:
         node = self._scenario.node
         satellite = setting.kinds[setting.names.index(name)] == "satellite"
         site = name if setting.is_site(name) else ""
-        craft = read_craft(node.craft, setting.folder) if satellite else None
+        craft = craft_of(self._scenario, setting.folder) if satellite else None
         if craft is not None:
             self.fleet.shared.crafts[craft.name] = craft
         config = Config(

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, TypeVar, get_args
 import msgspec
 
 from meshd.core import StandingJobWanted
-from meshd.host.adapters.craft_files import read_craft
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.node.node import work_at
 from meshd.orbits.sky import parse_duration
@@ -70,6 +69,7 @@ from sim.scenario.actions import (
     Start,
     Wipe,
 )
+from sim.scenario.craft import craft_of
 from sim.scenario.dishes import dishes_of
 from sim.scenario.errors import ScenarioError
 from sim.scenario.lattice_plan import ALL_WHOLE
@@ -406,7 +406,7 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
         has_files=may_do(scenario, setting.folder, Publish),
         has_flows=mode == "flows",
     )
-    flying = WorkPolicy(node.slots, craft=read_craft(node.craft, setting.folder))
+    flying = WorkPolicy(node.slots, craft=craft_of(scenario, setting.folder))
     known = setting.selectable
     asleep = set(select_nodes(known, node.asleep, "node.asleep")) if node.asleep else set()
     if setting.is_lazy and _has_applications(scenario, setting):

@@ -7,6 +7,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from meshd.core import ReplicaLoadChanged, RunShard, ShardFinished, StopShard
+from meshd.orbits.sunlight import Sunlight
 from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import Spacecraft
 from protocols.types import MILLISECOND, SECOND, Instant
@@ -24,6 +25,10 @@ class BatteryModel:
 
     at: Instant
     charge_j: float
+    light: Sunlight
+    """The sunlight at the node's site, which a restarted node does not know at first."""
+    knows_orbit: bool = False
+    """Whether `light` is that of an orbit."""
     runs: dict[str, float] = field(default_factory=dict)
     """Power consumption of each running shard in watts, keyed by run id."""
     replica_w: float = 0.0
@@ -56,10 +61,8 @@ class EnergyConservation(Invariant):
             return
         supply = host.running.scheduler.runner.supply
         assert isinstance(supply, SolarSupply)
-        battery = self._batteries.setdefault(
-            host.index, BatteryModel(step.local_time, craft.battery_j)
-        )
-        _drain(battery, craft, supply, step.local_time)
+        battery = self._battery_of(host, supply, step.local_time)
+        _drain(battery, craft, step.local_time)
         if battery.charge_j >= craft.battery_j:
             battery.excused = False
             battery.overdue_j = 0.0
@@ -89,6 +92,17 @@ class EnergyConservation(Invariant):
                 battery.runs.pop(effect.run, None)
         self.reached["a shard waited for the sun"] += supply.waits
 
+    def _battery_of(self, host: Host, supply: SolarSupply, now: Instant) -> BatteryModel:
+        """Return a host's reference battery, which begins with its first node's starting charge."""
+        battery = self._batteries.setdefault(host.index, BatteryModel(now, -1.0, supply.light()))
+        if battery.charge_j < 0 or supply.knows_orbit > battery.knows_orbit:
+            battery.at = now
+            battery.charge_j = supply.view(now).charge_j
+        if supply.knows_orbit:
+            battery.knows_orbit = True
+            battery.light = supply.light()
+        return battery
+
     def _compare(
         self, host: Host, supply: SolarSupply, battery: BatteryModel, slack: float
     ) -> None:
@@ -106,7 +120,7 @@ class EnergyConservation(Invariant):
         missing = supply.collected_j - supply.used_j - supply.lost_j - stored
         scale = slack + 1e-9 * supply.collected_j
         require(abs(missing) <= scale, "energy is conserved", host.name, missing, state)
-        if state.at == battery.at:
+        if state.at == battery.at and supply.knows_orbit == battery.knows_orbit:
             honest = state.charge_j <= battery.charge_j + slack
             require(honest, "no node overestimates its battery charge", host.name, state, battery)
 
@@ -117,11 +131,11 @@ class EnergyConservation(Invariant):
             self._batteries[host.index].replica_w = 0.0
 
 
-def _drain(battery: BatteryModel, craft: Spacecraft, supply: SolarSupply, now: Instant) -> None:
+def _drain(battery: BatteryModel, craft: Spacecraft, now: Instant) -> None:
     """Advance the reference battery to `now` under its current load, in steps of constant
     sunlight.
     """
-    light = supply.light()
+    light = battery.light
     load_w = craft.bus_w + sum(battery.runs.values()) + battery.replica_w
     while battery.at < now:
         until = min(now, light.next_change(battery.at) or now)

@@ -100,6 +100,12 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Power model of the satellites: `odc`, `ai1`, `cubesat`, `bench`, a spacecraft file next to
     the scenario, or a table with such a file's keys. `none` is mains power.
     """
+    start_charge: Annotated[float, Meta(ge=0, le=1)] | UnsetType = UNSET
+    """State of charge of every battery at the start, from 0 to 1. Default: that of an idle
+    satellite at its place in its orbit.
+    """
+    start_temperature_k: Annotated[float, Meta(ge=100, le=1_000)] | UnsetType = UNSET
+    """Temperature of every satellite at the start. Default: its equilibrium when it is idle."""
     commit: str = "0ms"
     """Time that a database commit takes to reach the disk (heap driver only)."""
     crypto: Literal["modelled", "ed25519"] = "modelled"

@@ -69,7 +69,7 @@ RULES = (
     Rule(
         "invariants link.lost_frames node.slots node.ground_slots node.speed node.craft node.commit"
         " node.crypto node.beats node.blobs node.roster node.operators node.upsets_per_h node.whole"
-        " node.placement",
+        " node.placement node.start_charge node.start_temperature_k",
         lambda use: use.driver == "emulator",
         "the emulator runs no daemons",
     ),
@@ -146,6 +146,11 @@ RULES = (
         "link.age_margin",
         lambda use: use.sky and use.sky.satellites.epochs() is None,
         "the orbits of this constellation do not age",
+    ),
+    Rule(
+        "node.start_charge node.start_temperature_k",
+        lambda use: use.scenario.node.craft == "none",
+        "without node.craft, the satellites have mains power",
     ),
     Rule("link.dishes", lambda use: not use.scenario.link.access, "link.access is not set"),
     Rule("node.whole", lambda use: use.isl != "lattice", "the nodes are not in a lattice"),

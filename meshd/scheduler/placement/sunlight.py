@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from meshd.orbits.sunlight import ALWAYS_SUNLIT, SimulatedSun, Sunlight
+from meshd.orbits.sunlight import ALWAYS_SUNLIT, SimulatedSun, Sunlight, SunlightHistory
 from meshd.routing.router import Router
 from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import Spacecraft
 from meshd.scheduler.power.supply import Mains, PowerSupply
-from protocols.types import NodeId
+from protocols.types import Instant, NodeId
 
 
 def supply_of(craft: Spacecraft | None, slots: int, me: NodeId, router: Router) -> PowerSupply:
@@ -22,10 +22,15 @@ def supply_of(craft: Spacecraft | None, slots: int, me: NodeId, router: Router) 
     if craft.lamp_period_ns:
         lamp = SimulatedSun(craft.lamp_period_ns, craft.lamp_night_ns)
 
-    def light() -> Sunlight:
-        site = router.directory.site(me)
-        geometry = router.geometry
-        has_orbit = site is not None and geometry.has_orbits
-        return geometry.sunlight(site, craft.shadow) if has_orbit else lamp
+    def orbiting_site() -> int | None:
+        return router.directory.site(me) if router.geometry.has_orbits else None
 
-    return SolarSupply(craft, slots, light)
+    def light() -> Sunlight:
+        site = orbiting_site()
+        return lamp if site is None else router.geometry.sunlight(site, craft.shadow)
+
+    def history(since: Instant) -> SunlightHistory | None:
+        site = orbiting_site()
+        return None if site is None else router.geometry.sunlight_history(site, craft.shadow, since)
+
+    return SolarSupply(craft, slots, light, history)

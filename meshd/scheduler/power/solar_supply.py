@@ -8,27 +8,28 @@ allowed charge, and the spacecraft stays below its temperature limit.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable
+from copy import copy
+from dataclasses import dataclass, replace
+from operator import add
 from typing import NamedTuple
 
 import msgspec
 
-from meshd.orbits.sunlight import Sunlight
+from meshd.orbits.sunlight import Sunlight, SunlightHistory
 from meshd.scheduler.power.energy_model import (
-    EnergyFlow,
     PowerLoad,
     PowerState,
     WorstCase,
-    heat_after,
     seconds_until_hot,
     simulate,
     worst_case,
 )
 from meshd.scheduler.power.spacecraft import Spacecraft
+from meshd.scheduler.power.starting_state import first_state, restored_state
 from meshd.scheduler.power.supply import Usage
 from protocols.record import Power
-from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
+from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration, Instant
 
 CHARGE_REPORTED_MAX = 15
 """Cap on the battery reserve that a node reports, in percent. More does not affect placement."""
@@ -60,17 +61,14 @@ HEAT_RESERVE_K = 0.5
 TRIES_MAX = 64
 """Maximum number of start times that are tried in the search for a shard's earliest start."""
 
-COLD_K = 293.0
-"""Initial temperature of a spacecraft that has no saved power state."""
-
 SAVE_NS = MINUTE
 """Interval at which the power state is saved to disk while shards are running."""
 
 UNFORESEEN_NS = MINUTE
 """Retry delay for a refused shard when no possible start time can be predicted."""
 
-NIGHT_NS = 40 * MINUTE
-"""Upper bound on the duration of an eclipse in low Earth orbit."""
+HISTORY_NS = 24 * HOUR
+"""Time for which a node in a lattice looks up its past eclipses. Earlier orbits count as alike."""
 
 
 @dataclass(slots=True)
@@ -97,6 +95,18 @@ class RunForecast(NamedTuple):
     """Whether the battery and the temperature stay within their limits, so the shard may start."""
 
 
+class PowerTotals(NamedTuple):
+    """The energy that shards have used on a node, and the extremes that its spacecraft reached."""
+
+    energy_j: float
+    """Energy of all runs of shards, including those that failed, were stopped or still run."""
+    battery_j: float
+    """The part of `energy_j` that the battery supplied."""
+    charge_least: float
+    """The lowest state of charge, from 0 to 1."""
+    temperature_k_most: float
+
+
 class SolarSupply:
     """A `PowerSupply` that models a spacecraft's solar array, battery and radiator.
 
@@ -104,13 +114,32 @@ class SolarSupply:
         craft: The spacecraft's parameters.
         slots: The number of slots, which share the spacecraft's computing power equally.
         light: Returns the current sunlight profile, which changes with each new contact plan.
+        history: Returns the sunlight including its past, which should be exact from the given time
+            on, or None while the node knows no orbit.
     """
 
-    def __init__(self, craft: Spacecraft, slots: int, light: Callable[[], Sunlight]) -> None:
+    def __init__(
+        self,
+        craft: Spacecraft,
+        slots: int,
+        light: Callable[[], Sunlight],
+        history: Callable[[Instant], SunlightHistory | None] = lambda since: None,
+    ) -> None:
         self.craft = craft
         self.light = light
         self._slot_w = craft.slot_w(slots)
         self.state: PowerState | None = None
+        self.knows_orbit = False
+        """Whether `state` follows from an orbit, and not from a lamp or from constant sunlight."""
+        self._history = history
+        self._state_light: Sunlight | None = None
+        """The sunlight profile with which `state` was last advanced."""
+        self._saved: PowerState | None = None
+        """The state that the node found on its disk at startup, or None."""
+        self._ended = Usage(0.0, 0.0)
+        """The energy of all runs that have ended since startup."""
+        self._worst = WorstCase(math.inf, 0.0)
+        """The lowest charge and the highest temperature since startup."""
         self.shortage = ""
         self.begun_j = self.collected_j = self.used_j = self.lost_j = 0.0
         """The battery charge at startup (`begun_j`) and the total energy flows since, in joules."""
@@ -138,29 +167,63 @@ class SolarSupply:
 
     def view(self, now: Instant) -> PowerState:
         """Return the charge and temperature at `now` for display, without changing any state."""
-        state = self.state or PowerState(now, self.craft.battery_j, COLD_K)
-        for flow in self._flows(state, now):
-            state = flow.state
-        return state
+        return copy(self).at(now)
 
-    def _flows(self, state: PowerState, now: Instant) -> Iterator[EnergyFlow]:
-        loads = [PowerLoad(run.power_w, now) for run in self._runs.values()]
-        loads += self._replica_loads(now)
-        return simulate(self.craft, state, loads, self.light(), now)
+    def totals(self, now: Instant) -> PowerTotals:
+        """Return the totals and extremes from startup until `now`, without changing any state."""
+        later = copy(self)
+        later.at(now)
+        usages = [self._ended, *map(later._usage, self._runs.values())]
+        energy_j, battery_j = map(sum, zip(*usages, strict=True))
+        charge = later._worst.charge_j / self.craft.battery_j
+        return PowerTotals(energy_j, battery_j, charge, later._worst.temperature_k)
 
     def at(self, now: Instant) -> PowerState:
         """Advance the state and the energy totals to `now`, and return the new state."""
-        if self.state is None:
-            self.restore(None, now)
+        light = self.light()
+        # An orbit without eclipses equals the constant sunlight that it replaces.
+        is_same = light == self._state_light if self.knows_orbit else light is self._state_light
+        if self.state is None or not is_same:
+            self._state_light = light
+            self._begin_accounts(now)
             assert self.state is not None
+            # A new plan does not say what the sunlight was before its start.
+            light = self._history(self.state.at) or light
+        loads = [PowerLoad(run.power_w, now) for run in self._runs.values()]
+        loads += self._replica_loads(now)
         load_w = self.craft.bus_w + self._work_w()
-        for flow in self._flows(self.state, now):
+        for flow in simulate(self.craft, self.state, loads, light, now):
             self.state = flow.state
             self.collected_j += flow.collected_j
             self.used_j += flow.used_j
             self.lost_j += flow.lost_j
             self._drawn += flow.drawn_j / load_w
+            self._worst = WorstCase(
+                min(self._worst.charge_j, flow.state.charge_j),
+                max(self._worst.temperature_k, flow.state.temperature_k, flow.peak_k),
+            )
         return self.state
+
+    def _begin_accounts(self, now: Instant) -> None:
+        """Set the state at startup, and correct its charge until the node knows its orbit."""
+        if self.state is None:
+            self.state = self._starting_state(now)
+            self.begun_j = self.state.charge_j
+            self._worst = WorstCase(self.state.charge_j, self.state.temperature_k)
+        elif not self.knows_orbit:
+            worked_j = sum(self._usage(run).energy_j for run in self._runs.values())
+            worked_j = (worked_j + self._ended.energy_j) / self.craft.efficiency
+            idle_j = self._starting_state(self.state.at).charge_j
+            charge_j = max(idle_j - worked_j, min(idle_j, self.craft.floor_j))
+            self.begun_j += charge_j - self.state.charge_j
+            self.state = replace(self.state, charge_j=charge_j)
+            self._worst = self._worst._replace(charge_j=charge_j)
+
+    def _usage(self, run: PoweredRun) -> Usage:
+        """Return the energy that a run has used until the time of `state`."""
+        assert self.state is not None
+        seconds = (self.state.at - run.begun) / SECOND
+        return Usage(run.power_w * seconds, (self._drawn - run.drawn_before) * run.power_w)
 
     def _work_w(self) -> float:
         return sum(run.power_w for run in self._runs.values()) + self._replica_w
@@ -191,9 +254,9 @@ class SolarSupply:
         self.at(now)
         del self._runs[run]
         self._loads_changed(now)
-        seconds = (now - ended.begun) / SECOND
-        drawn = (self._drawn - ended.drawn_before) * ended.power_w
-        return Usage(ended.power_w * seconds, drawn)
+        usage = self._usage(ended)
+        self._ended = Usage(*map(add, self._ended, usage))
+        return usage
 
     def set_replica_load(self, slots: float, now: Instant) -> None:
         self.at(now)
@@ -267,25 +330,24 @@ class SolarSupply:
         return msgspec.msgpack.encode(fields)
 
     def restore(self, row: bytes | None, now: Instant) -> None:
-        """Restore the state saved in `row` after a restart, with pessimistic assumptions.
+        """Work out the state at startup from the last saved `row`, or from the orbit without one.
 
-        The spacecraft is assumed to have worked at full power until the next save was due, and to
-        have passed through a whole eclipse. That deduction never takes the charge below the floor.
-        If `row` is None, only the eclipse is deducted, from a full battery. The row may be that of
-        another spacecraft, if the setting or its file has changed.
+        The state is provisional until the node knows its orbit (`knows_orbit`).
         """
-        craft = self.craft
-        last = PowerState(now, craft.battery_j, COLD_K) if row is None else _states.decode(row)
-        night_s = (craft.lamp_night_ns or NIGHT_NS) / SECOND
-        work_s = 0.0 if row is None else SAVE_NS / SECOND
-        used_j = craft.bus_w * night_s + (craft.bus_w + craft.work_w) * work_s
-        saved_j = min(last.charge_j, craft.battery_j)
-        charge = max(min(saved_j, craft.floor_j), saved_j - used_j / craft.efficiency)
-        heat_k, rise_k = heat_after(craft, last, craft.bus_w + craft.work_w, work_s)
-        capped_k = min(heat_k, max(craft.hot_k, last.temperature_k))
-        # The cap comes off the rise, so that the structure is never taken to be cooler than it was.
-        self.state = PowerState(now, charge, capped_k, max(0.0, rise_k - (heat_k - capped_k)))
-        self.begun_j = charge
+        self._saved = None if row is None else _states.decode(row)
+        self.state = None
+        self.at(now)
+
+    def _starting_state(self, now: Instant) -> PowerState:
+        """Return the state that the spacecraft has at `now` if it has not worked since startup."""
+        known = self._saved or self.craft.start
+        since = now if known is None else max(now - HISTORY_NS, min(now, known.at))
+        history = self._history(since)
+        self.knows_orbit = history is not None
+        history = history or SunlightHistory.without_orbit(self.light(), since)
+        if self._saved is None:
+            return first_state(self.craft, history, now)
+        return restored_state(self.craft, self._saved, SAVE_NS, history, now)
 
     # --- forecasts ------------------------------------------------------------------------------
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from protocols.errors import InputError
-from protocols.types import SECOND, Duration
+from protocols.types import SECOND, Duration, Instant
 
 STEFAN_BOLTZMANN_W_M2_K4 = 5.670374419e-8
 """The Stefan-Boltzmann constant, in W/(m^2 K^4)."""
@@ -19,6 +19,16 @@ EARTH_INFRARED_W_M2 = 237.0
 
 EARTH_VIEW_FACTOR = 0.25
 """Approximate fraction of a radiator's view that the Earth fills, flown edge-on in low orbit."""
+
+
+@dataclass(frozen=True, slots=True)
+class InitialConditions:
+    """The state that a scenario gives a spacecraft at the time `at`. None means the idle one."""
+
+    at: Instant
+    charge: float | None = None
+    """State of charge of the battery, from 0 to 1."""
+    temperature_k: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +84,8 @@ class Spacecraft:
     """
     computer_lag_s: float = 0.0
     """Time constant with which the computers' temperature follows their load."""
+    start: InitialConditions | None = None
+    """The state at the start of a scenario, or None for the steady state of an idle spacecraft."""
 
     @property
     def battery_j(self) -> float:

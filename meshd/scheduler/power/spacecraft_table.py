@@ -90,6 +90,7 @@ class SpacecraftTable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             ValueError: If no file could describe it.
         """
         values = msgspec.to_builtins(craft)
+        del values["start"]
         for key in ("lamp_period", "lamp_night"):
             values[f"{key}_s"] = values.pop(f"{key}_ns") / SECOND
         return msgspec.convert(values, cls)

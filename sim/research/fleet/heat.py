@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from meshd.scheduler.power.energy_model import HALVINGS, temperature_after
-from meshd.scheduler.power.solar_supply import COLD_K, HEAT_RESERVE_K
+from meshd.scheduler.power.solar_supply import HEAT_RESERVE_K
 from meshd.scheduler.power.spacecraft import SPACECRAFT, ZERO_CELSIUS_K, Spacecraft
 from sim.report.plotting import BLUE, INK, MUTED, ORANGE, RED, Axes, Plot, legend
 from sim.research.fleet.answer import Answer, AnswerTable, Claim, format_power, rounded, verdict_of
@@ -38,7 +38,7 @@ def thermal_model(assumed: AssumptionReader) -> Spacecraft:
 
 def equilibrium_k(craft: Spacecraft, work_w: float) -> float:
     """Return the temperature at which the radiator sheds the bus load plus `work_w`."""
-    return temperature_after(craft, COLD_K, craft.bus_w + work_w, SETTLED_S)
+    return temperature_after(craft, craft.warm_k, craft.bus_w + work_w, SETTLED_S)
 
 
 def sustained_speed(craft: Spacecraft) -> float:

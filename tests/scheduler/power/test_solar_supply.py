@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 
 import pytest
 
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, NEVER_SUNLIT, SimulatedSun
 from meshd.scheduler.power.solar_supply import AMPLE_POWER, SolarSupply
-from meshd.scheduler.power.spacecraft import SPACECRAFT
+from meshd.scheduler.power.spacecraft import SPACECRAFT, InitialConditions
 from protocols.types import HOUR, MINUTE, SECOND
 
 BENCH = SPACECRAFT["bench"]
@@ -88,12 +89,13 @@ def test_a_run_that_takes_longer_than_planned_ends_above_the_floor() -> None:
 
 
 def test_a_hot_node_is_throttled() -> None:
-    solar = SolarSupply(CUBESAT, 1, lambda: ALWAYS_SUNLIT)
+    warm = replace(CUBESAT, start=InitialConditions(0, temperature_k=293.0))
+    solar = SolarSupply(warm, 1, lambda: ALWAYS_SUNLIT)
     solar.begin("a", 15 * HOUR, 0)
     solar.end("a", 15 * HOUR)
     speed, power = solar.reported(15 * HOUR)
     assert speed < 1 and power is not None and power.temperature_k > 333
-    hot = SolarSupply(BENCH, 1, lambda: ALWAYS_SUNLIT)
+    hot = SolarSupply(replace(BENCH, start=warm.start), 1, lambda: ALWAYS_SUNLIT)
     assert hot.begin("a", HOUR, 0) == 0.9  # at full speed it would reach 358 K
     hot.end("a", 0)
     assert hot.begin("b", 11 * SECOND, 0) == 1.0
@@ -166,5 +168,5 @@ def test_after_a_restart_the_charge_is_not_overestimated() -> None:
     after.restore(row, crash)
     restored = after.at(crash)
     actual = before.at(crash)
-    assert restored.charge_j < actual.charge_j and restored.temperature_k >= actual.temperature_k
+    assert restored == actual
     assert restored.charge_j > CUBESAT.floor_j
