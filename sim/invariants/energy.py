@@ -6,8 +6,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from meshd.core import ReplicaLoadChanged, RunShard, ShardFinished, StopShard
+from meshd.core import Persist, ReplicaLoadChanged, RunShard, ShardFinished, Started, StopShard
 from meshd.orbits.sunlight import Sunlight
+from meshd.scheduler.jobs.scheduler import CRAFT_ROW
 from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import Spacecraft
 from protocols.types import MILLISECOND, SECOND, Instant
@@ -29,6 +30,8 @@ class BatteryModel:
     """The sunlight at the node's site, which a restarted node does not know at first."""
     knows_orbit: bool = False
     """Whether `light` is that of an orbit."""
+    row: bytes | None = None
+    """The power state that the node has last tried to save."""
     runs: dict[str, float] = field(default_factory=dict)
     """Power consumption of each running shard in watts, keyed by run id."""
     replica_w: float = 0.0
@@ -39,7 +42,7 @@ class BatteryModel:
     The allowance is reset when the battery is full again.
     """
     excused: bool = False
-    """Whether a clock or rollback fault suspends the floor check until the battery is full."""
+    """Whether a wrong clock or a lost save suspends the checks of the charge until it is full."""
     heat_k: float = 0.0
     """Temperature in kelvins that the node reached during a fault, tolerated as an upper limit.
 
@@ -73,6 +76,8 @@ class EnergyConservation(Invariant):
             )
         battery.excused |= "custody" in host.waived  # the database was rolled back
         battery.excused |= host.clock is not None  # a clock step is time that never elapsed
+        if isinstance(step.event, Started):
+            battery.excused |= dict(step.event.rows).get(CRAFT_ROW) != battery.row
         slack = 1e-6 * craft.battery_j
         least_j = craft.floor_j - slack - battery.overdue_j
         above = not battery.runs or battery.charge_j >= least_j
@@ -90,6 +95,8 @@ class EnergyConservation(Invariant):
                 self.reached["a shard ran in the dark"] += not supply.light().share(step.local_time)
             elif isinstance(effect, StopShard):
                 battery.runs.pop(effect.run, None)
+            elif isinstance(effect, Persist) and effect.key == CRAFT_ROW:
+                battery.row = effect.value
         self.reached["a shard waited for the sun"] += supply.waits
 
     def _battery_of(self, host: Host, supply: SolarSupply, now: Instant) -> BatteryModel:
@@ -121,7 +128,8 @@ class EnergyConservation(Invariant):
         scale = slack + 1e-9 * supply.collected_j
         require(abs(missing) <= scale, "energy is conserved", host.name, missing, state)
         if state.at == battery.at and supply.knows_orbit == battery.knows_orbit:
-            honest = state.charge_j <= battery.charge_j + slack
+            honest = state.charge_j <= battery.charge_j + slack + battery.overdue_j
+            honest = honest or waive(self.reached, Waiver.UNKNOWN_CHARGE, battery.excused)
             require(honest, "no node overestimates its battery charge", host.name, state, battery)
 
     def on_killed(self, host: Host) -> None:

@@ -38,7 +38,7 @@ class Waiver(StrEnum):
     LOST_SEQUENCE = "lost-sequence"
     """A gossip sequence number may be reused, because its author lost its disk."""
     UNKNOWN_CHARGE = "unknown-charge"
-    """A battery may fall below its floor, because its node lost its disk or its clock jumped."""
+    """A node may overestimate its charge, because it lost its last save or its clock jumped."""
     FULL_DISK = "full-disk"
     """A job may fail, or a shard may lack a blob, because a disk was full."""
     UNVERIFIED_RESULT = "unverified-result"
