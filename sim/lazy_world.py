@@ -426,6 +426,7 @@ class LazyWorld(World):
     def _retire(self, host: Host) -> None:
         if self.checker:
             self.checker.on_dormant(host)
+        self.power.on_node_ended(host.running, self.now)
         links = dict(host.links)
         host.crash()
         host.links.update(links)

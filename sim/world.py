@@ -95,6 +95,7 @@ from sim.faults.injector import FaultInjector
 from sim.invariants.checker import InvariantChecker
 from sim.invariants.packets import check_packet_conservation
 from sim.outcomes.outcome import LetterOutcome, PacketOutcome
+from sim.outcomes.power import PowerLog
 from sim.outcomes.recorder import (
     JobLog,
     OutcomeRecorder,
@@ -204,6 +205,7 @@ class World(Simulator):
         self._packet_ids: dict[str, PacketIds] = {}
         self.unoffered: set[PacketId] = set()
         """The packets sent at this instant that the event queue has yet to pass to their source."""
+        self.power = PowerLog()
         self._roster: Roster | None = None
         self._standing_links: dict[str, list[StandingLinkRequested]] = {}
         """The standing links that each node has been told to keep, by node name."""
@@ -383,6 +385,7 @@ class World(Simulator):
         if host.node is None:
             return
         self.recorder.lives.append((self.now, "kill", host.name))
+        self.power.on_node_ended(host.node, self.now)
         custody = packets_held_by(host.node)
         for event in host.backlog.waiting if host.backlog else ():
             if isinstance(event, PayloadOffered):

@@ -7,6 +7,7 @@ from typing import Any, Generic, TypeAlias, TypeVar, get_args
 import msgspec
 
 from meshd.scheduler.jobs.states import JobView
+from meshd.scheduler.power.solar_supply import PowerTotals
 from protocols.record import Record
 from protocols.types import Duration, Instant, JobId, NodeId, PacketId
 from sim.outcomes.samples import NodeSnapshot
@@ -172,6 +173,10 @@ class GetCounters(Command[dict[str, float]], frozen=True):
     """Requests the group's totals of events handled and connections made since the start."""
 
 
+class GetPowerTotals(Command[list[PowerTotals]], frozen=True):
+    """Requests the power totals of the group's daemons, including those that have been killed."""
+
+
 AnyCommand: TypeAlias = (
     StartDaemons
     | GetPresences
@@ -192,6 +197,7 @@ AnyCommand: TypeAlias = (
     | GetHeld
     | GetJobs
     | GetCounters
+    | GetPowerTotals
 )
 
 

@@ -26,6 +26,7 @@ from meshd.daemon.planner import PlanSource
 from meshd.demo.fleet import DaemonFleet
 from meshd.host.config import Config
 from meshd.scheduler.jobs.states import JobView
+from meshd.scheduler.power.solar_supply import PowerTotals
 from protocols.letter import INBOX
 from protocols.record import Record
 from protocols.types import Cid, Instant, PacketId
@@ -36,6 +37,7 @@ from sim.drivers.commands import (
     GetCounters,
     GetHeld,
     GetJobs,
+    GetPowerTotals,
     GetPresences,
     GetSnapshots,
     KeepLink,
@@ -55,6 +57,7 @@ from sim.drivers.commands import (
 )
 from sim.drivers.environment import ExperimentEnvironment
 from sim.engine.simulator import LETTER_READ_DELAY_NS
+from sim.outcomes.power import PowerLog
 from sim.outcomes.recorder import letter_payload, packets_held_by, predicted_arrival
 from sim.outcomes.samples import NodeSnapshot, planned_pairs, snapshot_nodes
 from sim.scenario.craft import craft_of
@@ -88,6 +91,7 @@ class LocalDaemonGroup:
         """An observer of each daemon that the group starts."""
         self._ids = {name: environment.node_id_of(name) for name in setting.names}
         self._watching = ExitStack()
+        self._power = PowerLog()
         self._handled = 0
         """The number of events handled by daemons that have since been killed."""
         self._table: dict[type, Callable[[Any], object]] = {
@@ -107,6 +111,7 @@ class LocalDaemonGroup:
             GetHeld: self._held,
             GetJobs: self._jobs,
             GetCounters: self._counters,
+            GetPowerTotals: self._power_totals,
         }
 
     @property
@@ -184,6 +189,7 @@ class LocalDaemonGroup:
             return ()
         self._handled += daemon.driver.handled
         custody = _held_by(daemon)
+        self._power.on_node_ended(daemon.node, self.now)
         self._environment.disconnect(command.name)
         self.fleet.kill(command.name)
         return custody
@@ -285,6 +291,9 @@ class LocalDaemonGroup:
     def _counters(self, command: GetCounters) -> dict[str, float]:
         living = sum(daemon.driver.handled for daemon in self.fleet.daemons.values())
         return {"events": self._handled + living, "connections": self._environment.connections}
+
+    def _power_totals(self, command: GetPowerTotals) -> list[PowerTotals]:
+        return self._power.totals((each.node for each in self.fleet.daemons.values()), self.now)
 
     def _daemon(self, name: str) -> Daemon | None:
         return self.fleet.daemons.get(name)

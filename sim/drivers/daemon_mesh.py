@@ -25,6 +25,7 @@ from sim.drivers.commands import (
     GetCounters,
     GetHeld,
     GetJobs,
+    GetPowerTotals,
     GetPresences,
     GetSnapshots,
     KeepLink,
@@ -43,6 +44,7 @@ from sim.drivers.commands import (
 from sim.engine.identity import node_id
 from sim.invariants.packets import check_packet_conservation, packets_so_far
 from sim.outcomes.outcome import JobOutcome, LetterOutcome, Outcome, PacketOutcome
+from sim.outcomes.power import power_counters
 from sim.outcomes.recorder import JobLog, OutcomeRecorder, job_outcome
 from sim.outcomes.samples import Census, NodeSnapshot, SampleLog, census_of, planned_pairs
 from sim.scenario.actions import (
@@ -202,6 +204,7 @@ class DaemonMesh(ABC):
         recorder = self.recorder
         packets = packets_so_far(recorder, await self._held())
         counted = await self._execute_all([(host, GetCounters()) for host in self.groups])
+        power = await self._execute_all([(host, GetPowerTotals()) for host in self.groups])
         views = await self._jobs()
         return Outcome(
             driver=self.driver,
@@ -219,6 +222,7 @@ class DaemonMesh(ABC):
             samples=tuple(self._log.samples),
             counters={
                 **{what: sum(counts[what] for counts in counted) for what in counted[0]},
+                **power_counters([totals for group in power for totals in group]),
                 "packets_repeated": recorder.repeated,
                 **{f"note.{code}": count for code, count in sorted(recorder.notes.items())},
             },

@@ -42,6 +42,7 @@ from sim.outcomes.outcome import (
     Outcome,
     PacketOutcome,
 )
+from sim.outcomes.power import power_counters
 from sim.outcomes.recorder import job_outcome
 from sim.outcomes.samples import NodeCensus, SampleLog
 from sim.outcomes.traffic import TrafficSampler, link_totals
@@ -213,6 +214,7 @@ class NodeMesh:
                 "events": world.events,
                 "trace_items": world.trace.count,
                 "packets_repeated": recorder.repeated,
+                **self._power_counters(),
                 **({"service_turns": self._service_turns()} if self._service_nodes else {}),
                 **({FLOW_BYTES_COUNTER: world.flows.moved_bytes} if world.flows else {}),
                 **{f"note.{code}": count for code, count in sorted(recorder.notes.items())},
@@ -263,6 +265,10 @@ class NodeMesh:
         world.introduce(host, event.nodes if isinstance(event, StandingJobWanted) else ())
         world.inject(host, event)
         return action.name
+
+    def _power_counters(self) -> dict[str, float]:
+        running = (host.node for host in self.world.hosts_by_index if host.node)
+        return power_counters(self.world.power.totals(running, self.now))
 
     def _service_turns(self) -> int:
         nodes = (self.world.hosts[name].node for name in self._service_nodes)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from math import inf, isnan, nan
-from typing import Literal, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from meshd.base.names import did_you_mean
 from meshd.scheduler.jobs.states import Phase
@@ -151,14 +151,6 @@ class _Figures:
                 last[pair] = packet.path
         return changes
 
-    def energy_wh(self, of: Literal["energy_j", "battery_j"]) -> float:
-        """Return the sum of an energy field over all shard receipts in Wh; NaN if there
-        are none.
-        """
-        shards = (shard for job in self.outcome.jobs for shard in job.shards)
-        found = [value for shard in shards if (value := getattr(shard, of)) is not None]
-        return sum(found) / 3_600 if found else nan
-
 
 _Measure: TypeAlias = Callable[[_Figures], float]
 
@@ -248,17 +240,20 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         lambda f: f.outcome.counters.get("service_turns", nan),
     ),
     "energy_wh": (
-        "energy used by shards, according to their receipts",
-        lambda f: f.energy_wh("energy_j"),
+        "energy used by all runs of shards, including failed and unfinished ones",
+        lambda f: f.outcome.counters.get("energy_wh", nan),
     ),
-    "battery_wh": ("energy that shards drew from batteries", lambda f: f.energy_wh("battery_j")),
+    "battery_wh": (
+        "the part of that energy that batteries supplied",
+        lambda f: f.outcome.counters.get("battery_wh", nan),
+    ),
     "charge_share_least": (
-        "lowest sampled state of charge of any battery, 0 to 1",
-        lambda f: min((s.value for s in f.series.get("charge_share_least", ())), default=nan),
+        "lowest state of charge of any running node at any time, 0 to 1",
+        lambda f: f.outcome.counters.get("charge_share_least", nan),
     ),
     "temperature_c_most": (
-        "highest sampled temperature of any node",
-        lambda f: f.most("temperature_c_most"),
+        "highest temperature of any running node at any time",
+        lambda f: f.outcome.counters.get("temperature_c_most", nan),
     ),
     "alive": ("nodes alive at the end", lambda f: f.last("alive")),
     "nodes_whole": ("nodes that were simulated in full", lambda f: len(f.outcome.nodes)),
