@@ -7,32 +7,32 @@ may also be a complete scenario (see `read_script`).
 
 from __future__ import annotations
 
-import importlib.util
 import inspect
 import math
 import re
 import reprlib
-import traceback
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from numbers import Integral
 from pathlib import Path
-from types import ModuleType
 from typing import Any, Literal, TypeAlias
 
 import msgspec
 
-from meshd.base.names import did_you_mean
 from meshd.host.adapters.user_files import read_user_text
 from protocols.errors import MeshError
+from protocols.types import SECOND
 from sim import released_names
 from sim.drivers import discrete_event
 from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.experiment_mesh import ExperimentMesh as ExperimentMesh
 from sim.drivers.mesh import Mesh
+from sim.drivers.missing_awaits import AwaitWatch, MissingAwait
 from sim.drivers.scenario_runner import ScenarioRunner as ScenarioRunner
 from sim.drivers.scenario_runner import TimeCallback as TimeCallback
+from sim.drivers.script_loader import Script, loaded_script, nearest_member
 from sim.engine.trace import TraceSink
 from sim.invariants.checker import Violation
 from sim.outcomes.metrics import evaluate_expectations, validate_expectations
@@ -93,6 +93,7 @@ def run_experiment(
     setting: Topology | None = None,
     pace: RealTimeOptions | None = None,
     keep: TraceSink | None = None,
+    on_early_end: Callable[[Outcome], None] = lambda outcome: None,
 ) -> Outcome:
     """Run a scenario to its end with the given driver and seed, and return its outcome.
 
@@ -101,10 +102,12 @@ def run_experiment(
         setting: The topology from `prepare`, to avoid computing it again.
         pace: Options of the real driver.
         keep: Receives the trace, if the driver and the mode produce one.
+        on_early_end: Receives the outcome so far if any exception ends a run that has begun. The
+            last entry of its `broken` gives the cause.
 
     Raises:
         ScenarioError: If the scenario cannot be run.
-        ScriptFailed: If its script fails. The error holds the outcome so far.
+        ScriptFailed: If its script fails.
         Violation: If an invariant is violated.
     """
     if document.scenario.epoch_within:
@@ -117,17 +120,13 @@ def run_experiment(
         if setting.is_lazy and driver != "heap":
             raise ScenarioError(f"the {driver} driver needs {ALL_WHOLE}", "node.whole")
         mode = mode_of(scenario, document.folder, driver)
-        path = document.folder / scenario.script
-        script = load_script(path) if scenario.script else None
-
-        async def body(mesh: Mesh) -> Outcome | ScenarioError:
-            runner = ScenarioRunner(scenario, setting, mesh, tell)
-            if script is None:
-                return await runner.run_to_end()
-            return await _run_with_script(script, path, runner)
-
         run = _runner_of(driver, mode, pace or RealTimeOptions(), keep)
-        ended = run(scenario, setting, seed, body)
+        path = document.folder / scenario.script
+        with _loaded(path) if scenario.script else nullcontext() as script:
+            if script and not inspect.iscoroutinefunction(script.experiment) and driver != "heap":
+                raise ScenarioError("a plain `def experiment(world)` needs the heap driver")
+            new_runner = partial(ScenarioRunner, scenario, setting, tell=tell)
+            ended = run(scenario, setting, seed, partial(_drive, script, new_runner, on_early_end))
     except ScenarioError as error:
         raise document.with_location(error) from None
     if isinstance(ended, ScenarioError):
@@ -136,75 +135,131 @@ def run_experiment(
 
 
 class ScriptFailed(ScenarioError):
-    """An error for a script that raised an exception or did not measure an expected metric."""
-
-    def __init__(self, message: str, outcome: Outcome) -> None:
-        super().__init__(message)
-        self.outcome = msgspec.structs.replace(outcome, broken=(*outcome.broken, message))
-        """The outcome of the run up to the failure, so that it can still be saved."""
+    """An error for a script that raised, lacks an `await` or did not measure an expected metric."""
 
 
-async def _run_with_script(
-    script: Callable[..., Any], path: Path, runner: ScenarioRunner
+async def _drive(
+    script: Script | None,
+    new_runner: Callable[[Mesh], ScenarioRunner],
+    on_early_end: Callable[[Outcome], None],
+    mesh: Mesh,
 ) -> Outcome | ScenarioError:
-    """Run an experiment script, then the rest of the scenario, and return the outcome.
+    """Take a mesh through its scenario and script, and return the outcome.
 
     A script's error is returned, not raised, so that the driver shuts its daemons down normally.
     """
-    if misspelt := _misspelt_member(path, runner):
+    runner = new_runner(mesh)
+    if script is not None and (misspelt := _misspelt_member(script, runner)):
         return ScenarioError(misspelt)
     try:
-        await run_script(script, runner)
-    except Violation:
+        return await (runner.run_to_end() if script is None else _run_with_script(script, runner))
+    except GeneratorExit:  # The event loop has gone, so nothing can be awaited.
         raise
-    except _BadMetrics as error:
-        return ScriptFailed(f"{path}: {error.message}", await runner.outcome())
-    except Exception as error:
-        if (line := _line_in(path, error)) is None:
-            raise
-        return ScriptFailed(f"{path}:{line}: {_describe_error(error)}", await runner.outcome())
-    outcome = await runner.run_to_end()
+    except BaseException as error:
+        outcome = await runner.outcome_after_error()
+        cause = _cause_of(error, (outcome.finish - outcome.start) / SECOND)
+        on_early_end(msgspec.structs.replace(outcome, broken=(*outcome.broken, cause)))
+        if isinstance(error, ScriptFailed):
+            return error
+        raise
+
+
+def _cause_of(error: BaseException, after_s: float) -> str:
+    """Describe the exception that ended a run early, for the run's record."""
+    if isinstance(error, MeshError):
+        return error.message
+    if isinstance(error, Violation):
+        return f"an invariant is broken: {error}"
+    if isinstance(error, Exception):
+        return f"{type(error).__name__}: {error}"
+    return f"the run was interrupted after {after_s:g} s"
+
+
+async def _run_with_script(script: Script, runner: ScenarioRunner) -> Outcome:
+    """Run an experiment script, then the rest of the scenario, and return the outcome.
+
+    Raises:
+        ScriptFailed: If the script fails. The message gives the line.
+    """
+    await _call_experiment(script, runner)
     try:
+        outcome = await runner.run_to_end()
         evaluate_expectations(runner.scenario, outcome)
-    except ScenarioError as error:
-        return ScriptFailed(f"{path}: {error.message}", outcome)
+    except (Exception, SystemExit) as error:
+        if isinstance(error, ScenarioError) or script.frames_of(error):  # such as in `world.at`
+            raise ScriptFailed(script.describe(error)) from None
+        raise
     return outcome
 
 
-def _misspelt_member(path: Path, runner: ScenarioRunner) -> str:
+async def _call_experiment(script: Script, runner: ScenarioRunner) -> None:
+    """Call a script's `experiment` function with the argument that it expects.
+
+    A coroutine function receives an `ExperimentMesh`. A synchronous function receives the heap
+    driver's `World`, and may return a mapping of custom metrics.
+
+    Raises:
+        ScriptFailed: If the function raises an exception, or does not await one of its calls.
+    """
+    experiment = script.experiment
+    mesh = ExperimentMesh(runner)
+    failure = ""
+    with AwaitWatch(script, mesh) as watch:
+        try:
+            if inspect.iscoroutinefunction(experiment):
+                await experiment(mesh)
+            else:
+                _call_with_world(experiment, runner)
+        except BaseException as raised:
+            error = raised
+            while isinstance(error, BaseExceptionGroup):  # from the script's own nursery
+                error = error.exceptions[0]
+            if isinstance(error, Violation) or not isinstance(error, Exception | SystemExit):
+                raise
+            failure = "" if isinstance(error, MissingAwait) else script.describe(error)
+            watch.collect()  # The traceback still keeps the script's variables.
+        else:
+            if inspect.iscoroutinefunction(experiment):
+                watch.collect()
+    if failure and watch.missing:  # Either may be the cause of the other.
+        is_cause = "coroutine" in failure
+        both = (watch.missing, failure) if is_cause else (failure, watch.missing)
+        raise ScriptFailed("; also, ".join(both))
+    if failure or watch.missing:
+        raise ScriptFailed(failure or watch.missing)
+
+
+def _call_with_world(experiment: Callable[..., Any], runner: ScenarioRunner) -> None:
+    assert isinstance(runner.mesh, NodeMesh)
+    world = runner.mesh.world
+    lives = world.recorder.lives
+    lives.clear()
+    runner.report_from_event_queue(world)
+    runner.sample_from_event_queue(runner.mesh)
+    world.options = replace(world.options, bounds=runner.bounds)
+    try:
+        returned = experiment(world)
+    finally:
+        world.options = replace(world.options, bounds=None)
+        runner.timeline += [TimelineEvent(at, what, (name,)) for at, what, name in lives]
+    _record_metrics(returned, runner)
+
+
+def _misspelt_member(script: Script, runner: ScenarioRunner) -> str:
     """Return an error message for the first unknown attribute that a script reads, or ""."""
-    use = script_use(path)
+    use = script_use(script.path)
     mesh = runner.mesh
-    if use.may_probe or (use.takes_world and not isinstance(mesh, NodeMesh)):
+    if use.may_probe:
         return ""
     world = mesh.world if use.takes_world and isinstance(mesh, NodeMesh) else None
-    for what, owner, lines in (
-        ("the world" if world else "the mesh", world or ExperimentMesh(runner), use.lines),
-        *((what, kind, use.answer_lines.get(call, {})) for call, what, kind in _ANSWERS),
+    for what, owner, places in (
+        ("the world" if world else "the mesh", world or ExperimentMesh(runner), use.places),
+        *((what, kind, use.answer_places.get(call, {})) for call, what, kind in _ANSWERS),
     ):
-        for name, line in sorted(lines.items(), key=lambda item: item[1]):
+        for name, (path, line) in sorted(places.items(), key=lambda item: item[1]):
             if name not in dir(owner):
-                return f"{path}:{line}: {what} has no {name!r}{_nearest_member(name, owner)}"
+                return f"{path}:{line}: {what} has no {name!r}{nearest_member(name, owner)}"
     return ""
-
-
-def _line_in(path: Path, error: Exception) -> int | None:
-    """Return the innermost line of the file `path` in an error's traceback, or None."""
-    frames = reversed(traceback.extract_tb(error.__traceback__))
-    return next((each.lineno for each in frames if Path(each.filename) == path.absolute()), None)
-
-
-def _describe_error(error: Exception) -> str:
-    if isinstance(error, MeshError):
-        return error.message
-    text = f"{type(error).__name__}: {error}"
-    if isinstance(error, AttributeError) and error.name:
-        return text + _nearest_member(error.name, error.obj)
-    return text
-
-
-def _nearest_member(name: str, owner: object) -> str:
-    return did_you_mean(name, [each for each in dir(owner) if not each.startswith("_")])
 
 
 def drawn_for(document: ScenarioFile, seed: int) -> ScenarioFile:
@@ -273,46 +328,17 @@ def prepare(document: ScenarioFile) -> Topology:
         raise document.with_location(error) from None
 
 
-async def run_script(script: Callable[..., Any], runner: ScenarioRunner) -> None:
-    """Call a script's `experiment` function with the argument that it expects.
-
-    A coroutine function receives an `ExperimentMesh`. A synchronous function receives the heap
-    driver's `World`, and may return a mapping of custom metrics.
-
-    Raises:
-        ScenarioError: If the function is synchronous and the driver is not the heap driver, or
-            if it returns something other than metrics.
-    """
-    if inspect.iscoroutinefunction(script):
-        coroutine: Awaitable[None] = script(ExperimentMesh(runner))
-        await coroutine
-    elif isinstance(runner.mesh, NodeMesh):
-        lives = runner.mesh.world.recorder.lives
-        lives.clear()
-        runner.report_from_event_queue(runner.mesh.world)
-        runner.sample_from_event_queue(runner.mesh)
-        returned = script(runner.mesh.world)
-        runner.timeline += [TimelineEvent(at, what, (name,)) for at, what, name in lives]
-        _record_metrics(returned, runner)
-    else:
-        raise ScenarioError("a plain `def experiment(world)` needs the heap driver")
-
-
-class _BadMetrics(ScenarioError):
-    """The return value of a script is not a mapping from names to numbers."""
-
-
 def _record_metrics(returned: Any, runner: ScenarioRunner) -> None:
     """Add the metrics that a script returned to the run, as plain numbers. None becomes NaN.
 
     Raises:
-        _BadMetrics: If any entry is not a named number. The other entries are still added.
+        ScenarioError: If any entry is not a named number. The other entries are still added.
     """
     advice = "return a dictionary of names and numbers"
     try:
         entries = dict(returned or {})
     except (TypeError, ValueError):
-        raise _BadMetrics(f"`experiment` returned {reprlib.repr(returned)}; {advice}") from None
+        raise ScenarioError(f"`experiment` returned {reprlib.repr(returned)}; {advice}") from None
     rejected = {}
     for name, value in entries.items():
         try:
@@ -324,19 +350,19 @@ def _record_metrics(returned: Any, runner: ScenarioRunner) -> None:
         else:
             runner.measure(str(name), int(value) if isinstance(value, Integral) else number)
     if rejected:
-        raise _BadMetrics(f"`experiment` returned {reprlib.repr(rejected)}; {advice}")
+        raise ScenarioError(f"`experiment` returned {reprlib.repr(rejected)}; {advice}")
 
 
 def load_script(path: Path) -> Callable[..., Any]:
     """Import a Python file and return its `experiment` function.
 
+    The modules beside the file can be imported only while it is loaded, as they can during a run.
+
     Raises:
-        ScenarioError: If the file is missing, has a syntax error or defines no `experiment`.
+        ScenarioError: If the file is missing, raises an exception or defines no `experiment`.
     """
-    experiment: Callable[..., Any] | None = getattr(_module(path), "experiment", None)
-    if experiment is None:
-        raise ScenarioError(f"{path} defines no `experiment`", "script")
-    return experiment
+    with _loaded(path) as script:
+        return script.experiment
 
 
 def read_script(path: Path) -> ScenarioFile:
@@ -346,11 +372,14 @@ def read_script(path: Path) -> ScenarioFile:
         ScenarioError: If the docstring lacks `Question:`, `Method:` and `Expectation:`, in that
             order, or `SCENARIO` is invalid.
     """
-    module = _module(path)
+    with _loaded(path) as script:
+        module = script.module
     opening = _OPENING.search(inspect.cleandoc(module.__doc__ or ""))
     if opening is None:
         raise ScenarioError(f"{path} must open with Question:, Method: and Expectation:")
     mapping: dict[str, Any] = getattr(module, "SCENARIO", {})
+    if not isinstance(mapping, Mapping):
+        raise ScenarioError(f"{path}: SCENARIO must be a dictionary, not {reprlib.repr(mapping)}")
     fields = {"name": path.stem, **opening.groupdict(), **mapping, "script": path.name}
     try:
         scenario = scenario_from_mapping(fields)
@@ -360,14 +389,6 @@ def read_script(path: Path) -> ScenarioFile:
     return ScenarioFile(path, "", scenario)
 
 
-def _module(path: Path) -> ModuleType:
-    spec = importlib.util.spec_from_file_location(f"experiment_{path.stem}", path)
-    if spec is None or spec.loader is None or not path.is_file():
-        raise ScenarioError(f"cannot read {path}", "script")
-    module = importlib.util.module_from_spec(spec)
+def _loaded(path: Path) -> AbstractContextManager[Script]:
     released_names.install()
-    try:
-        spec.loader.exec_module(module)
-    except SyntaxError as error:
-        raise ScenarioError(f"{path}:{error.lineno}: {error.msg}", "script") from None
-    return module
+    return loaded_script(path)

@@ -94,6 +94,7 @@ from sim.engine.simulator import Simulator
 from sim.faults.injector import FaultInjector
 from sim.invariants.checker import InvariantChecker
 from sim.invariants.packets import check_packet_conservation
+from sim.invariants.time_bounds import TimeBounds
 from sim.outcomes.outcome import LetterOutcome, PacketOutcome
 from sim.outcomes.power import PowerLog
 from sim.outcomes.recorder import (
@@ -164,6 +165,8 @@ class WorldOptions:
     """Whether nodes say from the start that they publish files, and not with their first file."""
     has_flows: bool = False
     """Whether blobs move as flows where they can (`sim.engine.blob_flows`), and not as packets."""
+    bounds: TimeBounds | None = None
+    """The checks on a script that advances the world itself. They hold for worlds of their plan."""
 
 
 class World(Simulator):
@@ -257,6 +260,29 @@ class World(Simulator):
     def _find_path(self, host: Host, request: FindPath) -> None:
         assert self._finder is not None
         self.post(host, search_path(self._finder, request), self.now + SEARCH_NS)
+
+    # --- time -----------------------------------------------------------------------------------
+
+    @property
+    def _bounds(self) -> TimeBounds | None:
+        bounds = self.options.bounds
+        return bounds if bounds is not None and bounds.plan is self.plan else None
+
+    def run_until(self, instant: Instant) -> None:
+        if bounds := self._bounds:
+            bounds.check_forward(self.now, instant)
+            bounds.check_planned(instant)
+        super().run_until(instant)
+        if bounds:
+            bounds.check_losses()
+
+    def run_while(self, condition: Callable[[], bool], instant: Instant) -> None:
+        if bounds := self._bounds:
+            bounds.check_forward(self.now, instant)
+        super().run_while(condition, min(instant, (bounds and bounds.plan_end) or instant))
+        if bounds:
+            bounds.check_planned(self.now)
+            bounds.check_losses()
 
     # --- nodes ----------------------------------------------------------------------------------
 
@@ -497,6 +523,8 @@ class World(Simulator):
         offer = PayloadOffered(packet, to.id, port, payload, round(lifetime_ns), durable)
         sent = PacketOutcome(packet, host.name, to.name, port, len(payload), self.now)
         self.recorder.sent[packet] = sent
+        if self._bounds:
+            self._bounds.watch(sent, offer.lifetime_ns)
         self.unoffered.add(packet)
         self.schedule(self.now, self._take_offer, (host, offer, sent))
         return packet

@@ -17,7 +17,7 @@ from meshd.base.intake.functions import is_function_name, output_to_stderr
 from meshd.cli.output import Json, print_fields, print_table
 from meshd.host.adapters.access_files import BUNDLED
 from meshd.host.adapters.terminal import print_json, print_line, print_status, working
-from protocols.errors import InputError
+from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND
 from sim.cli.options import AnyDriverOption, NoOut, ScenarioArgument
 from sim.cli.output import (
@@ -32,7 +32,6 @@ from sim.cli.progress import run_progress
 from sim.experiment import (
     DriverName,
     RealTimeOptions,
-    ScriptFailed,
     TimeCallback,
     drawn_for,
     driver_of,
@@ -76,8 +75,10 @@ from sim.scenario.modes import mode_of
 from sim.scenario.overrides import Override, parse_override, with_overrides
 from sim.scenario.schedule import unsent_warnings
 from sim.scenario.schema import WHOLE_MODES, Mode, Scenario
+from sim.scenario.script_modules import hidden_module_warnings
 from sim.scenario.topology import Topology
 from sim.scenario.unused_keys import unused_key_warnings
+from sim.sweep.folder import whole_record
 from sim.sweep.signals import interruptible, undisturbed
 
 if TYPE_CHECKING:
@@ -170,9 +171,9 @@ def run(
                 for each in drivers
             ]
     except Violation as violation:
-        fail(f"an invariant is broken (seed {seed}): {violation}", EXIT_UNMET)
+        fail(f"an invariant is broken (seed {seed}): {violation}{_notes(violation)}", EXIT_UNMET)
     except KeyboardInterrupt as error:
-        interrupted(error)
+        interrupted(error, _notes(error))
     results = [result for result, _ in runs]
     parities = [compare_outcomes(runs[0][1], outcome) for _, outcome in runs[1:]]
     if driver == "all":
@@ -184,6 +185,11 @@ def run(
         _show_run(document.scenario, *runs[0], json)
     print_status(*(f"report: {folder / REPORT_FILE}" for folder in folders.values()))
     _exit_unless_met(results, parities)
+
+
+def _notes(error: BaseException) -> str:
+    """Return the notes that were added to an exception, as the end of its message."""
+    return "".join(f"; {note}" for note in getattr(error, "__notes__", ()))
 
 
 def _drivers(
@@ -247,6 +253,7 @@ def run_programs(
         with nullcontext() if is_quiet else _clock_progress(scenario, "emulating") as report:
             outcome, interrupt = emulate(emulation, captures, report, on_output)
         result = summarize_run(scenario, outcome, time.perf_counter() - began)
+        result = msgspec.structs.replace(result, incomplete=interrupt is not None)
         if folder is not None:
             topology = flow_topology(scenario, document.folder, outcome)
             chart = map_data_of(topology, scenario.start, outcome)
@@ -300,6 +307,7 @@ def prepare_aloud(document: ScenarioFile) -> Topology:
     with working("predicting contacts"):
         topology = prepare(document)
     print_warnings((*topology.warnings, *unsent_warnings(document.scenario)))
+    print_warnings(hidden_module_warnings(document.folder / document.scenario.script))
     return topology
 
 
@@ -357,28 +365,47 @@ def _run_driver(
     bytes_max = LONG_TRACE_BYTES_MAX if is_long else None
     trace = TraceFile(folder.parent, bytes_max) if folder and has_trace else None
     began = time.perf_counter()
-    failure = None
+    so_far: list[Outcome] = []
+
+    def finished(result: RunResult, outcome: Outcome) -> FinishedRun:
+        chart = map_data_of(topology, scenario.start, outcome)
+        return FinishedRun(document, changes, result, outcome, chart, trace, topology, files)
+
     try:
         with progress_of(scenario, topology, driver, mode) as report:
-            keep = None if trace is None else trace.add
-            outcome = run_experiment(document, driver, seed, report, topology, options, keep)
-    except ScriptFailed as error:
-        outcome = error.outcome
-        failure = error
-    summarize = summarize_failed_run if failure else summarize_run
-    result = summarize(scenario, outcome, time.perf_counter() - began)
+            rest = (topology, options, None if trace is None else trace.add, so_far.append)
+            outcome = run_experiment(document, driver, seed, report, *rest)
+    except (Exception, KeyboardInterrupt) as error:
+        if folder is not None and so_far:
+            result = summarize_failed_run(scenario, so_far[0], time.perf_counter() - began)
+            _save_incomplete(folder, finished(result, so_far[0]), error)
+        raise
+    result = summarize_run(scenario, outcome, time.perf_counter() - began)
     if folder is not None:
-        chart = map_data_of(topology, scenario.start, outcome)
-        _save(
-            folder, FinishedRun(document, changes, result, outcome, chart, trace, topology, files)
-        )
-    if failure is not None:
-        kept = f"; the run so far is in {folder}" if folder else ""
-        raise ScenarioError(f"{failure.message}{kept}")
+        _save(folder, finished(result, outcome))
     return result, outcome
 
 
-def _save(folder: Path, run: FinishedRun) -> None:
+def _save_incomplete(folder: Path, run: FinishedRun, error: BaseException) -> None:
+    """Save a run that `error` has ended early, and add to the error where it is.
+
+    An interrupted run gets no report, so that the command ends soon. It does not replace a finished
+    run, since nothing says that the earlier result is wrong.
+    """
+    is_interrupted = isinstance(error, KeyboardInterrupt)
+    if is_interrupted and whole_record(folder):
+        folder = Path(f"{folder.resolve()}-incomplete")
+    try:
+        _save(folder, run, with_report=not is_interrupted)
+        note = f"the run so far is in {folder}"
+    except InputError as trouble:
+        note = trouble.message
+    if isinstance(error, MeshError):
+        raise MeshError(error.code, f"{error.message}; {note}") from None
+    error.add_note(note)
+
+
+def _save(folder: Path, run: FinishedRun, *, with_report: bool = True) -> None:
     """Save a run's results, and then its HTML report, which takes seconds to draw.
 
     Raises:
@@ -393,6 +420,8 @@ def _save(folder: Path, run: FinishedRun) -> None:
             raise InputError(error.code, f"{error.message}; {rescue_run(run)}") from None
     if run.trace is not None and run.trace.trouble:
         print_warnings([f"the trace was not saved: {run.trace.trouble}"])
+    if not with_report:
+        return
     with working("writing the report"):
         from sim.report.run_report import report_of  # matplotlib is slow to import
 

@@ -92,6 +92,8 @@ T = TypeVar("T")
 class NodeMesh:
     """The `Mesh` of the `heap` driver, backed by a `World`. Its async methods never suspend."""
 
+    driver = "heap"
+
     def __init__(
         self, scenario: Scenario, setting: Topology, seed: int, mode: Mode = "full"
     ) -> None:
@@ -197,7 +199,7 @@ class NodeMesh:
         recorder = self.world.recorder
         packets = packets_so_far(recorder, world.packets_held())
         outcome = Outcome(
-            driver="heap",
+            driver=self.driver,
             seed=self.seed,
             start=self.start,
             finish=world.now,
@@ -381,14 +383,15 @@ def run_mesh(
         coroutine = body(mesh)
         try:
             coroutine.send(None)
+            while True:
+                only = "under the heap driver a script may only await calls on its mesh"
+                coroutine.throw(ScenarioError(only))
         except StopIteration as done:
             result: T = done.value
             return result
         finally:
             if mesh.users:
                 mesh.users.world.close()
-    coroutine.close()
-    raise ScenarioError("under the heap driver a script may only await calls on its mesh", "script")
 
 
 def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "full") -> World:

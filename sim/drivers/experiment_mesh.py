@@ -111,7 +111,9 @@ class ExperimentMesh:
             ScenarioError: If `length` is text that is not a duration.
             Violation: If an invariant is violated meanwhile.
         """
-        await self._runner.run_until(self._mesh.now + _ns(length))
+        now = self._mesh.now
+        self._runner.bounds.check_forward(now, now + _ns(length))
+        await self._runner.run_until(now + _ns(length))
 
     async def next_arrival(self, within: TimeSpan | None = None) -> Arrival | None:
         """Advance until a packet, a letter or a result arrives, and return that arrival.

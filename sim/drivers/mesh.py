@@ -18,6 +18,7 @@ class Mesh(Protocol):
     otherwise. Under `heap`, no method ever suspends.
     """
 
+    driver: str
     seed: int
     start: Instant
     names: tuple[str, ...]

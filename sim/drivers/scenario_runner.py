@@ -5,15 +5,19 @@ from __future__ import annotations
 from bisect import insort
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 
 import msgspec
 
 from meshd.orbits.sky import parse_duration
-from protocols.types import MILLISECOND, Instant
+from protocols.types import MILLISECOND, Instant, PacketId
 from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
+from sim.invariants.packets import packets_so_far
+from sim.invariants.time_bounds import TimeBounds
 from sim.outcomes.metrics import is_built_in
 from sim.outcomes.outcome import Outcome, TimelineEvent
+from sim.outcomes.recorder import job_outcome
 from sim.scenario.actions import (
     Action,
     Kill,
@@ -70,6 +74,9 @@ class ScenarioRunner:
         self.failed_claims: list[str] = []
         self.warnings: list[str] = []
         self._warned_of: set[str] = set()
+        self.bounds = TimeBounds(scenario.start, scenario.end, setting.plan)
+        self._reached: Instant = scenario.start
+        """The latest time to which the mesh was advanced. A real clock is ahead of it."""
         self._report_time = tell
         self._steps = deque(schedule_of(scenario, setting, mesh.seed, self.warn))
         self._sample_ns = parse_duration(scenario.sample_every)
@@ -80,7 +87,19 @@ class ScenarioRunner:
 
         Args:
             stops_at_arrival: Return early as soon as the recorder has an arrival.
+
+        Raises:
+            ScenarioError: If `at` has passed, or the run would outlast its contact plan.
         """
+        if self.mesh.driver != "real":  # There the script may be late, which the run reports.
+            self.bounds.check_forward(self.mesh.now, at)
+        if not stops_at_arrival:
+            self.bounds.check_planned(at)
+        await self._advance(min(at, self.bounds.plan_end or at), stops_at_arrival)
+        self.bounds.check_planned(self.mesh.now)
+        self.bounds.check_losses()
+
+    async def _advance(self, at: Instant, stops_at_arrival: bool = False) -> None:
         mesh = self.mesh
         advance = mesh.run_until_arrival if stops_at_arrival else mesh.run_until
         while not (stops_at_arrival and mesh.recorder.arrivals):
@@ -89,6 +108,7 @@ class ScenarioRunner:
             await advance(stop)
             if stops_at_arrival and mesh.recorder.arrivals:
                 return
+            self._reached = max(self._reached, stop)
             self._report_time(min(mesh.now, at))
             if stop == self._sample_at:
                 await self.mesh.sample()
@@ -139,6 +159,9 @@ class ScenarioRunner:
             if origin != action.source:
                 raise ScenarioError(f"two standing jobs are called {action.name!r}: set `name`")
         name = await self.mesh.act(action) if getattr(action, "nodes", True) else ""
+        if isinstance(action, Send | Ping) and self.mesh.now > self.scenario.end:
+            sent = self.mesh.recorder.sent[PacketId(name)]
+            self.bounds.watch(sent, parse_duration(action.lifetime))
         if not isinstance(action, UNLOGGED_ACTIONS):
             nodes: NodeSelector = getattr(action, "nodes", getattr(action, "between", ()))
             nodes = action.on if isinstance(action, Standing) else nodes
@@ -182,14 +205,34 @@ class ScenarioRunner:
                 " `experiment(world)` had returned; use `async def experiment(mesh)` to have them"
                 " on time"
             )
-        await self.run_until(self.scenario.end)
+        if self.mesh.driver != "real" or self._reached <= self.scenario.end:
+            await self._advance(self.scenario.end)  # A real clock would count the past as lateness.
         await self.mesh.finish()
+        self.bounds.check_planned(self.mesh.now)
+        self.bounds.check_losses()
         await self.mesh.sample()
         return await self.outcome()
 
     async def outcome(self) -> Outcome:
         """Return the outcome so far, including the timeline and the script's metrics and claims."""
-        outcome = await self.mesh.outcome()
+        return self._completed(await self.mesh.outcome())
+
+    async def outcome_after_error(self) -> Outcome:
+        """Return the outcome so far, or the recorder's part of it if the mesh cannot answer."""
+        with suppress(BaseException):  # The caller raises the error that ended the run.
+            return await self.outcome()
+        mesh = self.mesh
+        recorder = mesh.recorder
+        outcome = Outcome(
+            *(mesh.driver, mesh.seed, mesh.start, mesh.now, mesh.names),
+            packets=packets_so_far(recorder, set()),
+            jobs=tuple(job_outcome(log, None, recorder.name_of) for log in recorder.jobs.values()),
+            letters=tuple(recorder.letters.values()),
+            lost_at=recorder.lost_at,
+        )
+        return self._completed(outcome)
+
+    def _completed(self, outcome: Outcome) -> Outcome:
         return msgspec.structs.replace(
             outcome,
             happened=tuple(self.timeline),

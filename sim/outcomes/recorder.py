@@ -68,7 +68,7 @@ class OutcomeRecorder:
     """
 
     def __init__(self, name_of: NameOf) -> None:
-        self._name_of = name_of
+        self.name_of = name_of
         self.sent: dict[PacketId, PacketOutcome] = {}
         self.jobs: dict[JobId, JobLog] = {}
         """The log of each job by its identity, or by `ID@NODE` if another origin has that too."""
@@ -153,7 +153,7 @@ class OutcomeRecorder:
             self.repeated += 1
             return
         sent.arrived_at = now
-        sent.path = tuple(map(self._name_of, arrived.hops))
+        sent.path = tuple(map(self.name_of, arrived.hops))
         ends = (sent.source, sent.destination)
         source, destination = ends[::-1] if sent.port == "ping" else ends
         self._add(Arrival(now, "packet", sent.packet, source, destination))
@@ -165,7 +165,7 @@ class OutcomeRecorder:
 
     def _result_arrived(self, fields: Mapping[str, str | float], now: Instant) -> None:
         job, node, file, code = (str(fields[key]) for key in ("job", "node", "file", "code"))
-        ends = self._name_of(NodeId(node)), self.standing.get(job, "")
+        ends = self.name_of(NodeId(node)), self.standing.get(job, "")
         self.results.append(
             Arrival(now, "result", job, *ends, None, file, bool(fields["urgent"]), code)
         )
@@ -185,7 +185,7 @@ class OutcomeRecorder:
         """Return the key in `jobs` of the job that is submitted at `origin` with this id."""
         first = self.jobs.get(job)
         is_first = first is None or first.node == origin
-        return job if is_first else JobId(f"{job}@{self._name_of(origin)}")
+        return job if is_first else JobId(f"{job}@{self.name_of(origin)}")
 
     def record_report(self, log: JobLog | None, report: ReportJob, now: Instant) -> None:
         """Add a report to the log of its job. The jobs of services have no log."""
@@ -201,7 +201,7 @@ class OutcomeRecorder:
         if report.what == "refused":
             log.refusal = log.refusal or (now, report.code)
         if report.what == "delivered":
-            holder = self._name_of(report.node) if report.node else ""
+            holder = self.name_of(report.node) if report.node else ""
             self._add(Arrival(now, "result", log.job, holder, log.sink, report.shard))
 
     def on_source_down(self, request: Event, origin: NodeId, now: Instant) -> None:

@@ -52,6 +52,8 @@ class RunResult(msgspec.Struct, frozen=True):
     claims: int = 0
     """Number of claims that the script made."""
     warnings: tuple[str, ...] = ()
+    incomplete: bool = False
+    """Whether an error or an interruption ended the run, so that its metrics cover only a part."""
 
     @property
     def true_metrics(self) -> dict[str, float]:
@@ -123,8 +125,9 @@ def summarize_run(scenario: Scenario, outcome: Outcome, wall_seconds: float) -> 
 
 
 def summarize_failed_run(scenario: Scenario, outcome: Outcome, wall_seconds: float) -> RunResult:
-    """Summarise a run whose script has failed, without evaluating the scenario's expectations."""
-    return summarize_run(msgspec.structs.replace(scenario, expect={}), outcome, wall_seconds)
+    """Summarise a run that ended early as incomplete, without evaluating its expectations."""
+    result = summarize_run(msgspec.structs.replace(scenario, expect={}), outcome, wall_seconds)
+    return msgspec.structs.replace(result, incomplete=True)
 
 
 def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:

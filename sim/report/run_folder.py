@@ -38,6 +38,7 @@ from sim.report.trace_file import TraceFile
 from sim.scenario.files import EXPERIMENTS, ScenarioFile, to_toml
 from sim.scenario.overrides import Override
 from sim.scenario.schema import Scenario
+from sim.scenario.script_modules import own_modules
 from sim.scenario.topology import Topology, build_topology
 
 FORMAT = 1
@@ -72,6 +73,9 @@ CAPTURES_FOLDER = "pcap"
 
 TRACES_FOLDER = "traces"
 """Name of the subfolder that holds a copy of the measured traces that a run replayed."""
+
+MODULE_KEY = "import:"
+"""Prefix that marks the path of a module beside the script, among the keys of `files_of`."""
 
 RUNS = Path("runs")
 """Default parent folder for results, relative to the working directory."""
@@ -146,7 +150,8 @@ class SavedRun(NamedTuple):
 def files_of(document: ScenarioFile) -> dict[str, bytes]:
     """Read a scenario's script, catalogue and traces, keyed by the paths that the scenario gives.
 
-    Files that do not exist are omitted.
+    The modules that the script imports from its folder are included, with `MODULE_KEY`. Files that
+    do not exist are omitted.
 
     Raises:
         InputError: "unreadable-file" if a file exists but cannot be read.
@@ -158,17 +163,22 @@ def files_of(document: ScenarioFile) -> dict[str, bytes]:
             paths[trace.file] = path = document.folder / trace.file
             if path.is_dir():
                 paths |= {f"{trace.file}/{each.name}": each for each in path.iterdir()}
-        return {name: path.read_bytes() for name, path in paths.items() if path.is_file()}
+        files = {name: path.read_bytes() for name, path in paths.items() if path.is_file()}
+        return files | _modules_of(document.folder / document.scenario.script)
     except OSError as error:
         message = f"cannot read {error.filename}: {error.strerror}"
         raise InputError("unreadable-file", message) from None
 
 
+def _modules_of(script: Path) -> dict[str, bytes]:
+    return {f"{MODULE_KEY}{name}": data for name, data in own_modules(script).items()}
+
+
 def files_digest(scenario: Scenario, files: Mapping[str, bytes]) -> str:
-    """Return a hash of the contents of a scenario's script, catalogue and measured traces."""
+    """Return a hash of the contents of a scenario's script, catalogue, modules and traces."""
     own = (scenario.script, scenario.catalog)
-    traces = sorted(files.keys() - own) if scenario.traces else ()
-    return _digest(b"", *(files.get(name, b"") for name in (*own, *traces)))
+    others = sorted(files.keys() - own)
+    return _digest(b"", *(files.get(name, b"") for name in (*own, *others)))
 
 
 @contextmanager
@@ -258,6 +268,7 @@ def catalog_of(run: SavedRun) -> Path:
     script = run.path / Path(scenario.script).name
     found = list(filter(Path.is_file, places))
     files = {scenario.script: script.read_bytes()} if script.is_file() else {}
+    files |= _modules_of(script)
     for index, trace in enumerate(scenario.traces or ()):
         for copy in (run.path / TRACES_FOLDER / str(index)).glob("*"):
             is_alone = copy.name == Path(trace.file).name
@@ -383,6 +394,8 @@ def _write_files(folder: Path, run: FinishedRun, record: RunRecord) -> None:
 def _copy_of(name: str, scenario: Scenario) -> Path:
     """Return the path, within a run's folder, of the copy of one of the scenario's files."""
     base = Path(name).name
+    if name.startswith(MODULE_KEY):
+        return Path(name.removeprefix(MODULE_KEY))
     if name == scenario.catalog:
         return Path(CATALOG_FOLDER, base)
     for index, trace in enumerate(scenario.traces or ()):

@@ -14,6 +14,7 @@ from meshd.host.adapters.user_files import read_user_text
 from protocols.errors import MeshError
 from sim.scenario.actions import ACTIONS, Action, Publish
 from sim.scenario.schema import Scenario
+from sim.scenario.script_modules import own_modules
 
 
 class ScriptActions(NamedTuple):
@@ -25,14 +26,16 @@ class ScriptActions(NamedTuple):
 
 
 def script_actions(scenario: Scenario, folder: Path) -> ScriptActions:
-    """Return the actions of a scenario's script.
+    """Return the actions of a scenario's script and of the modules beside it.
 
     If some call of `do` has no literal word, every action whose word or class the source mentions
     counts.
     """
     if not scenario.script:
         return ScriptActions()
-    nodes = _nodes_of(folder / scenario.script)
+    path = folder / scenario.script
+    files = (path, *(path.parent / name for name in own_modules(path)))
+    nodes = [node for file in files for node in _nodes_of(file)]
     members = [node.attr for node in nodes if isinstance(node, ast.Attribute)]
     words = [word for word in map(_word_of_do, nodes) if word]
     is_exact = len(words) == members.count("do")

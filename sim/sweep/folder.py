@@ -148,16 +148,16 @@ def run_folders(folder: Path) -> Iterator[Path]:
 
 
 def whole_record(path: Path) -> RunRecord | None:
-    """Return the record of the run in a folder, or None if the run is missing or damaged."""
+    """Return the record of the run in a folder, or None if it is missing, damaged or incomplete."""
     try:
         record = read_record(path)
     except InputError:
         return None
-    return record if is_whole(path, record) else None
+    return record if is_whole(path, record) and not record.incomplete else None
 
 
 def find_runs(folder: Path) -> tuple[list[FoundRun], list[Path]]:
-    """Return the complete runs below a folder, and the paths of the damaged ones."""
+    """Return the complete runs below a folder, and the paths of the damaged or incomplete ones."""
     records = {path: whole_record(path) for path in run_folders(folder)}
     whole = [FoundRun(path, record) for path, record in records.items() if record is not None]
     return whole, [path for path, record in records.items() if record is None]

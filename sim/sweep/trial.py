@@ -11,6 +11,7 @@ import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path, PurePath
 
 import msgspec
@@ -19,14 +20,22 @@ from msgspec.structs import replace
 from meshd.base.distribution import installed_version
 from meshd.base.intake.functions import output_to_stderr
 from protocols.errors import MeshError
-from sim.experiment import DriverName, ScriptFailed, prepare, run_experiment
+from sim.experiment import DriverName, ScriptFailed, load_script, prepare, run_experiment
 from sim.invariants.checker import Violation
 from sim.outcomes.flows import BEHIND_COUNTER, behind_warning
 from sim.outcomes.outcome import Outcome
 from sim.outcomes.result import summarize_failed_run, summarize_run
 from sim.report.flow_scene import flow_topology
 from sim.report.map_data import MapData, map_data_of
-from sim.report.run_folder import AS_WRITTEN, FinishedRun, RunRecord, files_of, has_files, slug_of
+from sim.report.run_folder import (
+    AS_WRITTEN,
+    MODULE_KEY,
+    FinishedRun,
+    RunRecord,
+    files_of,
+    has_files,
+    slug_of,
+)
 from sim.scenario.draws import with_drawn_epoch
 from sim.scenario.driver_support import check_supported
 from sim.scenario.errors import ScenarioError
@@ -51,7 +60,7 @@ class Trial(msgspec.Struct, frozen=True):
     driver: DriverName
     seed: int
     files: dict[str, bytes]
-    """Contents of the scenario's script and satellite catalogue, keyed by their paths in it."""
+    """Contents of the scenario's script, its modules and its catalogue, as from `files_of`."""
 
     @property
     def folder(self) -> PurePath:
@@ -86,8 +95,7 @@ def is_run_of(scenario: Scenario, record: RunRecord) -> bool:
 class TrialResult(msgspec.Struct, frozen=True):
     """The result of executing a trial: its outcome, or an error code and message.
 
-    If the scenario's script failed, both are present, and the outcome covers the run up to that
-    point.
+    If the run ended early, both are present, and the outcome covers the run up to that point.
     """
 
     outcome: Outcome | None = None
@@ -130,6 +138,9 @@ def trials_of(
             raise ScenarioError(f"a sweep has at most {TRIALS_MAX} runs")
         if (names := (scenario.script, scenario.catalog, scenario.traces)) not in contents:
             contents[names] = files_of(changed)
+            if scenario.script and document.text:  # A Python experiment has been loaded already.
+                with output_to_stderr():
+                    load_script(document.folder / scenario.script)
         for seed in seeds:
             drawn = ScenarioFile(changed.path, changed.text, with_drawn_epoch(scenario, seed))
             trials.append(Trial(drawn, changes, driver, seed, contents[names]))
@@ -174,29 +185,36 @@ def run_trial(trial: Trial, captures: Path | None = None) -> TrialResult:
         captures: A folder for the emulator's packet captures, which must outlast the result.
     """
     began = time.perf_counter()
-    scenario = trial.document.scenario
+    so_far: list[Outcome] = []
     try:
         if trial.driver == "emulator":
             return _emulate(trial, captures)
         with _unpacked(trial) as document, output_to_stderr():
             topology = prepare(document)
-            code = ""
-            message = ""
+            run = partial(run_experiment, setting=topology, on_early_end=so_far.append)
             try:
-                outcome = run_experiment(document, trial.driver, trial.seed, setting=topology)
-            except ScriptFailed as error:
-                outcome = error.outcome
-                code = "crashed"
-                message = error.message.removeprefix(f"{document.folder}/")
-        wall_seconds = time.perf_counter() - began
-        chart = map_data_of(topology, scenario.start, outcome)
-    except MeshError as error:
-        return TrialResult(code=error.code, message=error.message)
-    except Violation as violation:
-        return TrialResult(code="invariant-broken", message=str(violation))
-    except Exception as error:  # noqa: BLE001 - a bug, or out of memory
-        return TrialResult(code="crashed", message=f"{type(error).__name__}: {error}")
-    return TrialResult(outcome, chart, wall_seconds, code, message)
+                result = TrialResult(run(document, trial.driver, trial.seed))
+            except Exception as error:
+                if not so_far:
+                    raise
+                failed = _failure(error)
+                message = failed.message.replace(f"{document.folder}/", "")
+                result = replace(failed, outcome=so_far[0], message=message)
+        result = replace(result, wall_seconds=time.perf_counter() - began)
+        assert result.outcome is not None
+        return replace(result, chart=map_data_of(topology, document.scenario.start, result.outcome))
+    except Exception as error:  # noqa: BLE001 - also a bug, or out of memory
+        return _failure(error)
+
+
+def _failure(error: Exception) -> TrialResult:
+    """Return the result, without an outcome, of a trial that an exception has ended."""
+    if isinstance(error, MeshError):
+        code = "crashed" if isinstance(error, ScriptFailed) else error.code
+        return TrialResult(code=code, message=error.message)
+    if isinstance(error, Violation):
+        return TrialResult(code="invariant-broken", message=str(error))
+    return TrialResult(code="crashed", message=f"{type(error).__name__}: {error}")
 
 
 @contextmanager
@@ -213,6 +231,9 @@ def _unpacked(trial: Trial) -> Iterator[ScenarioFile]:
         return
     with tempfile.TemporaryDirectory(prefix="meshsim-") as folder:
         for name, data in trial.files.items():
-            (Path(folder) / Path(name).name).write_bytes(data)
+            is_module = name.startswith(MODULE_KEY)
+            path = Path(folder, name.removeprefix(MODULE_KEY) if is_module else Path(name).name)
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(data)
         names = {"script": Path(scenario.script).name, "catalog": Path(scenario.catalog).name}
         yield ScenarioFile(Path(folder) / document.path.name, text, replace(scenario, **names))

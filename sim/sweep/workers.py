@@ -91,7 +91,7 @@ def default_jobs() -> int:
 def _save(folder: Path, trial: Trial, result: TrialResult) -> tuple[str, str]:
     """Save a trial's run, and return its error code and message, both empty on success.
 
-    The partial run of a failed script is saved in `.set-aside`, where it does not count.
+    A run that ended early is saved in `.set-aside`, where it does not count.
     """
     with undisturbed():
         run = result.as_run(trial)

@@ -1,0 +1,73 @@
+"""`TimeBounds`, which keeps a script from going back in time or beyond its contact plan."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from meshd.orbits.contacts.plan import ContactPlan
+from protocols.types import MILLISECOND, SECOND, Duration, Instant
+from sim.outcomes.outcome import PacketOutcome
+from sim.scenario.errors import ScenarioError
+
+ROUNDING_NS = MILLISECOND
+"""Time by which a script may aim at the past, because sums of rounded durations are not exact."""
+
+
+@dataclass(slots=True)
+class TimeBounds:
+    """Checks the times to which a script advances its run.
+
+    A script may run past the scenario's duration. But contacts are predicted from orbits only for a
+    margin beyond that, after which every link would close and every packet would be lost. Cables,
+    listed contacts and a lattice without a plan have no such end.
+    """
+
+    start: Instant
+    end: Instant
+    """The end of the scenario's duration."""
+    plan: ContactPlan | None
+    _at_risk: list[tuple[PacketOutcome, Instant]] = field(default_factory=list)
+    """The late packets that could wait for a contact after the plan, each with its expiry."""
+
+    @property
+    def plan_end(self) -> Instant | None:
+        """The time from which the plan lacks the contacts of its orbits, or None if it has none."""
+        return self.plan.end if self.plan and self.plan.trajectory is not None else None
+
+    def check_forward(self, now: Instant, at: Instant) -> None:
+        """Raise `ScenarioError` if the time `at` has passed."""
+        if at < now - ROUNDING_NS:
+            raise ScenarioError(
+                f"time cannot go back from {self._text(now)} to {self._text(at)} after the start: "
+                "give `run_until` a later time, or `run_for` a duration that is not negative"
+            )
+
+    def check_planned(self, at: Instant) -> None:
+        """Raise `ScenarioError` if the time `at` lies beyond the contact plan."""
+        if self.plan_end is not None and at >= self.plan_end:
+            raise self._too_short(f"the script runs until {self._text(at)}", at)
+
+    def watch(self, sent: PacketOutcome, lifetime_ns: Duration) -> None:
+        """Remember a packet that is sent after the duration, if its lifetime outlasts the plan."""
+        expires_at = sent.sent_at + lifetime_ns
+        if self.plan_end is not None and sent.sent_at > self.end and expires_at > self.plan_end:
+            self._at_risk.append((sent, expires_at))
+
+    def check_losses(self) -> None:
+        """Raise `ScenarioError` if a watched packet found no route, as a longer plan might have."""
+        self._at_risk = [each for each in self._at_risk if each[0].arrived_at is None]
+        for sent, expires_at in self._at_risk:
+            if sent.lost == "no-route":
+                lives = f"from {self._text(sent.sent_at)} to {self._text(expires_at)}"
+                raise self._too_short(f"a packet that lives {lives} found no route", expires_at)
+
+    def _too_short(self, what: str, needed: Instant) -> ScenarioError:
+        assert self.plan_end is not None
+        return ScenarioError(
+            f"{what}, but the scenario's duration is {self._text(self.end)} and its contact plan "
+            f"ends at {self._text(self.plan_end)}: set `duration` to the whole time that the "
+            f"script needs, which is at least {self._text(needed)}"
+        )
+
+    def _text(self, at: Instant) -> str:
+        return f"{(at - self.start) / SECOND:.12g} s"
