@@ -12,6 +12,7 @@ This module needs pandas, which is installed with the optional extra `research`.
 from __future__ import annotations
 
 import sys
+import warnings
 from collections.abc import Iterator
 from functools import cached_property
 from pathlib import Path
@@ -76,7 +77,14 @@ def _folders_in(folder: Path) -> Iterator[Path]:
     files = sorted([*folder.rglob(RESULT_FILE), *folder.rglob(STUDY_FILE)])
     if not files:
         read_record(folder)  # raises "no-run"
-    yield from (file.parent for file in files)
+    for file in files:
+        is_incomplete = file.name == RESULT_FILE and read_record(file.parent).incomplete
+        is_wanted = not is_incomplete or file.parent == folder
+        if is_incomplete:
+            fate = "its figures cover only a part" if is_wanted else "it is left out"
+            warnings.warn(f"the run {file.parent} ended early, so {fate}", stacklevel=4)
+        if is_wanted:
+            yield file.parent
 
 
 def _pandas() -> Any:

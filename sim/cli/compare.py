@@ -63,13 +63,15 @@ def _records_in(folder: Path) -> list[RunRecord]:
     """Return the records of the runs in a folder.
 
     For a sweep, these are the runs that count in its summary. For any other folder, they are all
-    runs below it, sorted by seed.
+    finished runs below it, sorted by seed.
     """
     if (folder / PLAN).is_file():
         sweep = read_sweep(folder)
         print_warnings(line for line in sweep.warnings if line != SEEDS_CHANGE_NOTHING)
         return sweep.records
-    return sorted(map(read_record, run_folders(folder)), key=lambda record: record.seed)
+    runs = {path: read_record(path) for path in run_folders(folder)}
+    print_warnings(f"ignored the incomplete run {path}" for path in runs if runs[path].incomplete)
+    return sorted((run for run in runs.values() if not run.incomplete), key=lambda run: run.seed)
 
 
 def _show(comparison: Comparison) -> None:

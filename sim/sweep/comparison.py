@@ -108,7 +108,8 @@ def groups_of(
     groups = []
     for folder in folders:
         if (folder / RESULT_FILE).is_file():
-            groups.append(RunGroup(folder.name, (read_record(folder),)))
+            record = read_record(folder)
+            groups.append(RunGroup(folder.name + " (incomplete)" * record.incomplete, (record,)))
             continue
         records = records_in(folder)
         if not records:

@@ -111,7 +111,7 @@ def read_sweep(folder: Path, plan: SweepPlan | None = None) -> SavedSweep:
     others = [run.path for run in whole if run.path not in counted]
     warnings = (
         *_left_out(others, folder, "from another scenario, or another version of it or of meshd"),
-        *_left_out(damaged, folder, "damaged"),
+        *_left_out(damaged, folder, "incomplete or damaged"),
         *seed_warnings(groups.values()),
     )
     seeds = tuple(sorted({run.record.seed for run in ours}))

@@ -13,6 +13,7 @@ from sim.drivers.discrete_event import NodeMesh
 from sim.experiment import DriverName, ScriptFailed, open_scenario, run_experiment
 from sim.outcomes.outcome import Outcome
 from sim.report.run_folder import read_run
+from sim.results import load
 from sim.scenario.errors import ScenarioError
 from sim.sweep.folder import find_runs
 from sim.sweep.trial import run_trial, trials_of
@@ -110,6 +111,22 @@ def test_an_interrupted_run_does_not_replace_a_finished_one(tmp_path: Path):
         meshsim("run", write_script(tmp_path, body), "--out", tmp_path / "run")
     assert not read_run(tmp_path / "run").record.incomplete
     assert read_run(tmp_path / "run-incomplete").record.incomplete
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("no_report")
+def test_readers_do_not_take_an_incomplete_run_for_a_finished_one(tmp_path: Path):
+    runs = tmp_path / "runs"
+    for seed in (1, 2):
+        path = write_script(tmp_path, "assert mesh.seed == 1")
+        meshsim("run", path, "--seed", seed, "--out", runs / str(seed))
+    with pytest.warns(UserWarning, match="ended early, so it is left out"):
+        assert load(runs).folders == (runs / "1",)
+    with pytest.warns(UserWarning, match="cover only a part"):
+        assert load(runs / "2").folders == (runs / "2",)
+    compared = meshsim("compare", runs, runs / "2", "--json")
+    assert f"ignored the incomplete run {runs / '2'}" in compared.stderr
+    assert "2 (incomplete)" in compared.stdout
 
 
 def test_a_trial_keeps_the_run_that_broke_an_invariant(tmp_path: Path):

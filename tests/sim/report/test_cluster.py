@@ -87,7 +87,9 @@ def test_folders_that_are_copied_together_are_one_sweep() -> None:
     cut.write_bytes(cut.read_bytes()[:50])
     merged = cli.invoke(app, ["plot", "r"])
     assert runs_in_table() == [("0",), ("1",), ("2",)]
-    assert "ignored runs that are damaged: from-there/as-written/seed-1" in merged.stderr
+    assert (
+        "ignored runs that are incomplete or damaged: from-there/as-written/seed-1" in merged.stderr
+    )
     assert "all seeds have the same sky, pairs and faults" in merged.stderr
     assert "3 of 3 were run before" in sweep("0..2").stderr
 
