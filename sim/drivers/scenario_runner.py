@@ -154,6 +154,8 @@ class ScenarioRunner:
             action = msgspec.structs.replace(action, nodes=await self._holder(action))
             if isinstance(action, Kill) and not action.nodes:
                 self.warn(f"`kill` of the {HOLDER} did nothing, because no node held a shard")
+            elif isinstance(action, Kill) and action.lasting:
+                self.schedule(self.mesh.now + parse_duration(action.lasting), action.undo())
         if isinstance(action, Standing):
             origin = self.mesh.recorder.standing.setdefault(action.name, action.source)
             if origin != action.source:

@@ -106,7 +106,7 @@ def steps_of(
 
     Args:
         where: The key path of the entry, or "" for a script's action.
-        warn: Is told if the action selects no node. There are no steps then.
+        warn: Is told if a `cut` finds no link, or if the action selects no node and has no steps.
 
     Raises:
         ScenarioError: If a name, a pattern, a region or the `warning` is invalid.
@@ -130,12 +130,25 @@ def steps_of(
     elif getattr(action, "nodes", None) == ():
         warn(f"{what} does nothing, because its list of nodes is empty")
         return []
+    if isinstance(action, Cut) and not topology.may_link(*action.between, scenario.end):
+        warn(f"{what} finds no cable or contact between {' and '.join(action.between)}")
+    return _with_warning_and_end(action, at, scenario, where)
+
+
+def _with_warning_and_end(
+    action: Action, at: Instant, scenario: Scenario, where: str
+) -> list[ScheduledAction]:
+    """Return an action on named nodes with its announcement and its end, if it has them.
+
+    The end of a `kill` of the `holder` is left to the runner, which learns whom to restart.
+    """
     steps = []
     if isinstance(action, Outage) and action.warning:
         steps.append(_announcement(action, at, scenario, f"{where}.warning"))
         action = msgspec.structs.replace(action, warning="")
     steps.append(ScheduledAction(at, action))
-    if isinstance(action, get_args(TemporaryAction)) and action.lasting:
+    is_of_holder = isinstance(action, Kill) and action.nodes == HOLDER
+    if isinstance(action, get_args(TemporaryAction)) and action.lasting and not is_of_holder:
         steps.append(ScheduledAction(at + parse_duration(action.lasting), action.undo()))
     return steps
 

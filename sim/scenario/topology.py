@@ -98,6 +98,16 @@ class Topology:
         """Return whether the contact plan has a satellite or station with this name."""
         return self.plan is not None and name in self.plan.names
 
+    def may_link(self, a: str, b: str, end: Instant) -> bool:
+        """Return False if it is known that no cable or contact joins two nodes before `end`."""
+        plan = self.plan
+        if self.is_lazy or any({a, b} == {one, other} for one, other, _ in self.cables):
+            return True
+        if plan is None:
+            return False
+        peer = plan.index_of(b)
+        return plan.end < end or any(c.peer == peer for c in plan.contacts_of(plan.index_of(a)))
+
     @property
     def stations(self) -> tuple[str, ...]:
         """Names of the ground stations, or of all nodes if the mesh has no ground station."""

@@ -12,7 +12,7 @@ from sim.cli.run import in_full
 from sim.emulator.driver import emulate, prepare_emulation
 from sim.emulator.support import missing_support
 from sim.experiment import open_scenario, run_experiment
-from sim.outcomes.metrics import evaluate_expectations
+from sim.outcomes.metrics import evaluate_expectations, is_built_in
 from sim.scenario.files import ScenarioFile
 from sim.scenario.modes import mode_of
 from tests.sim.modes.drawn_traffic import differences
@@ -45,6 +45,7 @@ def unmet(name: str, renews: bool = False) -> tuple[str, ...]:
     missed = [f"{e.name}: {e.measured:g}, not {e.expected:g}" for e in clauses if not e.met]
     if mode_of(document.scenario, document.folder, "heap") != "full":
         missed += differences(outcome, run_experiment(document, "heap", seed=1), MILLISECOND)[:3]
+    missed += [f"{own} replaces a built-in metric" for own in outcome.measured if is_built_in(own)]
     if renews:
         renew(name, outcome.trace_hash)
     elif outcome.trace_hash != hashes().get(name):

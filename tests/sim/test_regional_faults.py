@@ -159,7 +159,7 @@ def test_an_empty_region_warns_and_heals_nothing(tmp_path: Path):
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("driver", "keys"),
-    [("heap", {}), ("heap", LATTICE), ("full", {"subset": {"every": 16}})],
+    [("heap", {"subset": {"every": 4}}), ("heap", LATTICE), ("full", {"subset": {"every": 16}})],
     ids=["plan", "lattice", "daemons"],
 )
 def test_a_script_selects_what_a_timeline_does(tmp_path: Path, driver: Any, keys: dict[str, Any]):

@@ -213,3 +213,22 @@ def test_a_packet_that_dies_with_its_node_is_seen_as_lost(tmp_path: Path):
         mesh.claim((await mesh.packet(name)).lost == "node-killed", "it is lost")
     """
     run(tmp_path, body, **LINE)
+
+
+def test_a_killed_holder_is_the_one_that_restarts(tmp_path: Path):
+    timeline = [
+        {"do": "kill", "at": "2s", "nodes": "holder", "for": "2s"},
+        {"do": "kill", "at": "3s", "nodes": "c"},
+    ]
+    jobs = [{"from": "a", "to": "a", "shards": 1, "at": "1s"}]
+    outcome = run(tmp_path, "pass", **LINE, timeline=timeline, jobs=jobs)
+    holder = outcome.happened[0].nodes[0]
+    assert events_of(outcome) == [(2, "kill", holder), (3, "kill", "c"), (4, "restart", holder)]
+    assert holder != "c"
+
+
+@pytest.mark.parametrize("kind", ["cables", "contacts"])
+def test_a_cut_between_nodes_without_a_link_gets_a_warning(tmp_path: Path, kind: str):
+    keys = LINE | {"cables": []} | {kind: LINE["cables"]}
+    outcome = run(tmp_path, 'await mesh.cut("b", "a")\nawait mesh.cut("a", "c")', **keys)
+    assert outcome.warnings == ("script.py:5: `cut` finds no cable or contact between a and c",)
