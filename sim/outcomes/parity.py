@@ -1,16 +1,19 @@
 """Differential testing of drivers: comparison of two outcomes of the same scenario.
 
-Two drivers have parity if their nodes made the same decisions, at nearly the same times.
+Two drivers have parity if their nodes made the same decisions, at nearly the same times. A choice
+between equally short paths is no decision, because either is right.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import pairwise
 
 import msgspec
 
-from protocols.types import MICROSECOND, MILLISECOND, Duration
+from protocols.types import MICROSECOND, MILLISECOND, Duration, Instant
 from sim.outcomes.outcome import JobOutcome, Outcome, PacketOutcome
+from sim.scenario.topology import Topology
 
 TOLERANCE_NS: dict[str, Duration] = {
     "heap": 0,
@@ -22,6 +25,9 @@ TOLERANCE_NS: dict[str, Duration] = {
 The full driver also transmits the overhead of Noise and yamux. The real driver adds software and
 socket delays, which are 1 to 3 ms on an idle computer.
 """
+
+TIE_NS = MICROSECOND
+"""Largest difference in arrival time with which two paths count as equally short (300 m)."""
 
 
 class ParityResult(msgspec.Struct):
@@ -40,6 +46,8 @@ class ParityResult(msgspec.Struct):
     """Each latency difference in `packets_ns`, divided by that packet's number of hops."""
     jobs_ns: list[Duration] = []
     """The second driver's job duration minus the first's, for each job that ended under both."""
+    ties: int = 0
+    """Number of the compared paths that differ, but are equally short."""
 
     @property
     def packets_apart_ns(self) -> Duration:
@@ -74,18 +82,22 @@ class ParityResult(msgspec.Struct):
             self.differences.append(f"{what}: {self.one} {one}, {self.other} {other}")
 
 
-def compare_outcomes(one: Outcome, other: Outcome) -> ParityResult:
+def compare_outcomes(one: Outcome, other: Outcome, setting: Topology | None = None) -> ParityResult:
     """Compare the outcomes of one scenario under two drivers.
 
     The comparison covers each packet's predicted path, actual path and loss code, each letter's
     state, each job's status and code, and each shard's holder, phase and epoch.
+
+    Args:
+        setting: The scenario's links, by which the lengths of different paths are compared.
+            Without it, paths must be identical.
     """
     found = ParityResult(one.driver, other.driver)
     found.check_same(
         "counts", (len(one.packets), len(one.jobs)), (len(other.packets), len(other.jobs))
     )
     for number, (a, b) in enumerate(zip(one.packets, other.packets, strict=False)):
-        _packet(found, f"packet {number}, {a.source} to {a.destination},", a, b)
+        _packet(found, f"packet {number}, {a.source} to {a.destination},", a, b, setting)
     if one.letters or other.letters:
         found.check_same("letters", len(one.letters), len(other.letters))
     for number, (e, f) in enumerate(zip(one.letters, other.letters, strict=False)):
@@ -100,15 +112,62 @@ def percentile(ordered: Sequence[Duration], percent: int) -> Duration:
     return ordered[max(0, -(-len(ordered) * percent // 100) - 1)] if ordered else 0
 
 
-def _packet(found: ParityResult, name: str, a: PacketOutcome, b: PacketOutcome) -> None:
-    found.check_same(f"{name} predicted", a.predicted_path, b.predicted_path)
-    found.check_same(f"{name} path", a.path, b.path)
+def _packet(
+    found: ParityResult, name: str, a: PacketOutcome, b: PacketOutcome, setting: Topology | None
+) -> None:
+    predicted = a.predicted_path, b.predicted_path
+    _paths(found, f"{name} predicted", predicted, a.sent_at, setting)
+    # The recorded path of a ping is that of its reply.
+    replied_at = _arrival(setting, a.predicted_path, a.sent_at) if a.port == "ping" else None
+    _paths(found, f"{name} path", (a.path, b.path), replied_at or a.sent_at, setting)
     found.check_same(f"{name} lost", a.lost, b.lost)
     if a.latency_ns is not None and b.latency_ns is not None:
         longer = b.latency_ns - a.latency_ns
         hops = max(1, len(a.path) - 1) * (2 if a.port == "ping" else 1)
         found.packets_ns.append(longer)
         found.hops_ns.append(longer // hops)
+
+
+def _paths(
+    found: ParityResult,
+    what: str,
+    paths: tuple[Sequence[str], Sequence[str]],
+    at: Instant,
+    setting: Topology | None,
+) -> None:
+    """Compare two paths of a packet that leaves at `at`, and accept them if they tie."""
+    arrivals = (_arrival(setting, path, at) for path in paths)
+    one, other = (None, None) if paths[0] == paths[1] else arrivals
+    if one is None or other is None:
+        found.check_same(what, *paths)
+    elif abs(other - one) <= TIE_NS:
+        found.decisions += 1
+        found.ties += 1
+    else:
+        driver = found.other if other > one else found.one
+        longer_ms = abs(other - one) / MILLISECOND
+        found.check_same(f"{what} is {longer_ms:.3f} ms longer under {driver}", *paths)
+
+
+def _arrival(setting: Topology | None, path: Sequence[str], at: Instant) -> Instant | None:
+    """Return when light that leaves at `at` and waits for contacts reaches the end of a path.
+
+    The result is None if the path is empty, or one of its links is unknown.
+    """
+    if setting is None or not path:
+        return None
+    plan = setting.plan
+    for ends in pairwise(path):
+        arrivals = [at + light for a, b, light in setting.cables if ends in ((a, b), (b, a))]
+        if plan is not None and all(map(setting.is_site, ends)):
+            here, there = map(plan.index_of, ends)
+            contacts = plan.contacts_between(here, there)
+            departures = (max(at, each.begin) for each in contacts if at < each.finish)
+            arrivals += (when + plan.light_time_ns(here, there, when) for when in departures)
+        if not arrivals:
+            return None
+        at = min(arrivals)
+    return at
 
 
 def _job(found: ParityResult, a: JobOutcome, b: JobOutcome) -> None:

@@ -15,7 +15,7 @@ from sim.report import html
 from sim.report.driver_table import TextRow, driver_rows, parity_rows
 from sim.report.run_folder import REPORT_FILE
 from sim.report.units import format_number
-from sim.scenario.schema import Scenario
+from sim.scenario.schema import Expectation, Scenario
 
 
 def write_driver_report(
@@ -59,9 +59,9 @@ def _header(
 ) -> str:
     met = all(result.met for result in results) and all(parity.holds for parity in agreements)
     facts = f"seed {results[0].seed} · {results[0].nodes:,} nodes · {results[0].sim_seconds:,g} s"
-    verdict = html.verdict(
-        met, "As expected, and all drivers agree", "Expectations not met, or drivers disagree"
-    )
+    has_checks = any(result.has_checks for result in results)
+    good = "As expected, and all drivers agree" if has_checks else "All drivers agree"
+    verdict = html.verdict(met, good, "Expectations not met, or drivers disagree")
     return (
         f'<header><h1>{escape(scenario.name)}</h1><p class="facts">{escape(facts)} of mission time'
         f'</p><p class="verdict">{verdict}</p></header>'
@@ -72,7 +72,7 @@ def _expectations(results: Sequence[RunResult]) -> str:
     """Return HTML tables of each expectation's value per driver, and of any failed claims."""
     rows = []
     for clauses in zip(*(result.expectations for result in results), strict=True):
-        values = [(item.met, format_number(item.measured)) for item in clauses]
+        values = [(item.met, _measured(item, clauses[0].expected)) for item in clauses]
         cells = (html.verdict(met, value, value) for met, value in values)
         rows.append((html.code(clauses[0].name), format_number(clauses[0].expected), *cells))
     drivers = (result.driver for result in results)
@@ -80,6 +80,13 @@ def _expectations(results: Sequence[RunResult]) -> str:
     return html.table(("", "expected", *drivers), rows) + html.table(
         ("driver", "claim that did not hold"), claims
     )
+
+
+def _measured(item: Expectation, expected: float) -> str:
+    """Format a clause's value with its remark, and with its own bound if that is not `expected`."""
+    own_bound = f"expected {format_number(item.expected)}" if item.expected != expected else ""
+    remarks = "; ".join(filter(None, (item.remark, own_bound)))
+    return format_number(item.measured) + (f" ({remarks})" if remarks else "")
 
 
 def _parity(drivers: TextRow, agreements: Sequence[ParityResult]) -> str:
@@ -93,8 +100,8 @@ def _parity(drivers: TextRow, agreements: Sequence[ParityResult]) -> str:
     differences = [(text,) for parity in agreements for text in parity.differences]
     method = (
         f"Every packet and job is compared with its counterpart under the {drivers[0]} driver: "
-        "routes, hops, refusals, the nodes that held each shard, and results. Time differences "
-        "are given as median / 99th percentile / maximum."
+        "routes, hops, refusals, the nodes that held each shard, and results. Equally short "
+        "paths count as the same. Time differences are given as median / 99th percentile / maximum."
     )
     table = html.table(("", *drivers), rows)
     return html.paragraph(method) + table + html.table(("different",), differences)

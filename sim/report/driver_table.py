@@ -6,27 +6,38 @@ Both the terminal output and the HTML report use these rows, so this module avoi
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import isfinite
 from typing import TypeAlias
 
 from protocols.types import MILLISECOND, Duration
 from sim.outcomes.parity import ParityResult, percentile
 from sim.outcomes.result import RunResult
+from sim.report.units import format_number
 
 TextRow: TypeAlias = tuple[str, ...]
 
 METRICS_SHOWN = (
     *("packets_sent", "packets_delivered", "packets_lost", "packets_held"),
-    *("letters_posted", "letters_delivered", "letter_ms_p50"),
+    *("letters_posted", "letters_delivered", "letters_failed", "letters_unfinished"),
+    "letter_ms_p50",
     *("latency_ms_p50", "latency_ms_p99", "excess_us_p50", "excess_us_p99"),
-    *("jobs_completed", "shards_delivered", "shards_replaced", "job_s_worst"),
+    *("jobs_completed", "jobs_failed", "jobs_unfinished"),
+    *("shards_delivered", "shards_replaced", "job_s_worst"),
 )
 """Metrics that appear in the table that compares drivers, in order."""
 
 
 def driver_rows(results: Sequence[RunResult]) -> list[TextRow]:
     """Return a row for each main metric and one for wall time, with a column per driver."""
-    rows = [(name, *(f"{result.metrics[name]:g}" for result in results)) for name in METRICS_SHOWN]
+    rows = [(name, *(_value(result, name) for result in results)) for name in METRICS_SHOWN]
     return [*rows, ("wall, s", *(f"{result.wall_seconds:.1f}" for result in results))]
+
+
+def _value(result: RunResult, name: str) -> str:
+    """Format a built-in metric with six digits, enough to show how little two drivers differ."""
+    value = result.true_metrics[name]
+    text = f"{value:g}" if isfinite(value) else format_number(value)
+    return f"≥ {text}" if name in result.lower_bounds else text
 
 
 def parity_rows(agreements: Sequence[ParityResult]) -> list[TextRow]:
@@ -37,6 +48,7 @@ def parity_rows(agreements: Sequence[ParityResult]) -> list[TextRow]:
             "-",
             *(f"{f.decisions}, {len(f.differences)} different" for f in agreements),
         ),
+        ("equally short paths", "-", *(str(f.ties) for f in agreements)),
         ("packets later, ms", "-", *(_spread(f.packets_ns) for f in agreements)),
         ("later for each hop, ms", "-", *(_spread(f.hops_ns) for f in agreements)),
         ("jobs later, ms", "-", *(_spread(f.jobs_ns) for f in agreements)),
