@@ -175,7 +175,8 @@ def run(
     except KeyboardInterrupt as error:
         interrupted(error, _notes(error))
     results = [result for result, _ in runs]
-    parities = [compare_outcomes(runs[0][1], outcome) for _, outcome in runs[1:]]
+    topology = prepare(document) if driver == "all" else None
+    parities = [compare_outcomes(runs[0][1], outcome, topology) for _, outcome in runs[1:]]
     if driver == "all":
         _show_drivers(results, parities, json)
         if folders:
@@ -510,6 +511,7 @@ def _as_json(results: Sequence[RunResult], parities: Sequence[ParityResult]) -> 
                 "other": parity.other,
                 "decisions": parity.decisions,
                 "differences": parity.differences,
+                "ties": parity.ties,
                 "hop_apart_ms": parity.hop_apart_ns / MILLISECOND,
                 "tolerance_ms": parity.tolerance_ns / MILLISECOND,
                 "holds": parity.holds,
