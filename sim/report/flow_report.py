@@ -2,17 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from html import escape
 from math import nan
 
-from protocols.types import SECOND, Duration
-from sim.outcomes.flows import busiest_flows, flow_name, path_changes
-from sim.outcomes.outcome import Outcome, ProgramOutcome, Sample
+from protocols.types import SECOND
+from sim.outcomes.flows import RATE, busiest_flows, flow_name, path_changes
+from sim.outcomes.outcome import Outcome, ProgramOutcome
 from sim.report import html
-from sim.report.plotting import GREY, SERIES, Axes, FigureSize, Plot, TimeAxis, legend
+from sim.report.plotting import (
+    GREY,
+    SERIES,
+    Axes,
+    FigureSize,
+    Plot,
+    TimeAxis,
+    cap_note,
+    legend,
+    sentences,
+)
 from sim.report.run_folder import PROGRAMS_FOLDER
-from sim.report.time_plots import LINES_MAX, SampleSeries, draw_timeline
+from sim.report.time_plots import LINES_MAX, SampleSeries, draw_intervals, draw_timeline
 
 OUTPUT_BYTES_MAX = 20_000
 """Maximum amount of one program's output that the report shows. It shows the end."""
@@ -37,17 +46,20 @@ def flow_plots(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> list[
     late = series.get("late_ms", {}).get("", ())
 
     def paint(axes: Axes) -> None:
-        axes.plot([clock.after(s.at) for s in late], [s.value for s in late], color=GREY)
+        draw_intervals(axes, clock, late, series, color=GREY)
         draw_timeline(axes, clock, outcome, "ms")
         axes.set_ylim(bottom=0)
 
-    caption = "Longest time by which this computer handled a packet later than the model asks."
+    caption = (
+        "Longest time by which this computer read or wrote a packet later than the model asks. "
+        "The metrics late_ms count only the writing."
+    )
     lateness = Plot("late_ms", "Lateness of the emulator", caption, paint, _SIZE, wide=True)
     return [*plots, lateness] if late else plots
 
 
 def _plotted_flows(outcome: Outcome) -> list[str]:
-    """Return the busiest flows, without those that only acknowledge the opposite direction."""
+    """Return the flows, busiest first, without those that only acknowledge another."""
     totals = busiest_flows(outcome.samples)
     opposite = {
         flow_name(each.source, each.destination): flow_name(each.destination, each.source)
@@ -57,36 +69,42 @@ def _plotted_flows(outcome: Outcome) -> list[str]:
         flow
         for flow, total in totals.items()
         if total >= MINOR_SHARE * totals.get(opposite.get(flow, ""), 0.0)
-    ][:LINES_MAX]
+    ]
 
 
 def _flow_plot(outcome: Outcome, series: SampleSeries, clock: TimeAxis, metric: str) -> Plot:
     title, unit, caption = _PLOTS[metric]
+    flows = _plotted_flows(outcome)
 
     def paint(axes: Axes) -> None:
         changes = list(path_changes(outcome.paths))
-        ticks = series["late_ms"][""]
-        idle = 0.0 if metric == "throughput_mbps" else nan
-        for flow, colour in zip(sorted(_plotted_flows(outcome)), SERIES, strict=False):
-            values = _filled(series[metric].get(flow, ()), ticks, idle)
-            times = [clock.after(tick.at) for tick in ticks]
+        idle = 0.0 if metric == RATE else nan
+        for flow, colour in zip(sorted(flows[:LINES_MAX]), SERIES, strict=False):
+            samples = series[metric].get(flow, ())
             label = flow.replace(">", " → ")
-            axes.plot(times, values, color=colour, label=label, marker=".", markersize=2)
+            draw_intervals(axes, clock, samples, series, idle, color=colour, label=label)
             for each in changes:
                 if flow_name(each.source, each.destination) == flow:
                     axes.axvline(clock.after(each.begin), color=colour, linestyle=":", linewidth=1)
+            drops = [clock.after(each.at) for each in series.get("dropped", {}).get(flow, ())]
+            cross = {"linestyle": "none", "marker": "x", "markersize": 4, "color": colour}
+            axes.plot(drops, [0.98] * len(drops), transform=axes.get_xaxis_transform(), **cross)
         draw_timeline(axes, clock, outcome, unit)
+        axes.margins(y=0.1)
         axes.set_ylim(bottom=0)
         legend(axes)
 
-    caption += " A dotted line marks each change of a flow's path."
-    return Plot(metric, title, caption, paint, _SIZE, wide=True)
-
-
-def _filled(samples: Sequence[Sample], ticks: Sequence[Sample], idle: float) -> list[float]:
-    """Return a flow's value at the time of each tick, or `idle` where it has no sample."""
-    values: dict[Duration, float] = {sample.at: sample.value for sample in samples}
-    return [values.get(tick.at, idle) for tick in ticks]
+    caption += (
+        " Each step is one sampling interval. A dotted line marks each change of a flow's path,"
+        " and a cross at the top ends each interval in which the flow lost packets."
+    )
+    minor = len(series.get(RATE, ())) - len(flows)
+    note = sentences(
+        cap_note(LINES_MAX, len(flows), "flows", "busiest"),
+        f"Flows with under {100 * MINOR_SHARE:g} % of the traffic in the opposite direction, "
+        f"such as acknowledgements, are left out: {minor:,} here." * (minor > 0),
+    )
+    return Plot(metric, title, caption, paint, _SIZE, wide=True, note=note)
 
 
 def programs_html(outcome: Outcome) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from html import escape
 from itertools import groupby
 from pathlib import Path
+from typing import Literal
 
 from meshd.dashboard.page import content_policy
 from sim.report.plotting import Plot, svg_of
@@ -78,6 +79,12 @@ class Markup(str):
     __slots__ = ()
 
 
+class Number(str):
+    """A number that is already formatted, and which `table` aligns like other numbers."""
+
+    __slots__ = ()
+
+
 def code(text: str) -> Markup:
     return Markup(f"<code>{escape(text)}</code>")
 
@@ -86,6 +93,13 @@ def verdict(met: bool, yes: str, no: str) -> Markup:
     """Return HTML with a green tick and the text `yes` if `met`, else a red cross and `no`."""
     mark, text, colour = ("✓", yes, "good") if met else ("✗", no, "bad")
     return Markup(f'<span class="{colour}">{mark} {escape(text)}</span>')
+
+
+def notice(kind: Literal["failed", "warned"], title: str, items: Iterable[str]) -> str:
+    """Return HTML for a framed box with a title and a list, which is meant to be seen first."""
+    listed = "".join(f"<li>{escape(item)}</li>" for item in items)
+    body = f"<h2>{escape(title)}</h2><ul>{listed}</ul>"
+    return f'<div class="notice {kind}" role="alert">{body}</div>'
 
 
 def figures(plots: Iterable[Plot]) -> str:
@@ -101,10 +115,11 @@ def figures(plots: Iterable[Plot]) -> str:
 
 
 def figure(plot: Plot) -> str:
-    """Return HTML for one plot with its title and caption."""
+    """Return HTML for one plot with its title, caption and note."""
+    note = f" <strong>{escape(plot.note)}</strong>" if plot.note else ""
     return (
         f'<figure id="{escape(plot.name)}"><h3>{escape(plot.title)}</h3>'
-        f"<figcaption>{escape(plot.caption)}</figcaption>"
+        f"<figcaption>{escape(plot.caption)}{note}</figcaption>"
         f'<div class="scroll">{svg_of(plot.paint, plot.name, plot.size)}</div></figure>'
     )
 
@@ -112,7 +127,9 @@ def figure(plot: Plot) -> str:
 def _row(row: Sequence[str | float]) -> str:
     cells = []
     for cell in row:
-        if isinstance(cell, Markup):
+        if isinstance(cell, Number):
+            cells.append(f'<td class="n">{escape(cell)}</td>')
+        elif isinstance(cell, Markup):
             cells.append(f"<td>{cell}</td>")
         elif isinstance(cell, str):
             cells.append(f"<td>{escape(cell)}</td>")

@@ -13,7 +13,7 @@ from matplotlib.collections import LineCollection, PolyCollection
 
 from meshd.orbits.sky import format_time
 from sim.outcomes.outcome import Outcome
-from sim.report.map_data import MapData, NodePosition
+from sim.report.map_data import LINKS_MAX, WHOLE_PLACES_MAX, MapData, NodePosition
 from sim.report.plotting import (
     BLUE,
     GREEN,
@@ -25,6 +25,7 @@ from sim.report.plotting import (
     FigureSize,
     Plot,
     fits_as_vectors,
+    sentences,
 )
 
 LAND_FILE = Path(__file__).with_name("land.json")
@@ -57,7 +58,8 @@ def map_plot(chart: MapData, outcome: Outcome) -> list[Plot]:
     if not chart.places:
         return []
     if not chart.has_orbits:
-        caption = f"{len(chart.places)} nodes, drawn in a circle, and their links at the start."
+        links = "the links that flows used" if outcome.programs else "their links"
+        caption = f"{len(chart.places)} nodes, drawn in a circle, and {links} at the start."
         return [Plot("map", "The mesh", caption, lambda axes: _ring(axes, chart))]
     satellites = sum(place.kind == "satellite" for place in chart.places)
     # Highlight the path of the first packet that took more than one hop.
@@ -69,7 +71,10 @@ def map_plot(chart: MapData, outcome: Outcome) -> list[Plot]:
     )
     if outcome.programs:
         path = next((span.path for span in outcome.paths if span.path), ())
-        caption = f"The stations and {satellites:,} satellites at the start."
+        caption = (
+            f"The stations and {satellites:,} satellites at the start. Of a constellation of over "
+            f"{WHOLE_PLACES_MAX:,}, these are a sample."
+        )
     elif outcome.dormant:
         caption = f"The stations, and {satellites:,} of the satellites that were whole nodes."
     if path:
@@ -81,7 +86,13 @@ def map_plot(chart: MapData, outcome: Outcome) -> list[Plot]:
     def paint(axes: Axes) -> None:
         _world(axes, chart, path)
 
-    return [Plot("map", "The constellation", caption, paint, FigureSize(8.6, 4.4), wide=True)]
+    unplaced = sum(place.latitude_deg is None for place in chart.places)
+    note = sentences(
+        f"{unplaced:,} satellites have no position then, and are not shown." * (unplaced > 0),
+        f"At most {LINKS_MAX:,} links are shown." * (len(chart.links) >= LINKS_MAX),
+    )
+    size = FigureSize(8.6, 4.4)
+    return [Plot("map", "The constellation", caption, paint, size, wide=True, note=note)]
 
 
 def _world(axes: Axes, chart: MapData, path: tuple[str, ...]) -> None:

@@ -6,15 +6,17 @@
 from __future__ import annotations
 
 import io
+import math
 import re
-from collections.abc import Callable
+import textwrap
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, NamedTuple, TypeAlias
 
 import matplotlib as mpl
 from matplotlib.colors import ListedColormap, to_rgb
 from matplotlib.figure import Figure
-from matplotlib.ticker import LogFormatter
+from matplotlib.ticker import LogFormatter, MaxNLocator
 
 from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant
@@ -82,6 +84,7 @@ _STYLE: Any = {
     "axes.edgecolor": GRID,
     "axes.labelcolor": MUTED,
     "axes.labelsize": 8.5,
+    "axes.formatter.useoffset": False,  # an offset in the corner is easily overlooked
     "axes.grid": True,
     "axes.axisbelow": True,
     "axes.spines.top": False,
@@ -126,6 +129,8 @@ class Plot(NamedTuple):
     size: FigureSize = FigureSize()
     wide: bool = False
     """Whether the plot spans the full width of the report instead of one column."""
+    note: str = ""
+    """A remark on what the plot leaves out, for the caption and the foot of a saved file."""
 
 
 def svg_of(paint: PaintAxes, name: str, size: FigureSize = FigureSize()) -> str:  # noqa: B008
@@ -152,15 +157,48 @@ def svg_of(paint: PaintAxes, name: str, size: FigureSize = FigureSize()) -> str:
     return text
 
 
-def use_log_scale(axes: Axes, scale: str = "log", **options: float) -> None:
-    """Give the y axis a logarithmic scale with plain numbers as tick labels.
+def use_log_scale(axes: Axes, scale: str = "log", which: str = "y", **options: float) -> None:
+    """Give the axis `which` a logarithmic scale with plain numbers as tick labels.
 
     matplotlib's default labels are math text, which this module's style does not parse.
     """
-    axes.set_yscale(scale, **options)
-    axes.yaxis.set_major_formatter("{x:,.12g}")
+    getattr(axes, f"set_{which}scale")(scale, **options)
+    axis = getattr(axes, f"{which}axis")
+    axis.set_major_formatter("{x:,.12g}")
     if scale == "log":
-        axes.yaxis.set_minor_formatter(LogFormatter())
+        axis.set_minor_formatter(LogFormatter())
+
+
+def fit_scale(axes: Axes, values: Iterable[float], which: str = "y") -> None:
+    """Make an axis logarithmic if the sizes of `values` span more than a factor of 30.
+
+    If some values are zero or negative, the axis is linear around zero, so that none is hidden.
+    """
+    values = [value for value in values if math.isfinite(value)]
+    sizes = [abs(value) for value in values if value]
+    if not sizes or max(sizes) <= 30 * min(sizes):
+        return
+    if min(values) > 0:
+        use_log_scale(axes, "log", which)
+    else:
+        use_log_scale(axes, "symlog", which, linthresh=10 ** math.floor(math.log10(min(sizes))))
+
+
+def use_count_scale(axes: Axes) -> None:
+    """Give the y axis whole numbers from 0, with a margin that keeps a line at 0 visible."""
+    top = max(1.0, axes.dataLim.y1)
+    axes.set_ylim(-0.03 * top, 1.05 * top)
+    axes.yaxis.set_major_locator(MaxNLocator("auto", integer=True, steps=[1, 2, 5, 10]))
+
+
+def cap_note(shown: int, total: int, items: str, which: str = "first") -> str:
+    """Return a sentence that says that only some items are shown, or "" if all are."""
+    return f"Only the {which} {shown:,} of {total:,} {items} are shown." if total > shown else ""
+
+
+def sentences(*parts: str) -> str:
+    """Join the parts that are not empty with spaces."""
+    return " ".join(filter(None, parts))
 
 
 SUFFIXES = (".svg", ".png", ".pdf")
@@ -183,6 +221,9 @@ def save_plot(plot: Plot, path: Path | None) -> Path:
     with mpl.rc_context({**_STYLE, "svg.hashsalt": plot.name}):
         figure = Figure(figsize=plot.size, layout="constrained")
         plot.paint(figure.add_subplot())
+        if plot.note:
+            note = textwrap.fill(plot.note, int(17 * plot.size.width_in))
+            figure.supxlabel(note, fontsize=7, color=MUTED)
         figure.savefig(path, dpi=PIXELS_PER_INCH)
     return path
 

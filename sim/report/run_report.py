@@ -7,27 +7,38 @@ plot`, omitting those without data.
 from __future__ import annotations
 
 from html import escape
+from math import isinf, isnan, nan
 
 from meshd.base.names import did_you_mean
 from meshd.dashboard.page import page_html
 from meshd.orbits.sky import format_time
 from protocols.errors import NotFound
-from protocols.types import SECOND, Instant
-from sim.outcomes.flows import BEHIND_COUNTER, behind_warning, meaning_of
-from sim.outcomes.metrics import METRICS
+from protocols.types import SECOND, Duration, Instant
+from sim.outcomes.durations import job_timing
+from sim.outcomes.flows import meaning_of
+from sim.outcomes.metrics import METRICS, RANKS
 from sim.outcomes.outcome import WHOLE_PEAK_COUNTER, JobOutcome, Outcome
 from sim.outcomes.result import flow_share, measurement_table, whole_share
 from sim.report import html
+from sim.report.distribution_plots import distribution_plots
 from sim.report.flow_report import flow_plots, programs_html
 from sim.report.flow_scene import scene_of
 from sim.report.html import Markup
-from sim.report.job_plots import job_plots
+from sim.report.job_plots import job_label, job_plots
 from sim.report.map_data import MapData
 from sim.report.map_plot import map_plot
 from sim.report.packet_plots import packet_plots
-from sim.report.plotting import Plot, TimeAxis
+from sim.report.plotting import Plot, TimeAxis, cap_note
 from sim.report.run_folder import RunRecord, SavedRun
-from sim.report.time_plots import mesh_plots, metric_plots, series_of
+from sim.report.run_verdict import (
+    corrections_html,
+    expectations_html,
+    recomputed,
+    value_text,
+    verdict_html,
+    verdict_text,
+)
+from sim.report.time_plots import actions_of, mesh_plots, metric_plots, series_of
 from sim.report.units import SHARE, format_number, unit_of
 from sim.scenario.schema import WHOLE_MODES
 
@@ -43,13 +54,27 @@ NODES_MAX = 12
 KEY_METRICS = {
     "packets_delivered": "Packets delivered",
     "packets_lost": "Packets lost",
+    "packets_held": "Packets held at the end",
     "latency_ms_p50": "Latency, median",
     "excess_us_p50": "Beyond prediction, median",
     "path_changes": "Path changes",
+    "letters_delivered": "Letters delivered",
+    "letters_failed": "Letters failed",
+    "letters_unfinished": "Letters unfinished",
+    "letter_ms_p50": "Time to receipt, median",
+    "requests_answered": "Requests answered",
+    "requests_failed": "Requests failed",
+    "requests_unfinished": "Requests unfinished",
+    "request_ms_p50": "Request time, median",
     "jobs_completed": "Jobs completed",
+    "jobs_failed": "Jobs failed",
+    "jobs_unfinished": "Jobs unfinished",
+    "job_s_p50": "Job time, median",
+    "job_s_worst": "Job time, worst",
     "shards_replaced": "Shards replaced",
     "known_s": "Time until all nodes knew each other",
     "link_utilisation_worst": "Peak link utilisation",
+    "programs_failed": "Programs failed",
     "ip_packets_delivered": "IP packets delivered",
     "ip_packets_dropped": "IP packets dropped",
     "late_ms_p50": "Packets left late, median",
@@ -57,7 +82,12 @@ KEY_METRICS = {
 }
 """Headline metrics shown at the top of the report, with their headings."""
 
-TOTALS = {"packets_delivered": "packets_sent", "jobs_completed": "jobs_submitted"}
+TOTALS = {
+    **dict.fromkeys(("packets_delivered", "packets_lost", "packets_held"), "packets_sent"),
+    **{f"letters_{end}": "letters_posted" for end in ("delivered", "failed", "unfinished")},
+    **{f"requests_{end}": "requests_sent" for end in ("answered", "failed", "unfinished")},
+    **{f"jobs_{end}": "jobs_submitted" for end in ("completed", "failed", "unfinished")},
+}
 """The total that each headline count is shown against, as in "20 of 24"."""
 
 EXCESS_PARTS = {
@@ -71,20 +101,24 @@ EXCESS_PARTS = {
 
 def report_of(run: SavedRun) -> str:
     """Return a run's report as a self-contained HTML page."""
-    record = run.record
+    record = recomputed(run)
     outcome = run.outcome
     scenario = record.asked
     lost = html.table(("code", "packets"), record.lost.items())
+    marks = "Orange dashed lines, or ticks if there are many, mark the actions of the timeline."
+    marks = html.paragraph(marks) if actions_of(outcome) else ""
     return html.page(
-        f"{record.scenario}, {record.driver}, seed {record.seed}",
+        f"{verdict_text(record)}: {record.scenario}, {record.driver}, seed {record.seed}",
         _header(record, outcome),
+        verdict_html(run.record, record),
         html.question_block(scenario.question, scenario.method, scenario.expectation),
         html.key_figures(_key_metrics(record)),
-        html.section("Expectations", _expectations(record), _failed_claims(record)),
+        html.section("Expectations", expectations_html(record)),
+        html.section("Corrected figures", corrections_html(run.record, record)),
         html.section("Measurements", html.table(*measurement_table(outcome.measured))),
         html.section("Programs", programs_html(outcome)),
         html.section("The run", _player(run)),
-        html.section("Figures", html.figures(run_plots(outcome, run.chart))),
+        html.section("Figures", marks, html.figures(run_plots(outcome, run.chart))),
         html.section("Beyond prediction", _excess(record)),
         html.section("Timeline", _timeline(outcome)),
         html.section("Jobs", _jobs(outcome)),
@@ -104,6 +138,7 @@ def run_plots(outcome: Outcome, chart: MapData) -> list[Plot]:
     return [
         *map_plot(chart, outcome),
         *packet_plots(outcome, clock),
+        *distribution_plots(outcome),
         *mesh_plots(outcome, series, clock),
         *metric_plots(outcome, series, clock),
         *job_plots(outcome, clock),
@@ -137,96 +172,84 @@ def _header(record: RunRecord, outcome: Outcome) -> str:
         *([] if outcome.programs else [f"mode {record.mode}{flow_share(record)}"]),
         f"seed {record.seed}",
         f"{record.nodes:,} nodes{whole_share(record)}",
-        f"{record.sim_seconds:,g} s of mission time",
+        f"{_seconds(outcome.finish - outcome.start)} s of mission time",
         f"from {_utc(outcome.start)} UTC",
     )
-    verdict = html.verdict(record.met, "As expected", "Not as expected")
-    if record.metrics.get(BEHIND_COUNTER):
-        verdict = html.verdict(False, "", f"Not valid: {behind_warning(record.metrics)}.")
     return (
         f"<header><h1>{escape(record.scenario)}</h1>"
-        f'<p class="facts">{escape(" · ".join(facts))}</p><p class="verdict">{verdict}</p></header>'
+        f'<p class="facts">{escape(" · ".join(facts))}</p></header>'
     )
 
 
 def _key_metrics(record: RunRecord) -> list[tuple[str, str, str]]:
-    rows = []
+    """Return the heading, true value and unit of each headline metric that the run has."""
+    rows: list[tuple[str, str, str]] = []
+    metrics = record.true_metrics
     for name, heading in KEY_METRICS.items():
-        value = record.metrics.get(name, float("nan"))
+        value = metrics.get(name, nan)
         unit = unit_of(name)
         if name in TOTALS:
-            total = record.metrics.get(TOTALS[name], 0)
+            total = metrics.get(TOTALS[name], 0)
             unit = f"of {format_number(total)}"
-            value = value if total else float("nan")
+            value = value if total else nan
         elif unit == SHARE:
             value = 100 * value
             unit = "%"
-        if value == value:
-            rows.append((heading, format_number(value), unit))
+        if not isnan(value):
+            rows.append((heading, value_text(record, name, value), "" if isinf(value) else unit))
     return rows
-
-
-def _expectations(record: RunRecord) -> str:
-    rows = []
-    for item in record.expectations:
-        name = item.name
-        relation = "="
-        if name not in record.metrics:
-            name, _, bound = name.rpartition("_")
-            relation = "≥" if bound == "min" else "≤"
-        unit = unit_of(name)
-        rows.append(
-            (
-                html.verdict(item.met, "met", "not met"),
-                html.code(name),
-                f"{relation} {format_number(item.expected)} {unit}".strip(),
-                f"{format_number(item.measured)} {unit}".strip(),
-            )
-        )
-    return html.table(("", "metric", "expected", "measured"), rows)
-
-
-def _failed_claims(record: RunRecord) -> str:
-    return html.table(("claims that did not hold",), [(claim,) for claim in record.broken])
 
 
 def _excess(record: RunRecord) -> str:
     """Return an HTML table of the components of excess latency, or "" if not measured."""
-    waited_us = record.metrics.get("waited_us_p50", float("nan"))
-    if waited_us != waited_us:
+    metrics = record.true_metrics
+    if isnan(metrics.get("waited_us_p50", nan)):
         return ""
-    ranks = ("p50", "p90", "p99", "worst")
-    rows: list[tuple[str | float, ...]] = [
-        (part, *(record.metrics[f"{name}_{rank}"] for rank in ranks))
-        for name, part in EXCESS_PARTS.items()
-    ]
-    return html.table(("µs", *ranks), rows)
+    rows = []
+    for time, part in EXCESS_PARTS.items():
+        names = (f"{time}_{rank}" for rank in RANKS)
+        rows.append((part, *(value_text(record, name, metrics[name]) for name in names)))
+    return html.table(("µs", *RANKS), rows)
 
 
 def _timeline(outcome: Outcome) -> str:
     rows = []
-    for event in outcome.happened[:TIMELINE_MAX]:
+    actions = actions_of(outcome)
+    for event in actions[:TIMELINE_MAX]:
         more = len(event.nodes) - NODES_MAX
         nodes = ", ".join(event.nodes[:NODES_MAX]) + (f" and {more} more" if more > 0 else "")
-        after = f"+{(event.at - outcome.start) / SECOND:g} s"
-        rows.append((_time(event.at), after, event.what, nodes))
-    return html.table(("UTC", "after the start", "action", "nodes"), rows)
+        rows.append(
+            (_time(event.at), f"+{_seconds(event.at - outcome.start)} s", event.what, nodes)
+        )
+    table = html.table(("UTC", "after the start", "action", "nodes"), rows)
+    return _capped(cap_note(TIMELINE_MAX, len(actions), "actions"), "result.json") + table
 
 
 def _jobs(outcome: Outcome) -> str:
-    rows = [_job(job) for job in outcome.jobs[:JOBS_MAX]]
+    rows = [_job(job, outcome.finish) for job in outcome.jobs[:JOBS_MAX]]
     header = ("job", "submitted, UTC", "at", "status", "took, s", "shards delivered", "replaced")
-    return html.table(header, rows)
+    note = cap_note(JOBS_MAX, len(outcome.jobs), "jobs")
+    return _capped(note, "jobs.csv") + html.table(header, rows)
 
 
-def _job(job: JobOutcome) -> tuple[str | float, ...]:
+def _capped(note: str, file: str) -> str:
+    """Return a paragraph with the note on a shortened table, or "" if the note is empty."""
+    return note and html.paragraph(f"{note} All are in {file}.")
+
+
+def _job(job: JobOutcome, finish: Instant) -> tuple[str | float, ...]:
     delivered = sum(shard.phase == "delivered" for shard in job.shards)
+    ending, time_ns = job_timing(job, finish)
+    took = f"{'≥ ' if ending == 'unfinished' else ''}{format_number(time_ns / SECOND)}"
+    status = f"{job.status}, {job.code}" if job.code else job.status
+    if ending == "failed" and job.ended_at is not None:
+        status += f", after {format_number((job.ended_at - job.submitted_at) / SECOND)} s"
     return (
-        job.name or job.job,
+        job_label(job),
         _time(job.submitted_at),
         job.node,
-        f"{job.status}, {job.code}" if job.code else job.status,
-        float("nan") if job.ended_at is None else (job.ended_at - job.submitted_at) / SECOND,
+        status,
+        html.Number(took),
         f"{delivered} of {len(job.shards)}",
         float(job.replaced),
     )
@@ -237,8 +260,11 @@ def _metrics(record: RunRecord) -> str:
     rows = []
     counters = []
     for name, value in record.metrics.items():
-        row = (html.code(name), value, unit_of(name))
-        if record.driver == "emulator" and meaning_of(name):
+        row = (html.code(name), value_text(record, name, value), unit_of(name))
+        if name in record.replaced:
+            true = format_number(record.replaced[name])
+            rows.append((*row, f"the script's own value, in place of the built-in {true}"))
+        elif record.driver == "emulator" and meaning_of(name):
             rows.append((*row, meaning_of(name)))
         elif name in METRICS:
             rows.append((*row, METRICS[name][0]))
@@ -274,6 +300,11 @@ def _repeat(record: RunRecord) -> str:
         f"<pre>{escape(record.command)}</pre>{html.paragraph(same)}"
         f"{html.table(('', ''), rows)}{html.paragraph(files)}"
     )
+
+
+def _seconds(duration_ns: Duration) -> str:
+    """Format a duration in seconds without rounding it."""
+    return f"{duration_ns // SECOND:,}.{duration_ns % SECOND:09}".rstrip("0").rstrip(".")
 
 
 def _utc(at: Instant) -> str:

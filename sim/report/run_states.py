@@ -37,21 +37,31 @@ class Outages:
     """Links that are cut, each as a sorted pair of node names."""
     partitions: tuple[frozenset[str], ...] = ()
     """Groups of nodes that are each partitioned from the rest of the network."""
+    asleep: frozenset[str] = frozenset()
+    """Nodes that are down because they have never been started."""
+    destroyed: frozenset[str] = frozenset()
+    """Nodes that are down for good."""
 
     def after(self, event: TimelineEvent) -> Outages:
         """Return the faults that are in effect after a timeline event."""
         nodes = frozenset(event.nodes)
         pair = {tuple(sorted(event.nodes))}
+        started = nodes - self.destroyed
+        healed = Outages(self.down, asleep=self.asleep, destroyed=self.destroyed)
         return {
             "kill": replace(self, down=self.down | nodes),
-            **dict.fromkeys(("start", "restart"), replace(self, down=self.down - nodes)),
+            "destroy": replace(self, down=self.down | nodes, destroyed=self.destroyed | nodes),
+            **dict.fromkeys(
+                ("start", "restart", "wipe", "rollback"),
+                replace(self, down=self.down - started, asleep=self.asleep - started),
+            ),
             "outage": replace(self, isolated=self.isolated | nodes),
             "restore": replace(self, isolated=self.isolated - nodes),
             "cut": replace(self, cuts=self.cuts | pair),
             "mend": replace(self, cuts=self.cuts - pair),
             "partition": replace(self, partitions=(*self.partitions, nodes)),
-            "heal": Outages(self.down),
-            "recover": Outages(),
+            "heal": healed,
+            "recover": replace(healed, down=self.asleep | self.destroyed),
         }.get(event.what, self)
 
     def state(self, name: str) -> str:
@@ -77,7 +87,8 @@ class Outages:
 
 def outages_of(scenario: Scenario, outcome: Outcome) -> dict[Instant, Outages]:
     """Return the faults in effect at the start and after each change, keyed by instant in order."""
-    now = Outages(frozenset(select_nodes(outcome.nodes, scenario.node.asleep, "node.asleep")))
+    asleep = frozenset(select_nodes(outcome.nodes, scenario.node.asleep, "node.asleep"))
+    now = Outages(asleep, asleep=asleep)
     changes = {outcome.start: now}
     for event in outcome.happened:
         if (after := now.after(event)) != now:

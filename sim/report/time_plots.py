@@ -6,13 +6,20 @@ metric a generic plot, so a new metric appears in reports without any change her
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TypeAlias
+from itertools import accumulate
+from math import isnan, nan
+from typing import Any, TypeAlias
 
 import numpy as np
+from matplotlib.collections import LineCollection
+from matplotlib.ticker import MaxNLocator
 
 from meshd.orbits.sky import format_time
-from sim.outcomes.outcome import Outcome, Sample
+from protocols.types import SECOND, Instant
+from sim.outcomes.outcome import Outcome, Sample, TimelineEvent
 from sim.report.plotting import (
     BLUE,
     GREEN,
@@ -24,16 +31,20 @@ from sim.report.plotting import (
     Plot,
     TimeAxis,
     blue_colormap,
+    cap_note,
+    fit_scale,
     height_for_rows,
     legend,
-    use_log_scale,
+    sentences,
+    use_count_scale,
 )
-from sim.report.units import metric_title, unit_of
+from sim.report.run_states import Outages
+from sim.report.units import format_number, metric_title, unit_of
 
 SampleSeries: TypeAlias = Mapping[str, Mapping[str, Sequence[Sample]]]
 """Samples in time order, keyed by metric and then by subject. Subject "" is the whole mesh."""
 
-HEATMAPS = {"held": "Packets held, by node", "shards_held": "Shards held, by node"}
+HEATMAPS = {"held": "Packets in custody, by node", "shards_held": "Shards held, by node"}
 """Per-node metrics that are drawn as heat maps, with their plot titles.
 
 These metrics have no sample for a node while its value is 0.
@@ -52,7 +63,7 @@ NODES_MAX = 40
 """Maximum number of nodes in a heat map, busiest first."""
 
 EVENTS_MAX = 12
-"""Maximum number of timeline actions marked on a time axis."""
+"""Maximum number of instants of actions that get a dashed line. With more, all get ticks."""
 
 LINKS_MAX = 12
 """Maximum number of links in the chart of the busiest links."""
@@ -66,33 +77,94 @@ def series_of(samples: Iterable[Sample]) -> SampleSeries:
     return series
 
 
+def actions_of(outcome: Outcome) -> list[TimelineEvent]:
+    """Return the run's timeline without its letters, which would crowd out the faults."""
+    return [event for event in outcome.happened if event.what != "post"]
+
+
 def draw_timeline(axes: Axes, clock: TimeAxis, outcome: Outcome, y_label: str = "") -> None:
-    """Label the axes, and mark the scenario's timeline actions with dashed lines."""
+    """Label the axes, and mark the scenario's timeline actions at their exact times."""
     if y_label:
         axes.set_ylabel(y_label)
     axes.set_xlim(0, clock.after(outcome.finish))
     axes.set_xlabel(f"{clock.unit} after {format_time(clock.start)[:19].replace('T', ' ')} UTC")
-    events = outcome.happened[:EVENTS_MAX]
-    for event in events:
-        axes.axvline(clock.after(event.at), color=ORANGE, linewidth=1, linestyle=(0, (4, 3)))
-    for event in events if len(events) <= 4 else ():
-        place = (clock.after(event.at), 1.01)
+    names: dict[float, dict[str, None]] = {}
+    for event in actions_of(outcome):
+        names.setdefault(clock.after(event.at), {})[event.what] = None
+    if not names:
+        return
+    is_few = len(names) <= EVENTS_MAX
+    segments = [((x, 0 if is_few else 0.96), (x, 1)) for x in names]
+    marks = LineCollection(segments, transform=axes.get_xaxis_transform(), color=ORANGE, lw=1)
+    marks.set_linestyle((0, (4, 3)) if is_few else "solid")
+    axes.add_collection(marks, autolim=False)
+    labels: dict[float, list[str]] = {}
+    for x, actions in names.items() if len(names) <= 4 else ():
+        near = (other for other in labels if x - other < 0.15 * axes.get_xlim()[1])
+        labels.setdefault(next(near, x), []).extend(actions)  # Close labels would overlap.
+    for x, words in labels.items():
         where = ("data", "axes fraction")
-        axes.annotate(event.what, place, xycoords=where, color=ORANGE, fontsize=8, ha="center")
+        text = ", ".join(words)
+        axes.annotate(text, (x, 1.01), xycoords=where, color=ORANGE, fontsize=8, ha="center")
 
 
-def _steps(
+def sample_times(series: SampleSeries) -> list[Instant]:
+    """Return the instants at which the run was sampled, in order."""
+    every_time = series.get("alive") or series.get("late_ms") or {}
+    return [sample.at for sample in every_time.get("", ())]
+
+
+def _sampling(series: SampleSeries) -> str:
+    """Return a sentence that says how often the run was sampled."""
+    times = sample_times(series)
+    if len(times) < 2:
+        return ""
+    interval = format_number((times[1] - times[0]) / SECOND)
+    return f"Samples are {interval} s apart, and a change shows only at the next one."
+
+
+def _filled(
+    samples: Iterable[Sample], series: SampleSeries, missing: float = nan
+) -> dict[Instant, float]:
+    """Return the values in time order, with `missing` at each sampling time that has none.
+
+    A line is interrupted at NaN, so nothing is drawn across a gap in the data.
+    """
+    values = dict.fromkeys(sample_times(series), missing) | {s.at: s.value for s in samples}
+    return dict(sorted(values.items()))
+
+
+def _steps(axes: Axes, clock: TimeAxis, values: Mapping[Instant, float], **style: Any) -> None:
+    """Draw each value until the next one, without interpolating between them."""
+    axes.plot(list(map(clock.after, values)), [*values.values()], drawstyle="steps-post", **style)
+
+
+def draw_intervals(
     axes: Axes,
     clock: TimeAxis,
-    samples: Sequence[Sample],
-    colour: str,
-    label: str = "",
-    scale: float = 1.0,
+    samples: Iterable[Sample],
+    series: SampleSeries,
+    missing: float = nan,
+    **style: Any,
 ) -> None:
-    """Draw samples as a step function, without interpolating between them."""
-    x = [clock.after(sample.at) for sample in samples]
-    y = [scale * sample.value for sample in samples]
-    axes.plot(x, y, color=colour, label=label, drawstyle="steps-post")
+    """Draw each sample across the interval that it measures, which ends at the sample's time.
+
+    Args:
+        missing: The value of an interval that has no sample. NaN leaves a gap.
+    """
+    values = _filled(samples, series, missing)
+    values.pop(clock.start, None)
+    heights = list(values.values())
+    edges = [0.0, *map(clock.after, values)][: 2 * len(heights)]
+    axes.plot(edges, heights[:1] + heights, drawstyle="steps-pre", **style)
+
+
+def _percent(samples: Iterable[Sample], whole: float = 1.0) -> list[Sample]:
+    return [Sample(s.at, s.metric, s.subject, 100 * s.value / whole) for s in samples]
+
+
+_UNDER: dict[str, Any] = {"linewidth": 3.2, "alpha": 0.6, "solid_capstyle": "butt"}
+"""Style of a line that must stay visible where the next one is drawn exactly on top of it."""
 
 
 # --- the mesh as a whole ------------------------------------------------------------------------
@@ -114,49 +186,71 @@ def _gossip(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | N
     known, alive = (series.get(metric, {}).get("", ()) for metric in ("known_share", "alive"))
     if not known:
         return None
+    exact = _exactly_alive(outcome, alive)
 
     def paint(axes: Axes) -> None:
-        _steps(axes, clock, known, GREEN, "known", 100)
-        if alive:
-            _steps(axes, clock, alive, GREY, "alive", 100 / (len(outcome.nodes) + outcome.dormant))
+        running = _percent(exact or alive, len(outcome.nodes) + outcome.dormant)
+        _steps(axes, clock, {s.at: s.value for s in running}, color=GREY, label="alive", **_UNDER)
+        _steps(axes, clock, _filled(_percent(known), series), color=GREEN, label="known")
         axes.set_ylim(-3, 104)
         draw_timeline(axes, clock, outcome, "%")
         legend(axes)
 
-    caption = (
+    caption = sentences(
         "Known: the percentage of ordered pairs of running nodes in which the first node has a "
-        "record of the second. Alive: the percentage of nodes that are running."
+        "record of the second.",
+        _sampling(series),
+        f"Alive: the percentage of nodes that are running, {'exactly' if exact else 'as sampled'}.",
     )
-    return Plot("gossip", "Gossip convergence", caption, paint)
+    note = "Known is not measured in a lattice." if isnan(known[0].value) else ""
+    return Plot("gossip", "Gossip convergence", caption, paint, note=note)
+
+
+def _exactly_alive(outcome: Outcome, sampled: Sequence[Sample]) -> list[Sample]:
+    """Return the number of running nodes at the start, after each action, and at the end.
+
+    The result is empty if a sample contradicts it, because a node has stopped or started without
+    an action of the timeline.
+    """
+    if not sampled:
+        return []
+    actions = actions_of(outcome)
+    asleep = frozenset(node for each in actions if each.what == "start" for node in each.nodes)
+    states = accumulate(actions, Outages.after, initial=Outages(asleep, asleep=asleep))
+    counts = [sampled[0].value + len(asleep) - len(state.down) for state in states]
+    times = [each.at for each in actions]
+    for sample in sampled:  # A sample may precede or follow the actions of its own instant.
+        first = bisect_left(times, sample.at)
+        if sample.value not in counts[first : bisect_right(times, sample.at) + 1]:
+            return []
+    steps = zip((outcome.start, *times, outcome.finish), (*counts, counts[-1]), strict=True)
+    return [Sample(at, "alive", "", count) for at, count in steps]
 
 
 def _utilisation(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | None:
-    worst = series.get("link_utilisation_worst", {}).get("")
-    mean = series.get("link_utilisation_mean", {}).get("", ())
+    worst = _percent(series.get("link_utilisation_worst", {}).get("", ()))
+    mean = _percent(series.get("link_utilisation_mean", {}).get("", ()))
     if not worst:
         return None
 
     def paint(axes: Axes) -> None:
-        for samples, colour, label in (
-            (worst, ORANGE, "busiest link"),
-            (mean, BLUE, "mean of links"),
-        ):
-            x = [clock.after(sample.at) for sample in samples]
-            y = [max(100 * sample.value, 1e-7) for sample in samples]  # 0 has no logarithm
-            axes.plot(x, y, color=colour, drawstyle="steps-pre", label=label)
-        use_log_scale(axes)
+        draw_intervals(axes, clock, worst, series, color=ORANGE, label="busiest link", **_UNDER)
+        draw_intervals(axes, clock, mean, series, color=BLUE, label="mean of links")
+        fit_scale(axes, (0.0, *(sample.value for sample in (*worst, *mean))))
+        axes.set_ylim(bottom=0)
         draw_timeline(axes, clock, outcome, "% of capacity")
         legend(axes)
 
     caption = (
         "Bytes sent between two samples, as a percentage of link capacity, in the busier "
-        "direction of each link. The axis is logarithmic."
+        "direction of each link. The peak is link_utilisation_worst."
     )
     return Plot("utilisation", "Link utilisation", caption, paint)
 
 
 def _busiest_links(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | None:
-    totals = [samples[-1] for samples in series.get("link_bytes", {}).values()][:LINKS_MAX]
+    links = [samples[-1] for samples in series.get("link_bytes", {}).values()]
+    totals = sorted(links, key=lambda sample: -sample.value)[:LINKS_MAX]
     if not totals:
         return None
 
@@ -168,25 +262,63 @@ def _busiest_links(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> P
         axes.invert_yaxis()
         axes.grid(visible=False, axis="y")
         axes.set_xlabel("both directions, MB")
+        axes.locator_params(axis="x", nbins=5)
 
     size = FigureSize(height_in=height_for_rows(len(totals)))
-    return Plot("busiest", "Busiest links", "Bytes over the whole run.", paint, size)
+    caption = "Bytes over the whole run, including headers and the daemons' own messages."
+    note = cap_note(LINKS_MAX, len(links), "links", "busiest")
+    return Plot("busiest", "Busiest links", caption, paint, size, note=note)
 
 
 def _queue(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | None:
     held, fullest = (series.get(metric, {}).get("", ()) for metric in ("held", "held_max"))
     if not held:
         return None
+    transit, untimed = _in_transit(outcome)
 
     def paint(axes: Axes) -> None:
-        _steps(axes, clock, held, BLUE, "all nodes")
-        _steps(axes, clock, fullest, ORANGE, "the fullest node")
-        axes.set_ylim(bottom=0)
-        draw_timeline(axes, clock, outcome, "packets in custody")
-        legend(axes)
+        label = "in custody, all nodes"
+        _steps(axes, clock, _filled(held, series), color=GREY, label=label, **_UNDER)
+        label = "in custody, fullest node"
+        _steps(axes, clock, _filled(fullest, series), color=ORANGE, label=label, linewidth=1)
+        _steps(axes, clock, transit, color=BLUE, label="applications' packets in transit")
+        use_count_scale(axes)
+        draw_timeline(axes, clock, outcome, "packets")
+        legend(axes, 2)
 
-    caption = "Packets that nodes hold until the next hop accepts them, or a contact begins."
-    return Plot("queue", "Queue depth", caption, paint)
+    caption = sentences(
+        "In transit: the applications' packets from sending to arrival or loss, exactly. This "
+        f"curve ends at packets_held, which is {transit[outcome.finish]:,}. In custody: all "
+        "packets that running nodes hold until the next hop accepts them, including copies, "
+        "letters and the daemons' own packets. Its peak at one node is held_most.",
+        _sampling(series),
+    )
+    note = (
+        f"The curve in transit leaves out {untimed:,} lost packets, because the release that made "
+        "this run did not record when they were lost."
+    )
+    return Plot("queue", "Queue depth", caption, paint, note=note if untimed else "")
+
+
+def _in_transit(outcome: Outcome) -> tuple[dict[Instant, int], int]:
+    """Return the number of applications' packets in transit after each change, in time order.
+
+    The second result counts the lost packets that are left out because their end has no time.
+    """
+    changes = Counter({outcome.start: 0, outcome.finish: 0})
+    untimed = 0
+    for packet in outcome.packets:
+        end = packet.arrived_at
+        if end is None and packet.lost:
+            end = outcome.lost_at.get(packet.packet)
+            if end is None:
+                untimed += packet.lost != "source-down"
+                continue
+        changes[min(packet.sent_at, outcome.finish)] += 1
+        if end is not None:
+            changes[min(end, outcome.finish)] -= 1
+    times = sorted(changes)
+    return dict(zip(times, accumulate(changes[at] for at in times), strict=True)), untimed
 
 
 def _links(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | None:
@@ -195,12 +327,19 @@ def _links(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | No
         return None
 
     def paint(axes: Axes) -> None:
-        _steps(axes, clock, planned, GREY, "planned between running nodes")
-        _steps(axes, clock, up, PURPLE, "planned and up at both ends")
+        label = "planned between running nodes"
+        _steps(axes, clock, _filled(planned, series), color=GREY, label=label, **_UNDER)
+        _steps(axes, clock, _filled(up, series), color=PURPLE, label="planned and up at both ends")
+        use_count_scale(axes)
         draw_timeline(axes, clock, outcome, "links")
         legend(axes, 2)
 
-    return Plot("links", "Links, planned and up", "Number of links at each sample.", paint)
+    caption = sentences(
+        "The final difference between the curves is links_missing.",
+        "Only links with a whole node at either end count." if outcome.dormant else "",
+        _sampling(series),
+    )
+    return Plot("links", "Links, planned and up", caption, paint)
 
 
 # --- any other metric ---------------------------------------------------------------------------
@@ -214,15 +353,15 @@ def metric_plots(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> lis
     """
     plots = []
     for metric, subjects in series.items():
-        named = {subject: samples for subject, samples in subjects.items() if subject}
+        named = _named(subjects)
         if metric in HEATMAPS:
-            plots += [_heatmap(outcome, metric, named, clock)] if named else []
+            plots += [_heatmap(outcome, series, metric, clock)] if named else []
         elif metric not in PLOTTED_ELSEWHERE:
             if subjects.get(""):
-                plots.append(_mesh_metric(outcome, metric, subjects[""], clock))
+                plots.append(_mesh_metric(outcome, series, metric, clock))
             if named:
                 make_plot = _lines if len(named) <= LINES_MAX else _spread
-                plots.append(make_plot(outcome, metric, named, clock))
+                plots.append(make_plot(outcome, series, metric, clock))
     return plots
 
 
@@ -231,60 +370,73 @@ def _axis_label(metric: str) -> str:
     return f"{metric_title(metric)}, {unit}" if unit else metric_title(metric)
 
 
-def _mesh_metric(outcome: Outcome, metric: str, samples: Sequence[Sample], clock: TimeAxis) -> Plot:
+def _named(subjects: Mapping[str, Sequence[Sample]]) -> dict[str, Sequence[Sample]]:
+    """Return the samples of each subject other than the whole mesh."""
+    return {subject: samples for subject, samples in subjects.items() if subject}
+
+
+def _mesh_metric(outcome: Outcome, series: SampleSeries, metric: str, clock: TimeAxis) -> Plot:
     def paint(axes: Axes) -> None:
-        _steps(axes, clock, samples, BLUE)
+        _steps(axes, clock, _filled(series[metric][""], series), color=BLUE)
         draw_timeline(axes, clock, outcome, _axis_label(metric))
 
-    return Plot(metric, metric_title(metric), "Sampled value for the whole mesh.", paint)
+    caption = sentences("The value for all running nodes.", _sampling(series))
+    if metric in outcome.counters:
+        exact = format_number(outcome.counters[metric])
+        caption += f" The metric {metric}, which is {exact}, also covers the time between samples."
+    return Plot(metric, metric_title(metric), caption, paint)
 
 
-def _lines(
-    outcome: Outcome, metric: str, named: Mapping[str, Sequence[Sample]], clock: TimeAxis
-) -> Plot:
+def _lines(outcome: Outcome, series: SampleSeries, metric: str, clock: TimeAxis) -> Plot:
     def paint(axes: Axes) -> None:
-        for subject, samples in named.items():
-            x = [clock.after(sample.at) for sample in samples]
-            axes.plot(x, [sample.value for sample in samples], label=subject)
+        for subject, samples in _named(series[metric]).items():
+            _steps(axes, clock, _filled(samples, series), label=subject)
         draw_timeline(axes, clock, outcome, _axis_label(metric))
         legend(axes)
 
-    caption = "Sampled values, with one line per subject (such as a node)."
+    caption = sentences(
+        "One line per subject, such as a node. It is interrupted while the node is down.",
+        _sampling(series),
+    )
     return Plot(f"{metric}-each", f"{metric_title(metric)}, each", caption, paint)
 
 
-def _spread(
-    outcome: Outcome, metric: str, named: Mapping[str, Sequence[Sample]], clock: TimeAxis
-) -> Plot:
+def _spread(outcome: Outcome, series: SampleSeries, metric: str, clock: TimeAxis) -> Plot:
     """Plot a metric of many subjects as its median, interquartile range and full range."""
+    named = _named(series[metric])
 
     def paint(axes: Axes) -> None:
-        values: dict[int, list[float]] = {}
+        values: dict[Instant, list[float]] = {at: [] for at in sample_times(series)}
         for samples in named.values():
             for sample in samples:
                 values.setdefault(sample.at, []).append(sample.value)
         instants = sorted(values)
         x = [clock.after(instant) for instant in instants]
+        ranks = (0, 25, 50, 75, 100)
         low, lower, median, upper, high = np.array(
-            [np.nanpercentile(values[instant], (0, 25, 50, 75, 100)) for instant in instants]
+            [np.nanpercentile(values[at], ranks) if values[at] else [nan] * 5 for at in instants]
         ).T
-        axes.fill_between(x, low, high, color=BLUE, alpha=0.15, linewidth=0, label="range")
-        axes.fill_between(x, lower, upper, color=BLUE, alpha=0.3, linewidth=0, label="middle 50 %")
-        axes.plot(x, median, color=BLUE, label="median")
+        band = {"color": BLUE, "linewidth": 0, "step": "post"}
+        axes.fill_between(x, low, high, alpha=0.15, label="range", **band)
+        axes.fill_between(x, lower, upper, alpha=0.3, label="middle 50 %", **band)
+        axes.plot(x, median, color=BLUE, label="median", drawstyle="steps-post")
         draw_timeline(axes, clock, outcome, _axis_label(metric))
         legend(axes)
 
-    caption = f"Median, interquartile range and full range of {len(named)} sampled series."
+    caption = sentences(
+        f"Median, interquartile range and full range of {len(named):,} series. A node does not "
+        "count while it is down.",
+        _sampling(series),
+    )
     return Plot(f"{metric}-each", f"{metric_title(metric)}, spread", caption, paint)
 
 
-def _heatmap(
-    outcome: Outcome, metric: str, named: Mapping[str, Sequence[Sample]], clock: TimeAxis
-) -> Plot:
+def _heatmap(outcome: Outcome, series: SampleSeries, metric: str, clock: TimeAxis) -> Plot:
     """Plot a per-node metric as a heat map, with a row for each of the busiest nodes over time."""
+    named = _named(series[metric])
     total = {node: sum(sample.value for sample in samples) for node, samples in named.items()}
     busiest = sorted(sorted(total, key=lambda node: (-total[node], node))[:NODES_MAX])
-    instants = sorted({sample.at for sample in outcome.samples})
+    instants = list(_filled((sample for node in busiest for sample in named[node]), series))
     column = {at: number for number, at in enumerate(instants)}
 
     def paint(axes: Axes) -> None:
@@ -300,16 +452,16 @@ def _heatmap(
         axes.set_yticks([row + 0.5 for row in range(len(busiest))], busiest, fontsize=7.5)
         axes.invert_yaxis()
         axes.grid(visible=False)
-        if np.nanmax(cells) > 1:
-            bar = axes.figure.colorbar(mesh, ax=axes, pad=0.01, aspect=30)
-            bar.outline.set_visible(False)
+        ticks = MaxNLocator(6, integer=True)
+        bar = axes.figure.colorbar(mesh, ax=axes, pad=0.01, aspect=30, ticks=ticks)
+        bar.outline.set_visible(False)
         draw_timeline(axes, clock, outcome)
 
-    more = (
-        f" Only the {NODES_MAX} busiest of {len(named)} nodes are shown."
-        if len(named) > NODES_MAX
-        else ""
+    caption = sentences(
+        "Packets of every kind, including the daemons' own." if metric == "held" else "",
+        "A blank cell means none, or that the node is down.",
+        _sampling(series),
     )
-    caption = f"Stronger colour means a higher sampled value; a blank cell means zero.{more}"
     size = FigureSize(height_in=height_for_rows(len(busiest)))
-    return Plot(f"{metric}-each", HEATMAPS[metric], caption, paint, size)
+    note = cap_note(NODES_MAX, len(named), "nodes", "busiest")
+    return Plot(f"{metric}-each", HEATMAPS[metric], caption, paint, size, note=note)
