@@ -18,7 +18,7 @@ from sim.benchmarks.pass_policies import MeshdAcrossPasses, PassEstimateOracle, 
 from sim.benchmarks.passes import PassesRun
 from sim.benchmarks.placement_run import PlacementPolicy, PlacementRun, PolicyScore
 from sim.benchmarks.workloads import WORKLOADS
-from sim.sweep.bootstrap import ConfidenceInterval, median_interval
+from sim.report.confidence import ConfidenceInterval, SeedValues, median_interval
 from sim.sweep.workers import fresh_processes
 
 ORACLE = "oracle"
@@ -133,14 +133,13 @@ def score_rows(runs: Sequence[PolicyRun]) -> list[ScoreRow]:
 def _score_row(
     world: str, policy: str, ours: dict[int, PolicyScore], oracle: dict[int, PolicyScore]
 ) -> ScoreRow:
-    pairs = [(score, oracle[seed]) for seed, score in ours.items()]
+    means = {seed: 100 * (our.mean_s / oracle[seed].mean_s - 1) for seed, our in ours.items()}
+    tails = {seed: 100 * (our.p99_s / oracle[seed].p99_s - 1) for seed, our in ours.items()}
     return ScoreRow(
         world=world,
         policy=policy,
-        over_oracle=median_interval([100 * (our.mean_s / best.mean_s - 1) for our, best in pairs]),
-        p99_over_oracle=median_interval(
-            [100 * (our.p99_s / best.p99_s - 1) for our, best in pairs]
-        ),
+        over_oracle=median_interval(SeedValues(means)),
+        p99_over_oracle=median_interval(SeedValues(tails)),
         missed=100 * _mean(score.missed for score in ours.values()),
         messages=_mean(score.messages for score in ours.values()),
         mean_s=_mean(score.mean_s for score in ours.values()),

@@ -28,7 +28,7 @@ from sim.benchmarks.scoreboard import (
 from sim.benchmarks.workloads import PASSES, WORKLOADS
 from sim.cli.options import FirstSeed, Processes
 from sim.cli.output import EXIT_USAGE, fail
-from sim.sweep.bootstrap import ConfidenceInterval
+from sim.report.confidence import SEEDS_NEEDED, ConfidenceInterval
 
 HEADINGS = (
     "world",
@@ -42,7 +42,13 @@ HEADINGS = (
 )
 """Column headings of the table of results."""
 
-Seeds = Annotated[int, typer.Option(min=1, help="Number of random seeds to run per workload.")]
+Seeds = Annotated[
+    int,
+    typer.Option(
+        min=1,
+        help=f"Number of seeds per workload. Confidence intervals need at least {SEEDS_NEEDED}.",
+    ),
+]
 Workloads = Annotated[
     str,
     typer.Option(
@@ -92,7 +98,7 @@ def judge(
     In the workload `passes`, satellites have no lasers and the oracle also knows their contacts.
     Seeds below 100 were used to tune meshd's placement, so use higher ones for a fair comparison.
 
-    Example: meshsim judge --seeds 3 --worlds 80%
+    Example: meshsim judge --seeds 6 --worlds 80%
 
     Example: meshsim judge --placement mine.py:place --constellation iridium --worlds 80%
     """
@@ -176,8 +182,8 @@ def _show(rows: list[ScoreRow], seeds: int) -> None:
         "The oracle knows everything but is greedy, so a policy can beat it.",
         f"Values are medians over {seeds} seeds, with the 95 % confidence interval (paired by "
         "seed) in brackets."
-        if seeds > 1
-        else "Values are those of a single seed. Use more --seeds for confidence intervals.",
+        if seeds >= SEEDS_NEEDED
+        else f"Values are medians. For confidence intervals, use --seeds {SEEDS_NEEDED} or more.",
         "late: jobs that missed their deadline.",
         "battery: share of the energy for work that came from batteries.",
     )

@@ -30,8 +30,8 @@ FigureFiles = Annotated[
 CdfColumn = Annotated[
     str | None,
     typer.Option(
-        help="Plot the CDF of this table column or sampled metric. Default: latency_ms, unless "
-        "--metric is given."
+        help="Plot the CDF of this table column or sampled metric, such as letter_ms, request_ms "
+        "or job_s. Default: latency_ms, unless --metric is given."
     ),
 ]
 Metric = Annotated[
@@ -75,7 +75,8 @@ def figure(
     """Draw a publication-ready figure from saved results.
 
     The figure is either a CDF (--cdf, the default) or a metric plotted against a swept key
-    (--metric). It is one column wide, shows 95 % confidence intervals, and embeds its fonts.
+    (--metric). It is one column wide and embeds its fonts. From 6 seeds on, it shows 95 %
+    confidence intervals. It counts the items and the runs that failed or did not finish.
 
     Example: meshsim figure runs/outage-heap-sweep --cdf latency_ms --out latency.pdf
 
@@ -83,6 +84,8 @@ def figure(
     """
     if cdf and metric:
         raise InputError("bad-options", "give --cdf or --metric, not both")
+    if metric and after:
+        raise InputError("bad-options", "--after needs --cdf: a metric covers its whole run")
     with working("drawing"):
         loaded = results.load(*folders)
         if metric:

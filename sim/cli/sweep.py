@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import shlex
+import textwrap
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from itertools import chain
+from math import isinf
 from pathlib import Path
 from typing import Annotated
 
 import typer
+from msgspec.structs import replace
 
 from meshd.base.distribution import installed_version
 from meshd.base.intake.functions import output_to_stderr
@@ -30,8 +33,11 @@ from sim.cli.run import prepare_aloud
 from sim.experiment import DriverName, driver_of, open_scenario
 from sim.outcomes.flows import is_detail
 from sim.outcomes.metrics import METRICS
+from sim.report.confidence import BOUND_SIGNS, SEEDS_LEGEND, SEEDS_NEEDED, ConfidenceInterval
 from sim.report.run_folder import REPORT_FILE, files_digest, files_of
+from sim.report.units import format_number
 from sim.scenario.unused_keys import unused_key_warnings
+from sim.sweep.failures import FailedTrial
 from sim.sweep.folder import SweepPlan
 from sim.sweep.runner import (
     ProgressCallback,
@@ -45,7 +51,7 @@ from sim.sweep.runner import (
     sum_up,
 )
 from sim.sweep.signals import interruptible
-from sim.sweep.summary import FailedTrial, SettingSummary, SweepSummary
+from sim.sweep.summary import SettingSummary, SweepSummary
 from sim.sweep.trial import Trial, trials_of
 from sim.sweep.workers import DaskWorkers, LocalWorkers, Workers, default_jobs
 
@@ -53,29 +59,45 @@ EMULATION_CORES = 2
 """Number of cores that one emulation keeps busy: one moves packets, and one runs the programs."""
 
 COLUMNS = {
-    "packets_delivered": "delivered",
-    "packets_lost": "lost",
-    "latency_ms_p50": "latency, ms",
-    "excess_us_p50": "beyond, us",
-    "letters_delivered": "letters",
-    "letter_ms_p50": "receipt, ms",
-    "jobs_completed": "jobs",
-    "job_s_worst": "slowest job, s",
+    "packets_sent": {
+        "packets_delivered": "delivered",
+        "packets_lost": "lost",
+        "packets_held": "held",
+        "latency_ms_p50": "latency, ms",
+        "excess_us_p50": "beyond, us",
+    },
+    "letters_posted": {
+        "letters_delivered": "letters",
+        "letters_failed": "failed",
+        "letters_unfinished": "unfinished",
+        "letter_ms_p50": "receipt, ms",
+    },
+    "requests_sent": {
+        "requests_answered": "requests",
+        "requests_failed": "failed",
+        "requests_unfinished": "unfinished",
+        "request_ms_p50": "answer, ms",
+    },
+    "jobs_submitted": {
+        "jobs_completed": "jobs",
+        "jobs_failed": "failed",
+        "jobs_unfinished": "unfinished",
+        "job_s_worst": "slowest job, s",
+    },
 }
-"""Built-in metrics that the summary table can show, with their column headings."""
+"""The summary table's built-in metrics and their headings, by the total of the items they describe.
 
-TOTALS = {
-    "packets_delivered": "packets_sent",
-    "packets_lost": "packets_sent",
-    "letters_delivered": "letters_posted",
-    "jobs_completed": "jobs_submitted",
-}
-"""The total that each count belongs to. A count's column is hidden if its total is always 0."""
+The columns of a total are hidden if it is 0 in every run.
+"""
+
+_SHORTFALLS = ("lost", "held", "failed", "unfinished")
+"""Headings of the counts for which the table also shows the worst seed, which a median hides."""
 
 Seeds = Annotated[
     str,
     typer.Option(
-        help="Random seeds to run: an inclusive range (0..31), a list (1,2,5), or a mix of both."
+        help="Random seeds to run: an inclusive range (0..31), a list (1,2,5), or a mix of both. "
+        f"Confidence intervals need at least {SEEDS_NEEDED}."
     ),
 ]
 Changes = Annotated[
@@ -143,11 +165,11 @@ def sweep(
             workers = _workers(plan.driver, processes, dask)
             with _progress() as report:
                 failed = run_sweep(prepared, workers, report)
-            summary = _sum_up(folder, plan, failed)
+            summary = _sum_up(folder, plan)
     except KeyboardInterrupt as error:
         hint = f"; finished runs are in {folder}, and the same command continues" if folder else ""
         interrupted(error, hint)
-    _print_summary(summary, folder, json)
+    _print_summary(summary, failed, folder, json)
     if not all(record is not None and record.met for record in records_of(prepared)):
         raise typer.Exit(EXIT_UNMET)
 
@@ -210,22 +232,25 @@ def prepare_sweep(
     return Sweep(out or default_sweep_folder(scenario.name, driver), plan, trials)
 
 
-def _sum_up(folder: Path, plan: SweepPlan, failed: Sequence[FailedTrial]) -> SweepSummary:
+def _sum_up(folder: Path, plan: SweepPlan) -> SweepSummary:
     try:
         with working("writing the summary"):
-            return sum_up(folder, plan, failed)
+            return sum_up(folder, plan)
     except InputError as error:
         hint = f"the runs are saved, and `meshsim plot {shlex.quote(str(folder))}` summarizes them"
         raise InputError(error.code, f"{error.message}; {hint}") from None
 
 
-def _print_summary(summary: SweepSummary, folder: Path, json: bool) -> None:
+def _print_summary(
+    summary: SweepSummary, failed: Sequence[FailedTrial], folder: Path, json: bool
+) -> None:
+    """Print the summary of all runs in the folder, and the errors of this command's own runs."""
     if json:
         print_json(summary)
     else:
         _show(summary)
     print_warnings(summary.warnings)
-    for failure in summary.failed:
+    for failure in failed:
         print_status(f"{_run_name(failure)} failed: {failure.code}: {failure.message}")
     if summary.runs:
         print_status(f"report: {folder / REPORT_FILE}")
@@ -278,26 +303,53 @@ def _run_name(run: Trial | FailedTrial) -> str:
 
 def _columns(settings: Sequence[SettingSummary]) -> dict[str, str]:
     """Return the measured metrics with their column headings, a script's own metrics last."""
-    names = dict.fromkeys(name for setting in settings for name in setting.metrics)
-    script_metrics = {name: name for name in names if name not in METRICS and not is_detail(name)}
-    columns = {}
-    for name, heading in (COLUMNS | script_metrics).items():
-        total = TOTALS.get(name, name)
-        medians = [s.metrics[total].median for s in settings if total in s.metrics]
-        if any(median is not None and (total == name or median) for median in medians):
-            columns[name] = heading
-    return columns
+    measured = [item for setting in settings for item in setting.metrics.items() if item[1].n]
+    names = dict.fromkeys(name for name, _ in measured)
+    nonzero = {name for name, interval in measured if interval.most}
+    columns = {n: heading for t in COLUMNS if t in nonzero for n, heading in COLUMNS[t].items()}
+    own = {name: name for name in names if name not in METRICS and not is_detail(name)}
+    return {name: heading for name, heading in columns.items() if name in names} | own
 
 
 def _show(summary: SweepSummary) -> None:
-    names = _columns(summary.settings)
+    settings = summary.settings
+    columns = _columns(settings)
     rows = []
-    for setting in summary.settings:
+    for setting in settings:
         changes = ", ".join(f"{path}={value}" for path, value in setting.changes) or "as written"
-        medians = [setting.metrics[n].median if n in setting.metrics else None for n in names]
-        cells = [
-            "-" if median is None else f"{median:,.3f}".rstrip("0").rstrip(".")
-            for median in medians
-        ]
-        rows.append((changes, setting.runs, setting.met, *cells))
-    print_line(*table_lines(("set", "runs", "as expected", *names.values()), rows))
+        crashed = f" ({setting.crashed} crashed)" if setting.crashed else ""
+        runs = f"{setting.runs + setting.crashed}{crashed}"
+        cells = (_cell(setting, name, heading in _SHORTFALLS) for name, heading in columns.items())
+        rows.append((changes, runs, setting.met if setting.has_checks else None, *cells))
+    print_line(*table_lines(("set", "runs", "as expected", *columns.values()), rows))
+    if any(_seeds_text(setting, name) for setting in settings for name in columns):
+        print_status(*textwrap.wrap(f"Values are medians. {SEEDS_LEGEND}", 100))
+    if any(1 < setting.runs < SEEDS_NEEDED for setting in settings):
+        print_status(f"To tell a difference from chance, run at least {SEEDS_NEEDED} seeds.")
+
+
+def _cell(setting: SettingSummary, metric: str, with_most: bool) -> str:
+    """Format a median, followed by what it hides, as in "0 (up to 12)" or "93 (2 never)"."""
+    interval = setting.metrics.get(metric, ConfidenceInterval(0))
+    if interval.median is None:
+        return "-"
+    remarks = [_seeds_text(setting, metric)]
+    if with_most and interval.most is not None and interval.most > interval.median:
+        remarks.insert(0, f"up to {_number(interval.most)}")
+    remark = ", ".join(filter(None, remarks))
+    return BOUND_SIGNS[interval.bound] + _number(interval.median) + (remark and f" ({remark})")
+
+
+def _seeds_text(setting: SettingSummary, metric: str) -> str:
+    """Count the seeds without an exact value, except for the crashed ones, which `runs` shows."""
+    interval = setting.metrics.get(metric)
+    if interval is None or not interval.n or setting.runs == 1:
+        return ""
+    return replace(interval, missing=interval.missing - setting.crashed).seeds_text()
+
+
+def _number(value: float) -> str:
+    """Format a number with three decimals, or with significant digits if it needs more."""
+    if isinf(value) or abs(value) < 0.1:
+        return format_number(value)
+    return f"{value:,.3f}".rstrip("0").rstrip(".")

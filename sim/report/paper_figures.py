@@ -10,10 +10,10 @@ from __future__ import annotations
 import base64
 import html
 import io
-import math
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from math import inf, isfinite
 from pathlib import Path
 from typing import Any, TypeAlias
 
@@ -22,6 +22,8 @@ import numpy as np
 from meshd.host.adapters.atomic_file import write_atomically
 from meshd.orbits.contacts.trajectory import FloatArray
 from protocols.errors import InputError
+from sim.outcomes.durations import Durations
+from sim.report.confidence import SEEDS_NEEDED, TOO_FEW_SEEDS, ConfidenceInterval, mean_band
 from sim.report.units import format_number
 
 Axes: TypeAlias = Any
@@ -43,9 +45,6 @@ GREY = "#777777"
 
 FONT = "STIXGeneral"
 """Font of all text in a figure. It resembles Times and ships with matplotlib."""
-
-CONFIDENCE = 0.95
-"""Confidence level of the bands around a CDF."""
 
 CURVE_POINTS = 600
 """Number of quantiles at which a CDF is drawn."""
@@ -160,21 +159,30 @@ def add_legend(axes: Axes) -> None:
         )
 
 
+def add_note(axes: Axes, text: str) -> None:
+    """Add a line to the small print above the axes."""
+    lines = filter(None, (axes.get_title("right"), text))
+    axes.set_title("\n".join(lines), loc="right", fontsize=7, color=GREY, pad=4)
+
+
 # --- distributions --------------------------------------------------------------------------------
 
 
 def draw_distributions(
     axes: Axes,
-    runs: Mapping[str, Sequence[FloatArray]],
+    runs: Mapping[str, Sequence[FloatArray | Durations]],
     label: str,
     *,
     bands: bool = True,
     whole: bool = False,
 ) -> None:
-    """Draw one CDF per named set of runs, with a 95 % confidence band.
+    """Draw one CDF per named set of runs: the mean of their CDFs, with a 95 % confidence band.
+
+    A curve ends below 1 if items have failed or are unfinished, and the figure counts these.
 
     Args:
-        runs: The arrays of values for each curve, one array per run. NaN values are ignored.
+        runs: The values for each curve, run by run. In an array, NaN is ignored, and an infinite
+            value counts as failed.
         label: Label of the x axis.
         bands: Draw confidence bands. Pass False if the values are a whole population, not a sample.
         whole: Extend the x axis to the largest value, instead of cutting off outliers.
@@ -182,47 +190,77 @@ def draw_distributions(
     known = {
         name: kept
         for name, each in runs.items()
-        if (kept := [np.sort(run[~np.isnan(run)]) for run in each if not np.isnan(run).all()])
+        if (kept := list(filter(len, map(_durations, each))))
     }
     axes.set(xlabel=label, ylabel="CDF", ylim=(0, 1.02))
     if not known:
         return
-    pooled = [np.concatenate(each) for each in known.values()]
-    least = min(float(values.min()) for values in pooled)
-    limit = max(map(np.max, pooled)) if whole else _note_outliers(axes, pooled)
-    for number, (name, each) in enumerate(known.items()):
-        steps = np.quantile(pooled[number], np.linspace(0, 1, CURVE_POINTS), method="inverted_cdf")
-        x = np.unique([np.nextafter(steps[0], -np.inf), *steps[steps <= limit], limit])
-        share, low, high = cdf_with_band(each, x)
-        style = line_style(number)
-        axes.step(x, share, where="post", label=name, **style)
-        if bands:
-            axes.fill_between(x, low, high, step="post", color=style["color"], alpha=0.2, lw=0)
+    pooled = [np.concatenate([run.finished for run in each]) for each in known.values()]
+    filled = [values for values in pooled if values.size] or [np.array([0.0, 1.0])]
+    total = sum(len(run) for each in known.values() for run in each)
+    least = min(float(values.min()) for values in filled)
+    limit = max(map(np.max, filled)) if whole else _note_outliers(axes, filled, total)
     margin = 0.02 * (limit - least) or 0.5
+    for number, (name, each) in enumerate(known.items()):
+        x = _steps(pooled[number], least, limit, limit + margin)
+        style = line_style(number)
+        shortfall = _shortfall(each)
+        title = f"{name} ({shortfall})" if name and shortfall else name
+        axes.step(x, mean_cdf(each, x), where="post", label=title, **style)
+        if bands and len(each) >= SEEDS_NEEDED:
+            low, high = cdf_band(each, x)
+            axes.fill_between(x, low, high, step="post", color=style["color"], alpha=0.2, lw=0)
+        if shortfall and not name:
+            add_note(axes, shortfall)
+    if bands and min(map(len, known.values())) < SEEDS_NEEDED:
+        add_note(axes, TOO_FEW_SEEDS)
     axes.set_xlim(least - margin, limit + margin)
-    if all((values == values.round()).all() for values in pooled):
+    if all((values == values.round()).all() for values in filled):
         axes.locator_params("x", integer=True)
     add_legend(axes)
 
 
-def cdf_with_band(runs: Sequence[FloatArray], x: FloatArray) -> tuple[FloatArray, ...]:
-    """Return the empirical CDF at each `x`, and the lower and upper 95 % confidence bounds.
+def _durations(run: FloatArray | Durations) -> Durations:
+    if isinstance(run, Durations):
+        return run
+    return Durations(np.sort(run[run < inf]), np.empty(0), int((run == inf).sum()))
 
-    Each run's values must be sorted. With several runs, the result is the mean of their CDFs with a
-    Student's t interval, because values within a run are correlated. A single run gets the
-    Dvoretzky-Kiefer-Wolfowitz band, which assumes independent values.
+
+def _steps(values: FloatArray, least: float, limit: float, edge: float) -> FloatArray:
+    """Return the places, up to `limit` and then `edge`, at which to evaluate the values' CDF."""
+    if not values.size:
+        return np.array([least, edge])
+    steps = np.quantile(values, np.linspace(0, 1, CURVE_POINTS), method="inverted_cdf")
+    return np.unique([np.nextafter(steps[0], -inf), *steps[steps <= limit], limit, edge])
+
+
+def _shortfall(runs: Sequence[Durations]) -> str:
+    """Count the items that did not finish, as in "3 failed, 1 unfinished of 20"; "" if none."""
+    counts = {
+        "failed": sum(run.failed for run in runs),
+        "unfinished": sum(len(run.unfinished) for run in runs),
+    }
+    text = ", ".join(f"{count:,} {word}" for word, count in counts.items() if count)
+    return text and f"{text} of {sum(map(len, runs)):,}"
+
+
+def mean_cdf(runs: Sequence[Durations], x: FloatArray) -> FloatArray:
+    """Return the mean over the runs of the share of items that finish within each `x`."""
+    curves = (run.curve() for run in runs)
+    shares = [np.append(0, share)[np.searchsorted(times, x, "right")] for times, share in curves]
+    return np.asarray(np.mean(shares, axis=0))
+
+
+def cdf_band(runs: Sequence[Durations], x: FloatArray) -> tuple[FloatArray, FloatArray]:
+    """Return a pointwise 95 % confidence band for `mean_cdf`.
+
+    Each run is one observation, because the values within a run are correlated. The band allows an
+    unfinished item to finish at any time after its age, or never.
     """
-    from scipy.special import stdtrit
-
-    shares = np.array([np.searchsorted(run, x, side="right") / run.size for run in runs])
-    mean = shares.mean(axis=0)
-    count = len(runs)
-    if count == 1:
-        half = math.sqrt(math.log(2 / (1 - CONFIDENCE)) / (2 * runs[0].size))
-    else:
-        quantile = stdtrit(count - 1, (1 + CONFIDENCE) / 2)
-        half = quantile * shares.std(axis=0, ddof=1) / math.sqrt(count)
-    return mean, np.maximum(mean - half, 0), np.minimum(mean + half, 1)
+    sizes = np.array([[len(run)] for run in runs])
+    finished = np.array([np.searchsorted(run.finished, x, "right") for run in runs])
+    possible = np.array([np.searchsorted(run.unfinished, x, "right") for run in runs])
+    return mean_band(finished / sizes, (finished + possible) / sizes)
 
 
 def axis_limit(values: FloatArray) -> float:
@@ -237,31 +275,77 @@ def axis_limit(values: FloatArray) -> float:
     return float(values[values <= least + reach].max())
 
 
-def _note_outliers(axes: Axes, sets: Sequence[FloatArray]) -> float:
-    """Return the upper limit for an axis, and note above the plot how many values exceed it."""
+def _note_outliers(axes: Axes, sets: Sequence[FloatArray], total: int = 0) -> float:
+    """Return the upper limit for an axis, and note above the plot how many values exceed it.
+
+    Args:
+        total: Number of all items, if some of them have no value.
+    """
     limit = max(map(axis_limit, sets))
     values = np.concatenate(sets)
     if beyond := int((values > limit).sum()):
-        percent = 100 * beyond / values.size
-        most = format_number(float(values.max()))
-        note = f"{percent:.2g}% beyond the axis, up to {most}"
-        axes.set_title(note, loc="right", fontsize=7, color=GREY, pad=2)
+        percent = 100 * beyond / (total or values.size)
+        add_note(axes, f"{percent:.2g}% beyond the axis, up to {format_number(values.max())}")
     return limit
 
 
-def draw_intervals(axes: Axes, lines: Mapping[str, Mapping[Any, Any]]) -> None:
-    """Draw named lines of medians with error bars.
+# --- medians over seeds ---------------------------------------------------------------------------
+
+
+def draw_intervals(axes: Axes, lines: Mapping[str, Mapping[Any, ConfidenceInterval]]) -> None:
+    """Draw named lines of medians with error bars. Each line maps x to a median."""
+    for number, (name, points) in enumerate(lines.items()):
+        marker = "osD^v"[number % 5]
+        draw_medians(axes, points, **line_style(number), label=name, marker=marker, markersize=3)
+    if any(each.seeds_needed for points in lines.values() for each in points.values()):
+        add_note(axes, TOO_FEW_SEEDS)
+    add_legend(axes)
+
+
+def draw_medians(axes: Axes, points: Mapping[Any, ConfidenceInterval], **style: Any) -> None:
+    """Draw one line of medians with error bars.
+
+    An infinite median is a cross on the upper edge, and an unbounded interval is an arrow to the
+    edge. A label marks a median that is only a bound, and counts the seeds without an exact value.
 
     Args:
-        lines: The points of each line, as a mapping from x to an object with `median`, `low` and
-            `high`.
+        style: Arguments for matplotlib's `plot`, which must include `color`.
     """
-    for number, (name, points) in enumerate(lines.items()):
-        rows = [(each.median, each.low, each.high) for each in points.values()]
-        median, low, high = np.array(rows, dtype=np.float64).T
-        style = {**line_style(number), "marker": "osD^v"[number % 5], "ms": 3, "capsize": 2}
-        axes.errorbar(list(points), median, (median - low, high - median), label=name, **style)
-    add_legend(axes)
+    colour = style["color"]
+    edge = axes.get_xaxis_transform()
+    medians = np.array([each.median for each in points.values()], dtype=np.float64)
+    axes.plot(list(points), np.where(np.isfinite(medians), medians, np.nan), **style)
+    for x, each, median in zip(
+        axes.convert_xunits(list(points)), points.values(), medians, strict=True
+    ):
+        axes.update_datalim([(x, 0)], updatey=False)
+        ends = [end for end in (each.low, median, each.high) if end is not None and isfinite(end)]
+        if each.low is not None and ends:
+            caps = [index for index, end in enumerate(ends) if end in (each.low, each.high)]
+            axes.plot([x] * len(ends), ends, "_-", markevery=caps, color=colour, lw=1)
+        for end in (each.low, each.high):
+            if ends and end is not None and not isfinite(end):
+                arrow = {"arrowstyle": "->", "color": colour, "shrinkA": 0, "shrinkB": 0}
+                axes.annotate("", (x, end > 0), (x, ends[0]), edge, "data", arrowprops=arrow)
+        if np.isinf(median):
+            axes.plot(x, float(median > 0), "x", color=colour, transform=edge, clip_on=False)
+        _label_median(axes, x, each, colour)
+    if any(each.infinite for each in points.values()):
+        axes.set_ymargin(0.25)  # so that the edge is not mistaken for the largest value
+    axes.autoscale_view()
+
+
+def _label_median(axes: Axes, x: float, interval: ConfidenceInterval, colour: str) -> None:
+    """Write beside a median whether it is a bound, and how many seeds have no exact value."""
+    median = -inf if interval.median is None else interval.median
+    words = [f"median {interval.median_text()}"] if interval.bound or median == inf else []
+    if text := "\n".join(filter(None, [*words, *interval.seeds_text().split(", ")])):
+        system = "data" if isfinite(median) else axes.get_xaxis_transform()
+        place = (x, median if isfinite(median) else float(median > 0))
+        lines = sum(len(each.get_text().splitlines()) for each in axes.texts if each.xy == place)
+        sign, side = (1, "bottom") if median == -inf else (-1, "top")
+        offset = (5, sign * (2 + 10 * lines))
+        axes.annotate(text, place, offset, system, "offset points", size=6.5, c=colour, va=side)
 
 
 def axis_label(column: str) -> str:

@@ -17,6 +17,7 @@ from sim.report.atomic import replace_file
 from sim.report.run_folder import REPORT_FILE, RUNS, RunRecord, folder_name
 from sim.scenario.errors import ScenarioError
 from sim.scenario.overrides import Override, parse_override
+from sim.sweep.failures import SUMMARY, FailedTrial, save_failure
 from sim.sweep.folder import (
     FoundRun,
     SweepPlan,
@@ -26,16 +27,7 @@ from sim.sweep.folder import (
     find_runs,
     locked,
 )
-from sim.sweep.summary import (
-    SUMMARY,
-    TABLE,
-    FailedTrial,
-    SavedSweep,
-    SweepSummary,
-    read_sweep,
-    summary_of,
-    table_of,
-)
+from sim.sweep.summary import TABLE, SavedSweep, SweepSummary, read_sweep, summary_of, table_of
 from sim.sweep.trial import Axis, Trial
 from sim.sweep.workers import Workers
 
@@ -128,6 +120,7 @@ def run_sweep(sweep: Sweep, workers: Workers, report: ProgressCallback) -> list[
                 done += 1
                 if code:
                     failed[trial.folder] = FailedTrial(trial.changes, trial.seed, code, message)
+                    save_failure(folder, sweep.plan, failed[trial.folder])
                 report(SweepProgress(done, len(trials), trial, code))
     return [failed[trial.folder] for trial in missing if trial.folder in failed]
 
@@ -148,9 +141,7 @@ def records_of(sweep: Sweep) -> list[RunRecord | None]:
     return [record_of(trial) for trial in sweep.trials]
 
 
-def sum_up(
-    folder: Path, plan: SweepPlan | None = None, failed: Sequence[FailedTrial] = ()
-) -> SweepSummary:
+def sum_up(folder: Path, plan: SweepPlan | None = None) -> SweepSummary:
     """Write `sweep.csv`, `summary.json` and `report.html` for all runs in a sweep's folder.
 
     Processes that finish together take turns under a lock, and most find the files up to date. In
@@ -159,7 +150,6 @@ def sum_up(
 
     Args:
         plan: The sweep's plan. By default it is read from the folder.
-        failed: The failed runs to list in the summary.
 
     Raises:
         InputError: "no-sweep" or "folder-unwritable".
@@ -169,7 +159,7 @@ def sum_up(
         sweep = read_sweep(folder, plan)
         written = None
         while (table := table_of(sweep)) != written:
-            summary = summary_of(sweep, failed)
+            summary = summary_of(sweep)
             _write_summaries(folder, sweep, {TABLE: table, SUMMARY: as_json(summary)})
             sweep = read_sweep(folder, plan)
             written = table
@@ -187,7 +177,7 @@ def _write_summaries(folder: Path, sweep: SavedSweep, files: dict[str, bytes]) -
             (folder / REPORT_FILE).unlink()
     for name, data in changed.items():
         replace_file(folder / name, data)
-    if sweep.groups and not (folder / REPORT_FILE).exists():
+    if sweep.records and not (folder / REPORT_FILE).exists():
         from sim.sweep.report import sweep_report_of  # matplotlib is slow to import
 
         replace_file(folder / REPORT_FILE, sweep_report_of(sweep).encode())

@@ -14,21 +14,18 @@ import msgspec
 
 from protocols.errors import InputError
 from sim.report import csv_tables
+from sim.report.confidence import ConfidenceInterval, median_interval
 from sim.report.run_folder import AS_WRITTEN, RunRecord, slug_of
-from sim.scenario.draws import SEEDS_CHANGE_NOTHING, do_seeds_matter
 from sim.scenario.errors import ScenarioError
 from sim.scenario.overrides import Override, with_overrides
 from sim.scenario.schema import Scenario
-from sim.sweep.bootstrap import ConfidenceInterval, median_interval
-from sim.sweep.comparison import RunGroup, is_counter
+from sim.sweep.comparison import RunGroup, group_warnings, is_counter
+from sim.sweep.failures import FailedTrial, find_failures
 from sim.sweep.folder import FoundRun, SweepPlan, find_runs, read_plan
 from sim.sweep.trial import Axis, is_run_of
 
 TABLE = "sweep.csv"
 """Name of a sweep's CSV file, which has one row per run and metric."""
-
-SUMMARY = "summary.json"
-"""Name of the file that holds a sweep's `SweepSummary`."""
 
 Changes = tuple[Override, ...]
 
@@ -42,19 +39,11 @@ class SavedSweep(NamedTuple):
     warnings: tuple[str, ...] = ()
     folders: tuple[Path, ...] = ()
     """The folders of the runs in `groups`, in order of their names."""
+    failed: tuple[FailedTrial, ...] = ()
 
     @property
     def records(self) -> list[RunRecord]:
         return [record for group in self.groups.values() for record in group.records]
-
-
-class FailedTrial(msgspec.Struct, frozen=True):
-    """A run that ended with an error. The next call of `run_sweep` retries it."""
-
-    changes: Changes
-    seed: int
-    code: str
-    message: str
 
 
 class SettingSummary(msgspec.Struct, frozen=True):
@@ -65,6 +54,10 @@ class SettingSummary(msgspec.Struct, frozen=True):
     met: int
     """Number of runs that met their expectations."""
     metrics: dict[str, ConfidenceInterval]
+    crashed: int = 0
+    """Number of runs that ended with an error. They are not among `runs`."""
+    has_checks: bool = True
+    """Whether any run had an expectation or a claim. Without one, `met` says nothing."""
 
 
 class SweepSummary(msgspec.Struct, frozen=True):
@@ -77,7 +70,7 @@ class SweepSummary(msgspec.Struct, frozen=True):
     """Number of runs that met their expectations."""
     settings: tuple[SettingSummary, ...]
     failed: tuple[FailedTrial, ...]
-    """The runs that failed in the command that wrote this file. Earlier failures are not kept."""
+    """The runs that ended with an error, and have not succeeded since."""
     warnings: tuple[str, ...] = ()
 
 
@@ -95,38 +88,38 @@ def read_sweep(folder: Path, plan: SweepPlan | None = None) -> SavedSweep:
     plan = plan or read_plan(folder)
     whole, damaged = find_runs(folder)
     ours = _runs_of(plan, whole)
-    axes = _axes(plan.axes, (run.record.changes for run in ours))
+    failed = find_failures(folder, plan, (run.record for run in ours))
+    trials: list[RunRecord | FailedTrial] = [*(run.record for run in ours), *failed]
+    axes = _axes(plan.axes, (trial.changes for trial in trials))
     by_seed: dict[Changes, dict[int, RunRecord]] = {}
+    crashed: dict[Changes, list[int]] = {}
     folders = []
     for folder_of_run, record in ours:
-        values = dict(record.changes)
-        changes = tuple((path, values[path]) for path, _ in axes if path in values)
-        if by_seed.setdefault(changes, {}).setdefault(record.seed, record) is record:
+        runs = by_seed.setdefault(_in_order(record.changes, axes), {})
+        if runs.setdefault(record.seed, record) is record:
             folders.append(folder_of_run)
-    groups = {
-        changes: RunGroup(slug_of(changes) or AS_WRITTEN, tuple(runs[s] for s in sorted(runs)))
-        for changes, runs in sorted(by_seed.items(), key=lambda item: _rank(item[0], axes))
-    }
+    for failure in failed:
+        crashed.setdefault(_in_order(failure.changes, axes), []).append(failure.seed)
+    groups = {}
+    for changes in sorted(by_seed | crashed, key=lambda changes: _rank(changes, axes)):
+        records = tuple(record for _, record in sorted(by_seed.get(changes, {}).items()))
+        label = slug_of(changes) or AS_WRITTEN
+        groups[changes] = RunGroup(label, records, tuple(crashed.get(changes, ())))
     counted = {run.path for run in ours}
     others = [run.path for run in whole if run.path not in counted]
     warnings = (
         *_left_out(others, folder, "from another scenario, or another version of it or of meshd"),
         *_left_out(damaged, folder, "incomplete or damaged"),
-        *seed_warnings(groups.values()),
+        *group_warnings(list(groups.values())),
     )
-    seeds = tuple(sorted({run.record.seed for run in ours}))
+    seeds = tuple(sorted({trial.seed for trial in trials}))
     plan = msgspec.structs.replace(plan, axes=axes, seeds=seeds)
-    return SavedSweep(plan, groups, warnings, tuple(folders))
+    return SavedSweep(plan, groups, warnings, tuple(folders), tuple(failed))
 
 
-def seed_warnings(groups: Iterable[RunGroup]) -> tuple[str, ...]:
-    """Return a warning if a group has several seeds although its scenario ignores the seed."""
-    for group in groups:
-        first, *others = group.records
-        is_one = others and all(other.asked == first.asked for other in others)
-        if is_one and first.driver in ("heap", "full") and not do_seeds_matter(first.asked):
-            return (SEEDS_CHANGE_NOTHING,)
-    return ()
+def _in_order(changes: Changes, axes: Sequence[Axis]) -> Changes:
+    values = dict(changes)
+    return tuple((path, values[path]) for path, _ in axes if path in values)
 
 
 def _runs_of(plan: SweepPlan, runs: Iterable[FoundRun]) -> list[FoundRun]:
@@ -217,12 +210,12 @@ def require_runs(sweep: SavedSweep, folder: Path) -> SavedSweep:
     Raises:
         InputError: "no-run" if it has none.
     """
-    if not sweep.groups:
+    if not sweep.records:
         raise InputError("no-run", f"no run of the sweep in {folder} is finished")
     return sweep
 
 
-def summary_of(sweep: SavedSweep, failed: Sequence[FailedTrial] = ()) -> SweepSummary:
+def summary_of(sweep: SavedSweep) -> SweepSummary:
     """Compute the run counts and each setting's medians for `summary.json`."""
     records = sweep.records
     return SweepSummary(
@@ -231,7 +224,7 @@ def summary_of(sweep: SavedSweep, failed: Sequence[FailedTrial] = ()) -> SweepSu
         runs=len(records),
         met=sum(record.met for record in records),
         settings=tuple(_setting(changes, group) for changes, group in sweep.groups.items()),
-        failed=tuple(failed),
+        failed=sweep.failed,
         warnings=sweep.warnings,
     )
 
@@ -240,26 +233,38 @@ def _setting(changes: Changes, group: RunGroup) -> SettingSummary:
     records = group.records
     names = dict.fromkeys(name for record in records for name in record.metrics)
     metrics = {
-        name: median_interval(list(group.values(name).values()))
-        for name in names
-        if not is_counter(name, [group])
+        name: median_interval(group.values(name)) for name in names if not is_counter(name, [group])
     }
-    return SettingSummary(changes, len(records), sum(record.met for record in records), metrics)
+    met = sum(record.met for record in records)
+    return SettingSummary(changes, len(records), met, metrics, len(group.crashed), group.has_checks)
 
 
 def table_of(sweep: SavedSweep) -> bytes:
     """Return the contents of `sweep.csv`, with one row per run and metric.
 
-    Wall times are omitted, so the same runs always give the same bytes.
+    A value is `inf` if it is infinite, and empty if it was not measured. The column `lower_bound`
+    is 1 if the value is only a lower bound. A run that ended with an error has the metric
+    `run_crashed`. Wall times are omitted, so the same runs always give the same bytes.
     """
     paths = [path for path, _ in sweep.plan.axes]
 
+    def labels(trial: RunRecord | FailedTrial) -> tuple[object, ...]:
+        values = dict(trial.changes)
+        return (sweep.plan.driver, *(values.get(path, "") for path in paths), trial.seed)
+
     def rows() -> Iterator[tuple[object, ...]]:
         for record in sweep.records:
-            values = dict(record.changes)
-            run = (record.driver, *(values.get(path, "") for path in paths), record.seed)
-            yield (*run, "as_expected", int(record.met))
+            run = labels(record)
+            yield (*run, "as_expected", int(record.met), 0)
             for name, value in record.metrics.items():
-                yield (*run, name, "" if value != value else value)
+                yield (
+                    *run,
+                    name,
+                    "" if value != value else value,
+                    int(name in record.lower_bounds),
+                )
+        for failure in sweep.failed:
+            yield (*labels(failure), "as_expected", 0, 0)
+            yield (*labels(failure), "run_crashed", 1, 0)
 
-    return csv_tables.as_csv(("driver", *paths, "seed", "metric", "value"), rows())
+    return csv_tables.as_csv(("driver", *paths, "seed", "metric", "value", "lower_bound"), rows())

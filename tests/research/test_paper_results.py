@@ -14,13 +14,12 @@ import numpy as np
 import pytest
 from fontTools.ttLib import TTFont
 from matplotlib.figure import Figure
-from scipy import stats
 
 from meshd.host.offline import OfflineSource
 from protocols.errors import InputError, NotFound
 from protocols.types import SECOND
 from sim import results
-from sim.report.paper_figures import PaperFigure, axis_limit, cdf_with_band, draw_distributions
+from sim.report.paper_figures import PaperFigure, axis_limit, draw_distributions
 from sim.report.study_folder import Findings, StudyRecord, study_versions, write_study
 from sim.research import hypatia_2020
 from sim.research.all_pairs import PairHistory, pair_paths
@@ -91,18 +90,11 @@ def test_figures_are_a_column_wide_with_truetype_inside(tmp_path: Path) -> None:
     assert "glyf" in font and set(map(ord, "Zürich$&<CDF")) <= set(font.getBestCmap())
 
 
-def test_the_band_of_several_runs_is_students_interval() -> None:
-    runs = [np.sort(np.random.default_rng(seed).normal(seed / 9, 1, 50)) for seed in range(5)]
-    shares = [np.mean(run <= 0.3) for run in runs]
-    expected = stats.t.interval(0.95, 4, np.mean(shares), stats.sem(shares))
-    assert np.ravel(cdf_with_band(runs, np.array([0.3])))[1:] == pytest.approx(expected)
-    share, _, high = cdf_with_band([np.arange(1000.0)], np.array([499.0]))
-    assert high - share == pytest.approx(stats.kstwo.ppf(0.95, 1000), rel=0.01)
-
-
 def test_a_start_up_outlier_is_named_and_does_not_flatten_the_curve() -> None:
     values = np.append(np.linspace(80, 82, 99), 21_755)
-    axes = painted(PaperFigure(lambda axes: draw_distributions(axes, {"": [values]}, "x")))
+    axes = painted(
+        PaperFigure(lambda axes: draw_distributions(axes, {"": [values]}, "x", bands=False))
+    )
     assert axes.get_xlim()[1] < 83
     assert axes.get_title("right") == "1% beyond the axis, up to 21,755"
     assert axis_limit(np.append(values, [21_755] * 20)) == 21_755  # too frequent to be outliers

@@ -137,7 +137,8 @@ def test_a_worker_that_is_killed_costs_no_other_run() -> None:
         f"        {once}.touch(), os.kill(os.getpid(), 9)"
     )
     result = sweep("0..4", "--jobs", "1", code=1)
-    assert runs_in_table() == [("0",), ("1",), ("3",), ("4",)]
+    finished = [("1", seed) for seed in "0134"]
+    assert runs_in_table("r", "value") == [*finished, ("0", "2")]
     assert (
         "seed 2 failed: worker-died: its worker died on both attempts, killed by SIGKILL"
         in result.stderr
