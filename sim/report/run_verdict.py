@@ -98,8 +98,7 @@ def verdict_html(stored: RunRecord, record: RunRecord) -> str:
         verdict = f'<p class="verdict good">{escape(text)}</p>'
     else:
         verdict = f'<p class="verdict">{text}: the run records no expectation and no claim.</p>'
-    sentences = [each[:1].upper() + each[1:] for each in warnings]
-    return verdict + (html.notice("warned", "⚠ Warnings", sentences) if warnings else "")
+    return verdict + (html.notice("warned", "⚠ Warnings", warnings) if warnings else "")
 
 
 def _recomputation_warning(stored: RunRecord, record: RunRecord) -> str:

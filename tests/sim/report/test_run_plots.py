@@ -517,7 +517,7 @@ class TestPage:
     def test_headlines_keep_the_true_counts_and_show_bounds(self, load: SavedRun):
         run = rejudged(load, {}, measured={"jobs_completed": 99.0}, warnings=("take care",))
         _, top, rest = read(run)
-        assert "Take care" in top
+        assert "take care" in top
         assert (
             "Jobs completed 1 of 3 Jobs failed 1 of 3 Jobs unfinished 1 of 3 "
             "Job time, median ≥ 24 s Job time, worst never"
