@@ -6,6 +6,7 @@ functions of that result, so every process that finds the same runs writes the s
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -108,6 +109,7 @@ def read_sweep(folder: Path, plan: SweepPlan | None = None) -> SavedSweep:
     counted = {run.path for run in ours}
     others = [run.path for run in whole if run.path not in counted]
     warnings = (
+        *_warnings_of_runs(run.record for run in ours),
         *_left_out(others, folder, "from another scenario, or another version of it or of meshd"),
         *_left_out(damaged, folder, "incomplete or damaged"),
         *group_warnings(list(groups.values())),
@@ -196,6 +198,15 @@ def _by_number(value: str) -> tuple[float, str]:
 def _rank(changes: Changes, axes: Sequence[Axis]) -> list[int]:
     values = dict(changes)
     return [known.index(values[path]) if path in values else -1 for path, known in axes]
+
+
+def _warnings_of_runs(records: Iterable[RunRecord]) -> Iterable[str]:
+    """Return the runs' own warnings, but only the first of those that differ in a count or time."""
+    first: dict[str, str] = {}
+    for record in records:
+        for warning in record.warnings:
+            first.setdefault(re.sub(r" [\d.,]+ ", " ", warning), warning)
+    return first.values()
 
 
 def _left_out(paths: Sequence[Path], folder: Path, why: str) -> Iterator[str]:

@@ -132,3 +132,11 @@ def test_a_returned_metric_warns_if_it_is_built_in(tmp_path: Path):
     result = run(tmp_path, "{\n'own': 1,\n'alive': 2}", "--no-out")
     assert result.stderr.count("replaces") == 1
     assert "returns.py:11: 'alive' replaces the built-in metric" in result.stderr
+
+
+@pytest.mark.long
+def test_a_sweep_prints_the_warning_of_its_runs_once(tmp_path: Path):
+    path = tmp_path / "own.py"
+    path.write_text(f"{HEAD}def experiment(world): return {{'alive': 1}}", encoding="utf-8")
+    result = CliRunner().invoke(app, ["sweep", str(path), "--seeds", "0..1", "--processes", "1"])
+    assert result.stderr.count("own.py:9: 'alive' replaces the built-in metric") == 1
