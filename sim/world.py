@@ -228,6 +228,9 @@ class World(Simulator):
         self.geometry: Geometry = LatticeGeometry(lattice) if lattice else PlanGeometry(plan)
         self._finder = PathFinder(lattice) if lattice else None
         """The memory for searches of the lattice, which all nodes share."""
+        self._add_handlers()
+
+    def _add_handlers(self) -> None:
         self.handlers |= {
             FindPath: self._find_path,
             SendFrame: self.links.send,

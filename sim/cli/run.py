@@ -175,8 +175,7 @@ def run(
     except KeyboardInterrupt as error:
         interrupted(error, _notes(error))
     results = [result for result, _ in runs]
-    topology = prepare(document) if driver == "all" else None
-    parities = [compare_outcomes(runs[0][1], outcome, topology) for _, outcome in runs[1:]]
+    parities = _parities(document, [outcome for _, outcome in runs])
     if driver == "all":
         _show_drivers(results, parities, json)
         if folders:
@@ -186,6 +185,13 @@ def run(
         _show_run(document.scenario, *runs[0], json)
     print_status(*(f"report: {folder / REPORT_FILE}" for folder in folders.values()))
     _exit_unless_met(results, parities)
+
+
+def _parities(document: ScenarioFile, outcomes: Sequence[Outcome]) -> list[ParityResult]:
+    """Compare the outcome of the first driver with that of each other one."""
+    first, *others = outcomes
+    topology = prepare(document) if others else None
+    return [compare_outcomes(first, other, topology) for other in others]
 
 
 def _notes(error: BaseException) -> str:

@@ -70,6 +70,8 @@ def verdict_text(record: RunRecord) -> str:
     """Return the verdict on a run in a few words, with a mark that does not depend on colour."""
     if record.metrics.get(BEHIND_COUNTER):
         return "✗ Not valid"
+    if record.incomplete:
+        return "✗ Incomplete"
     if not record.met:
         return "✗ Not as expected"
     return "✓ As expected" if record.has_checks else "Not checked"

@@ -13,6 +13,7 @@ from sim.drivers.discrete_event import NodeMesh
 from sim.experiment import DriverName, ScriptFailed, open_scenario, run_experiment
 from sim.outcomes.outcome import Outcome
 from sim.report.run_folder import read_run
+from sim.report.run_verdict import verdict_text
 from sim.results import load
 from sim.scenario.errors import ScenarioError
 from sim.sweep.folder import find_runs
@@ -100,6 +101,7 @@ def test_a_run_that_ends_early_leaves_an_incomplete_folder(
     assert f"the run so far is in {tmp_path / 'run'}" in result.stderr
     run = read_run(tmp_path / "run")
     assert (run.record.incomplete, run.record.met, run.record.sim_seconds) == (True, False, 3)
+    assert verdict_text(run.record) == "✗ Incomplete"
     assert cause in run.record.broken[-1]
     assert len(run.outcome.packets) == 1
     assert find_runs(tmp_path) == ([], [tmp_path / "run"])
