@@ -89,11 +89,13 @@ class Durations:
         if not len(self):
             return Percentile(nan)
         share = percent / 100 * (1 - _ROUNDING)
+        rank = ceil(share * len(self))
         index = np.searchsorted(self._fractions, share)
         if index < len(self.finished):
-            return Percentile(float(self.finished[index]))
+            # Younger items may yet take longer than the slowest one that has finished.
+            is_open = rank > len(self.finished) and self.finished[index] == self.finished[-1]
+            return Percentile(float(self.finished[index]), bool(is_open))
         at_least = np.sort(np.concatenate((self.finished, self.unfinished)))
-        rank = ceil(share * len(self))
         if rank > len(at_least):
             return Percentile(inf)
         return Percentile(float(max((at_least[rank - 1], *self.finished[-1:]))), True)

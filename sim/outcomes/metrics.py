@@ -9,7 +9,6 @@ from math import inf, isnan, nan
 from typing import NamedTuple, TypeAlias
 
 from meshd.base.names import did_you_mean
-from meshd.scheduler.jobs.states import Phase
 from protocols.types import MICROSECOND, MILLISECOND, SECOND
 from sim.outcomes.durations import (
     Durations,
@@ -227,8 +226,8 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         lambda f: len(f.times("job_s").unfinished),
     ),
     "shards_delivered": (
-        "shards whose result reached the sink",
-        lambda f: sum(s.phase == Phase.DELIVERED for job in f.outcome.jobs for s in job.shards),
+        "shards whose result reached the sink, directly or through later stages",
+        lambda f: sum(job.delivered for job in f.outcome.jobs),
     ),
     "shards_replaced": (
         "times that a shard was placed again",

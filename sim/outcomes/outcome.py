@@ -178,6 +178,18 @@ class JobOutcome(msgspec.Struct, frozen=True):
     replaced: int = 0
     """Number of times that one of the job's shards was placed again."""
     steps: tuple[JobEvent, ...] = ()
+    copies: int = 0
+    """Number of entries at the end of `shards` that only verify the result of another."""
+
+    @property
+    def size(self) -> int:
+        """The number of the job's shards in all stages, without verification copies."""
+        return len(self.shards) - self.copies
+
+    @property
+    def delivered(self) -> int:
+        """The number of those shards whose work has reached the sink."""
+        return sum(shard.phase == "delivered" for shard in self.shards[: self.size])
 
 
 class ProgramOutcome(msgspec.Struct, frozen=True):

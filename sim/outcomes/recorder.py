@@ -31,7 +31,7 @@ from meshd.core import (
 from meshd.network.forwarding.custody import restore_packets
 from meshd.node.node import Node
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
+from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.forward import Packet
 from protocols.receipt import SignedReceipt, read_receipt
 from protocols.types import Cid, Duration, Instant, JobId, NodeId, PacketId
@@ -292,7 +292,10 @@ def job_outcome(log: JobLog, view: JobView | None, name_of: NameOf) -> JobOutcom
         for n, (at, r) in enumerate(log.steps)
     )
     outcome = JobOutcome(log.job, log.name, name_of(log.node), log.at, "unknown", steps=steps)
-    outcome = _with_reports(outcome, log) if view is None else with_job_view(outcome, view, name_of)
+    if view is not None:
+        outcome = with_job_view(outcome, view, name_of)
+    if view is None or log.endings:
+        outcome = _with_reports(outcome, log)
     possible = ENDINGS if outcome.ended_at is None else (outcome.status,)
     for status in possible:
         if status in log.endings:
@@ -305,10 +308,12 @@ def job_outcome(log: JobLog, view: JobView | None, name_of: NameOf) -> JobOutcom
 
 
 def _with_reports(outcome: JobOutcome, log: JobLog) -> JobOutcome:
-    """Return a job's outcome with what its reports say about its shards, for want of a view."""
-    phase = Phase.DELIVERED.value if "completed" in log.endings else "unknown"
-    shards = [ShardOutcome(index, phase, "", 0) for index in range(log.shards)]
+    """Add to a job's outcome what its reports say about its shards.
+
+    That is all that is known without a view, and a guardian's view has only the final results.
+    """
     held = set()
+    holders = {}
     replaced = 0
     for step in outcome.steps:
         if step.what == "held":
@@ -316,8 +321,15 @@ def _with_reports(outcome: JobOutcome, log: JobLog) -> JobOutcome:
         elif step.what == "replaced" and step.shard in held:
             held.remove(step.shard)
             replaced += 1
-        elif step.what == "delivered" and step.shard is not None:
-            shards[step.shard] = ShardOutcome(step.shard, Phase.DELIVERED.value, step.node, 0)
+        elif step.what == "delivered":
+            holders[step.shard] = step.node
+    unknown = (ShardOutcome(index, "unknown", "", 0) for index in range(log.shards))
+    shards = list(outcome.shards or unknown)
+    for index, shard in enumerate(shards[: log.shards]):
+        if index in holders or "completed" in log.endings:
+            holder = shard.holder or holders.get(index, "")
+            shards[index] = msgspec.structs.replace(shard, phase="delivered", holder=holder)
+    replaced = max(replaced, outcome.replaced)
     return msgspec.structs.replace(outcome, shards=tuple(shards), replaced=replaced)
 
 
@@ -340,6 +352,7 @@ def with_job_view(outcome: JobOutcome, view: JobView, name_of: NameOf) -> JobOut
         ended_at=view.row.ended_at or None,
         shards=shards,
         replaced=view.replaced,
+        copies=len(shards) - view.size,
     )
 
 

@@ -169,7 +169,9 @@ def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
 
 
 def _timeline_rows(result: RunResult) -> list[tuple[str, str]]:
-    return [(f"at {at:g} s", f"{what} {_few(nodes)}") for at, what, nodes in result.timeline]
+    """Format the actions of the timeline, except letters, which have a row of counts."""
+    actions = (each for each in result.timeline if each[1] != "post")
+    return [(f"at {at:g} s", f"{what} {_few(nodes)}") for at, what, nodes in actions]
 
 
 def _emulation_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
@@ -207,7 +209,7 @@ def measurement_table(measured: dict[str, float]) -> tuple[tuple[str, ...], list
 
 def _job_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
     got = result.true_metrics
-    shards = f"{got['shards_delivered']:.0f} of {sum(len(job.shards) for job in outcome.jobs)}"
+    shards = f"{got['shards_delivered']:.0f} of {sum(job.size for job in outcome.jobs)}"
     jobs = _counts(result, "jobs", "submitted", "completed")
     rows = [("jobs", f"{jobs}; {shards} shards delivered, {got['shards_replaced']:.0f} replaced")]
     if outcome.jobs:

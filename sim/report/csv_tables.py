@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any, NamedTuple, TextIO
 
 from meshd.base.escaping import for_sheet
-from meshd.scheduler.jobs.states import Phase
 from protocols.types import MICROSECOND, MILLISECOND, SECOND, Duration, Instant
 from sim.outcomes.durations import job_timing, letter_timing, packet_timing, request_timing
 from sim.outcomes.outcome import FlowPath, Outcome
@@ -139,11 +138,10 @@ def _job_events(outcome: Outcome) -> Rows:
 def _job_times(outcome: Outcome) -> Rows:
     for job in outcome.jobs:
         ending, time_ns = job_timing(job, outcome.finish)
-        delivered = sum(shard.phase == Phase.DELIVERED for shard in job.shards)
         yield (
             *(job.job, job.name, job.node, *_instant(job.submitted_at, outcome)),
             *(time_ns / SECOND, ending, job.status, job.code),
-            *(len(job.shards), delivered, job.replaced),
+            *(job.size, job.delivered, job.replaced),
         )
 
 

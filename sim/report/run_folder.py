@@ -532,6 +532,11 @@ def decode_record(text: bytes) -> RunRecord:
                 name = str(clause.get("name"))
                 metric = name if name in data["metrics"] else name.rpartition("_")[0]
                 clause["measured"] = inf if metric in infinite else nan
+            if clause.get("expected") is None:
+                clause["expected"] = inf
+        for key in ("parameters", "expect"):  # A scenario may give inf for "no limit".
+            numbers = (data.get("asked") or {}).get(key) or {}
+            numbers.update({name: inf for name, value in numbers.items() if value is None})
         link = (data.get("asked") or {}).get("link") or {}
         if link.get("loss") and data.get("driver") == "heap":
             link.setdefault("lost_frames", "dropped")  # the behaviour of release 0.1.0

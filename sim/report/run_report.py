@@ -238,7 +238,6 @@ def _capped(note: str, file: str) -> str:
 
 
 def _job(job: JobOutcome, finish: Instant) -> tuple[str | float, ...]:
-    delivered = sum(shard.phase == "delivered" for shard in job.shards)
     ending, time_ns = job_timing(job, finish)
     took = f"{'≥ ' if ending == 'unfinished' else ''}{format_number(time_ns / SECOND)}"
     status = f"{job.status}, {job.code}" if job.code else job.status
@@ -250,7 +249,7 @@ def _job(job: JobOutcome, finish: Instant) -> tuple[str | float, ...]:
         job.node,
         status,
         html.Number(took),
-        f"{delivered} of {len(job.shards)}",
+        f"{job.delivered} of {job.size}",
         float(job.replaced),
     )
 

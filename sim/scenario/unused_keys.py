@@ -90,6 +90,11 @@ RULES = (
     ),
     Rule("contact_light", lambda use: not use.scenario.contacts, "the scenario has no contacts"),
     Rule(
+        "node.roster",
+        lambda use: use.scenario.members and not use.scenario.contacts,
+        "members without contacts learn of each other only by gossip",
+    ),
+    Rule(
         "node.upsets_per_h",
         lambda use: use.scenario.members and not use.scenario.contacts,
         "members without contacts have no site, and so no radiation",

@@ -65,9 +65,10 @@ def test_a_percentile_on_an_unfinished_item_is_a_lower_bound_and_on_a_failed_one
     ]
 
 
-def test_an_item_that_has_only_just_begun_changes_no_percentile():
+def test_an_item_that_has_only_just_begun_changes_no_value_but_may_yet_be_the_worst():
     times = durations(finished=[10, 20, 30, 40], unfinished=[1, 2, 3])
-    assert (times.percentile(50), times.percentile(100)) == (Percentile(20), Percentile(40))
+    assert times.percentile(50) == Percentile(20)
+    assert times.percentile(100) == Percentile(40, is_lower_bound=True)
 
 
 def test_no_items_have_no_percentile():

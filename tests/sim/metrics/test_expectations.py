@@ -76,10 +76,11 @@ def test_a_synchronous_script_that_delays_the_workload_gets_a_warning():
 
 @pytest.mark.long
 def test_a_saved_run_tells_an_infinite_time_from_one_that_was_not_measured():
-    run(with_jobs(QUICK, FAILING, expect="job_s_worst_max = 60"))
+    run(with_jobs(QUICK, FAILING, expect="job_s_worst_max = 60\nalive_max = inf"))
     assert CliRunner().invoke(app, ["run", "small.toml", "--out", "out"]).exit_code == 1
     saved = json.loads(Path("out/result.json").read_text())
     assert saved["metrics"]["job_s_worst"] is saved["metrics"]["letter_ms_worst"] is None
     record = read_record(Path("out"))
     assert record.metrics["job_s_worst"] == record.expectations[0].measured == inf
+    assert record.asked.expect["alive_max"] == record.expectations[1].expected == inf
     assert record.metrics["letter_ms_worst"] != record.metrics["letter_ms_worst"]

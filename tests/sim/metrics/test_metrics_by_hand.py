@@ -155,6 +155,17 @@ CASES = {
         ),
         {"jobs_completed": 1, **counts("shards", delivered=2, replaced=1)},
     ),
+    # The jobs have 2 * 2 + 1 and 2 shards, whose verification copies do not count. Only their
+    # guardians remember them at the end.
+    "jobs that outlive their node": Case(
+        LINE.replace('"20s"', '"90s"')
+        + timeline(
+            'at = "5s", do = "submit", from = "a", to = "b", shards = 2, stages = 2, gather = true',
+            'at = "50s", do = "submit", from = "a", to = "b", shards = 2, verify = "dup"',
+            'at = "80s", do = "destroy", nodes = "a"',
+        ),
+        {"jobs_completed": 2, "shards_delivered": 7},
+    ),
     # A request takes 10 + 100 + 10 ms. Those from 14 s on find no model. The second stream writes
     # 1,000 bytes every 2 s from 11 s on, and the service has three turns.
     "applications": Case(
