@@ -17,7 +17,7 @@ from meshd.host.adapters.terminal import print_line, print_status, working
 from protocols.errors import InputError
 from sim import results
 from sim.cli.options import NoOut
-from sim.cli.output import EXIT_UNMET, fail
+from sim.cli.output import EXIT_UNMET, fail, print_warnings
 from sim.cli.studies import Out, format_value, start_study
 
 Folders = Annotated[list[Path], typer.Argument(help="Result folders of runs, sweeps or studies.")]
@@ -85,7 +85,7 @@ def figure(
     if cdf and metric:
         raise InputError("bad-options", "give --cdf or --metric, not both")
     if metric and after:
-        raise InputError("bad-options", "--after needs --cdf: a metric covers its whole run")
+        print_warnings(["--after has no effect without --cdf: a metric covers its whole run"])
     with working("drawing"):
         loaded = results.load(*folders)
         if metric:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import inspect
 import math
 import reprlib
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
 from numbers import Real
-from pathlib import Path, PurePath
+from pathlib import PurePath
 from typing import Any, TypeAlias, TypeVar
 
 import msgspec
@@ -18,7 +17,7 @@ from meshd.base.names import did_you_mean
 from meshd.orbits.sky import parse_duration
 from meshd.orbits.sky.regions import RADIUS_KM
 from protocols.types import SECOND, Instant, JobId
-from sim.drivers.scenario_runner import ScenarioRunner
+from sim.drivers.scenario_runner import ScenarioRunner, calling_line
 from sim.outcomes.outcome import Arrival, JobOutcome, LetterOutcome, PacketOutcome
 from sim.scenario.actions import (
     ACTIONS,
@@ -42,9 +41,6 @@ T = TypeVar("T")
 
 _QUEUED_ACTIONS = (Send, Ping, Post, Submit, Publish, Standing)
 """The actions that wait for their node if a script performs them before the nodes have started."""
-
-_OWN_PACKAGES = ("sim.drivers.", "sim.scenario.", "meshd.")
-"""Prefixes of the modules whose lines a warning skips, to name the line of the script instead."""
 
 TimeSpan: TypeAlias = float | str
 """A duration, either as a number of seconds or as text such as `90s`."""
@@ -159,14 +155,18 @@ class ExperimentMesh:
         at = entry.pop("at", None)
         checked = _action(entry, is_bounded=not isinstance(action, Submit))
         if isinstance(action, msgspec.Struct) and action.at != "0s":
-            self._warn(f'`at` is ignored here: use do("{entry["do"]}", at=...), or run_until')
+            self._runner.warn_at_line(
+                f'`at` is ignored here: use do("{entry["do"]}", at=...), or run_until'
+            )
         if self._is_unstarted and not self.now_s and not isinstance(checked, _QUEUED_ACTIONS):
             self._is_unstarted = False
             await runner.run_until(self.now)
         now = self.now
         timed = ScheduledAction(self._time_of(checked, at, now), checked)
         name = ""
-        for step in steps_of(timed, runner.scenario, runner.setting, self.seed, "", self._warn):
+        for step in steps_of(
+            timed, runner.scenario, runner.setting, self.seed, "", self._runner.warn_at_line
+        ):
             if step.at > now:
                 runner.schedule(step.at, step.action)
             else:
@@ -184,11 +184,6 @@ class ExperimentMesh:
             span = f"{(earliest - scenario.start) / SECOND:g} s to the end, {scenario.duration}"
             raise ScenarioError(f"`at` counts from the start, and must be from {span}; it is {at}")
         return instant
-
-    def _warn(self, message: str) -> None:
-        """Add a warning to the run, once for each line of the script."""
-        where = _calling_line()
-        self._runner.warn(f"{where}: {message}", where)
 
     async def _do_to(self, word: str, nodes: tuple[Any, ...], keys: dict[str, Any]) -> None:
         """Perform an action on the nodes that a method has received as its positional arguments."""
@@ -215,7 +210,9 @@ class ExperimentMesh:
         scenario = self._runner.scenario
         topology = self._runner.setting
         with at_key(""):
-            return satellites_over(scenario, topology, str(region), radius_km, self.now, self._warn)
+            return satellites_over(
+                scenario, topology, str(region), radius_km, self.now, self._runner.warn_at_line
+            )
 
     async def start(self, *nodes: str, **keys: Any) -> None:
         """Start nodes that the scenario lists in `node.asleep`."""
@@ -446,7 +443,7 @@ class ExperimentMesh:
         except (TypeError, ValueError):
             message = f"cannot measure {name!r}: {reprlib.repr(value)} is not a number"
             raise ScenarioError(message) from None
-        self._runner.measure(str(name), number, _calling_line())
+        self._runner.measure(str(name), number, calling_line())
 
     def claim(self, holds: bool, what: str) -> None:
         """Assert a condition. If it is false the run continues, but is reported as failed.
@@ -522,14 +519,6 @@ def _find(items: Mapping[Any, T], name: str, what: str, calls: str) -> T:
     if not isinstance(name, str) or name not in items:
         raise UnknownId(f"no {what} has the id {name!r}; pass the id that {calls} returned")
     return items[name]
-
-
-def _calling_line() -> str:
-    """Return the file name and line of the script's call that is being performed."""
-    frame = inspect.currentframe()
-    while frame and frame.f_globals.get("__name__", "").startswith(_OWN_PACKAGES):
-        frame = frame.f_back
-    return f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}" if frame else "the script"
 
 
 def _text(seconds: float, *, is_signed: bool) -> str:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import inspect
 from bisect import insort
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 
 import msgspec
 
@@ -39,6 +41,12 @@ from sim.world import World
 
 UNLOGGED_ACTIONS = (Send, Ping, Submit, Publish)
 """The actions left out of a run's timeline, because they are numerous and have outcomes."""
+
+_OWN_MODULES = (
+    *("meshd.", "sim.drivers.", "sim.invariants.", "sim.scenario."),
+    *("sim.engine.", "sim.lazy_world", "sim.world"),
+)
+"""Prefixes of the modules whose lines a warning skips, to name the line of the script instead."""
 
 TimeCallback = Callable[[Instant], None]
 
@@ -74,7 +82,7 @@ class ScenarioRunner:
         self.failed_claims: list[str] = []
         self.warnings: list[str] = []
         self._warned_of: set[str] = set()
-        self.bounds = TimeBounds(scenario.start, scenario.end, setting.plan)
+        self.bounds = TimeBounds(scenario.start, scenario.end, setting.plan, self.warn_at_line)
         self._reached: Instant = scenario.start
         """The latest time to which the mesh was advanced. A real clock is ahead of it."""
         self._report_time = tell
@@ -89,7 +97,7 @@ class ScenarioRunner:
             stops_at_arrival: Return early as soon as the recorder has an arrival.
 
         Raises:
-            ScenarioError: If `at` has passed, or the run would outlast its contact plan.
+            ScenarioError: If the run would outlast its contact plan.
         """
         if self.mesh.driver != "real":  # There the script may be late, which the run reports.
             self.bounds.check_forward(self.mesh.now, at)
@@ -161,7 +169,7 @@ class ScenarioRunner:
             if origin != action.source:
                 raise ScenarioError(f"two standing jobs are called {action.name!r}: set `name`")
         name = await self.mesh.act(action) if getattr(action, "nodes", True) else ""
-        if isinstance(action, Send | Ping) and self.mesh.now > self.scenario.end:
+        if isinstance(action, Send | Ping):
             sent = self.mesh.recorder.sent[PacketId(name)]
             self.bounds.watch(sent, parse_duration(action.lifetime))
         if not isinstance(action, UNLOGGED_ACTIONS):
@@ -176,6 +184,11 @@ class ScenarioRunner:
         if (subject or message) not in self._warned_of:
             self._warned_of.add(subject or message)
             self.warnings.append(message)
+
+    def warn_at_line(self, message: str) -> None:
+        """Add a warning about the script's current call, once for each line of the script."""
+        where = calling_line()
+        self.warn(f"{where}: {message}", where)
 
     def measure(self, name: str, value: float, where: str = "") -> None:
         """Record a script's metric, with a warning if it replaces another value.
@@ -212,6 +225,7 @@ class ScenarioRunner:
         await self.mesh.finish()
         self.bounds.check_planned(self.mesh.now)
         self.bounds.check_losses()
+        self.warnings += self.bounds.doubtful_losses()
         await self.mesh.sample()
         return await self.outcome()
 
@@ -254,3 +268,11 @@ class ScenarioRunner:
             return (name,) if name else ()
         killed = [done.nodes for done in self.timeline if done.what == "kill" and done.nodes]
         return killed[-1] if killed else ()
+
+
+def calling_line() -> str:
+    """Return the file name and line of the script's call that is being performed."""
+    frame = inspect.currentframe()
+    while frame and frame.f_globals.get("__name__", "").startswith(_OWN_MODULES):
+        frame = frame.f_back
+    return f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}" if frame else "the script"

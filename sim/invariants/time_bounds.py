@@ -1,7 +1,8 @@
-"""`TimeBounds`, which keeps a script from going back in time or beyond its contact plan."""
+"""`TimeBounds`, which keeps a run from losing packets only because its contact plan ends."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from meshd.orbits.contacts.plan import ContactPlan
@@ -26,6 +27,9 @@ class TimeBounds:
     end: Instant
     """The end of the scenario's duration."""
     plan: ContactPlan | None
+    warn: Callable[[str], None]
+    _doubtful: list[PacketOutcome] = field(default_factory=list)
+    """The packets of the scenario's duration that could wait for a contact after the plan."""
     _at_risk: list[tuple[PacketOutcome, Instant]] = field(default_factory=list)
     """The late packets that could wait for a contact after the plan, each with its expiry."""
 
@@ -35,11 +39,11 @@ class TimeBounds:
         return self.plan.end if self.plan and self.plan.trajectory is not None else None
 
     def check_forward(self, now: Instant, at: Instant) -> None:
-        """Raise `ScenarioError` if the time `at` has passed."""
+        """Warn if the time `at` has passed, so that advancing to it does nothing."""
         if at < now - ROUNDING_NS:
-            raise ScenarioError(
-                f"time cannot go back from {self._text(now)} to {self._text(at)} after the start: "
-                "give `run_until` a later time, or `run_for` a duration that is not negative"
+            self.warn(
+                f"time cannot go back from {self._text(now)} to {self._text(at)} after the start, "
+                "so this call did nothing"
             )
 
     def check_planned(self, at: Instant) -> None:
@@ -48,10 +52,25 @@ class TimeBounds:
             raise self._too_short(f"the script runs until {self._text(at)}", at)
 
     def watch(self, sent: PacketOutcome, lifetime_ns: Duration) -> None:
-        """Remember a packet that is sent after the duration, if its lifetime outlasts the plan."""
+        """Remember a packet if its lifetime outlasts the plan."""
         expires_at = sent.sent_at + lifetime_ns
-        if self.plan_end is not None and sent.sent_at > self.end and expires_at > self.plan_end:
+        if self.plan_end is None or expires_at <= self.plan_end:
+            return
+        if sent.sent_at > self.end:
             self._at_risk.append((sent, expires_at))
+        else:
+            self._doubtful.append(sent)
+
+    def doubtful_losses(self) -> list[str]:
+        """Return a warning if packets within the duration might have a route in a longer plan."""
+        count = sum(sent.lost == "no-route" and sent.arrived_at is None for sent in self._doubtful)
+        if not count or self.plan_end is None:
+            return []
+        return [
+            f"{count:,} of the lost packets found no route in the contact plan, which ends at "
+            f"{self._text(self.plan_end)}, but could have waited longer: raise `duration` to let "
+            "them find later contacts"
+        ]
 
     def check_losses(self) -> None:
         """Raise `ScenarioError` if a watched packet found no route, as a longer plan might have."""

@@ -291,9 +291,9 @@ def _repeat(record: RunRecord) -> str:
     rows += [(hashed, record.trace_hash)] if record.trace_hash else []
     rows += [("wall time", f"{record.wall_seconds:.1f} s")]
     files = (
-        "This folder also contains result.json (all metrics), samples.csv, packets.csv and "
-        "jobs.csv (tidy tables), map.json, and outcome.msgpack.gz, from which `meshsim plot` "
-        "regenerates this report."
+        "This folder also contains result.json (all metrics), tidy tables of samples, packets, "
+        "letters, requests and jobs (CSV), map.json, and outcome.msgpack.gz, from which "
+        "`meshsim plot` regenerates this report."
     )
     return (
         f"<pre>{escape(record.command)}</pre>{html.paragraph(same)}"

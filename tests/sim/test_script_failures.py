@@ -253,6 +253,15 @@ def test_a_late_packet_is_not_lost_for_want_of_a_plan(tmp_path: Path, head: str,
     assert "a packet that lives from 30 s to 86430 s found no route" in message
 
 
+def test_an_earlier_packet_that_a_longer_plan_might_deliver_gets_a_warning(tmp_path: Path):
+    scenario = ORBITS | {"node": {"roster": "all"}}
+    for lifetime, warnings in (("1d", 1), ("1m", 0)):
+        body = f"await mesh.run_for(5); await mesh.send('London', 'Tokyo', lifetime='{lifetime}')"
+        outcome = outcome_of(write_script(tmp_path, body, scenario=scenario))
+        assert outcome.packets[0].lost == "no-route"
+        assert sum("which ends at 620 s" in each for each in outcome.warnings) == warnings
+
+
 def test_listed_contacts_hold_beyond_the_margin(tmp_path: Path):
     contact = {"between": ["a", "b"], "from": "30m", "to": "31m"}
     scenario = PAIR | {"cables": [], "contacts": [contact], "sample_every": "1h"}
@@ -269,11 +278,11 @@ def test_listed_contacts_hold_beyond_the_margin(tmp_path: Path):
         (PLAIN, "world.run_for(5e9)\nworld.run_for(-2e9)"),
     ],
 )
-def test_time_does_not_go_back(tmp_path: Path, head: str, body: str):
-    message = failure_of(write_script(tmp_path, body, head=head))
-    assert message.startswith("script.py:6: time cannot go back from 5 s to 3 s")
+def test_a_step_back_in_time_gets_a_warning(tmp_path: Path, head: str, body: str):
+    (warning,) = outcome_of(write_script(tmp_path, body, head=head)).warnings
+    assert warning.startswith("script.py:6: time cannot go back from 5 s to 3 s")
 
 
 def test_rounding_is_no_step_back(tmp_path: Path):
     body = "for _ in range(3): await mesh.run_for(2 / 3)\nawait mesh.run_until(2)"
-    assert outcome_of(write_script(tmp_path, body)).broken == ()
+    assert outcome_of(write_script(tmp_path, body)).warnings == ()

@@ -205,4 +205,4 @@ def test_the_jobs_of_an_earlier_releases_run_are_a_table_and_a_curve(release: st
 
 def test_a_warm_up_is_not_ignored_for_a_metric(run: Path):
     words = ("figure", str(run), "--metric", "job_s_p50", "--after", "5", "--out", "a.png")
-    assert "--after needs --cdf" in meshsim(*words, code=2)
+    assert "--after has no effect" in meshsim(*words)
