@@ -249,7 +249,7 @@ class Results:
         """
         is_timed = self._has_runs and column in TIMES
         frame, values = (
-            (self._with_timings(column), _TIMING) if is_timed else self._rows_with(column)
+            (self._with_timings(column), _TIMING) if is_timed else self._rows_with(column, by)
         )
         if clock := next((name for name in frame if name.endswith("after_s")), None):
             frame = frame[frame[clock] >= after_s]
@@ -390,7 +390,7 @@ class Results:
         groups = frame.groupby(keys, dropna=False)
         return [(", ".join(map(_label, keys, values)), group) for values, group in groups]
 
-    def _rows_with(self, column: str) -> tuple[Frame, str]:
+    def _rows_with(self, column: str, by: str | None) -> tuple[Frame, str]:
         """Find a numeric column or a sampled metric in the tables, searching `packets` first.
 
         Returns:
@@ -400,12 +400,28 @@ class Results:
         for name in sorted(self.tables, key=lambda name: (name != "packets", name in _LATER)):
             frame = self.table(name)
             if name == "samples" and (frame.metric == column).any():
-                return frame[frame.metric == column], "value"
+                return _one_quantity(frame[frame.metric == column], by), "value"
             known += frame.metric.unique().tolist() if name == "samples" else []
             known += frame.select_dtypes("number").columns.tolist()
             if column in known:
                 return frame, column
         raise not_found("no-figure", "column or metric", column, dict.fromkeys(known))
+
+
+def _one_quantity(samples: Frame, by: str | None) -> Frame:
+    """Keep a count of the whole mesh apart from the counts of its nodes, whose zeros have no rows.
+
+    The result has the mesh's samples. With `by="subject"`, it has all those of the nodes instead.
+    """
+    whole = samples[samples.subject.isna()]
+    named = samples.dropna(subset="subject")
+    if whole.empty or named.empty:
+        return samples
+    if by != "subject":
+        return whole
+    nodes = named[["run", "subject"]].drop_duplicates()
+    every = whole.drop(columns=["subject", "value"]).merge(nodes)
+    return every.merge(named[["run", "at_ns", "subject", "value"]], how="left").fillna({"value": 0})
 
 
 def _read(file: Path | io.BytesIO) -> Frame:

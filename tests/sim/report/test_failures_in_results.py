@@ -189,6 +189,17 @@ def test_a_cdf_is_the_kaplan_meier_estimate_over_all_items(run: Path, time: str)
     assert none.get_title("right").startswith("1 failed, 1 unfinished of 2")
 
 
+def test_a_cdf_of_a_count_keeps_the_mesh_apart_from_its_nodes(run: Path):
+    """The mesh holds 0, 0, 3 and 3 packets. Node a holds 2 of those 3, and node b holds 1."""
+    rows = ["at_ns,after_s,metric,subject,value", "0,0,held,,0", "1,1,held,,0"]
+    rows += [f"{at},{at},held,{cells}" for at in (2, 3) for cells in (",3", "a,2", "b,1")]
+    (run / "samples.csv").write_text("\n".join(rows))
+    loaded = results.load(run)
+    assert share_within(painted(loaded.cdf("held")), 2) == 0.5
+    first = painted(loaded.cdf("held", by="subject"))
+    assert [share_within(first, count) for count in (0, 1, 2)] == [0.5, 0.5, 1]
+
+
 def test_a_table_that_disagrees_with_its_outcome_is_refused(run: Path):
     lines = (run / "letters.csv").read_text().splitlines()
     (run / "letters.csv").write_text("\n".join(lines[:-1]))
