@@ -42,11 +42,11 @@ from sim.benchmarks.workloads import (
 )
 from sim.engine.random_streams import random_stream
 
-CRAFT = replace(SPACECRAFT["bench"], start=InitialConditions(0, 0.94152, 293.0))
+CRAFT = replace(SPACECRAFT["bench"], start=InitialConditions(0, 0.94152))
 """Spacecraft model for the workloads that limit power.
 
 With all slots busy, its battery lasts for half of an eclipse and it overheats within seconds. A
-run is too short to reach the steady state of a busy fleet, so every satellite starts warm, and
+run is too short to reach the steady state of a busy fleet, so every satellite starts
 short of the charge that its bus draws in one eclipse.
 """
 

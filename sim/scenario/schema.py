@@ -105,7 +105,7 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     satellite at its place in its orbit.
     """
     start_temperature_k: Annotated[float, Meta(ge=100, le=1_000)] | UnsetType = UNSET
-    """Temperature of every satellite at the start. Default: its equilibrium when it is idle."""
+    """Temperature of every satellite at the start. Default: 293 K."""
     commit: str = "0ms"
     """Time that a database commit takes to reach the disk (heap driver only)."""
     crypto: Literal["modelled", "ed25519"] = "modelled"

@@ -139,12 +139,6 @@ def heat_after(
     return round(structure_k + rise_k, 6), rise_k
 
 
-def idle_heat(craft: Spacecraft) -> tuple[float, float]:
-    """Return the `temperature_k` and `rise_k` at which an idle spacecraft is in equilibrium."""
-    rise_k = _settled_rise_k(craft, craft.bus_w)
-    return round(_balance(craft, craft.bus_w)[0] + rise_k, 6), round(rise_k, 6)
-
-
 def seconds_until_hot(craft: Spacecraft, state: PowerState, load_w: float) -> float:
     """Return the seconds until a constant load heats the computers beyond `hot_k`, or infinity."""
     if not craft.computer_k_w:

@@ -23,7 +23,7 @@ EARTH_VIEW_FACTOR = 0.25
 
 @dataclass(frozen=True, slots=True)
 class InitialConditions:
-    """The state that a scenario gives a spacecraft at the time `at`. None means the idle one."""
+    """The state that a scenario gives a spacecraft at the time `at`. None means the default."""
 
     at: Instant
     charge: float | None = None

@@ -2,7 +2,7 @@
 
 A spacecraft keeps flying while no node runs on it. It is therefore taken to have been idle since
 the last time at which its state is known. If there is no such time, it has been idle for ever, and
-is in the periodic steady state of its orbit.
+its battery is in the periodic steady state of its orbit.
 """
 
 from __future__ import annotations
@@ -16,17 +16,22 @@ from meshd.scheduler.power.energy_model import (
     PowerLoad,
     PowerState,
     heat_after,
-    idle_heat,
     simulate,
 )
 from meshd.scheduler.power.spacecraft import Spacecraft
 from protocols.types import HOUR, SECOND, Duration, Instant
 
+ROOM_K = 293.0
+"""Temperature of a spacecraft that has never worked, as heaters would keep it.
+
+The model has no heaters, so its own idle equilibrium is far colder than any real spacecraft.
+"""
+
 
 def first_state(craft: Spacecraft, history: SunlightHistory, now: Instant) -> PowerState:
     """Return the state of a spacecraft that has never worked, which follows from `craft.start`."""
     start = craft.start
-    heat = idle_heat(craft)
+    heat = (ROOM_K, 0.0)
     if start is not None and start.temperature_k is not None:
         given = PowerState(start.at, 0.0, start.temperature_k)
         heat = heat_after(craft, given, craft.bus_w, max(0, now - start.at) / SECOND)
@@ -105,6 +110,6 @@ def _charge_after(
     end: Instant,
     loads: Sequence[PowerLoad] = (),
 ) -> float:
-    for flow in simulate(craft, PowerState(begin, charge_j, *idle_heat(craft)), loads, light, end):
+    for flow in simulate(craft, PowerState(begin, charge_j, ROOM_K), loads, light, end):
         charge_j = flow.state.charge_j
     return charge_j

@@ -15,7 +15,7 @@ from meshd.host.adapters.craft_files import format_craft, read_craft
 from meshd.orbits.sunlight import ALWAYS_SUNLIT
 from meshd.scheduler.power.energy_model import PowerState, advance, heat_after, seconds_until_hot
 from meshd.scheduler.power.solar_supply import SolarSupply
-from meshd.scheduler.power.spacecraft import SPACECRAFT, InitialConditions
+from meshd.scheduler.power.spacecraft import SPACECRAFT
 from meshd.scheduler.power.spacecraft_table import SpacecraftTable
 from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, SECOND
@@ -90,9 +90,8 @@ def test_no_moment_of_a_step_is_hotter_than_its_forecast(structure_k, rise_k, wo
 
 
 def test_a_computer_that_warms_quickly_is_throttled_where_a_single_body_is_not():
-    room = InitialConditions(0, temperature_k=293.0)
     speeds = [
-        SolarSupply(replace(craft, start=room), 1, lambda: ALWAYS_SUNLIT).begin("a", 10 * MINUTE, 0)
+        SolarSupply(craft, 1, lambda: ALWAYS_SUNLIT).begin("a", 10 * MINUTE, 0)
         for craft in (CUBESAT, TWO_BODIES)
     ]
     assert speeds[0] == 1 and speeds[1] < 1

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import random
-from dataclasses import replace
 
 import pytest
 
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, NEVER_SUNLIT, SimulatedSun
 from meshd.scheduler.power.solar_supply import AMPLE_POWER, SolarSupply
-from meshd.scheduler.power.spacecraft import SPACECRAFT, InitialConditions
+from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.types import HOUR, MINUTE, SECOND
 
 BENCH = SPACECRAFT["bench"]
@@ -89,13 +88,12 @@ def test_a_run_that_takes_longer_than_planned_ends_above_the_floor() -> None:
 
 
 def test_a_hot_node_is_throttled() -> None:
-    warm = replace(CUBESAT, start=InitialConditions(0, temperature_k=293.0))
-    solar = SolarSupply(warm, 1, lambda: ALWAYS_SUNLIT)
+    solar = SolarSupply(CUBESAT, 1, lambda: ALWAYS_SUNLIT)
     solar.begin("a", 15 * HOUR, 0)
     solar.end("a", 15 * HOUR)
     speed, power = solar.reported(15 * HOUR)
     assert speed < 1 and power is not None and power.temperature_k > 333
-    hot = SolarSupply(replace(BENCH, start=warm.start), 1, lambda: ALWAYS_SUNLIT)
+    hot = SolarSupply(BENCH, 1, lambda: ALWAYS_SUNLIT)
     assert hot.begin("a", HOUR, 0) == 0.9  # at full speed it would reach 358 K
     hot.end("a", 0)
     assert hot.begin("b", 11 * SECOND, 0) == 1.0

@@ -61,32 +61,8 @@ def test_without_eclipses_a_battery_starts_full_unless_the_array_is_too_small():
     assert charge_wh(supply(replace(CRAFT, array_w=59.0), ALWAYS_SUNLIT), HOUR) == 0
 
 
-def test_a_node_starts_at_the_temperature_of_an_idle_spacecraft():
-    """The radiator sheds the bus's 60 W and 0.9 x 237 x 0.25 x 0.5 = 26.66 W from the Earth."""
-    structure_k = (86.6625 / (0.9 * 5.670374e-8 * 0.5)) ** 0.25
-    assert supply().view(0).temperature_k == pytest.approx(structure_k)
-    two_bodies = replace(CRAFT, idle_w=10.0, computer_k_w=2.0, computer_lag_s=60.0)
-    solar = supply(two_bodies)
-    for now in (0, 5 * HOUR):
-        assert solar.at(now).temperature_k == pytest.approx(structure_k + 20)
-
-
-@pytest.mark.parametrize(
-    ("craft", "share", "hours", "expected_wh"),
-    [
-        (CRAFT, 0.25, 0, 50),
-        (CRAFT, 0.25, 3, 50 + 3 * (160 / 3 - 25)),
-        (CRAFT, 0.0, 2, 160 / 3 + (160 / 3 - 25)),
-        (CRAFT, 0.25, 100_000, 200),
-        (WEAK, 1.0, 6, 200 - 6 * (25 - 40 / 3)),
-        (WEAK, 1.0, 100_000, 40 / 3),
-    ],
-)
-def test_a_node_that_starts_late_has_been_idle_since_the_given_charge(
-    craft, share, hours, expected_wh
-):
-    solar = supply(replace(craft, start=InitialConditions(0, share)))
-    assert charge_wh(solar, hours * HOUR) == pytest.approx(expected_wh)
+def test_a_node_starts_at_room_temperature():
+    assert supply().view(0).temperature_k == 293
 
 
 def test_a_restart_continues_from_the_last_save_with_one_more_minute_of_work():

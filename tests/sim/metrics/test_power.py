@@ -74,6 +74,8 @@ def test_energy_and_extremes_over_hours_do_not_depend_on_the_samples(scenario):
     duration = "3h"
     sample_every = "3h"
     jobs = [{ from = "a", to = "a", shards = 1, estimate_s = 900, deadline_s = 3000, at = "130m" }]
+    [node]
+    start_temperature_k = 250
     """
     metrics = RunMetrics(run_experiment(scenario(text + LAMP), "heap", 1)).values
     assert metrics["energy_wh"] == pytest.approx(240 * 15 / 60)
@@ -81,9 +83,10 @@ def test_energy_and_extremes_over_hours_do_not_depend_on_the_samples(scenario):
     least_wh = 200 - 75 * 20 / 60 - 300 * 10 / 60 - 140 / 0.8 * 5 / 60
     assert metrics["charge_share_least"] == pytest.approx(least_wh / 200)
     radiance = 0.9 * 5.670374e-8 * 0.5
-    idle_k = (86.6625 / radiance) ** 0.25
+    heat_w = 60 + 0.9 * 237 * 0.25 * 0.5  # from the bus and from the Earth
+    idle = solve_ivp(lambda _, k: (heat_w - radiance * k**4) / 20_000, (0, 7800), [250], rtol=1e-9)
     heated = solve_ivp(
-        lambda _, k: (326.6625 - radiance * k**4) / 20_000, (0, 900), [idle_k], rtol=1e-9
+        lambda _, k: (heat_w + 240 - radiance * k**4) / 20_000, (0, 900), idle.y[:, -1], rtol=1e-9
     )
     assert metrics["temperature_c_most"] == pytest.approx(heated.y[0, -1] - 273.15, abs=1e-3)
 
@@ -177,3 +180,15 @@ def test_on_mains_power_there_are_no_power_metrics_and_a_start_is_reported_as_un
     assert warning.startswith("node.start_charge has no effect")
     metrics = RunMetrics(run_experiment(document, "heap", 1)).values
     assert math.isnan(metrics["energy_wh"]) and math.isnan(metrics["charge_share_least"])
+
+
+def test_a_node_that_has_lost_its_disk_forgets_the_charge_that_its_work_took(scenario):
+    """The waiver `unknown-charge` excuses this. The idle bus takes 12.5 Wh in ten minutes."""
+    text = """
+    members = ["a"]
+    duration = "10m"
+    jobs = [{ from = "a", to = "a", shards = 1, estimate_s = 130, deadline_s = 200, at = "1s" }]
+    timeline = [{ at = "5m", do = "wipe", nodes = "a", for = "1m" }]
+    """
+    outcome = run_experiment(scenario(text + LAMP), "heap", 1)
+    assert charges(outcome, outcome.finish) == {"a": pytest.approx((200 - 12.5) / 200)}
