@@ -216,7 +216,8 @@ async def _call_experiment(script: Script, runner: ScenarioRunner) -> None:
                 error = error.exceptions[0]
             if isinstance(error, Violation) or not isinstance(error, Exception | SystemExit):
                 raise
-            failure = "" if isinstance(error, MissingAwait) else script.describe(error)
+            is_return = isinstance(error, SystemExit) and not error.code
+            failure = "" if is_return or isinstance(error, MissingAwait) else script.describe(error)
             watch.collect()  # The traceback still keeps the script's variables.
         else:
             if inspect.iscoroutinefunction(experiment):

@@ -325,8 +325,7 @@ class Results:
         """Return the median of a metric over some rows of `runs`."""
         records = {row: self._records.get(Path(run)) for row, run in runs.run.items()}
         censored = {row for row, each in records.items() if each and metric in each.lower_bounds}
-        is_fixed = RunGroup("", tuple(filter(None, records.values()))).is_fixed
-        return median_interval(SeedValues(runs[metric].astype(float).to_dict(), censored, is_fixed))
+        return median_interval(SeedValues(runs[metric].astype(float).to_dict(), censored))
 
     def _part(self, path: Path, name: str) -> Frame | None:
         """Read one folder's part of a table. A run without the file has it in its outcome."""

@@ -6,6 +6,7 @@ published paper, and `meshsim field` compares meshd with other simulators.
 
 from __future__ import annotations
 
+import warnings
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -86,8 +87,10 @@ def figure(
         raise InputError("bad-options", "give --cdf or --metric, not both")
     if metric and after:
         print_warnings(["--after has no effect without --cdf: a metric covers its whole run"])
-    with working("drawing"):
+    with warnings.catch_warnings(record=True) as caught:
         loaded = results.load(*folders)
+    print_warnings(str(each.message) for each in caught)
+    with working("drawing"):
         if metric:
             drawn = loaded.sweep(metric, x=by)
         else:

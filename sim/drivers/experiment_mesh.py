@@ -492,10 +492,13 @@ def _action(entry: dict[str, Any], *, is_bounded: bool) -> Action:
     """Create an action, and check its values as those of a scenario's file are checked.
 
     Args:
-        is_bounded: If false, a job may be larger than in a file, as `submit` has always allowed.
+        is_bounded: If false, a job may be larger than in a file and have 0 or 1 as a flag, as
+            `submit` has always allowed.
     """
     sizes = () if is_bounded else ("shards", "stages", "model_bytes", "input_bytes")
     large = {key: entry[key] for key in sizes if type(entry.get(key)) is int and entry[key] > 1}
+    flags = () if is_bounded else ("gather", "varying")
+    entry = entry | {key: bool(entry[key]) for key in flags if entry.get(key) in (0, 1)}
     try:
         action = action_from_mapping(entry | dict.fromkeys(large, 1))
     except ScenarioError as error:

@@ -95,10 +95,14 @@ class Durations:
             # Younger items may yet take longer than the slowest one that has finished.
             is_open = rank > len(self.finished) and self.finished[index] == self.finished[-1]
             return Percentile(float(self.finished[index]), bool(is_open))
-        at_least = np.sort(np.concatenate((self.finished, self.unfinished)))
-        if rank > len(at_least):
-            return Percentile(inf)
-        return Percentile(float(max((at_least[rank - 1], *self.finished[-1:]))), True)
+        # The estimate ends with the slowest finished item. Older items take at least their age.
+        split = np.searchsorted(self.unfinished, self.finished.max(initial=-inf))
+        at_least = np.concatenate((self.finished, self.unfinished[split:]))
+        hopeful = Durations(at_least, self.unfinished[:split], self.failed)
+        index = np.searchsorted(hopeful._fractions, share)
+        return (
+            Percentile(float(at_least[index]), True) if index < len(at_least) else Percentile(inf)
+        )
 
 
 def packet_timing(
@@ -106,8 +110,8 @@ def packet_timing(
 ) -> Timing | None:
     """Return a packet's latency, or another of its durations, as it is known at the time `now`.
 
-    The result is None if the packet has no such duration. For example, a packet that was sent
-    without a prediction, or is not due yet, has no latency beyond the prediction.
+    The result is None if the packet has arrived without such a duration. For example, one that was
+    sent without a prediction has no latency beyond the prediction.
     """
     if packet.arrived_at is not None:
         time_ns = getattr(packet, part)
@@ -124,7 +128,7 @@ def packet_timing(
         "queued_ns": queued_ns,
         "waited_ns": overdue_ns - sending_ns - queued_ns,
     }[part]
-    return Timing("unfinished", so_far_ns) if so_far_ns > 0 or part == "latency_ns" else None
+    return Timing("unfinished", max(0, so_far_ns))
 
 
 def letter_timing(letter: LetterOutcome, now: Instant) -> Timing:

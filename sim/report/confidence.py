@@ -43,8 +43,6 @@ class SeedValues(NamedTuple):
     """The value for each seed. It is NaN if the run crashed or had nothing to measure."""
     censored: Collection[int] = ()
     """The seeds whose value is only a lower bound, because the run ended too early."""
-    is_fixed: bool = False
-    """Whether the scenario ignores the seed, so that equal values are the exact answer."""
 
     def ranges(self) -> dict[int, tuple[float, float]]:
         """Return the least and the greatest possible value for each seed that has a value."""
@@ -116,7 +114,7 @@ def median_interval(seeds: SeedValues) -> ConfidenceInterval:
     A censored value counts as itself for the lower end, and as infinite for the upper end.
     """
     ranges = list(seeds.ranges().values())
-    interval = _interval(ranges, seeds.is_fixed)
+    interval = _interval(ranges)
     return _completed(
         interval,
         never=sum(least == inf for least, _ in ranges),
@@ -140,14 +138,13 @@ def difference_interval(ours: SeedValues, theirs: SeedValues) -> tuple[Confidenc
     b = theirs.ranges()
     if not a or not b:
         return ConfidenceInterval(0), False
-    is_fixed = ours.is_fixed and theirs.is_fixed
     common = ours.values.keys() & theirs.values.keys()
     pairs = [_subtract(b[seed], a[seed]) for seed in sorted(a.keys() & b.keys())]
     fewer, more = sorted((len(ours.values), len(theirs.values)))
     if pairs and len(common) == fewer >= min(more, SEEDS_NEEDED):
-        return _completed(_interval(pairs, is_fixed), missing=len(common) - len(pairs)), True
+        return _completed(_interval(pairs), missing=len(common) - len(pairs)), True
     sides = (list(b.values()), list(a.values()))
-    their_ends, our_ends = (_ends(side, TAIL / 2, is_fixed) for side in sides)
+    their_ends, our_ends = (_ends(side, TAIL / 2) for side in sides)
     ends = _subtract(their_ends, our_ends) if their_ends and our_ends else None
     median, bound = _best_known(_subtract(*map(_median, sides)))
     interval = ConfidenceInterval(
@@ -167,10 +164,10 @@ _Range = tuple[float, float]
 """The least and the greatest value that a quantity can have. They are equal if it is known."""
 
 
-def _interval(ranges: Sequence[_Range], is_fixed: bool) -> ConfidenceInterval:
+def _interval(ranges: Sequence[_Range]) -> ConfidenceInterval:
     if not ranges:
         return ConfidenceInterval(0)
-    ends = _ends(ranges, TAIL, is_fixed)
+    ends = _ends(ranges, TAIL)
     median, bound = _best_known(_median(ranges))
     return ConfidenceInterval(
         len(ranges),
@@ -191,7 +188,7 @@ def _completed(interval: ConfidenceInterval, **fields: float | None) -> Confiden
     return msgspec.structs.replace(interval, infinite=infinite)
 
 
-def _ends(ranges: Sequence[_Range], tail: float, is_fixed: bool) -> _Range | None:
+def _ends(ranges: Sequence[_Range], tail: float) -> _Range | None:
     """Return the order statistics that enclose the median, or None if there are too few values.
 
     The k-th smallest of n values exceeds the median only if fewer than k of them fall at or below
@@ -200,8 +197,6 @@ def _ends(ranges: Sequence[_Range], tail: float, is_fixed: bool) -> _Range | Non
     from scipy.special import bdtr
 
     count = len(ranges)
-    if is_fixed and count > 1 and len(set(ranges)) == 1:
-        return ranges[0]
     rank = int((bdtr(np.arange(count), count, 0.5) <= tail).sum())
     least, most = map(sorted, zip(*ranges, strict=True))
     return (least[rank - 1], most[-rank]) if rank else None

@@ -82,10 +82,10 @@ def _excess(outcome: Outcome, clock: TimeAxis) -> Plot | None:
 
     caption = (
         "Latency that the prediction does not include: transmission time, queueing, handshakes "
-        "and failures. A held packet is plotted at the time by which it is overdue."
+        "and failures. A held packet is plotted at the time by which it is overdue, or at 0."
     )
     others = sum(packet_timing(p, outcome.finish, "excess_ns") is None for p in outcome.packets)
-    note = f"{others:,} packets are left out, which had no prediction or are not due yet."
+    note = f"{others:,} packets are left out, which arrived without a prediction."
     return Plot("excess", "Beyond prediction", caption, paint, note=note if others else "")
 
 

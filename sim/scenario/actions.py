@@ -106,9 +106,9 @@ class Submit(_Action, frozen=True, kw_only=True, tag="submit"):
     source: str = msgspec.field(name="from")
     sink: str = msgspec.field(name="to")
     name: str = "job"
-    estimate_s: Positive = 10.0
+    estimate_s: Annotated[float, Meta(gt=0, le=86_400)] = 10.0
     """Run time of one shard on a node of speed 1, in seconds."""
-    deadline_s: Positive = 600.0
+    deadline_s: Annotated[float, Meta(gt=0, le=604_800)] = 600.0
     model_bytes: FileSize = 100_000
     input_bytes: FileSize = 10_000
     stages: Annotated[int, Meta(ge=1, le=64)] = 1

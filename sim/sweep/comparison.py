@@ -53,7 +53,7 @@ class RunGroup:
         """Return a metric's value for each seed, with NaN where it was not measured."""
         values = {r.seed: r.metrics.get(metric, nan) for r in self.records}
         censored = {r.seed for r in self.records if metric in r.lower_bounds}
-        return SeedValues(values | dict.fromkeys(self.crashed, nan), censored, self.is_fixed)
+        return SeedValues(values | dict.fromkeys(self.crashed, nan), censored)
 
     @property
     def has_checks(self) -> bool:

@@ -10,7 +10,7 @@ import itertools
 import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path, PurePath
 
@@ -221,7 +221,8 @@ def _failure(error: Exception) -> TrialResult:
 def _unpacked(trial: Trial) -> Iterator[ScenarioFile]:
     """Yield the trial's scenario, with its input files written to a temporary folder.
 
-    The files have the contents that they had when the sweep started.
+    The files have the contents that they had when the sweep started. A script can also read the
+    data files beside it, if its folder exists on this computer.
     """
     document = trial.document
     scenario = trial.document.scenario
@@ -235,5 +236,18 @@ def _unpacked(trial: Trial) -> Iterator[ScenarioFile]:
             path = Path(folder, name.removeprefix(MODULE_KEY) if is_module else Path(name).name)
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(data)
+        if scenario.script:
+            _link_data((document.folder / scenario.script).absolute().parent, Path(folder))
         names = {"script": Path(scenario.script).name, "catalog": Path(scenario.catalog).name}
         yield ScenarioFile(Path(folder) / document.path.name, text, replace(scenario, **names))
+
+
+def _link_data(original: Path, copy: Path) -> None:
+    """Give a copy of a folder's code a symbolic link to every other entry of that folder."""
+    with suppress(OSError):  # A worker on another computer has no such folder.
+        for entry in original.iterdir():
+            place = copy / entry.name
+            if place.is_dir():
+                _link_data(entry, place)
+            elif not place.exists() and entry.suffix != ".py":
+                place.symlink_to(entry)

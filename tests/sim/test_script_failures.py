@@ -45,7 +45,7 @@ def no_report(monkeypatch: pytest.MonkeyPatch) -> None:
     [
         ("raise ValueError('mine')", "script.py:6: ValueError: mine"),
         ("assert 1 > 2", "script.py:6: AssertionError: assert 1 > 2"),
-        ("sys.exit(0)", "script.py:6: the script called sys.exit(0)"),
+        ("sys.exit(3)", "script.py:6: the script called sys.exit(3)"),
         ("next(iter(()))", "script.py:6: RuntimeError: coroutine raised StopIteration"),
         ("helper.fail()", "helper.py:2: KeyError: 'key' (called from script.py:6)"),
         ("await asyncio.sleep(0)", "script.py:6: under the heap driver a script may only await"),
@@ -281,6 +281,13 @@ def test_listed_contacts_hold_beyond_the_margin(tmp_path: Path):
 def test_a_step_back_in_time_gets_a_warning(tmp_path: Path, head: str, body: str):
     (warning,) = outcome_of(write_script(tmp_path, body, head=head)).warnings
     assert warning.startswith("script.py:6: time cannot go back from 5 s to 3 s")
+
+
+def test_a_successful_exit_ends_the_script_but_not_the_run(tmp_path: Path):
+    body = "await mesh.submit('a', 'b', shards=1, gather=1)\nraise SystemExit(0)\n1 / 0"
+    outcome = outcome_of(write_script(tmp_path, body))
+    assert outcome.finish > outcome.start
+    assert (outcome.broken, outcome.jobs[0].size) == ((), 2)
 
 
 def test_rounding_is_no_step_back(tmp_path: Path):

@@ -171,3 +171,15 @@ def test_expectations_and_names_are_checked_in_modules(tmp_path: Path):
         prepare(open_scenario(str(script("send", "onw"))))
     with pytest.raises(ScenarioError, match=r"calls\.py:8: the mesh has no 'sned'"):
         outcome_of(script("misspell", "packets_sent"))
+
+
+def test_a_module_reads_the_data_beside_it_in_a_sweep(tmp_path: Path):
+    (tmp_path / "tools").mkdir()
+    (tmp_path / "tools/n.txt").write_text("3")
+    (tmp_path / "tools/__init__.py").write_text(
+        "from pathlib import Path\nN = int(Path(__file__).with_name('n.txt').read_text())\n"
+    )
+    path = write_script(tmp_path, "import tools\nmesh.measure('n', tools.N)")
+    (trial,) = trials_of(open_scenario(str(path)), (), "heap", [1])
+    assert run_trial(trial).outcome.measured == {"n": 3}
+    assert (tmp_path / "tools/n.txt").read_text() == "3"

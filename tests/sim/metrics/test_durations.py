@@ -71,5 +71,13 @@ def test_an_item_that_has_only_just_begun_changes_no_value_but_may_yet_be_the_wo
     assert times.percentile(100) == Percentile(40, is_lower_bound=True)
 
 
+def test_items_that_have_only_just_begun_do_not_dilute_the_failures():
+    times = durations(finished=[5] * 8, unfinished=[1] * 12, failed=2)
+    assert (times.percentile(50), times.percentile(90)) == (
+        Percentile(5, True),
+        Percentile(math.inf),
+    )
+
+
 def test_no_items_have_no_percentile():
     assert math.isnan(durations().percentile(50).value)

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import pytest
 from pytest import approx
 
-from sim.outcomes.metrics import METRICS, RANKS
+from sim.outcomes.metrics import METRICS, RANKS, TIMES
 from tests.sim.metrics.small_runs import LINE, PAIR, run
 
 POWER_METRICS = {"energy_wh", "battery_wh", "charge_share_least", "temperature_c_most"}
@@ -100,7 +100,7 @@ CASES = {
             **ranks("latency_ms", 600_000, 1_800_000, 1_800_000, 1_800_000),
             "held_most": 2,
         },
-        tuple(f"latency_ms_{rank}" for rank in RANKS),
+        tuple(f"{time}_{rank}" for time in list(TIMES)[:5] for rank in RANKS),
     ),
     # Receipts take 10 ms, and 3,600 s + 90 ms + 10 ms. One letter expires, and one is 30 min old.
     "letters": Case(

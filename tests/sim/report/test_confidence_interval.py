@@ -127,14 +127,9 @@ def test_five_seeds_give_a_median_and_a_difference_but_no_interval():
     assert unpaired == ConfidenceInterval(6, 100, seeds_needed=7)
 
 
-def test_equal_values_give_an_exact_answer_only_if_seeds_cannot_matter():
-    equal = seeds([4, 4, 4])
-    assert median_interval(equal).low is None
-    fixed = equal._replace(is_fixed=True)
-    assert median_interval(fixed) == ConfidenceInterval(3, 4, 4, 4, most=4)
-    cell = compare_values(fixed, seeds([9, 9, 9])._replace(is_fixed=True))
-    assert (cell.verdict, cell.difference) == ("higher", ConfidenceInterval(3, 5, 5, 5))
-    assert median_interval(seeds([4, 4, 5])._replace(is_fixed=True)).low is None
+def test_a_few_equal_values_are_no_exact_answer():
+    assert median_interval(seeds([4, 4, 4])).low is None
+    assert median_interval(seeds([4] * 6)) == ConfidenceInterval(6, 4, 4, 4, most=4)
 
 
 def test_infinite_values_rank_last_and_differ_in_json_from_missing_ones():

@@ -178,12 +178,13 @@ def test_latency_shows_held_packets_at_their_age_and_lost_ones_on_top(gap: Saved
     assert "Of 22 packets, 12 arrived, 7 were lost and 3 are held" in plot.caption
 
 
-def test_excess_shows_the_handshake_and_says_which_packets_are_not_due(gap: SavedRun):
+def test_excess_shows_the_handshake_and_the_packets_that_are_not_due(gap: SavedRun):
     plot, axes = draw(gap.outcome, "excess")
     late = points(axes, "measured")[points(axes, "measured")[:, 1] > 1]
     assert late == near([(47, 180_000), (52, 180_000), (57, 180_000)], within=5)
     assert len(points(axes, "lost")) == 7
-    assert plot.note.startswith("3 packets are left out")
+    assert points(axes, "held")[:, 1].tolist() == [0, 0, 0]
+    assert not plot.note
 
 
 def test_an_overdue_packet_and_one_without_latency_stay_visible():
