@@ -67,7 +67,7 @@ def test_a_wiped_node_has_its_key_and_links_but_no_results() -> None:
     wipe = {"at": "10s", "do": "wipe", "nodes": "a"}
     world, outcome = run(ring(JOB | {"guardians": 1}, wipe, duration="40s"))
     assert world.recorder.jobs[next(iter(world.recorder.jobs))].reports["completed"] == 1
-    assert outcome.jobs[0].status == "unknown"
+    assert world.job(outcome.jobs[0].job) is None
     assert not world.host("a").blobs.cids()
     assert peers(world, "a") == {"b", "d"}
 
