@@ -2,5 +2,6 @@
 
 `outbox.py` retransmits each letter until the receiver acknowledges it with a receipt. `mailbox.py`
 discards duplicates and stores received letters until an application has read them, so each letter
-is delivered once. `quotas.py` limits how many letters either side holds.
+is delivered once. `receipts.py` sends the receipts, and `quotas.py`
+limits how many letters either side holds.
 """

@@ -10,7 +10,6 @@ from meshd.core import (
     LetterTaken,
     PayloadArrived,
     PayloadLost,
-    PayloadOffered,
     Persist,
     RoutesChanged,
     Started,
@@ -20,14 +19,11 @@ from meshd.core import (
 from meshd.core.refusals import refusal
 from meshd.network.letters.mailbox import Mailbox
 from meshd.network.letters.outbox import LETTER_PORT, LetterOutbox
+from meshd.network.letters.receipts import ReceiptSender
 from meshd.routing.router import Router
 from protocols.errors import ProtocolError
-from protocols.forward import PacketIds
 from protocols.letter import Letter, Receipt
-from protocols.types import SECOND, Instant, NodeId
-
-RECEIPT_LIFETIME_NS = 300 * SECOND
-"""Time to live of the packet that carries a letter's receipt back to the sender."""
+from protocols.types import Instant, NodeId
 
 
 class Letters:
@@ -38,8 +34,7 @@ class Letters:
         self.mailbox = Mailbox()
         self._blocked = ""
         """Error code for why the store cannot accept incoming letters at present; "" if it can."""
-        self._ids = PacketIds(me, "r")
-        self._lifetime_ns = router.pace.stretch(RECEIPT_LIFETIME_NS)
+        self._receipts = ReceiptSender(me, router)
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Process one event and return its effects, with all `Persist` effects first.
@@ -62,12 +57,13 @@ class Letters:
             case PayloadArrived():
                 return self._on_payload(event, now) if event.port == LETTER_PORT else []
             case PayloadLost():
+                self._receipts.on_packet_lost(event)
                 return self.outbox.on_packet_lost(event, now) if event.port == LETTER_PORT else []
             case StoreChanged(code=code):
                 self._blocked = code
                 return []
             case RoutesChanged():
-                return self.outbox.on_routes_changed(now)
+                return self.outbox.on_routes_changed(now) + self._receipts.on_routes_changed(now)
             case _:
                 assert isinstance(event, TimerFired)
                 return self.outbox.wake(now) + self.mailbox.wake(now)
@@ -90,9 +86,4 @@ class Letters:
             code, effects = self.mailbox.receive(arrived.source, message, now)
         if not code:
             return effects
-        payload = protocols.LETTER.encode(Receipt(message.id, code))
-        packet = self._ids.next(now)
-        return [
-            *effects,
-            PayloadOffered(packet, arrived.source, LETTER_PORT, payload, self._lifetime_ns),
-        ]
+        return [*effects, self._receipts.send(arrived.source, message.id, code, now)]

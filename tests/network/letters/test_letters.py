@@ -30,9 +30,10 @@ from meshd.core import (
 )
 from meshd.network.letters import mailbox as mailboxes
 from meshd.network.letters import outbox as outbox_module
-from meshd.network.letters import quotas
-from meshd.network.letters.letters import RECEIPT_LIFETIME_NS, Letters
+from meshd.network.letters import quotas, receipts
+from meshd.network.letters.letters import Letters
 from meshd.network.letters.outbox import LETTER_PORT, REVIEW_NS
+from meshd.network.letters.receipts import RECEIPT_LIFETIME_NS
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import PredictedHop, Prediction
 from protocols.bounds import LETTER_BYTES_MAX
@@ -424,6 +425,26 @@ def test_a_new_route_ends_the_back_off_of_a_letter(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(PlanRouter, "delays_from", lambda *_: {B: 1})
     a.machine.handle(RoutesChanged(), T0)
     assert a.machine.next_deadline() == T0 + outbox_module.ROUTE_BACK_NS
+
+
+def test_a_receipt_that_found_no_route_is_sent_once_when_there_is_one(monkeypatch) -> None:
+    monkeypatch.setattr(receipts, "RECEIPTS_MAX", 2)
+    a = LetterNode(A)
+    b = LetterNode(B)
+    for name, code in (("w", "no-route"), ("x", "no-route"), ("y", "expired"), ("z", "no-route")):
+        (offer,) = a.post(name)
+        arrived = PayloadArrived(offer.packet, A, offer.port, offer.payload, T0, (), ())
+        (receipt,) = b.do(b.machine.handle(arrived, T0))
+        b.machine.handle(PayloadLost(receipt.packet, LETTER_PORT, A, code, B), T0)
+    assert b.machine.handle(RoutesChanged(), T0) == []
+    monkeypatch.setattr(PlanRouter, "delays_from", lambda *_: {A: 1})
+    sent = b.do(b.machine.handle(RoutesChanged(), T0))
+    # The limit has displaced w, and no change of routes can help y.
+    assert [protocols.LETTER.decode(each.payload) for each in sent] == [
+        Receipt(PacketId("x"), "ok"),
+        Receipt(PacketId("z"), "ok"),
+    ]
+    assert b.machine.handle(RoutesChanged(), T0) == []
 
 
 def test_a_full_port_and_a_busy_sender_leave_room_for_others() -> None:

@@ -1,0 +1,82 @@
+"""Sends the receipts of letters, and sends one again that found no route as soon as there is one.
+
+A letter can arrive before gossip has told its receiver the route back. Without the second attempt,
+the sender would learn of the delivery only after retransmitting the whole letter.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import NamedTuple
+
+import protocols
+from meshd.core import Effect, PayloadLost, PayloadOffered
+from meshd.network.letters.outbox import LETTER_PORT
+from meshd.routing.router import Router
+from meshd.routing.tolerances import TRANSFER
+from protocols.forward import PacketIds
+from protocols.letter import Receipt
+from protocols.types import SECOND, Instant, NodeId, PacketId
+
+RECEIPT_LIFETIME_NS = 300 * SECOND
+"""Time to live of the packet that carries a letter's receipt back to the sender."""
+
+RECEIPTS_MAX = 1_024
+"""Number of recent receipts that are remembered, and of those that wait for a route.
+
+The oldest is forgotten first. Its sender then retransmits the letter, as after a restart here.
+"""
+
+_ROUTING_CODES = ("no-route", "expires-before-arrival", "unknown-node")
+"""The causes of a loss that a change of routes can remove."""
+
+
+class _Delivery(NamedTuple):
+    """A letter that this node has stored."""
+
+    sender: NodeId
+    letter: PacketId
+
+
+class ReceiptSender:
+    """Sends receipts, and keeps those of stored letters that found no route until one appears."""
+
+    def __init__(self, me: NodeId, router: Router) -> None:
+        self._me = me
+        self._router = router
+        self._ids = PacketIds(me, "r")
+        self._sent: OrderedDict[PacketId, _Delivery] = OrderedDict()
+        """The delivery that each recent packet confirms."""
+        self._waiting: OrderedDict[_Delivery, None] = OrderedDict()
+
+    def send(self, sender: NodeId, letter: PacketId, code: str, now: Instant) -> PayloadOffered:
+        """Return the effect that sends a receipt. A refusal is sent once, since it may not last."""
+        packet = self._ids.next(now)
+        if code == "ok":
+            self._sent[packet] = delivery = _Delivery(sender, letter)
+            self._waiting.pop(delivery, None)
+            if len(self._sent) > RECEIPTS_MAX:
+                self._sent.popitem(last=False)
+        payload = protocols.LETTER.encode(Receipt(letter, code))
+        lifetime_ns = self._router.pace.stretch(RECEIPT_LIFETIME_NS)
+        return PayloadOffered(packet, sender, LETTER_PORT, payload, lifetime_ns)
+
+    def on_packet_lost(self, lost: PayloadLost) -> None:
+        """Keep a receipt for the next change of routes, if its packet was lost for want of one."""
+        delivery = self._sent.pop(lost.packet, None)
+        if delivery is not None and lost.code in _ROUTING_CODES:
+            self._waiting[delivery] = None
+            if len(self._waiting) > RECEIPTS_MAX:
+                self._waiting.popitem(last=False)
+
+    def on_routes_changed(self, now: Instant) -> list[Effect]:
+        """Send the waiting receipts whose senders can now be reached without a long wait."""
+        if not self._waiting:
+            return []
+        delays_ns = self._router.delays_from(self._me, now)
+        reachable = [
+            each
+            for each in self._waiting
+            if each.sender in delays_ns and not TRANSFER.is_gap(delays_ns[each.sender])
+        ]
+        return [self.send(each.sender, each.letter, "ok", now) for each in reachable]
