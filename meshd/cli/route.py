@@ -153,6 +153,9 @@ OFFLINE_OPTIONS = ("plot", "stations", "isl", "routing")
 OFFLINE_ONLY = "only works offline: add --constellation, --catalog or --plan"
 """End of the error message for an option that only works offline."""
 
+ABSENT_MAX = 6
+"""Maximum number of sites without a node that the text of a route names."""
+
 
 def route(
     context: typer.Context,
@@ -265,10 +268,19 @@ def _conclude(answers: list[dict[str, Any]], options: dict[str, Any]) -> None:
                 under = f", {answer['sky']}" if "sky" in answer else ""
                 print_line(*[""][:number], f"{answer['from']} to {answer['to']}{under}")
             _print_answer(answer, options["k"])
+            _print_absent(answer.get("without_node", []))
     for answer in answers:
         arrives = answer["transfer"]["arrive"] if "transfer" in answer else answer.get("path")
         if "changes" not in answer and not arrives:
             raise typer.Exit(NO_ROUTE)
+
+
+def _print_absent(sites: list[str]) -> None:
+    """Say that a daemon's route is only predicted, if it crosses sites that have no node."""
+    if sites:
+        more = f" and {len(sites) - ABSENT_MAX:,} more" if len(sites) > ABSENT_MAX else ""
+        names = ", ".join(sites[:ABSENT_MAX]) + more
+        print_status(f"this is only predicted, because there is no known node at {names}")
 
 
 def _print_answer(answer: dict[str, Any], k: int) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
 
 import msgspec
@@ -92,7 +93,9 @@ class RoutesApi:
     async def route(self, ends: RouteEnds, query: RouteQuery) -> JsonObject:
         """Predict the route between two nodes, or between two sites of the constellation.
 
-        Between nodes, this is the route that the daemon would use for its own packets.
+        Between nodes, this is the route that the daemon would use for its own packets. Otherwise
+        it is a prediction over all sites, and `without_node` lists those on it that have no known
+        live node.
 
         Raises:
             MeshError: "no-route" if there is none; the message gives the physical reason.
@@ -100,7 +103,25 @@ class RoutesApi:
         query.check()
         now = self._clock.now()
         at = parse_time(query.at, now) if query.at else now
-        return await self.predictions.route(ends, query, at)
+        answer = await self.predictions.route(ends, query, at)
+        if answer.get("basis") != "plan":
+            return answer
+        directory = self._node.router.directory
+        nodes = {site: directory.node_named(site) for site in _sites_on(answer)}
+        absent = [site for site, node in nodes.items() if node is None or directory.is_gone(node)]
+        return {**answer, "without_node": absent}
+
+
+def _sites_on(answer: JsonObject) -> Iterator[str]:
+    """Yield the names of the sites on all paths of a route's answer."""
+    yield from answer.get("path") or ()
+    for row in (*answer.get("changes", ()), *answer.get("alternatives", ())):
+        yield from row["names"]
+    transfer = answer.get("transfer", {})
+    for hop in transfer.get("hops", ()):
+        yield from (hop["from"], hop["to"])
+    for piece in transfer.get("in_pieces", {}).get("legs", ()):
+        yield from piece["path"]
 
 
 class ForwardingTableCache:
