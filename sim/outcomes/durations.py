@@ -99,7 +99,7 @@ class Durations:
         split = np.searchsorted(self.unfinished, self.finished.max(initial=-inf))
         at_least = np.concatenate((self.finished, self.unfinished[split:]))
         hopeful = Durations(at_least, self.unfinished[:split], self.failed)
-        index = np.searchsorted(hopeful._fractions, share)
+        index = np.searchsorted(hopeful.curve()[1], share)
         return (
             Percentile(float(at_least[index]), True) if index < len(at_least) else Percentile(inf)
         )
