@@ -60,7 +60,7 @@ from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.modes import mode_of
 from sim.scenario.schema import Mode, Scenario
 from sim.scenario.script_source import script_use, script_use_of
-from sim.scenario.topology import Topology, build_topology
+from sim.scenario.topology import Topology, build_topology, with_truth
 
 _OPENING = re.compile(
     r"Question:\s*(?P<question>.+?)\s*Method:\s*(?P<method>.+?)\s*"
@@ -119,6 +119,7 @@ def run_experiment(
         check_supported(scenario, driver)
         if setting.is_lazy and driver != "heap":
             raise ScenarioError(f"the {driver} driver needs {ALL_WHOLE}", "node.whole")
+        setting = with_truth(setting, scenario, seed)
         mode = mode_of(scenario, document.folder, driver)
         run = _runner_of(driver, mode, pace or RealTimeOptions(), keep)
         path = document.folder / scenario.script

@@ -16,6 +16,7 @@ that runs the nodes is in `sim.engine.simulator`.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import ClassVar, Literal
@@ -167,6 +168,8 @@ class WorldOptions:
     """Whether blobs move as flows where they can (`sim.engine.blob_flows`), and not as packets."""
     bounds: TimeBounds | None = None
     """The checks on a script that advances the world itself. They hold for worlds of their plan."""
+    truth: ContactPlan | None = None
+    """The contacts that links follow, if they are not those of the plan that nodes are given."""
 
 
 class World(Simulator):
@@ -209,6 +212,8 @@ class World(Simulator):
         self.unoffered: set[PacketId] = set()
         """The packets sent at this instant that the event queue has yet to pass to their source."""
         self.power = PowerLog()
+        self.shard_runs: Counter[str] = Counter()
+        """The number of times that each shard was started on any node, by job and index."""
         self._roster: Roster | None = None
         self._standing_links: dict[str, list[StandingLinkRequested]] = {}
         """The standing links that each node has been told to keep, by node name."""
@@ -241,6 +246,7 @@ class World(Simulator):
         }
 
     def _run_shard(self, host: Host, shard: RunShard) -> None:
+        self.shard_runs[shard.run.rpartition("/")[0]] += 1
         self._executors[host.index].run(shard)
 
     def stop_run(self, host: Host, run: str) -> None:
@@ -249,7 +255,8 @@ class World(Simulator):
 
     def _new_medium(self) -> Medium:
         resends = not self.options.drops_lost_frames
-        return Medium(self.seed, self.plan, self.options.loss, resends=resends)
+        truth = self.options.truth
+        return Medium(self.seed, self.plan, self.options.loss, resends=resends, truth=truth)
 
     def _new_node(self, host: Host) -> Node:
         rng = random_stream(self.seed, host.name, "node", host.incarnation)

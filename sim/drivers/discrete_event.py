@@ -79,7 +79,7 @@ from sim.scenario.node_selection import as_names, select_nodes
 from sim.scenario.schedule import schedule_of
 from sim.scenario.schema import WHOLE_MODES, Mode, Scenario
 from sim.scenario.script_actions import may_do
-from sim.scenario.topology import PLAN_MARGIN_NS, Topology, roster_of
+from sim.scenario.topology import PLAN_MARGIN_NS, Topology, roster_of, with_truth
 from sim.scenario.workload import busiest_holder, modelled_service_turn, stored_request
 from sim.world import World, WorldOptions, post_letter
 
@@ -198,6 +198,7 @@ class NodeMesh:
         world = self.world
         recorder = self.world.recorder
         packets = packets_so_far(recorder, world.packets_held())
+        runs = world.shard_runs
         outcome = Outcome(
             driver=self.driver,
             seed=self.seed,
@@ -217,6 +218,7 @@ class NodeMesh:
                 "trace_items": world.trace.count,
                 "packets_repeated": recorder.repeated,
                 **self._power_counters(),
+                **({"shards_rerun": runs.total() - len(runs)} if runs or recorder.jobs else {}),
                 **({"service_turns": self._service_turns()} if self._service_nodes else {}),
                 **({FLOW_BYTES_COUNTER: world.flows.moved_bytes} if world.flows else {}),
                 **{f"note.{code}": count for code, count in sorted(recorder.notes.items())},
@@ -397,6 +399,7 @@ def run_mesh(
 def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "full") -> World:
     """Build the `World` of a scenario, and start all nodes except those listed as `asleep`."""
     node = scenario.node
+    setting = with_truth(setting, scenario, seed)
     options = WorldOptions(
         loss=scenario.link.loss,
         commit_ns=parse_duration(node.commit),
@@ -414,6 +417,7 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
         parameters=scenario.parameters or {},
         has_files=may_do(scenario, setting.folder, Publish),
         has_flows=mode == "flows",
+        truth=setting.truth,
     )
     flying = WorkPolicy(node.slots, craft=craft_of(scenario, setting.folder))
     known = setting.selectable

@@ -64,7 +64,7 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
         super().__init__(clock, pool, FixedPlan(plan))
         self.run_seed = seed
         self.options = options
-        self.medium = Medium(seed, plan, options.loss)
+        self.medium = Medium(seed, plan, options.loss, truth=options.truth)
         self._plan = plan
         self._ends: dict[str, int] = {}
         self._lives: Counter[str] = Counter()
@@ -314,10 +314,13 @@ class EnvironmentOptions:
     """Whether shards run in real worker processes, with time frozen, instead of being modelled."""
     dishes: Mapping[str, AccessProfile] = field(default_factory=dict)
     """The access profile of each daemon that is a user terminal, by name."""
+    truth: ContactPlan | None = None
+    """The contacts that links follow, if they are not those of the plan that daemons are given."""
 
     @classmethod
     def from_scenario(cls, scenario: Scenario, setting: Topology) -> EnvironmentOptions:
-        return cls(scenario.link.loss, scenario.node.speed, dishes=dishes_of(scenario, setting))
+        dishes = dishes_of(scenario, setting)
+        return cls(scenario.link.loss, scenario.node.speed, dishes=dishes, truth=setting.truth)
 
 
 class DaemonClock:

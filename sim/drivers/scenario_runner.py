@@ -17,6 +17,7 @@ from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
 from sim.invariants.packets import packets_so_far
 from sim.invariants.time_bounds import TimeBounds
+from sim.outcomes.contacts import contacts_until
 from sim.outcomes.metrics import is_built_in
 from sim.outcomes.outcome import Outcome, TimelineEvent
 from sim.outcomes.recorder import job_outcome
@@ -256,6 +257,7 @@ class ScenarioRunner:
             results=tuple(self.mesh.recorder.results),
             broken=(*outcome.broken, *self.failed_claims),
             claims=self.claims,
+            contacts=contacts_until(self.setting, outcome.finish),
             warnings=(*outcome.warnings, *self.warnings),
         )
 

@@ -102,8 +102,7 @@ class LinkLayer:
         )
         self.all_links.append(link)
         other.links[link.id] = link
-        if channel.finish is not None:
-            self._down_at(other, link, "contact-ended", channel.finish + SILENCE_NS)
+        self._schedule_end(other, link)
         if self._medium.dropped_share and not self._heartbeat_ns:
             self._schedule_false_silence(other, link)
         simulator.schedule(
@@ -124,9 +123,20 @@ class LinkLayer:
             self._fail(host, dial.effect, max(dial.timeout, simulator.now))
             return
         host.links[link.id] = link
-        if link.channel.finish is not None:
-            self._down_at(host, link, "contact-ended", link.channel.finish + SILENCE_NS)
+        self._schedule_end(host, link)
         simulator.deliver(host, LinkUp(link.id, other.id, True, other.address))
+
+    def _schedule_end(self, host: Host, link: Link) -> None:
+        """Schedule the end of a link's contact. One that the nodes do not expect is like a cut."""
+        finish = link.channel.finish
+        if finish is not None and link.channel.expected_finish in (None, finish):
+            self._down_at(host, link, "contact-ended", finish + SILENCE_NS)
+        elif finish is not None:
+            self._simulator.schedule(finish, self._on_unforeseen_end, (host, link))
+
+    def _on_unforeseen_end(self, host: Host, link: Link) -> None:
+        if link.id in host.links:
+            self._down_at(host, link, "silent", self._silence_noticed_at(host, link))
 
     def _passes(self, dial: DialAttempt) -> bool:
         connected = self._medium.is_connected(dial.host.index, dial.other.index)

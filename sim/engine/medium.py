@@ -11,7 +11,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf, log
 from typing import Literal, NamedTuple, TypeAlias
@@ -52,13 +52,23 @@ class Medium:
         plan: The contact plan, or None if hosts are connected by cables only.
         loss: The probability that a transmission of a frame is lost.
         resends: Whether links retransmit lost frames, so that each loss costs a round trip.
+        truth: The contacts that really happen, between the sites of `plan`. By default they are
+            those of `plan`.
     """
 
     def __init__(
-        self, seed: int, plan: ContactPlan | None, loss: float, *, resends: bool = False
+        self,
+        seed: int,
+        plan: ContactPlan | None,
+        loss: float,
+        *,
+        resends: bool = False,
+        truth: ContactPlan | None = None,
     ) -> None:
         self._seed = seed
-        self._plan = plan
+        self._plan = truth or plan
+        self._believed = plan if truth is not None else None
+        """The nodes' plan, if links follow another one."""
         self._loss = loss
         self._resends = resends
         """Whether links retransmit lost frames themselves, which turns a loss into a delay."""
@@ -104,8 +114,17 @@ class Medium:
         if plan is not None and site_a is not None and site_b is not None:
             contact = plan.open_contact(site_a, site_b, at)
             if contact is not None:
-                return _channel_of(plan, site_a, contact)
+                return self._as_expected(_channel_of(plan, site_a, contact), site_a, site_b, at)
         return self._cables.get((min(a, b), max(a, b)))
+
+    def _as_expected(self, channel: LinkChannel, site: int, peer: int, at: Instant) -> LinkChannel:
+        """Return a true channel with the end that the nodes' plan gives a link that opens `at`."""
+        if self._believed is not None:
+            for contact in self._believed.contacts_between(site, peer):
+                if at < contact.finish:
+                    finish = _channel_of(self._believed, site, contact).finish
+                    return replace(channel, expected_finish=finish)
+        return channel
 
     def transmit(self, link: Link, side: int, size: int, now: Instant) -> Transmission | DropReason:
         """Transmit a frame of `size` bytes from one side of a link, after all earlier frames.
@@ -225,6 +244,8 @@ class LinkChannel:
     """The times at which the rate changes from `rate_bps`, in order, each with the new rate."""
     back_bps: float | None = None
     """The rate from the listener to the dialler, or None if both directions have the same."""
+    expected_finish: Instant | None = None
+    """The end of the contact in the nodes' plan, if the channel follows another plan."""
 
     def rate_at(self, at: Instant, side: int = 0) -> float:
         """Return the rate at which the dialler (side 0) or the listener sends, in bit/s."""
@@ -235,6 +256,10 @@ class LinkChannel:
 
     def open_at(self, at: Instant) -> bool:
         return self.finish is None or at < self.finish
+
+    def is_expected_at(self, at: Instant) -> bool:
+        """Return whether the contact is still open according to the nodes' plan."""
+        return self.open_at(at) if self.expected_finish is None else at < self.expected_finish
 
 
 class QueuedFrame(NamedTuple):

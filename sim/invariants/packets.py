@@ -111,7 +111,7 @@ class ForwardingRules(Invariant):
         )
         there = host.links.get(link)
         if there is not None and host.clock is None and host.backlog is None:
-            is_open = there.channel.open_at(local_time) or _is_standing(host, link)
+            is_open = there.channel.is_expected_at(local_time) or _is_standing(host, link)
             require(is_open, "no packet is sent outside a contact", packet.id)
             key = (host.index, packet.destination, packet.id, hops)
             self.reached["a packet was sent again"] += key in self._sent

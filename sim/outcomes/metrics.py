@@ -233,6 +233,10 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         "times that a shard was placed again",
         lambda f: sum(job.replaced for job in f.outcome.jobs),
     ),
+    "shards_rerun": (
+        "repeated work: runs of shards that had been started before, on any node (heap driver)",
+        lambda f: f.outcome.counters.get("shards_rerun", nan),
+    ),
     **_percentiles("job_s"),
     "service_turns": (
         "turns completed by the services of `serve` actions, at nodes that are running",

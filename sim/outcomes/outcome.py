@@ -233,6 +233,15 @@ class FlowPath(msgspec.Struct, frozen=True):
     """The one-way delay of the path without queueing."""
 
 
+class PairContacts(msgspec.Struct, frozen=True):
+    """The periods, each as (begin, finish), in which two nodes were to have contact, and had it."""
+
+    a: str
+    b: str
+    predicted: list[tuple[Instant, Instant]]
+    actual: list[tuple[Instant, Instant]]
+
+
 class TimelineEvent(msgspec.Struct, frozen=True):
     """A timeline action that was performed, with its time, its name and the nodes it affected."""
 
@@ -297,3 +306,5 @@ class Outcome(msgspec.Struct, frozen=True):
     An entry counts only if the packet is `lost`, since another copy may have survived. A packet
     whose source was down has no entry.
     """
+    contacts: tuple[PairContacts, ...] = ()
+    """The predicted and the actual contacts, if the scenario has `[truth]`."""

@@ -74,9 +74,19 @@ def write_tables(folder: Path, outcome: Outcome) -> None:
     start = outcome.start
     for name, table in RUN_TABLES.items():
         write_rows(folder / f"{name}.csv", table.header, table.rows(outcome))
+    if outcome.contacts:
+        header = ("a", "b", "kind", "from_s", "to_s")
+        write_rows(folder / "contacts.csv", header, _contact_rows(outcome))
     if outcome.programs:
         write_rows(folder / "programs.csv", PROGRAMS, program_rows(outcome))
         write_rows(folder / "paths.csv", PATHS, (_path(each, start) for each in outcome.paths))
+
+
+def _contact_rows(outcome: Outcome) -> Iterable[tuple[Any, ...]]:
+    for pair in outcome.contacts:
+        for kind, windows in (("predicted", pair.predicted), ("actual", pair.actual)):
+            for window in windows:
+                yield (pair.a, pair.b, kind, *((at - outcome.start) / SECOND for at in window))
 
 
 def program_rows(outcome: Outcome) -> Iterable[tuple[Any, ...]]:

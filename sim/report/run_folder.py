@@ -65,6 +65,9 @@ FUNCTIONS_FOLDER = "functions"
 CATALOG_FOLDER = "catalog"
 """Name of the subfolder that holds a copy of a run's satellite catalogue."""
 
+TRUE_CATALOG_FOLDER = "true-catalog"
+"""Name of the subfolder that holds a copy of the catalogue in a run's `[truth]`."""
+
 PROGRAMS_FOLDER = "programs"
 """Name of the subfolder that holds the output of each of the emulator's programs."""
 
@@ -148,7 +151,7 @@ class SavedRun(NamedTuple):
 
 
 def files_of(document: ScenarioFile) -> dict[str, bytes]:
-    """Read a scenario's script, catalogue and traces, keyed by the paths that the scenario gives.
+    """Read a scenario's script, catalogues and traces, keyed by the paths that it gives.
 
     The modules that the script imports from its folder are included, with `MODULE_KEY`. Files that
     do not exist are omitted.
@@ -156,7 +159,8 @@ def files_of(document: ScenarioFile) -> dict[str, bytes]:
     Raises:
         InputError: "unreadable-file" if a file exists but cannot be read.
     """
-    names = filter(None, (document.scenario.script, document.scenario.catalog))
+    scenario = document.scenario
+    names = filter(None, (scenario.script, scenario.catalog, scenario.true_catalog))
     paths = {name: document.folder / name for name in names}
     try:
         for trace in document.scenario.traces or ():
@@ -241,7 +245,8 @@ def topology_of(run: SavedRun, run_code: bool = False) -> Topology:
         raise InputError("bad-run", message)
     is_old = result.is_file() and b'"rules":' not in result.read_bytes()
     if scenario.catalog:
-        scenario = replace(scenario, catalog=str(catalog_of(run)))
+        true_copy = run.path / _copy_of(scenario.true_catalog, scenario)
+        scenario = replace(scenario, catalog=str(catalog_of(run))).with_true_catalog(str(true_copy))
     if scenario.link.rules is None and run.record.versions.get("meshd") == "0.1.0":
         # Release 0.2.0 also calls itself 0.1.0, but its results have the key "rules".
         link = replace(scenario.link, rules=1 if is_old else 2)
@@ -273,10 +278,16 @@ def catalog_of(run: SavedRun) -> Path:
         for copy in (run.path / TRACES_FOLDER / str(index)).glob("*"):
             is_alone = copy.name == Path(trace.file).name
             files[trace.file if is_alone else f"{trace.file}/{copy.name}"] = copy.read_bytes()
+    if (name := scenario.true_catalog) and name != scenario.catalog:
+        if not (copy := run.path / _copy_of(name, scenario)).is_file():
+            raise InputError("bad-run", f"the catalogue {name} is gone; put the original at {copy}")
+        files[name] = copy.read_bytes()
     for path in found:
         if has_files(run.path, run.record, {**files, scenario.catalog: path.read_bytes()}):
             return path
     why = "has changed since" if found else "is gone"
+    if found and name:
+        why = f"or {name} {why}"
     raise InputError(
         "bad-run", f"the catalogue {scenario.catalog} {why}; put the original at {places[0]}"
     )
@@ -398,6 +409,8 @@ def _copy_of(name: str, scenario: Scenario) -> Path:
         return Path(name.removeprefix(MODULE_KEY))
     if name == scenario.catalog:
         return Path(CATALOG_FOLDER, base)
+    if name == scenario.true_catalog:
+        return Path(TRUE_CATALOG_FOLDER, base)
     for index, trace in enumerate(scenario.traces or ()):
         if name == trace.file or name.startswith(f"{trace.file}/"):
             return Path(TRACES_FOLDER, str(index), base)
@@ -428,7 +441,7 @@ def _with_copies(scenario: Scenario, files: Mapping[str, bytes]) -> Scenario:
 
     link = scenario.link
     return replace(
-        scenario,
+        scenario.with_true_catalog(path(scenario.true_catalog)),
         script=path(scenario.script),
         catalog=path(scenario.catalog),
         traces=scenario.traces

@@ -20,6 +20,7 @@ from sim.outcomes.metrics import METRICS, RANKS
 from sim.outcomes.outcome import WHOLE_PEAK_COUNTER, JobOutcome, Outcome
 from sim.outcomes.result import flow_share, measurement_table, whole_share
 from sim.report import html
+from sim.report.contact_report import contact_plots, contacts_html
 from sim.report.distribution_plots import distribution_plots
 from sim.report.flow_report import flow_plots, programs_html
 from sim.report.flow_scene import scene_of
@@ -72,6 +73,7 @@ KEY_METRICS = {
     "job_s_p50": "Job time, median",
     "job_s_worst": "Job time, worst",
     "shards_replaced": "Shards replaced",
+    "shards_rerun": "Shards run again",
     "known_s": "Time until all nodes knew each other",
     "link_utilisation_worst": "Peak link utilisation",
     "programs_failed": "Programs failed",
@@ -119,6 +121,7 @@ def report_of(run: SavedRun) -> str:
         html.section("Programs", programs_html(outcome)),
         html.section("The run", _player(run)),
         html.section("Figures", marks, html.figures(run_plots(outcome, run.chart))),
+        html.section("Contacts", contacts_html(outcome, record.true_metrics)),
         html.section("Beyond prediction", _excess(record)),
         html.section("Timeline", _timeline(outcome)),
         html.section("Jobs", _jobs(outcome)),
@@ -137,6 +140,7 @@ def run_plots(outcome: Outcome, chart: MapData) -> list[Plot]:
         return [*flow_plots(outcome, series, clock), *map_plot(chart, outcome)]
     return [
         *map_plot(chart, outcome),
+        *contact_plots(outcome, clock),
         *packet_plots(outcome, clock),
         *distribution_plots(outcome),
         *mesh_plots(outcome, series, clock),

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections import Counter
 from itertools import pairwise
 from typing import Any
@@ -36,7 +37,7 @@ from sim.report.run_folder import SavedRun, topology_of
 from sim.report.run_states import outages_of, states_of
 from sim.scenario.errors import ScenarioError
 from sim.scenario.lattice_plan import ALL_WHOLE
-from sim.scenario.topology import PLAN_MARGIN_NS, Topology
+from sim.scenario.topology import PLAN_MARGIN_NS, Topology, with_truth
 
 EMBEDDED_FRAMES_MAX = 24
 """Maximum number of scene frames embedded in a report, which covers two hours of a run."""
@@ -69,6 +70,8 @@ class RunScene:
             self._topology = run.topology or self._rebuilt_topology(run_code)
             if self._topology.is_lazy:
                 raise ScenarioError(f"playing a run needs {ALL_WHOLE}")
+            played = with_truth(self._topology, run.record.asked, run.outcome.seed)
+            self._topology = dataclasses.replace(played, plan=played.truth or played.plan)
         except MeshError as error:
             self.note = f"Only the start is shown: {error.message}."
             self._end = self._start

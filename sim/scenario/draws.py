@@ -99,6 +99,7 @@ def do_seeds_matter(scenario: Scenario) -> bool:
         scenario.epoch_within
         or scenario.link.loss
         or scenario.link.access
+        or (scenario.truth and scenario.truth.is_random)
         or scenario.jobs
         or scenario.script
         or not scenario.packets

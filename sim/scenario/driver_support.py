@@ -118,6 +118,10 @@ def check_supported(scenario: Scenario, driver: str) -> None:
         ScenarioError: For the first action that the driver does not support.
     """
     _check_programs(scenario, driver)
+    if scenario.truth and driver not in ("heap", "full"):
+        message = f"the links of the {driver} driver always follow the prediction"
+        advice = "remove [truth]" if driver == "emulator" else "use the heap or the full driver"
+        raise ScenarioError(f"{message}: {advice}", "truth")
     for key in ("jobs", "timeline"):
         for index, action in enumerate(getattr(scenario, key)):
             if reason := unsupported_reason(action, driver):

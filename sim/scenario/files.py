@@ -55,6 +55,7 @@ from sim.scenario.schema import (
     Scenario,
     SiteProgram,
     Subset,
+    Truth,
 )
 
 EXPERIMENTS = Path(__file__).parents[1] / "experiments"
@@ -67,6 +68,7 @@ TABLES: dict[str, type[msgspec.Struct]] = {
     "subset": Subset,
     "link": LinkRules,
     "node": NodeRules,
+    "truth": Truth,
     "liveness": Liveness,
     "emulator": EmulatorRules,
 }
@@ -277,7 +279,24 @@ def check_scenario(scenario: Scenario) -> None:
             raise ScenarioError(f"{text} is after the end, {scenario.duration}", where)
     if scenario.liveness is not None:
         _check_liveness(scenario.liveness, scenario)
+    if scenario.truth:
+        _check_truth(scenario.truth, scenario)
     _check_packets(scenario)
+
+
+def _check_truth(truth: Truth, scenario: Scenario) -> None:
+    """Check the durations of `[truth]`, and that the scenario has what the table changes."""
+    for key in ("shift", "jitter", "late_start", "early_end", "interruption"):
+        _parse(parse_duration, getattr(truth, key), f"truth.{key}")
+    if scenario.members and not scenario.contacts:
+        message = "[truth] changes passes, and cables have none: add [[contacts]], or use `cut`"
+        raise ScenarioError(message, "truth")
+    if truth.catalog and not scenario.catalog:
+        message = "a true catalogue needs `catalog`, the earlier one from which the nodes predict"
+        raise ScenarioError(message, "truth.catalog")
+    if scenario.liveness is not None and not truth.known:
+        message = "[liveness] needs all faults to end, and those of [truth] do not: remove one"
+        raise ScenarioError(f"{message} of the two tables", "liveness")
 
 
 def _check_packets(scenario: Scenario) -> None:

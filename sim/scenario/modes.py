@@ -101,6 +101,7 @@ def can_fail(scenario: Scenario) -> bool:
         or scenario.script
         or scenario.link.loss
         or scenario.link.access
+        or scenario.truth
         or scenario.cables
         or node.asleep
         or node.operators
@@ -133,6 +134,8 @@ def _need_of_events(scenario: Scenario) -> str:
     """Return the reason why every hop must be simulated as an event; "" if mode `paths` will do."""
     if scenario.node.beats == "frames":
         return "a node that sends heartbeats must see every frame"
+    if scenario.truth:
+        return "with [truth], a link may end during any hop"
     if is_function_name(scenario.link.routing):
         return "a custom routing rule must see every packet that a node holds"
     return ""

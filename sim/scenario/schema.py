@@ -217,6 +217,39 @@ class Liveness(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     within: str = "60s"
 
 
+class Truth(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The `[truth]` table: how the passes that really happen differ from the predicted ones."""
+
+    catalog: str = ""
+    """A later file of orbital elements, from which the stations' true passes are computed."""
+    nodes: NodeSelector = "*"
+    """The nodes whose passes get the errors below. One of the two ends of a pass is enough."""
+    shift: str = "0s"
+    """Maximum time by which a whole pass moves, earlier or later, with a uniform distribution."""
+    jitter: str = "0s"
+    """Maximum time by which the start and the end of a pass each move, independently."""
+    late_start: str = "0s"
+    """Time by which every pass starts late."""
+    early_end: str = "0s"
+    """Time by which every pass ends early."""
+    lost: Annotated[float, Meta(ge=0, le=1)] = 0.0
+    """Probability that a pass does not happen at all."""
+    interrupted: Annotated[float, Meta(ge=0, le=1)] = 0.0
+    """Probability that a pass is interrupted once, at a random time."""
+    interruption: str = "30s"
+    """Duration of each interruption."""
+    rate: Annotated[float, Meta(ge=1e-6, le=1)] = 1.0
+    """Fraction of its predicted data rate that every pass has."""
+    known: bool = False
+    """Whether the nodes are given the true passes as their plan, which makes a baseline."""
+
+    @property
+    def is_random(self) -> bool:
+        """Whether the true passes depend on the seed."""
+        moves = parse_duration(self.shift) or parse_duration(self.jitter)
+        return bool(moves or self.interrupted or 0 < self.lost < 1)
+
+
 class SiteProgram(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """An unmodified program that the emulator runs at a site, as one of `[[programs]]`."""
 
@@ -322,6 +355,20 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     emulator: EmulatorRules | UnsetType = UNSET
     outlines: tuple[tuple[str, str], ...] | UnsetType = UNSET
     """Path and polygons of each GeoJSON file of the timeline, filled in on opening the scenario."""
+    truth: Truth | UnsetType = UNSET
+    """The errors of the predicted passes. Without it, links follow the nodes' contact plan."""
+
+    @property
+    def true_catalog(self) -> str:
+        """The path of the catalogue in `[truth]`, or "" if there is none."""
+        return self.truth.catalog if self.truth else ""
+
+    def with_true_catalog(self, path: str) -> Scenario:
+        """Return the scenario with another path for the catalogue in `[truth]`, if it has one."""
+        if not self.truth or not self.truth.catalog:
+            return self
+        truth = msgspec.structs.replace(self.truth, catalog=path)
+        return msgspec.structs.replace(self, truth=truth)
 
     @property
     def emulator_rules(self) -> EmulatorRules:

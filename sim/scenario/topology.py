@@ -31,6 +31,7 @@ from sim.scenario.lattice_plan import has_lattice, is_lazy, plan_of_lattice
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.own_functions import KEYS, function_rules, placement_of
 from sim.scenario.schema import LinkRules, RosterKind, Scenario, Subset
+from sim.scenario.truth import true_plan, with_ground_contacts_of
 
 PLAN_MARGIN_NS = 10 * MINUTE
 """Time by which the contact plan outlasts the run, so that late routes see future contacts."""
@@ -65,6 +66,7 @@ class Topology:
     """
     kinds: tuple[Kind, ...]
     plan: ContactPlan | None
+    """The contact plan that the nodes are given. Links follow it too, unless there is a `truth`."""
     sky: Sky | None = None
     """The constellation from which daemons predict contacts; None for a mesh without orbits."""
     policy: LinkPolicy | None = None
@@ -78,6 +80,12 @@ class Topology:
     """The lattice by which the nodes route, if any. `plan` then only drives the simulated links."""
     placement: UserFunction | None = None
     """The user's placement rule, or None for the built-in one."""
+    later: ContactPlan | None = None
+    """The contacts according to `truth.catalog`, before the other errors of `[truth]`."""
+    truth: ContactPlan | None = None
+    """The contacts that really happen. Only `with_truth` sets it, since it depends on the seed."""
+    predicted: ContactPlan | None = None
+    """The prediction from which `truth` differs. It is `plan`, unless the nodes know the truth."""
 
     @property
     def is_lazy(self) -> bool:
@@ -122,7 +130,61 @@ def build_topology(scenario: Scenario, folder: Path) -> Topology:
         ScenarioError: If the stations, orbits or link policy are invalid, or the mesh is too large.
     """
     placement = placement_of(scenario, folder)
-    return replace(_topology(scenario, folder), placement=placement, folder=folder)
+    if scenario.truth and has_lattice(scenario):
+        message = "[truth] changes a contact plan, and the nodes of a lattice have none"
+        raise ScenarioError(f"{message}: choose another isl in [link]", "truth")
+    topology = replace(_topology(scenario, folder), placement=placement, folder=folder)
+    return _with_true_catalog(topology, scenario) if scenario.true_catalog else topology
+
+
+def with_truth(topology: Topology, scenario: Scenario, seed: int) -> Topology:
+    """Return the topology with the true contacts of one seed, if the scenario has `[truth]`.
+
+    A second call changes nothing.
+    """
+    if not scenario.truth or topology.plan is None or topology.truth is not None:
+        return topology
+    truth = true_plan(topology.later or topology.plan, scenario.truth, seed)
+    given = truth if scenario.truth.known else topology.plan
+    return replace(topology, plan=given, truth=truth, predicted=topology.plan)
+
+
+def _with_true_catalog(topology: Topology, scenario: Scenario) -> Topology:
+    """Compute the stations' passes from `truth.catalog`, without an age margin.
+
+    Lasers keep their predicted contacts. A link policy would choose other pairs from other
+    elements, but terminals point where the nodes' plan says. That also holds for antennas.
+    """
+    plan = topology.plan
+    sky = topology.sky
+    assert plan is not None and sky is not None and topology.policy is not None
+    where = "truth.catalog"
+    if topology.policy.ground != "all":
+        message = "other elements would also assign the stations' antennas to other satellites"
+        raise ScenarioError(f'{message}: set ground = "all" in [link]', where)
+    if (path := topology.folder / scenario.true_catalog).is_dir():
+        raise ScenarioError(f"{path} is a folder: pack it as one zip file", where)
+    wanted = tuple(sky.names[: sky.n_satellites])
+
+    def select(names: tuple[str, ...]) -> tuple[str, ...]:
+        if missing := sorted(set(wanted).difference(names)):
+            message = f"it lacks {len(missing)} of the {len(wanted)} satellites, such as"
+            raise ScenarioError(f"{message} {missing[0]}: leave them out with [subset]", where)
+        return wanted
+
+    with at_key(where):
+        rules = scenario.link.rules or SKY_RULES
+        loaded = sky_from_documents(read_sky_documents([path]), sky.stations, rules, select)
+        policy = replace(topology.policy, age_margin=False)
+        passes = build_plan(loaded.sky, policy, plan.start, plan.end, lasers=False)
+    warnings = loaded.during(plan.start, plan.end).warnings(scenario.start)
+    if policy.isl != "none":
+        warnings.append("it moves only the passes over stations; lasers keep their contacts")
+    return replace(
+        topology,
+        later=with_ground_contacts_of(plan, passes),
+        warnings=(*topology.warnings, *(f"{where}: {line}" for line in warnings)),
+    )
 
 
 def _topology(scenario: Scenario, folder: Path) -> Topology:

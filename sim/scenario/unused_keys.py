@@ -19,7 +19,7 @@ from sim.scenario.actions import Disturb, MapCalls, Serve, ServeModel, Standing,
 from sim.scenario.errors import ScenarioError
 from sim.scenario.modes import mode_of
 from sim.scenario.regions import with_outlines
-from sim.scenario.schema import WHOLE_MODES, Mode, Scenario
+from sim.scenario.schema import WHOLE_MODES, Mode, Scenario, Truth
 from sim.scenario.topology import sky_and_policy
 
 
@@ -183,6 +183,15 @@ RULES = (
             or not use.may_do(Submit, Serve, ServeModel, Standing, MapCalls)
         ),
         "the scenario runs no jobs, services or models",
+    ),
+    Rule("truth.interruption", lambda use: not use.table.interrupted, "truth.interrupted is 0"),
+    Rule("truth.catalog", lambda use: not use.has_stations, "the scenario has no stations"),
+    Rule(
+        "truth.nodes",
+        lambda use: (
+            msgspec.structs.replace(use.table, nodes="*", catalog="", known=False) == Truth()
+        ),
+        "[truth] has no error that applies to chosen nodes",
     ),
     Rule("packets.durable", lambda use: use.table.ping, "a ping is never written to disk"),
     Rule("infer.window infer.wait", lambda use: use.table.tokens, "it applies only to frames"),

@@ -142,7 +142,7 @@ def _runs_of(plan: SweepPlan, runs: Iterable[FoundRun]) -> list[FoundRun]:
     return [run for run in runs if belongs(run.record)]
 
 
-_OWN_FILES = {"script", "catalog"}
+_OWN_FILES = {"script", "catalog", "truth", "truth.catalog"}
 """Scenario keys that name an input file. A run that overrides one has its own file hash."""
 
 

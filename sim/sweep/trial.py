@@ -30,6 +30,7 @@ from sim.report.map_data import MapData, map_data_of
 from sim.report.run_folder import (
     AS_WRITTEN,
     MODULE_KEY,
+    TRUE_CATALOG_FOLDER,
     FinishedRun,
     RunRecord,
     files_of,
@@ -136,7 +137,8 @@ def trials_of(
             _check_programs(changed, driver)
         if len(trials) + len(seeds) > TRIALS_MAX:
             raise ScenarioError(f"a sweep has at most {TRIALS_MAX} runs")
-        if (names := (scenario.script, scenario.catalog, scenario.traces)) not in contents:
+        names = scenario.script, scenario.catalog, scenario.true_catalog, scenario.traces
+        if names not in contents:
             contents[names] = files_of(changed)
             if scenario.script and document.text:  # A Python experiment has been loaded already.
                 with output_to_stderr():
@@ -232,10 +234,17 @@ def _unpacked(trial: Trial) -> Iterator[ScenarioFile]:
         return
     with tempfile.TemporaryDirectory(prefix="meshsim-") as folder:
         for name, data in trial.files.items():
+            if name == scenario.true_catalog != scenario.catalog:
+                continue  # Its file name may be that of the other catalogue.
             is_module = name.startswith(MODULE_KEY)
             path = Path(folder, name.removeprefix(MODULE_KEY) if is_module else Path(name).name)
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(data)
+        if (name := scenario.true_catalog) in trial.files:
+            path = Path(folder, TRUE_CATALOG_FOLDER, Path(name).name)
+            path.parent.mkdir()
+            path.write_bytes(trial.files[name])
+            scenario = scenario.with_true_catalog(str(path))
         if scenario.script:
             _link_data((document.folder / scenario.script).absolute().parent, Path(folder))
         names = {"script": Path(scenario.script).name, "catalog": Path(scenario.catalog).name}

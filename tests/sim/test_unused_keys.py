@@ -19,7 +19,8 @@ from tests.sim.modes.drawn_traffic import run_in, scenario_with
 ALWAYS_USED = {
     "": "name question method expectation duration constellation catalog members contacts cables"
     " subset epoch link node packets letters jobs timeline liveness script sample_every expect mode"
-    " epoch_within parameters programs outlines",
+    " epoch_within parameters programs outlines truth",
+    "truth": "shift jitter late_start early_end lost interrupted rate known",
     "programs": "on run at name background interactive",
     "traces": "site file direction",
     "emulator": "rate loss switch queue rain pcap",
@@ -89,6 +90,8 @@ UNUSED: list[tuple[dict[str, Any], str, Any, str]] = [
     (RING, "node.whole", "all", "not in a lattice"),
     (CABLED, "link.lost_frames", "dropped", "no frame is lost"),
     (CABLED, "invariants", False, "only the modes full and flows"),
+    (CONTACTS | {"truth": {}}, "truth.interruption", "1s", "truth.interrupted is 0"),
+    (CONTACTS | {"truth": {}}, "truth.nodes", "a", "no error that applies"),
     (CABLED, "node.speed", 2.0, "runs no jobs"),
 ]
 """A scenario, a key that it ignores, a value of that key, and a part of the reason."""

@@ -155,6 +155,17 @@ CASES = {
         ),
         {"jobs_completed": 1, **counts("shards", delivered=2, replaced=1)},
     ),
+    # Only b runs shards, one at a time, from 5 s on. It dies during the second of three, which
+    # therefore starts twice. The third was only waiting, and the first has been delivered.
+    "repeated work": Case(
+        PAIR.replace('"20s"', '"120s"')
+        + timeline(
+            'at = "1s", do = "drain", nodes = "a"',
+            'at = "5s", do = "submit", from = "a", to = "a", shards = 3, estimate_s = 10',
+            'at = "20s", do = "kill", nodes = "b", for = "5s"',
+        ),
+        {"jobs_completed": 1, "shards_rerun": 1},
+    ),
     # The jobs have 2 * 2 + 1 and 2 shards, whose verification copies do not count. Only their
     # guardians remember them at the end.
     "jobs that outlive their node": Case(
