@@ -36,7 +36,9 @@ class TimeBounds:
     @property
     def plan_end(self) -> Instant | None:
         """The time from which the plan lacks the contacts of its orbits, or None if it has none."""
-        return self.plan.end if self.plan and self.plan.trajectory is not None else None
+        if self.plan is None or self.plan.trajectory is None:
+            return None
+        return max(self.plan.end, self.end + 1)  # A study's plan may end with the duration.
 
     def check_forward(self, now: Instant, at: Instant) -> None:
         """Warn if the time `at` has passed, so that advancing to it does nothing."""
