@@ -299,6 +299,7 @@ def assert_same_routes_offline(home: Path, sky: tuple[str, ...]) -> None:
         for answer in (online, offline):  # The daemon's plan and contacts start earlier.
             answer.get("explain", {}).pop("contacts", None)
             answer.get("explain", {}).pop("ends", None)
+        assert online.pop("without_node"), options  # No satellite has a daemon here.
         assert online == {key: offline[key] for key in online}, options
     assert "ends first" in meshd(*ends, "--explain", home=home).out
     refused = meshd(*ends, "--timeline", "32d", home=home)
