@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import cache
 
 import numpy as np
@@ -19,7 +20,7 @@ from meshd.orbits.sky.regions import find_region
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.placement.replicas import choose_replicas
 from meshd.scheduler.power.radiation import ANOMALY, ANOMALY_STRENGTH, upset_rate_factor
-from meshd.scheduler.power.spacecraft import spacecraft_named
+from meshd.scheduler.power.spacecraft import InitialConditions, spacecraft_named
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, PlacementSpec, RegionSpec, ShardSpec
 from protocols.types import HOUR, MINUTE, SECOND, Instant
@@ -149,7 +150,8 @@ def test_the_upset_rate_depends_on_the_position(isl: str) -> None:
 @both_geometries
 def test_a_battery_drains_at_night_and_other_nodes_know_of_it(isl: str) -> None:
     ring = ring_into_the_night()
-    world = world_of(isl, ring, ODC)
+    craft = replace(ODC.craft, start=InitialConditions(START, charge=0.9))  # It is full at dusk.
+    world = world_of(isl, ring, replace(ODC, craft=craft))
     world.run_for(30 * SECOND)
     nodes = [world.node(NAMES[site]) for site in ring]
     before = [own_supply(node, world.now) for node in nodes]
