@@ -63,3 +63,9 @@ STEADY = Tolerance(30 * SECOND)
 
 A commit may have to wait this long for its quorum.
 """
+
+CLOCK_TOLERANCE_NS = 60 * SECOND
+"""Largest difference between the clocks of two nodes that costs no work and no message."""
+
+PASS_TOLERANCE_NS = 120 * SECOND + CLOCK_TOLERANCE_NS
+"""Time by which a pass may begin or end earlier or later than predicted, by a node's own clock."""
