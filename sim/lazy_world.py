@@ -494,8 +494,8 @@ class LazyWorld(World):
         numbers = np.asarray(sites, np.int64)
         self.fleet.clock_offset_ns[numbers] = offset_ns
         for host in filter(None, map(self._by_site.get, numbers.tolist())):
-            shown = host.local_time(self.now) if host.node else 0  # a running clock never goes back
-            is_wrong = offset_ns or shown > self.now
+            shown = host.local_time(self.now) if host.node else None  # it never goes back
+            is_wrong = offset_ns or (shown or 0) > self.now
             host.clock = SkewedClock(self.now, offset_ns, 0, shown) if is_wrong else None
             if host.node is not None:
                 self.schedule_wake(host, host.deadline)

@@ -77,7 +77,7 @@ from protocols.types import (
 )
 from sim.engine.blob_flows import BlobFlows, FlowNode
 from sim.engine.event_queue import EventQueue
-from sim.engine.host import Host, prelaunch_records
+from sim.engine.host import Host, SkewedClock, prelaunch_records
 from sim.engine.identity import (
     CertificateAuthorities,
     SignatureScheme,
@@ -170,6 +170,8 @@ class WorldOptions:
     """The checks on a script that advances the world itself. They hold for worlds of their plan."""
     truth: ContactPlan | None = None
     """The contacts that links follow, if they are not those of the plan that nodes are given."""
+    clock_errors_ns: Mapping[str, Duration] = field(default_factory=dict)
+    """The time by which each node's clock is ahead of the true time, by node name."""
 
 
 class World(Simulator):
@@ -208,6 +210,7 @@ class World(Simulator):
             commit_ns=options.commit_ns,
             trace_lines_max=options.trace_lines_max,
         )
+        self._began_at = self.now
         self._packet_ids: dict[str, PacketIds] = {}
         self.unoffered: set[PacketId] = set()
         """The packets sent at this instant that the event queue has yet to pass to their source."""
@@ -324,6 +327,9 @@ class World(Simulator):
         host = Host(index, config, sign, authenticator_of(scheme, self.seed, name, me), speed)
         host.cipher = cipher_of(scheme, self.seed, name, me)
         host.blobs.keeps_released = self.options.keeps_released_blobs
+        if error_ns := self.options.clock_errors_ns.get(name, 0):
+            host.clock_error_ns = error_ns
+            host.clock = SkewedClock(self.now, error_ns)
         self.add_host(host)
         self._executors.append(HostWorkers(self, host, self.geometry, self.options.upsets_per_h))
         self._packet_ids[name] = PacketIds(me, APPLICATION_IDS)
@@ -363,6 +369,8 @@ class World(Simulator):
     def _start(self, host: Host) -> None:
         if host.node is not None or host.name in self.destroyed:
             return
+        if host.clock is not None:
+            host.clock = host.clock.restarted(self.now, self._began_at)
         host.node = node = self._new_node(host)
         host.incarnation += 1
         if host.incarnation > 1:

@@ -418,6 +418,7 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
         has_files=may_do(scenario, setting.folder, Publish),
         has_flows=mode == "flows",
         truth=setting.truth,
+        clock_errors_ns=setting.clock_errors_ns,
     )
     flying = WorkPolicy(node.slots, craft=craft_of(scenario, setting.folder))
     known = setting.selectable

@@ -68,7 +68,9 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
         self._plan = plan
         self._ends: dict[str, int] = {}
         self._lives: Counter[str] = Counter()
-        self._skewed: dict[str, SkewedClock] = {}
+        self._skewed: dict[str, SkewedClock] = {
+            name: SkewedClock(0, error_ns) for name, error_ns in options.clock_errors_ns.items()
+        }
 
     @abstractmethod
     def call_at(self, instant: Instant, call: Callable[..., None], *arguments: Any) -> None:
@@ -127,7 +129,8 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
         last = self._skewed.get(command.name)
         now = self.clock.now()
         shown = last.read(now) if last else now
-        self._skewed[command.name] = SkewedClock(now, command.offset_ns, command.drift_ppm, shown)
+        offset_ns = self.options.clock_errors_ns.get(command.name, 0) + command.offset_ns
+        self._skewed[command.name] = SkewedClock(now, offset_ns, command.drift_ppm, shown)
 
     async def start_clock(self, real: Instant) -> None:
         """Start mission time at the wall-clock time `real`. A simulated clock ignores this call."""
@@ -316,11 +319,19 @@ class EnvironmentOptions:
     """The access profile of each daemon that is a user terminal, by name."""
     truth: ContactPlan | None = None
     """The contacts that links follow, if they are not those of the plan that daemons are given."""
+    clock_errors_ns: Mapping[str, Duration] = field(default_factory=dict)
+    """The time by which each node's clock is ahead of the true time, by node name."""
 
     @classmethod
     def from_scenario(cls, scenario: Scenario, setting: Topology) -> EnvironmentOptions:
         dishes = dishes_of(scenario, setting)
-        return cls(scenario.link.loss, scenario.node.speed, dishes=dishes, truth=setting.truth)
+        return cls(
+            scenario.link.loss,
+            scenario.node.speed,
+            dishes=dishes,
+            truth=setting.truth,
+            clock_errors_ns=setting.clock_errors_ns,
+        )
 
 
 class DaemonClock:

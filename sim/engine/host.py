@@ -26,27 +26,43 @@ MILLION = 1_000_000
 """The denominator of clock drift, which is given in parts per million."""
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class SkewedClock:
-    """A faulty clock that is off by `offset_ns` at time `since` and then drifts by `drift_ppm`."""
+    """A faulty clock that is off by `offset_ns` at time `since` and then drifts by `drift_ppm`.
+
+    Like a daemon's `MissionClock`, it runs at half speed after it has been set back, until it shows
+    the time that it was set to.
+    """
 
     since: Instant
     offset_ns: Duration = 0
     drift_ppm: int = 0
-    last_reading: Instant = 0
-    """The latest time that the clock has shown. Later readings are never lower."""
+    shown: Instant | None = None
+    """The time that the clock showed at `since`, before it was set, or None if nobody saw it."""
 
     def read(self, now: Instant) -> Instant:
         """Return the time that this clock shows at the true time `now`."""
-        shown = now + self.offset_ns + (now - self.since) * self.drift_ppm // MILLION
-        self.last_reading = max(self.last_reading, shown)
-        return self.last_reading
+        passed_ns = now - self.since
+        target = now + self.offset_ns + passed_ns * self.drift_ppm // MILLION
+        return target if self.shown is None else max(target, self.shown + passed_ns // 2)
 
     def true_time_of(self, shown: Instant) -> Instant:
         """Return a true time at which this clock shows at least `shown`, to schedule a timer."""
         rate = MILLION + self.drift_ppm
-        passed = shown - self.offset_ns - self.since
-        return self.since + -(-passed * MILLION // rate)
+        passed_ns = -(-(shown - self.offset_ns - self.since) * MILLION // rate)
+        if self.shown is not None and shown >= self.shown:
+            passed_ns = min(passed_ns, 2 * (shown - self.shown))
+        elif self.shown is not None:
+            passed_ns = min(passed_ns, shown - self.shown)
+        return self.since + passed_ns
+
+    def restarted(self, now: Instant, start: Instant) -> SkewedClock:
+        """Return the clock that a new process finds at `now`, which has no step left to absorb.
+
+        It shows no time before `start`, the start of the run, at which the contact plan begins.
+        """
+        offset_ns = self.offset_ns + (now - self.since) * self.drift_ppm // MILLION
+        return SkewedClock(now, offset_ns, self.drift_ppm, start)
 
 
 @dataclass(slots=True)
@@ -302,6 +318,8 @@ class Host:
     """The true time of the earliest wake-up in the event queue, or None if there is none."""
     clock: SkewedClock | None = None
     """The host's skewed clock, or None if the node reads the true time."""
+    clock_error_ns: Duration = 0
+    """The offset of the host's clock according to `[truth]`, to which a `skew` fault adds."""
     backlog: EventBacklog | None = None
     """The events queued while the node is paused, slow or starting; otherwise None."""
     speed_factor: float = 1.0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from meshd.host.adapters.clock import SLEW_MAX_NS
 from meshd.orbits.sky import parse_duration
 from sim.engine.host import EventBacklog, Host, SkewedClock
 from sim.engine.identity import CertificateAuthorities
@@ -127,10 +128,13 @@ class FaultInjector:
         simulator = self._simulator
         shown = host.local_time(simulator.now)
         by = parse_duration(action.by.removeprefix("-"))
-        offset = -by if action.by.startswith("-") else by
+        offset = host.clock_error_ns + (-by if action.by.startswith("-") else by)
         host.clock = SkewedClock(simulator.now, offset, round(action.drift_ppm), shown)
-        stands = shown > simulator.now + offset
-        simulator.sometimes("a node's clock stood until the true time was there", stands)
+        back_ns = shown - simulator.now - offset
+        simulator.sometimes("a node's clock ran at half speed after a step back", back_ns > 0)
+        if back_ns > SLEW_MAX_NS and host.node is not None:  # as a daemon does, see `ClockSetBack`
+            simulator.kill(host.name)
+            simulator.start(host.name)
         simulator.schedule_wake(host, host.deadline)
 
     # --- disks and results ----------------------------------------------------------------------

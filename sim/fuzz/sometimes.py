@@ -78,7 +78,7 @@ SOMETIMES = (
     "a node came back on an old copy of its database",
     "a blob was refused: store-full",
     "events waited for a node that stood still",
-    "a node's clock stood until the true time was there",
+    "a node's clock ran at half speed after a step back",
 )
 """Labels of the states that a campaign must reach, as counted in `InvariantChecker.reached`."""
 

@@ -144,7 +144,7 @@ class InvariantChecker:
         """Let every invariant inspect a node that has handled an event, and the effects
         returned.
         """
-        local_time = self._now if host.clock is None else host.clock.last_reading
+        local_time = host.local_time(self._now)
         hooks = self._after_heartbeat if _is_heartbeat(event, effects) else self._after_event
         step = Step(event, self._message, effects, local_time)
         for check in hooks:

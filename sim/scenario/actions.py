@@ -453,12 +453,12 @@ class Resume(_NodeAction, frozen=True, kw_only=True, tag="resume"):
 class Skew(_TemporaryNodeAction, frozen=True, kw_only=True, tag="skew"):
     """A fault that gives the clocks of the selected nodes an offset and a drift.
 
-    The time that a node reads stays monotonic: a clock that is set back stands still until it has
-    caught up with its last reading.
+    Nodes follow the step as daemons do: at once if it is forwards, and by running at half speed if
+    it is backwards. Under the heap driver, a step back of more than a minute restarts the node.
     """
 
     by: str
-    """Offset from the true time, as a duration. With "-5s" the clocks are 5 s behind."""
+    """Offset from the true time, besides any `truth.clock_error`. "-5s" is 5 s behind."""
     drift_ppm: float = 0.0
 
     def undo(self) -> Skew:

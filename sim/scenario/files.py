@@ -286,8 +286,10 @@ def check_scenario(scenario: Scenario) -> None:
 
 def _check_truth(truth: Truth, scenario: Scenario) -> None:
     """Check the durations of `[truth]`, and that the scenario has what the table changes."""
-    for key in ("shift", "jitter", "late_start", "early_end", "interruption"):
+    for key in ("shift", "jitter", "late_start", "early_end", "interruption", "clock_error"):
         _parse(parse_duration, getattr(truth, key), f"truth.{key}")
+    if truth.is_only_of_clocks:
+        return
     if scenario.members and not scenario.contacts:
         message = "[truth] changes passes, and cables have none: add [[contacts]], or use `cut`"
         raise ScenarioError(message, "truth")

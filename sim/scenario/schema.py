@@ -242,12 +242,21 @@ class Truth(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Fraction of its predicted data rate that every pass has."""
     known: bool = False
     """Whether the nodes are given the true passes as their plan, which makes a baseline."""
+    clock_error: str = "0s"
+    """Difference between the two clocks that are furthest apart. The others lie between them."""
+
+    @property
+    def is_only_of_clocks(self) -> bool:
+        """Whether the table has a clock error and no other key, so that passes are as predicted."""
+        return self != Truth() and self == Truth(clock_error=self.clock_error)
 
     @property
     def is_random(self) -> bool:
-        """Whether the true passes depend on the seed."""
+        """Whether the true passes or clocks depend on the seed."""
         moves = parse_duration(self.shift) or parse_duration(self.jitter)
-        return bool(moves or self.interrupted or 0 < self.lost < 1)
+        return bool(
+            moves or self.interrupted or 0 < self.lost < 1 or parse_duration(self.clock_error)
+        )
 
 
 class SiteProgram(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

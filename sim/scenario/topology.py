@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
@@ -31,7 +31,7 @@ from sim.scenario.lattice_plan import has_lattice, is_lazy, plan_of_lattice
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.own_functions import KEYS, function_rules, placement_of
 from sim.scenario.schema import LinkRules, RosterKind, Scenario, Subset
-from sim.scenario.truth import true_plan, with_ground_contacts_of
+from sim.scenario.truth import clock_errors, true_plan, with_ground_contacts_of
 
 PLAN_MARGIN_NS = 10 * MINUTE
 """Time by which the contact plan outlasts the run, so that late routes see future contacts."""
@@ -86,6 +86,8 @@ class Topology:
     """The contacts that really happen. Only `with_truth` sets it, since it depends on the seed."""
     predicted: ContactPlan | None = None
     """The prediction from which `truth` differs. It is `plan`, unless the nodes know the truth."""
+    clock_errors_ns: Mapping[str, Duration] = field(default_factory=dict)
+    """The time by which each node's clock is ahead of the true time, by node name."""
 
     @property
     def is_lazy(self) -> bool:
@@ -138,11 +140,14 @@ def build_topology(scenario: Scenario, folder: Path) -> Topology:
 
 
 def with_truth(topology: Topology, scenario: Scenario, seed: int) -> Topology:
-    """Return the topology with the true contacts of one seed, if the scenario has `[truth]`.
+    """Return the topology with the true contacts and clocks of one seed, if there is a `[truth]`.
 
     A second call changes nothing.
     """
-    if not scenario.truth or topology.plan is None or topology.truth is not None:
+    if not scenario.truth:
+        return topology
+    topology = replace(topology, clock_errors_ns=clock_errors(topology.names, scenario.truth, seed))
+    if scenario.truth.is_only_of_clocks or topology.plan is None or topology.truth is not None:
         return topology
     truth = true_plan(topology.later or topology.plan, scenario.truth, seed)
     given = truth if scenario.truth.known else topology.plan

@@ -8,7 +8,7 @@ the same passes in the same directions, and leaves the other errors as they are.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
@@ -32,6 +32,22 @@ class _Row(NamedTuple):
     finish: Instant
     rate_bps: float
     back_bps: float
+
+
+def clock_errors(names: Sequence[str], truth: Truth, seed: int) -> dict[str, Duration]:
+    """Return the time by which each node's clock is ahead, or nothing without a `clock_error`.
+
+    The errors are stretched so that the smallest is 0 and the largest is `clock_error`, because
+    few nodes would seldom reach that limit by chance. No clock is behind, since no plan covers the
+    time before the run.
+    """
+    error_ns = parse_duration(truth.clock_error)
+    if not error_ns:
+        return {}
+    samples = {name: random_fraction(seed, "truth", "clock", name) for name in names}
+    least = min(samples.values())
+    spread = max(samples.values()) - least or 1.0
+    return {name: round((each - least) / spread * error_ns) for name, each in samples.items()}
 
 
 def true_plan(plan: ContactPlan, truth: Truth, seed: int) -> ContactPlan:

@@ -189,7 +189,8 @@ RULES = (
     Rule(
         "truth.nodes",
         lambda use: (
-            msgspec.structs.replace(use.table, nodes="*", catalog="", known=False) == Truth()
+            msgspec.structs.replace(use.table, nodes="*", catalog="", known=False, clock_error="0s")
+            == Truth()
         ),
         "[truth] has no error that applies to chosen nodes",
     ),

@@ -143,10 +143,11 @@ def test_a_failing_seed_is_named_before_the_campaign_ends(monkeypatch):
     assert "seed 1 failed: an accepted job is on disk" in result.stderr
 
 
-def test_a_clock_set_back_stands_until_it_is_there_again():
-    clock = SkewedClock(since=100 * SECOND, offset_ns=-5 * SECOND, last_reading=100 * SECOND)
-    assert clock.read(102 * SECOND) == 100 * SECOND
-    assert clock.read(106 * SECOND) == 101 * SECOND
+def test_a_clock_set_back_runs_at_half_speed_until_it_is_there_again():
+    clock = SkewedClock(since=100 * SECOND, offset_ns=-5 * SECOND, shown=100 * SECOND)
+    for true_s, shown_s in ((102, 101), (110, 105), (112, 107)):
+        assert clock.read(true_s * SECOND) == shown_s * SECOND
+        assert clock.true_time_of(shown_s * SECOND) == true_s * SECOND
 
 
 @pytest.mark.parametrize("ppm", [-20_000, -1, 0, 7, 20_000])

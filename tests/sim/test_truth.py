@@ -12,6 +12,7 @@ from pytest import approx
 from meshd.orbits.contacts.plan import ContactColumns, ContactPlan, assemble, plan_from_contacts
 from protocols.errors import InputError
 from protocols.types import SECOND
+from sim.drivers.discrete_event import build_world
 from sim.engine.medium import Medium
 from sim.experiment import open_scenario, run_experiment
 from sim.outcomes.outcome import Outcome
@@ -19,13 +20,14 @@ from sim.outcomes.result import summarize_run
 from sim.report.map_data import map_data_of
 from sim.report.run_folder import FinishedRun, read_run, topology_of, write_run
 from sim.report.run_report import report_of
+from sim.scenario.actions import Skew
 from sim.scenario.draws import do_seeds_matter
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import EXPERIMENTS, ScenarioFile, parse_scenario, to_toml
 from sim.scenario.overrides import with_overrides
 from sim.scenario.schema import Truth
 from sim.scenario.topology import build_topology
-from sim.scenario.truth import true_plan
+from sim.scenario.truth import clock_errors, true_plan
 from sim.sweep.trial import run_trial, trials_of
 from tests.sim.modes.drawn_traffic import scenario_with
 
@@ -299,3 +301,27 @@ def test_a_later_catalogue_must_have_every_satellite(catalogued):
     swapped = [("catalog", "new/sky.tle"), ("truth.catalog", "old/sky.tle")]
     with pytest.raises(ScenarioError, match="lacks 1 of the 3 satellites"):
         build_topology(with_overrides(catalogued.scenario, swapped), catalogued.folder)
+
+
+# --- clocks -------------------------------------------------------------------------------------
+
+
+def test_the_furthest_two_clocks_differ_by_the_whole_error_and_the_seed_chooses_them():
+    errors = [clock_errors("abcd", Truth(clock_error="60s"), seed) for seed in range(20)]
+    assert {(min(each.values()), max(each.values())) for each in errors} == {(0, 60 * SECOND)}
+    assert {max(each, key=each.__getitem__) for each in errors} == set("abcd")
+
+
+def test_a_skew_adds_to_the_clock_error_and_a_long_step_back_restarts_the_node():
+    scenario = scenario_with(
+        {"duration": "300s", "members": ["a", "b"], "truth": {"clock_error": "20s"}}
+    )
+    world = build_world(scenario, build_topology(scenario, Path()), 1)
+    host = max(world.hosts.values(), key=lambda each: each.local_time(world.now))
+    seen = []
+    for by in ("100s", "40s", "40s", "-21s"):
+        world.injector.table[Skew](Skew(nodes=(host.name,), by=by))
+        world.run_for(60 * SECOND)
+        seen.append(((host.local_time(world.now) - world.now) / SECOND, host.incarnation))
+    # A step back of 60 s takes 120 s at half speed. A crash and a start each count once.
+    assert seen == [(120, 1), (90, 1), (60, 1), (-1, 3)]

@@ -20,7 +20,7 @@ ALWAYS_USED = {
     "": "name question method expectation duration constellation catalog members contacts cables"
     " subset epoch link node packets letters jobs timeline liveness script sample_every expect mode"
     " epoch_within parameters programs outlines truth",
-    "truth": "shift jitter late_start early_end lost interrupted rate known",
+    "truth": "clock_error shift jitter late_start early_end lost interrupted rate known",
     "programs": "on run at name background interactive",
     "traces": "site file direction",
     "emulator": "rate loss switch queue rain pcap",

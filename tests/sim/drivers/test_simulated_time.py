@@ -305,7 +305,7 @@ def test_a_skewed_daemon_is_told_another_time_that_never_goes_back() -> None:
         reading = clock.now()
         await mesh.act(Skew(nodes=("b",), by="0s"))
         assert clock.now() == reading
-        await wait(mesh, 5)
+        await wait(mesh, 10)  # at half speed
         assert clock.now() == mesh.now
         assert await arrival(mesh, 1) == pytest.approx(0.01, abs=1e-3)
 
