@@ -142,6 +142,23 @@ class LinkState(msgspec.Struct, frozen=True, array_like=True, tag="links"):
     """The tags (short hashes) of the peers whose links are down during a planned contact."""
 
 
+class PassDeviation(msgspec.Struct, frozen=True, array_like=True, order=True):
+    """An interval in which its author expects the link of a pass to differ from the plan."""
+
+    peer: Tag
+    """The tag (short hash) of the id of the node at the other end."""
+    begin: Nanoseconds
+    finish: Nanoseconds
+    is_up: bool
+    """Whether the link is up next to its contact. Otherwise it is missing during its contact."""
+
+
+class PassReport(msgspec.Struct, frozen=True, array_like=True, tag="passes"):
+    """A gossip statement of the passes of a node that are not as predicted."""
+
+    deviations: Annotated[tuple[PassDeviation, ...], Meta(max_length=STANDING_MAX)]
+
+
 class Suspicion(msgspec.Struct, frozen=True, array_like=True):
     """A node's suspicion that a neighbour has failed, because it is silent during a contact."""
 
@@ -149,6 +166,8 @@ class Suspicion(msgspec.Struct, frozen=True, array_like=True):
     """The tag (short hash) of the suspected node's id."""
     epoch: Nanoseconds
     """The `issued_at` of the suspect's latest presence, which acts as SWIM's incarnation number."""
+    passes: Count = 0
+    """Number of passes in a row that the suspect has missed, or 0 if a lasting link has failed."""
 
 
 class SuspicionReport(msgspec.Struct, frozen=True, array_like=True, tag="doubts"):
@@ -210,6 +229,7 @@ Body: TypeAlias = (
     | Orbit
     | OutageSchedule
     | Bookings
+    | PassReport
 )
 """The content of any gossip statement that this release understands."""
 
@@ -222,6 +242,7 @@ KINDS: dict[type, str] = {
     Orbit: "orbit",
     OutageSchedule: "outages",
     Bookings: "bookings",
+    PassReport: "passes",
 }
 """The name of each kind of statement, which is also its wire tag, by the type of its body."""
 
@@ -285,12 +306,15 @@ _decode_head = msgspec.msgpack.Decoder(CarriedStatement).decode
 def sign(statement: Statement, signer: Signer) -> Record:
     """Encode a statement and sign it.
 
-    An empty `features` field is omitted from a presence, so that it has the same bytes as in
-    release 0.1.0.
+    An empty `features` field is omitted from a presence, and a `passes` of 0 from a suspicion, so
+    that they have the same bytes as in release 0.1.0.
     """
     if isinstance(statement.body, Presence) and not statement.body.features:
         shorter = (KINDS[Presence], *msgspec.structs.astuple(statement.body)[:-1])
         statement = msgspec.structs.replace(statement, body=shorter)
+    elif isinstance(statement.body, SuspicionReport):
+        peers = [each if each.passes else (each.peer, each.epoch) for each in statement.body.peers]
+        statement = msgspec.structs.replace(statement, body=(KINDS[SuspicionReport], peers))
     elif isinstance(statement.body, OutageSchedule):
         tagged = (kind_of(statement.body), *msgspec.structs.astuple(statement.body))
         statement = msgspec.structs.replace(statement, body=tagged)

@@ -92,6 +92,7 @@ from meshd.core.signals import (
     MessageReceived,
     NodeForgotten,
     OutagesChanged,
+    PassMissed,
     PayloadAccepted,
     PayloadArrived,
     PayloadLost,

@@ -123,6 +123,13 @@ class LinkLost:
 
 
 @dataclass(frozen=True, slots=True)
+class PassMissed:
+    """A signal that a predicted pass is over, and that its peer was not heard in any part of it."""
+
+    node: NodeId
+
+
+@dataclass(frozen=True, slots=True)
 class MessageReceived:
     """A signal that carries one decoded message from a neighbour whose handshake is complete."""
 
@@ -277,6 +284,7 @@ Signal: TypeAlias = (
     | MessageReceived
     | Publish
     | StatementAccepted
+    | PassMissed
     | VerdictChanged
     | TrustRevoked
     | PresenceCarried

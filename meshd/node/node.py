@@ -58,6 +58,7 @@ from meshd.routing.lattice_router import LatticeRouter, SourceKeys
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
+from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.services import Services
@@ -136,6 +137,8 @@ class NodeConfig:
     """The user's rule for placing the shards of this node's jobs, or None for the built-in one."""
     require_encryption: bool = False
     """Whether the node refuses to send or accept payloads that relays could read."""
+    pass_tolerance_ns: Duration = PASS_TOLERANCE_NS
+    """Time before and after a predicted pass in which the node dials and uses its link."""
 
     def presence(self, addresses: tuple[str, ...]) -> Presence:
         """Return the presence statement, by which the node describes itself to the mesh."""
@@ -192,7 +195,13 @@ class Node:
         self.router, self.roll_calls = self._new_router(keys, rng)
         self.trust = Trust(me, config.trust, verifier)
         self.neighbours = Neighbours(
-            me, config.name, self.router, self.trust, config.beat_ns, config.instance
+            me,
+            config.name,
+            self.router,
+            self.trust,
+            config.beat_ns,
+            config.instance,
+            config.pass_tolerance_ns,
         )
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
         encryption = self._new_encryption(authenticator, cipher)

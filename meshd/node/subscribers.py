@@ -46,6 +46,7 @@ from meshd.core import (
     NodeForgotten,
     NodeLocated,
     OutagesChanged,
+    PassMissed,
     PathFound,
     PayloadAccepted,
     PayloadArrived,
@@ -187,6 +188,7 @@ def _link_subscribers() -> _Subscribers:
         BootstrapAddressChanged: (Part.BOOTSTRAP,),
         LinkReady: link_users,
         LinkLost: link_users,
+        PassMissed: (Part.MEMBERSHIP,),
         MessageReceived: (),  # dispatched by the type of its message, in the next entries
         **dict.fromkeys((Packet, ExtendedPacket, RoutedPacket), (Part.FORWARDER,)),
         **dict.fromkeys((Accepted, Refused), (Part.FORWARDER,)),

@@ -12,7 +12,7 @@ from functools import partial
 from itertools import takewhile
 
 from meshd.core import Effect
-from meshd.orbits.contacts.plan import Contact
+from meshd.orbits.contacts.plan import Contact, ContactPlan
 from meshd.orbits.kernels.graph import FAR
 from meshd.routing.earliest_arrival import (
     ArrivalHop,
@@ -35,7 +35,7 @@ from meshd.routing.router import (
     Router,
     Routing,
 )
-from meshd.routing.tolerances import NO_WAIT, TRANSFER, Tolerance
+from meshd.routing.tolerances import NO_WAIT, PASS_HORIZON_NS, PROMPT, TRANSFER, Tolerance
 from meshd.routing.volume import contacts_along, transfer_legs
 from protocols.errors import InputError
 from protocols.forward import Packet, RoutedPacket, path_of
@@ -46,6 +46,9 @@ PLAIN_SITES_MAX = 500
 
 UNROUTED_MAX = 64
 """Maximum number of destinations without a route that a router remembers."""
+
+ROUTES_FOLLOWED_MAX = 8
+"""Number of successive routes, each way in time, through which `is_intermittent` seeks a gap."""
 
 GAP_SAMPLES = 8
 """Number of instants of a plan at which `has_gaps` searches for nodes that are out of contact."""
@@ -158,11 +161,12 @@ class PlanRouter(Router):
         Raises:
             InputError: "bad-function" if the rule fails or returns an invalid value.
         """
-        rule = rule_of(self.plan)
+        plan = self.corrected_plan
+        rule = rule_of(plan)
         index = self.node_index
-        assert rule is not None and self.plan is not None
+        assert rule is not None and plan is not None
         load = {index.vertex[node]: size for node, size in queued.items() if node in index.vertex}
-        view = RoutingView(self.plan, self._without(packet.dead), now, load)
+        view = RoutingView(plan, self._without(packet.dead), now, load)
         ends = index.vertex[self._me], index.vertex[packet.destination]
         decision = rule.decide(view, ends, path_of(packet), len(packet.payload))
         if decision is None:
@@ -175,7 +179,8 @@ class PlanRouter(Router):
         if hop.standing:
             return True
         here = self.node_index.vertex[self._me]
-        contact = self.plan.open_contact(here, hop.node, now) if self.plan else None
+        plan = self.corrected_plan
+        contact = plan.open_contact(here, hop.node, now) if plan else None
         return (
             contact is not None
             and now + transmission_ns(size_bytes, contact.rate_bps) <= contact.finish
@@ -183,7 +188,9 @@ class PlanRouter(Router):
 
     def _search(self, target: int, start: Instant, dead: DeadLinks, size_bytes: int) -> RouteStart:
         here = self.node_index.vertex[self._me]
-        tree = earliest_arrival_at(self.plan, here, start, self._without(dead), target, size_bytes)
+        tree = earliest_arrival_at(
+            self.corrected_plan, here, start, self._without(dead), target, size_bytes
+        )
         return tree.first_hop(target), tree.arrival(target)
 
     def _without(self, dead: DeadLinks) -> Overlay:
@@ -223,12 +230,8 @@ class PlanRouter(Router):
         if a is None or b is None:
             return None
         if self.is_ruled(source, destination):
-            return ruled_path(self.plan, (a, b), at, self._without(dead), size_bytes)
-        # A* first prepares the bounds of the departure's tick, which pays only in a large graph.
-        is_small = self.plan is not None and self.plan.n_sites <= PLAIN_SITES_MAX
-        search = earliest_arrival if is_small else earliest_arrival_at
-        tree = search(self.plan, a, at, self._without(dead), b, size_bytes)
-        return None if tree.arrival(b) is None else tree.path(b)
+            return ruled_path(self.corrected_plan, (a, b), at, self._without(dead), size_bytes)
+        return _fastest_path(self.corrected_plan, (a, b), at, self._without(dead), size_bytes)
 
     def transfer_arrival(
         self, source: NodeId, destination: NodeId, at: Instant, size_bytes: int
@@ -237,7 +240,7 @@ class PlanRouter(Router):
         if vertex is None:
             return None
         search = partial(self._path, source, destination)
-        legs = transfer_legs(self.plan, search, vertex, at, size_bytes)
+        legs = transfer_legs(self.corrected_plan, search, vertex, at, size_bytes)
         return None if legs is None else legs[-1].arrive
 
     def exchange_window(self, node: NodeId, now: Instant) -> ExchangeWindow:
@@ -249,7 +252,7 @@ class PlanRouter(Router):
         wait_ns = _wait_ns(trip, now)
         if not TRANSFER.is_gap(wait_ns):
             vertex = self.node_index.vertex
-            contacts = dict(contacts_along(self.plan, vertex[self._me], trip))
+            contacts = dict(contacts_along(self.corrected_plan, vertex[self._me], trip))
             back = trip[1 + [hop.node for hop in trip].index(vertex[node]) :]
             finish = min((contact.finish for contact in contacts.values()), default=None)
             rates = (contacts[hop].rate_bps for hop in back if hop in contacts)
@@ -291,8 +294,52 @@ class PlanRouter(Router):
         if far is None or not self.has_failures:
             return True
         intact = Overlay(index.absent, frozenset(), self.overlay.standing)
-        tree = earliest_arrival(self.plan, index.vertex[self._me], at, intact, far)
+        tree = earliest_arrival(self.corrected_plan, index.vertex[self._me], at, intact, far)
         return tree.arrival(far) is None or NO_WAIT.is_gap(_wait_ns(tree.path(far), at))
+
+    def predicts_gap(self, node: NodeId, at: Instant) -> bool:
+        return self._prompt_contacts(node, at) is None
+
+    def is_intermittent(self, node: NodeId, now: Instant) -> bool:
+        plan = self._loaded_plan
+        if plan is None or node == self._me or not plan.start <= now < plan.end:
+            return False
+        contacts = self._prompt_contacts(node, now)
+        if contacts is None:
+            return self._has_passes(plan, node) or self._has_passes(plan, self._me)
+        since = max(plan.start, now - PASS_HORIZON_NS)
+        until = min(plan.end, now + PASS_HORIZON_NS)
+        for next_time in (_first_end, _before_last_start):
+            route: list[Contact] | None = contacts
+            for _ in range(ROUTES_FOLLOWED_MAX):
+                if not route or not since <= (at := next_time(route)) < until:
+                    break
+                if (route := self._prompt_contacts(node, at)) is None:
+                    return True
+        return False
+
+    def _has_passes(self, plan: ContactPlan, node: NodeId) -> bool:
+        """Return whether a node has a contact with another node that begins or ends in the plan."""
+        site = self.directory.site(node)
+        return site is not None and any(
+            (each.begin, each.finish) != (plan.start, plan.end)
+            and self.directory.node_at(each.peer)
+            for each in plan.contacts_of(site)
+        )
+
+    def _prompt_contacts(self, node: NodeId, at: Instant) -> list[Contact] | None:
+        """Return the contacts on the planned route to a node, or None if it meets a gap."""
+        index = self.node_index
+        plan = self._loaded_plan
+        if node not in index.vertex:
+            return []
+        here = index.vertex[self._me]
+        intact = Overlay(index.absent, frozenset(), self.overlay.standing)
+        overlay = intact if self.has_failures else self.overlay  # That one has its arrays cached.
+        hops = _fastest_path(plan, (here, index.vertex[node]), at, overlay)
+        if hops is None or (hops and PROMPT.is_gap(_wait_ns(hops, at))):
+            return None
+        return [contact for _, contact in contacts_along(plan, here, hops)]
 
     def has_gaps(self, now: Instant) -> bool:
         if self.plan is None:
@@ -315,7 +362,7 @@ class PlanRouter(Router):
         This is a shortcut for `is_reachable`. A search for a dead node would visit the whole mesh,
         and every node would run it.
         """
-        plan = self.plan
+        plan = self.corrected_plan
         overlay = self.overlay
         vertex = self.node_index.vertex
         site = vertex.get(node)
@@ -345,7 +392,7 @@ class PlanRouter(Router):
         vertex = self.node_index.vertex.get(node)
         if vertex is None or self.directory.is_gone(node):
             return NOWHERE
-        return self._delays(node, earliest_arrival(self.plan, vertex, at, self.overlay))
+        return self._delays(node, earliest_arrival(self.corrected_plan, vertex, at, self.overlay))
 
     def _delays(self, node: NodeId, tree: ArrivalTree) -> Delays:
         """Convert a tree to delays, measured from its own departure, which may be a tick old."""
@@ -360,7 +407,34 @@ class PlanRouter(Router):
         self._cache.advance(now)
         vertex = self.node_index.vertex[root]
         overlay = self.overlay
-        return self._cache.tree(vertex, lambda: earliest_arrival(self.plan, vertex, start, overlay))
+        return self._cache.tree(
+            vertex, lambda: earliest_arrival(self.corrected_plan, vertex, start, overlay)
+        )
+
+
+def _fastest_path(
+    plan: ContactPlan | None,
+    ends: tuple[int, int],
+    at: Instant,
+    overlay: Overlay,
+    size_bytes: int = 0,
+) -> Sequence[ArrivalHop] | None:
+    """Return the hops of the earliest arrival between two vertices, or None if there is none."""
+    source, target = ends
+    # A* first prepares the bounds of the departure's tick, which pays only in a large graph.
+    is_small = plan is not None and plan.n_sites <= PLAIN_SITES_MAX
+    search = earliest_arrival if is_small else earliest_arrival_at
+    tree = search(plan, source, at, overlay, target, size_bytes)
+    return None if tree.arrival(target) is None else tree.path(target)
+
+
+def _first_end(route: list[Contact]) -> Instant:
+    return min(contact.finish for contact in route)
+
+
+def _before_last_start(route: list[Contact]) -> Instant:
+    """Return a time at which a wait for the last of a route's contacts to begin would be a gap."""
+    return max(contact.begin for contact in route) - 2 * PROMPT.limit_ns
 
 
 def _wait_ns(hops: Sequence[ArrivalHop], at: Instant) -> Duration:

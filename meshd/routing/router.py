@@ -46,12 +46,13 @@ from meshd.routing.local_health import LocalHealth
 from meshd.routing.node_index import NodeIndex, index_roster, pairs_of
 from meshd.routing.outages import Outages
 from meshd.routing.overlay import Overlay
+from meshd.routing.pass_reports import Correction, PassReports, corrected
 from meshd.routing.route_cache import DeadLinks, Delays, RouteCache
 from meshd.routing.table import TableRequest
 from meshd.routing.tolerances import Tolerance
 from protocols.bounds import STANDING_MAX
 from protocols.forward import Authenticator, Packet, authentic, is_authentic
-from protocols.record import LinkState, Presence, StandingLink
+from protocols.record import LinkState, PassReport, Presence, StandingLink
 from protocols.tag import tag_of
 from protocols.types import HOUR, Duration, Instant, NodeId
 
@@ -181,6 +182,8 @@ class Router(ABC):
         """One-way delay to each neighbour that is connected by a standing (unplanned) link."""
         self._down: dict[NodeId, Instant] = {}
         """Neighbours whose planned link has failed, each with the end of its current contact."""
+        self._pass_reports = PassReports(me)
+        self._corrections: tuple[Correction, ...] = ()
         self._node_index: NodeIndex | None = None
         self._overlay: Overlay | None = None
         self._cache = RouteCache()
@@ -212,13 +215,9 @@ class Router(ABC):
                 if not self._learn(Member(author, presence, event.issued_at), now):
                     return []
             case StatementAccepted(author=author, body=LinkState() as state):
-                if author == self._me and state != self._link_state():
-                    return [self._publish()]  # replace a stale state from before a restart
-                if self._link_states.get(author) == state:
-                    return []
-                self._link_states[author] = state
-                self.directory.tags.add(author)
-                return self._links_changed(author, state.standing)
+                return self._links_reported(author, state)
+            case StatementAccepted(author=author, body=PassReport() as report):
+                return self._passes_reported(author, report, now)
             case VerdictChanged(node=node, verdict=verdict):
                 return self._verdict_changed(node, verdict)
             case LinkReady() | LinkLost():
@@ -226,12 +225,14 @@ class Router(ABC):
             case TrustRevoked(node=node) | NodeForgotten(node=node):
                 self.directory.remove(node)
                 self._link_states.pop(node, None)
+                self._pass_reports.update(node, PassReport(()), now)
             case TimerFired():
                 return self._forget_ended(now)
             case _:
                 assert isinstance(event, _ONLY_FOR_SUBCLASSES)
                 return []
         self._node_index = None
+        self._corrections = self._pass_reports.corrections(self.directory)
         return self._routes_changed()
 
     def next_deadline(self) -> Instant | None:
@@ -244,6 +245,21 @@ class Router(ABC):
         if verdict != "alive":
             self.directory.verdicts[node] = verdict
         return self._routes_changed() if "gone" in (before, verdict) else []
+
+    def _links_reported(self, author: NodeId, state: LinkState) -> list[Effect]:
+        if author == self._me and state != self._link_state():
+            return [self._publish()]  # replace a stale state from before a restart
+        if self._link_states.get(author) == state:
+            return []
+        self._link_states[author] = state
+        self.directory.tags.add(author)
+        return self._links_changed(author, state.standing)
+
+    def _passes_reported(self, author: NodeId, report: PassReport, now: Instant) -> list[Effect]:
+        before = self._corrections
+        self._pass_reports.update(author, report, now)
+        self._corrections = self._pass_reports.corrections(self.directory)
+        return [] if self._corrections == before else self._routes_changed()
 
     def _learn(self, member: Member, now: Instant) -> bool:
         """Record a node's presence, and return whether it changes the node's details or site."""
@@ -355,9 +371,16 @@ class Router(ABC):
         return self._overlay
 
     @property
+    def corrected_plan(self) -> ContactPlan | None:
+        """The plan that routes follow: `plan`, with the passes as their ends have reported them."""
+        if self.plan is None or not self._corrections:
+            return self.plan
+        return corrected(self.plan, self._corrections, self.node_index.absent)
+
+    @property
     def has_failures(self) -> bool:
-        """Whether routes avoid a node that is gone, or a planned link that is down."""
-        return bool(self.directory.gone or self._down_links())
+        """Whether routes avoid a node that is gone, or a link differs from the plan."""
+        return bool(self.directory.gone or self._corrections or self._down_links())
 
     def is_reported_down(self, node: NodeId) -> bool:
         """Return whether another node reports that its planned link to `node` has failed."""
@@ -398,7 +421,7 @@ class Router(ABC):
     @property
     def missing_neighbours(self) -> tuple[NodeId, ...]:
         """The neighbours whose link is down although their planned contact is still open."""
-        return tuple(sorted(self._down))
+        return tuple(sorted({*self._down, *self.directory.tagged(self._pass_reports.own_missing)}))
 
     @abstractmethod
     def contact(self, node: NodeId, now: Instant) -> Contact | None:
@@ -550,6 +573,17 @@ class Router(ABC):
         """Return whether a node that is out of contact at `at` would be so without any failure."""
         return True
 
+    def predicts_gap(self, node: NodeId, at: Instant) -> bool:
+        """Return whether a node is out of contact at `at` if nothing fails or is out of service."""
+        return False
+
+    def is_intermittent(self, node: NodeId, now: Instant) -> bool:
+        """Return whether passes connect this node and another, so that silence proves little.
+
+        That is so if `predicts_gap` holds at some time within `PASS_HORIZON_NS` of `now`.
+        """
+        return False
+
     def has_gaps(self, now: Instant) -> bool:
         """Return whether any live node is out of contact at one of a few times in the plan."""
         return False
@@ -576,7 +610,7 @@ class Router(ABC):
 
     def table_request(self) -> TableRequest:
         """Return the inputs for this node's forwarding table, so that a thread can compute it."""
-        return TableRequest(self._me, self.plan, self.overlay, self.node_index.vertex)
+        return TableRequest(self._me, self.corrected_plan, self.overlay, self.node_index.vertex)
 
     @abstractmethod
     def first_hop_to(self, node: NodeId, now: Instant) -> NodeId | None:

@@ -13,7 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from meshd.base.waits import Pace
-from protocols.types import MILLISECOND, SECOND, Duration
+from protocols.types import MILLISECOND, MINUTE, SECOND, Duration
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,3 +69,9 @@ CLOCK_TOLERANCE_NS = 60 * SECOND
 
 PASS_TOLERANCE_NS = 120 * SECOND + CLOCK_TOLERANCE_NS
 """Time by which a pass may begin or end earlier or later than predicted, by a node's own clock."""
+
+PASS_HORIZON_NS = 20 * MINUTE
+"""Time before and after a predicted gap in which the connection to a node counts as a pass.
+
+It is longer than any pass in low Earth orbit. Silence further from a gap is taken for a failure.
+"""

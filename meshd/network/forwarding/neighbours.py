@@ -3,7 +3,8 @@
 Each end of a new link sends a `Hello`, and the link is ready once the peer has answered ours. The
 node's other state machines then receive `LinkReady`, and `LinkLost` when the link ends. After every
 event that can change which links are needed, `_review` reconciles the required links with the
-existing ones.
+existing ones. The link of a pass is also required for a while before and after its contact, as
+`passes` explains.
 """
 
 from __future__ import annotations
@@ -58,8 +59,10 @@ from meshd.network.forwarding.handshake import (
     check_hello,
     full_queue_ns,
 )
+from meshd.network.forwarding.passes import Passes
 from meshd.network.forwarding.standing_links import StandingLinks
 from meshd.routing.router import Router
+from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols import LinkMessage
 from protocols.errors import BrokenProtocol, ProtocolError
 from protocols.forward import Packet
@@ -129,6 +132,7 @@ class Neighbours:
         trust: Trust,
         beat_ns: Duration = 0,
         instance: Instance | None = None,
+        pass_tolerance_ns: Duration = PASS_TOLERANCE_NS,
     ) -> None:
         self._instance = instance
         self._me = me
@@ -148,6 +152,13 @@ class Neighbours:
         self._links: dict[LinkId, Neighbour] = {}
         self._contact_ends: dict[LinkId, Instant] = {}
         """The end of the contact that each link served when it was last looked at."""
+        self._probed_at: dict[LinkId, Instant] = {}
+        """The time at which a heartbeat asked whether a link still works after its contact."""
+        self._passes = Passes(me, router, pass_tolerance_ns)
+        self._optional: set[NodeId] = set()
+        """The required nodes that have no contact, but might be in reach early or late."""
+        self._optional_dials: set[NodeId] = set()
+        """The nodes that were optional when they were last dialled. Such dials usually fail."""
         self._ready: dict[NodeId, LinkId] = {}
         self._seed_dials: set[NodeId] = set()
         """The nodes that were last dialled only as seeds. They are not missed if that fails."""
@@ -217,8 +228,11 @@ class Neighbours:
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         if isinstance(event, FrameReceived):
             return self._on_frame(event.link, event.frame, now)
-        if isinstance(event, StatementAccepted) and not self._concerns(event):
-            return []
+        if isinstance(event, StatementAccepted):
+            if corrections := self._passes.on_statement(event, now):
+                return corrections
+            if not self._concerns(event):
+                return []
         if isinstance(event, TimerFired):
             return self._wake(now)
         if isinstance(event, SkyRulesChanged):
@@ -294,8 +308,9 @@ class Neighbours:
         times += self._opening.values()
         retries = self._backoff.items()
         times += [at for node, at in retries if node not in busy and self._we_dial(node)]
+        times += [self._probe_due(self._links[link]) for link in self._probed_at]
         others = (self._roles.next_deadline(), self._callers.next_deadline(), self._next_change)
-        times += [at for at in others if at is not None]
+        times += [at for at in (*others, self._passes.next_deadline()) if at is not None]
         for link in self._links.values():
             # The light time is costly to compute, and can only postpone a handshake's deadline.
             due_from = link.opened_at + self._router.pace.stretch(HANDSHAKE_NS)
@@ -306,6 +321,9 @@ class Neighbours:
     def _hello_due(self, link: Neighbour) -> Instant:
         light_ns = self._light_allowance_ns(link.node, link.opened_at)
         return link.opened_at + self._router.pace.stretch(HANDSHAKE_NS) + light_ns
+
+    def _probe_due(self, link: Neighbour) -> Instant:
+        return self._probed_at[link.link] + self._router.pace.stretch(EDGE_NS) + 2 * link.delay_ns
 
     def _light_allowance_ns(self, node: NodeId, at: Instant) -> Duration:
         if self._router.contact(node, at) is None:
@@ -405,6 +423,9 @@ class Neighbours:
             return [SendFrame(link, protocols.LINK.encode(each)) for each in beats]
         self._detector.on_heartbeat_reply(link, beat.answers, now)
         effects = self._refuse_duplicates(neighbour, beat.answers, now)
+        if link in self._probed_at and beat.answers >= self._probed_at[link]:
+            del self._probed_at[link], self._contact_ends[link]
+            effects += self._review(now)
         if is_measured and (delay_ns := self._detector.changed_delay_ns(link, neighbour.delay_ns)):
             self._links[link] = replace(neighbour, delay_ns=delay_ns)
             effects.append(LinkReady(link, neighbour.node, False, delay_ns))
@@ -415,7 +436,9 @@ class Neighbours:
         heartbeat = protocols.LINK.encode(Heartbeat(now))
         effects: list[Effect] = [SendFrame(link, heartbeat) for link in heartbeats]
         for link in silent:
-            effects += self._close(link, "silent", now)
+            effects += self._close(
+                link, "contact-ended" if link in self._probed_at else "silent", now
+            )
         if silent or self._moved or (self._deadline is not None and self._deadline <= now):
             self._moved = True
             effects += self._review(now)
@@ -449,7 +472,12 @@ class Neighbours:
         if ready.node in self._ready:
             return notes + self._on_second_link(ready, now)
         self._ready[ready.node] = ready.link
-        return [*notes, LinkReady(ready.link, ready.node, not standing, delay)]
+        self._passes.on_heard(ready.node, now)
+        return [
+            *notes,
+            *self._review_passes(now),
+            LinkReady(ready.link, ready.node, not standing, delay),
+        ]
 
     def _answer_hello(self, neighbour: Neighbour, hello: Hello, now: Instant) -> list[Effect]:
         link = neighbour.link
@@ -517,6 +545,8 @@ class Neighbours:
             return []
         self._detector.end(link)
         contact_end = self._contact_ends.pop(link, now)
+        if self._probed_at.pop(link, None) is not None:
+            self._passes.on_over(gone.node, now)
         if gone.dialled or gone.node in self._wanted:
             copied = any(r.node == gone.node and r.code == DUPLICATE for r in self.refusals.view())
             excluded = copied or bool(self._trust.distrust_reason(gone.node))
@@ -528,15 +558,19 @@ class Neighbours:
         if standby is not None:
             self._ready[gone.node] = standby.link
             return [LinkReady(standby.link, standby.node, not standby.standing, standby.delay_ns)]
-        expected = not gone.standing and not self._contact_goes_on(gone.node, contact_end, now)
+        self._passes.on_link_lost(gone.node, now)
+        expected = not gone.standing and not self._is_due(gone.node, contact_end, now)
         return [LinkLost(link, gone.node, expected, code)]
 
-    def _contact_goes_on(self, node: NodeId, since: Instant, now: Instant) -> bool:
-        """Return whether one contact with a node has been open `since`, and is not about to end."""
+    def _is_due(self, node: NodeId, since: Instant, now: Instant) -> bool:
+        """Return whether the lack of a planned link to a node is a failure.
+
+        It is if one contact has been open `since`, is not about to end, and is not a pass.
+        """
         contact = self._router.contact(node, now)
         if contact is None or contact.finish - now <= self._router.pace.stretch(EDGE_NS):
             return False
-        return contact.begin <= since
+        return contact.begin <= since and not self._passes.is_pass(node, now)
 
     def _on_dial_failed(self, node: NodeId, code: str, message: str, now: Instant) -> list[Effect]:
         timeout_ns = dial_timeout_ns(self._router.pace) + self._light_allowance_ns(node, now)
@@ -545,11 +579,13 @@ class Neighbours:
         self._backoff.failed(
             node, until - timeout_ns, excluded=bool(self._trust.distrust_reason(node))
         )
+        if node in self._optional_dials:
+            return []
         note = Note("link-failed", {"node": node, "code": code, "message": message})
         if node in self._ready:
             return [note]  # the peer's own dial has succeeded in the meantime
         # A dial that outlasts a short pass says nothing about the peer.
-        is_due = node in self._wanted or self._contact_goes_on(node, until - timeout_ns, now)
+        is_due = node in self._wanted or self._is_due(node, until - timeout_ns, now)
         return [note, LinkLost(None, node, node in self._seed_dials or not is_due, code)]
 
     def _on_request(self, event: StandingLinkRequested, now: Instant) -> list[Effect]:
@@ -588,7 +624,9 @@ class Neighbours:
     # --- the plan ---------------------------------------------------------------------------------
 
     def _note_purpose(self, node: NodeId, now: Instant) -> None:
-        """Record whether a dial that begins now only serves to join the mesh."""
+        """Record whether a dial that begins now only serves to join the mesh, or is optional."""
+        self._optional_dials.intersection_update(self._opening.keys() - {node})
+        self._optional_dials |= self._optional & {node}
         self._seed_dials.intersection_update(self._opening.keys() - {node})
         is_temporary = node in self._wanted and not self._wanted.is_persistent(node)
         if is_temporary and self._router.contact_end(node, now) is None:
@@ -609,17 +647,34 @@ class Neighbours:
                 continue
             light_ns = self._light_allowance_ns(node, now)
             if not self._we_dial(node):
-                if not self._roles.take_over(node, patience_ns + light_ns, now):
+                is_optional = node in self._optional
+                if is_optional or not self._roles.take_over(node, patience_ns + light_ns, now):
                     continue
-                is_ending = not self._contact_goes_on(node, now, now)
-                effects.append(LinkLost(None, node, is_ending, "not-dialled"))
+                effects.append(
+                    LinkLost(None, node, not self._is_due(node, now, now), "not-dialled")
+                )
             if not self._backoff.is_waiting(node, now):
                 self._opening[node] = now + dial_timeout_ns(self._router.pace) + light_ns
                 self._note_purpose(node, now)
                 effects.append(OpenLink(node, addresses))
         self._roles.drop_ended_waits(now)
         out = {node for node in self._callers if self._router.outages.forbids_link(node, now)}
-        return effects + self._callers.dial(linked | required.keys() | out, now)
+        effects += self._callers.dial(linked | required.keys() | out, now)
+        return effects + self._review_passes(now)
+
+    def _review_passes(self, now: Instant) -> list[Effect]:
+        if self._router.plan is None:
+            return []
+        self._moved = True
+        planned = map(self._router.directory.node_at, self._open_sites)
+        unlinked = (node for node in planned if node is not None and node not in self._ready)
+        missing = [node for node in unlinked if self._planned(node, now)]
+        links = (
+            self._links[link] for link in self._ready.values() if link not in self._contact_ends
+        )
+        margins = {n.node: self._passes.margin(n.node, now) for n in links if not n.standing}
+        extra = {node: margin for node, margin in margins.items() if margin is not None}
+        return self._passes.review(missing, extra, now)
 
     def _close_late(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
@@ -632,19 +687,36 @@ class Neighbours:
             elif neighbour.ready and self._router.outages.forbids_link(neighbour.node, now):
                 code = "contact-ended"
             elif neighbour.ready and not neighbour.standing:
+                effects += self._probe(neighbour, now)
                 code = "" if self._is_covered(neighbour, now) else "contact-ended"
             if code:
                 effects += self._close(neighbour.link, code, now)
         return effects
 
+    def _probe(self, link: Neighbour, now: Instant) -> list[Effect]:
+        """Ask whether the link of a pass still works, if its contact has just ended."""
+        ended_at = self._contact_ends.get(link.link)
+        if ended_at is None or ended_at > now or link.link in self._probed_at:
+            return []
+        margin = self._passes.margin(link.node, now)
+        if margin is None or margin.is_early or margin.begin != ended_at:
+            return []
+        if not self._passes.bridges_gap(link.node, margin):
+            return []
+        self._probed_at[link.link] = now
+        return [SendFrame(link.link, protocols.LINK.encode(Heartbeat(now)))]
+
     def _is_covered(self, link: Neighbour, now: Instant) -> bool:
         """Return whether a link falls within a planned contact and should stay open.
 
-        A link opened up to `EDGE_NS` before its contact also counts, because the dialling node's
-        clock may be ahead of ours. So does a link to a node whose outage is about to begin, which
+        A link in a margin of its contact also counts if it has worked there, or is being probed.
+        So does one that opened up to `EDGE_NS` before its contact, because the dialling node's
+        clock may be ahead of ours, and a link to a node whose outage is about to begin, which
         routes avoid already, because that node may still have packets to pass on. The link of an
         earlier contact does not count, which a node still has if it stalled during the gap.
         """
+        if link.link in self._probed_at:
+            return now < self._probe_due(link)
         if self._router.outages.is_closing(link.node, now):
             return True
         if (contact := self._router.contact(link.node, now)) is not None:
@@ -652,14 +724,18 @@ class Neighbours:
                 return False
             self._contact_ends[link.link] = contact.finish
             return True
+        if self._passes.margin(link.node, now) is not None:
+            return link.link not in self._contact_ends
         early = link.opened_at + EDGE_NS > now and not self._planned(link.node, link.opened_at)
         return early and self._planned(link.node, now + EDGE_NS)
 
     def _required_links(self, now: Instant) -> dict[NodeId, tuple[str, ...]]:
         required: dict[NodeId, tuple[str, ...]] = {}
-        peers, self._next_change = self._router.planned_peers(now)
+        peers, until = self._router.planned_peers(now)
         self._open_sites = frozenset(peers)
-        for node in map(self._router.directory.node_at, peers):
+        optional, self._next_change = self._passes.to_dial(now, until)
+        self._optional = {node for node in optional if node not in self._wanted}
+        for node in (*map(self._router.directory.node_at, peers), *optional):
             if node is not None:
                 required[node] = self._router.directory.members[node].presence.addresses
         for node, addresses in self._wanted.view().items():

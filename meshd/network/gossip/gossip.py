@@ -60,6 +60,7 @@ from protocols.record import (
     CarriedStatement,
     LinkState,
     Orbit,
+    PassReport,
     Presence,
     Record,
     Signer,
@@ -599,7 +600,9 @@ class Gossip:
         if isinstance(entry.statement.body, Beacon) and author != self._me:
             is_planned = self._peers[node].planned
             return not is_planned or self._scope.relays_beacon(author, node, author in self._peers)
-        if not isinstance(entry.statement.body, UnknownBody | OutageSchedule | Bookings):
+        if not isinstance(
+            entry.statement.body, UnknownBody | OutageSchedule | Bookings | PassReport
+        ):
             return True
         known = self._table.get(tag_of(node, KINDS[Presence]))
         presence = known.statement.body if known else None

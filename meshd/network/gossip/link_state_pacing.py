@@ -12,7 +12,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from meshd.network.gossip.peer import ADDED_NS, CLOSED_NS, RELAY_NS
-from protocols.record import Body, LinkState, SuspicionReport
+from protocols.record import Body, LinkState, PassReport, SuspicionReport
 from protocols.tag import tag_of
 from protocols.types import Duration, NodeId
 
@@ -59,7 +59,7 @@ class LinkStatePacing:
         """Record a new statement and return how long it may wait to be batched with others."""
         if isinstance(body, LinkState):
             return WAITS_NS[self.change(author, body)]
-        return CLOSED_NS if isinstance(body, SuspicionReport) else RELAY_NS
+        return CLOSED_NS if isinstance(body, SuspicionReport | PassReport) else RELAY_NS
 
     def change(self, author: NodeId, state: LinkState | None) -> LinkChange:
         """Replace the recorded link state of `author` and return what kind of change that is.

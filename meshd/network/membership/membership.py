@@ -6,8 +6,8 @@ which serves as SWIM's incarnation number.
 
 Unlike in SWIM, silence counts only while a link should be up, and there is no suspicion timeout: a
 suspect is declared dead ("gone") as soon as no route leads to it. A node is not suspected during an
-outage that it has announced. No route leads to a satellite between its passes either, so one that
-has missed a single pass stays a suspect until another station has had the chance to hear it.
+outage that it has announced. No route leads to a satellite between its passes either, so there
+silence is counted in whole passes: a node is suspect after missing one, and dead after two.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from meshd.core import (
     NodeForgotten,
     Note,
     OutagesChanged,
+    PassMissed,
     PlanLoaded,
     Publish,
     RosterLoaded,
@@ -40,7 +41,7 @@ from meshd.network.membership.suspicions import SUSPICIONS_TTL_NS, Suspicions, r
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PROMPT
 from protocols.bounds import SUSPICIONS_MAX
-from protocols.record import LinkState, Presence, SuspicionReport
+from protocols.record import LinkState, Presence, Suspicion, SuspicionReport
 from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND, Instant, NodeId
 
@@ -78,6 +79,9 @@ REVIEW_NS = SECOND
 AWAITED_REVIEW_NS = MINUTE
 """Interval at which suspects are rechecked if all of them await a pass, which may take hours."""
 
+MISSED_PASSES_MAX = 2
+"""Number of passes in which nobody hears a node, after which it is declared dead."""
+
 _SUPERSEDED_MAX = 64
 """Number of its own earlier epochs that a node remembers, to avoid refuting them again."""
 
@@ -100,6 +104,8 @@ class MissingNeighbour:
     """Whether the link went down during a planned contact."""
     refutations: int = 0
     """Number of this node's suspicions that the neighbour has refuted while it was missing."""
+    passes: int = 0
+    """Number of passes that the neighbour has missed. A refutation removes such an entry too."""
 
 
 class Membership:
@@ -120,10 +126,8 @@ class Membership:
         self._router = router
         self._epochs: dict[NodeId, Instant] = {}
         self._suspicions = Suspicions()
-        self._own_suspicions: dict[int, Instant] = {}
-        """The suspicions that this node has published, as a map from node tag to
-        suspected epoch.
-        """
+        self._own_suspicions: dict[int, Suspicion] = {}
+        """The suspicions that this node has published, by the tags of their suspects."""
         self._links: dict[NodeId, None] = {}
         self._missing: dict[NodeId, MissingNeighbour] = {}
         self._verdicts: dict[NodeId, Verdict] = {}
@@ -183,8 +187,8 @@ class Membership:
                 self._links[node] = None
                 self._missing.pop(node, None)
                 return [*self._publish_suspicions(now), *self._review(node, now)]
-            case LinkLost():
-                self._on_link_lost(event, now)
+            case LinkLost() | PassMissed():
+                self._on_silence(event, now)
                 return self._publish_suspicions(now)
             case TrustRevoked(node=node) | NodeForgotten(node=node):
                 is_revoked = isinstance(event, TrustRevoked)
@@ -245,16 +249,22 @@ class Membership:
 
     # --- suspicions of this node ------------------------------------------------------------------
 
-    def _on_link_lost(self, lost: LinkLost, now: Instant) -> None:
-        """Mark a neighbour as missing, unless its contact has ended or the link was closed on
-        purpose.
-        """
+    def _on_silence(self, lost: LinkLost | PassMissed, now: Instant) -> None:
+        """Mark a neighbour as missing, unless its link was expected to end or closed on purpose."""
+        if isinstance(lost, PassMissed):
+            self._count_missed_passes(lost.node, 1, now)
+            return
         self._links.pop(lost.node, None)
         if not lost.expected and lost.code != "disconnected":
             grace_ns = 0 if lost.code == "silent" else self._router.pace.stretch(MISSED_NS)
             self._expect([lost.node], now + grace_ns)
             if lost.node in self._missing and self._router.contact_end(lost.node, now) is not None:
                 self._missing[lost.node].planned = True
+
+    def _count_missed_passes(self, node: NodeId, passes: int, now: Instant) -> None:
+        self._expect([node], now)
+        if missing := self._missing.get(node):
+            missing.passes = min(missing.passes + passes, MISSED_PASSES_MAX)
 
     def _expect(self, nodes: list[NodeId], suspect_at: Instant, *, restored: bool = False) -> None:
         """Mark nodes as missing, to be suspected at `suspect_at` unless they have a link
@@ -269,7 +279,7 @@ class Membership:
         self._drop_excused(now)
         away = self._postpone_for_outages(now)
         suspects = {
-            tag_of(node): epoch
+            tag_of(node): Suspicion(tag_of(node), epoch, missing.passes)
             for node, missing in self._missing.items()
             if node not in away
             and (epoch := self._epoch(node)) is not None
@@ -277,7 +287,7 @@ class Membership:
             and (missing.suspect_at <= now or self._is_confirmed(node, epoch, now))
         }
         if self._leaving:
-            suspects[tag_of(self._me)] = self._epochs[self._me]
+            suspects[tag_of(self._me)] = Suspicion(tag_of(self._me), self._epochs[self._me])
         if suspects == self._own_suspicions:
             return []
         self._own_suspicions = suspects
@@ -329,7 +339,7 @@ class Membership:
             return []
         missing = self._missing.get(node)
         if missing is not None and tag_of(node) in self._own_suspicions and before != issued_at:
-            if missing.restored:
+            if missing.restored or missing.passes:
                 del self._missing[node]
             else:
                 missing.suspect_at = now + SUSPICION_BACKOFF.delay_ns(missing.refutations)
@@ -358,7 +368,9 @@ class Membership:
         for suspicion in report.peers:
             members = self._router.directory.tagged((suspicion.peer,))
             nodes = [node for node in members if self._epoch(node) == suspicion.epoch]
-            self._expect(nodes, now, restored=True)
+            for node in set(nodes) - self._missing.keys():
+                self._expect([node], now, restored=True)
+                self._count_missed_passes(node, suspicion.passes, now)
         return self._publish_suspicions(now) or [
             Publish(report_of(self._own_suspicions), SUSPICIONS_TTL_NS)
         ]
@@ -436,11 +448,25 @@ class Membership:
         # avoid a node during its outage, so the lack of one proves nothing then.
         if accusers or is_away or self._router.is_reachable(node, now, PROMPT):
             return "suspect"
-        if len(suspecting) == 1 and self._has_second_opinion(node, now):
+        if self._deserves_patience(node, now):
             self._awaited.add(node)
             return "suspect"
         self._accusers[node] = suspecting
         return "gone"
+
+    def _deserves_patience(self, node: NodeId, now: Instant) -> bool:
+        """Return whether an unreachable suspect may well be alive, as a later contact will show.
+
+        The passes that several accusers have counted add up only while they are in contact with
+        this node. An accuser behind a gap may have heard the suspect since it made its report.
+        """
+        passes = self._suspicions.missed_passes(tag_of(node), self._epoch(node), now)
+        if 0 in passes.values():
+            return len(passes) == 1 and self._has_second_opinion(node, now)
+        if len(passes) == 1 or max(passes.values()) >= MISSED_PASSES_MAX:
+            return max(passes.values()) < MISSED_PASSES_MAX
+        near = (each for each in passes if self._router.is_reachable(each, now, PROMPT))
+        return sum(map(passes.__getitem__, near)) < MISSED_PASSES_MAX
 
     def _has_second_opinion(self, node: NodeId, now: Instant) -> bool:
         """Return whether a later contact will show if a suspect or only one link has failed.

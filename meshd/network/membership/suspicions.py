@@ -20,40 +20,44 @@ class Suspicions:
     """
 
     def __init__(self) -> None:
-        self._by_author: dict[NodeId, Mapping[int, Instant]] = {}
-        self._by_suspect: dict[int, dict[NodeId, tuple[Instant, Instant]]] = {}
-        """The suspected epoch and the report's issue time, by suspect's tag and then by author."""
+        self._by_author: dict[NodeId, Mapping[int, Suspicion]] = {}
+        self._by_suspect: dict[int, dict[NodeId, tuple[Suspicion, Instant]]] = {}
+        """Each suspicion and its report's issue time, by the suspect's tag and then by author."""
 
     def update(self, author: NodeId, report: SuspicionReport, issued_at: Instant) -> list[int]:
         """Replace an author's suspicion report, and return the tags in either the old or the new
         one.
         """
         old = self._by_author.pop(author, {})
-        new = {d.peer: d.epoch for d in report.peers}
+        new = {suspicion.peer: suspicion for suspicion in report.peers}
         for tag in old:
             if tag not in new:
                 del self._by_suspect[tag][author]
                 if not self._by_suspect[tag]:
                     del self._by_suspect[tag]
-        for tag, epoch in new.items():
-            self._by_suspect.setdefault(tag, {})[author] = (epoch, issued_at)
+        for tag, suspicion in new.items():
+            self._by_suspect.setdefault(tag, {})[author] = (suspicion, issued_at)
         if new:
             self._by_author[author] = new
         return sorted(old.keys() | new.keys())
 
     def of(self, tag: int, epoch: Instant | None, now: Instant) -> frozenset[NodeId]:
         """Return the authors whose unexpired reports suspect the node with this tag at `epoch`."""
-        return frozenset(
-            author
-            for author, (at, issued_at) in self._by_suspect.get(tag, {}).items()
-            if at == epoch and now - issued_at < SUSPICIONS_TTL_NS
-        )
+        return frozenset(self.missed_passes(tag, epoch, now))
+
+    def missed_passes(self, tag: int, epoch: Instant | None, now: Instant) -> dict[NodeId, int]:
+        """Return the authors that `of` does, each with the number of passes that it has counted."""
+        return {
+            author: suspicion.passes
+            for author, (suspicion, issued_at) in self._by_suspect.get(tag, {}).items()
+            if suspicion.epoch == epoch and now - issued_at < SUSPICIONS_TTL_NS
+        }
 
     def epochs(self, tag: int) -> frozenset[Instant]:
         """Return all epochs at which any author suspects the node with this tag."""
-        return frozenset(epoch for epoch, _ in self._by_suspect.get(tag, {}).values())
+        return frozenset(each.epoch for each, _ in self._by_suspect.get(tag, {}).values())
 
 
-def report_of(epochs: Mapping[int, Instant]) -> SuspicionReport:
-    """Build a `SuspicionReport`, sorted by tag, from a map of node tag to suspected epoch."""
-    return SuspicionReport(tuple(Suspicion(tag, epoch) for tag, epoch in sorted(epochs.items())))
+def report_of(suspicions: Mapping[int, Suspicion]) -> SuspicionReport:
+    """Build a `SuspicionReport`, sorted by tag, from the suspicions by their suspects' tags."""
+    return SuspicionReport(tuple(suspicions[tag] for tag in sorted(suspicions)))

@@ -78,6 +78,7 @@ TAGS: dict[type, str] = {
     core.MessageReceived: "MessageReceived",
     core.Publish: "Publish",
     core.StatementAccepted: "Learnt",
+    core.PassMissed: "PassMissed",
     core.VerdictChanged: "Judged",
     core.TrustRevoked: "Barred",
     core.StandingLinkRequested: "StandingWanted",

@@ -360,7 +360,7 @@ class JobCoordinator:
             return []
         if job.shards[finished.shard].phase not in (Phase.OFFERED, Phase.HELD):
             return []
-        expired = self._leases.expire(job, finished.shard, now)
+        expired = self._leases.expire(job, finished.shard, now, is_trusted=False)
         return persist_first([*expired, *self._advance(job, now)])
 
     def on_bid(self, source: NodeId, bid: Bid, now: Instant) -> list[Effect]:
@@ -417,14 +417,17 @@ class JobCoordinator:
         """React to the failure detector's new verdict on a node.
 
         If the node is "gone", its shards are reassigned without waiting for their leases to expire.
-        If it is a job's sink, the wait for it begins or ends.
+        If it has missed a pass, so are those that another node would deliver before it could. If it
+        is a job's sink, the wait for it begins or ends.
         """
         effects: list[Effect] = []
         is_gone = verdict == "gone"
         for job in list(self.store.running.values()):
             if node == job.sink:
                 self._sink_failover.review(job, now, is_declared_gone=is_gone)
-            shards = [i for i, row in job.rows_held() if is_gone and row.holder == node]
+            shards = [i for i, row in job.rows_held() if verdict != "alive" and row.holder == node]
+            if not is_gone:
+                shards = self._dispatcher.worth_copying(job, node, shards, now)
             for shard in shards:
                 effects += self._leases.expire(job, shard, now)
             effects += self._advance(job, now) if shards else []

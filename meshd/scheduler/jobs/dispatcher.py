@@ -19,6 +19,7 @@ from meshd.scheduler.placement.broker import ResourceBroker, ShardPlacement
 from meshd.scheduler.placement.request import Lot, PlacementRequest
 from protocols.errors import InputError
 from protocols.job import Accept, Finished, ShardMessage
+from protocols.jobspec import JobSpec, StageSpec
 from protocols.types import SECOND, Instant, JobId, NodeId
 
 OFFERS_MAX = 64
@@ -79,27 +80,47 @@ class ShardDispatcher:
         effects: list[Effect] = []
         for work, shards in stages.by_work(job, self._due(job, now)):
             job.on_requested(shards)
-            request = PlacementRequest(
-                job=job.name,
-                spec=job.row.spec,
-                work=work,
-                shards=tuple(shards),
-                sink=job.sink,
-                declined={i: nodes for i in shards if (nodes := stages.refused(job, i))},
-                busy_nodes=job.holders if job.row.spec.placement.spread else (),
-                own={i: job.spec_of(i) for i in shards},
-                gangs={i: job.gangs[i][0] for i in shards if i in job.gangs},
-                waiting=len(job.waiting),
-                full_nodes=frozenset(n for i in shards for n in job.watches[i].full_nodes),
-                deadline=job.deadline,
-                is_in_contact=self._ahead(job) >= OFFERS_AHEAD_MAX,
-            )
             try:
-                effects += self._broker.request(request, now)
+                effects += self._broker.request(self._request(job, work, shards), now)
             except InputError as error:  # Only a user's placement rule raises this.
                 job.fail(error.code)
                 effects.append(Note(error.code, {"job": job.name, "message": error.message}))
         return [*effects, *self.offer_placed(now)]
+
+    def worth_copying(
+        self, job: ActiveJob, holder: NodeId, shards: list[int], now: Instant
+    ) -> list[int]:
+        """Return those shards of a suspect behind a gap that another node would deliver sooner."""
+        rows = [shard for shard in shards if self._leases.may_return(job, shard, now)]
+        chosen: list[int] = []
+        for work, group in stages.by_work(job, rows):
+            bookings = {shard: job.watches[shard].booking for shard in group}
+            ends_at = {
+                shard: booking.ends_at if booking else now for shard, booking in bookings.items()
+            }
+            chosen += self._broker.sooner_elsewhere(
+                self._request(job, work, group), holder, ends_at, now
+            )
+        return chosen
+
+    def _request(
+        self, job: ActiveJob, work: JobSpec | StageSpec, shards: list[int]
+    ) -> PlacementRequest:
+        return PlacementRequest(
+            job=job.name,
+            spec=job.row.spec,
+            work=work,
+            shards=tuple(shards),
+            sink=job.sink,
+            declined={i: nodes for i in shards if (nodes := stages.refused(job, i))},
+            busy_nodes=job.holders if job.row.spec.placement.spread else (),
+            own={i: job.spec_of(i) for i in shards},
+            gangs={i: job.gangs[i][0] for i in shards if i in job.gangs},
+            waiting=len(job.waiting),
+            full_nodes=frozenset(n for i in shards for n in job.watches[i].full_nodes),
+            deadline=job.deadline,
+            is_in_contact=self._ahead(job) >= OFFERS_AHEAD_MAX,
+        )
 
     def on_report(
         self, job: ActiveJob, node: NodeId, report: ShardMessage, now: Instant

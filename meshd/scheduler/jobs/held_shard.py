@@ -116,13 +116,14 @@ class HeldShard:
         self.finished = self.finished and replace(self.finished, epoch=adopt.epoch)
         self.renewals = 0
 
-    def repeats_report(self) -> bool:
+    def repeats_report(self, *, is_in_gap: bool) -> bool:
         """Count a renewal, and return whether it should retransmit the `Finished` report.
 
-        Retransmissions back off exponentially: they replace the 2nd, 4th, 8th... renewal.
+        Retransmissions back off exponentially: they replace the 2nd, 4th, 8th... renewal. They also
+        replace a later renewal that has to wait in a gap, which may be all that a pass carries.
         """
         self.renewals += 1
-        return self.renewals > 1 and self.renewals & (self.renewals - 1) == 0
+        return self.renewals > 1 and (is_in_gap or self.renewals & (self.renewals - 1) == 0)
 
     def run_order(self) -> RunShard:
         """Build the `RunShard` effect that tells a worker process to run this shard."""

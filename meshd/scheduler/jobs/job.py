@@ -11,6 +11,7 @@ import heapq
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -512,6 +513,14 @@ class ActiveJob:
         return None
 
 
+class FormerLease(NamedTuple):
+    """A lease that has expired without a `Release`, so that its run may have gone on."""
+
+    epoch: int
+    inputs: bytes | None
+    """Digest of the inputs of that run, or None if they are unknown or fixed."""
+
+
 @dataclass(slots=True)
 class ShardWatch:
     """The coordinator's timers and placement history for one shard row.
@@ -525,6 +534,12 @@ class ShardWatch:
     """Time at which the offer or lease expires. It is renewed until the result is delivered."""
     lease_ns: Duration = LEASE_NS
     """Lease duration: how long the node that holds the shard may go without renewing."""
+    renewed_at: Instant = 0
+    """Time at which the lease was granted or last renewed."""
+    overdue_count: int = 0
+    """Number of times since then that a pass was taken to have held up the renewal."""
+    former: dict[NodeId, FormerLease] = field(default_factory=dict)
+    """The holders that lost the shard behind a gap, and may still return with their work."""
     declined: dict[NodeId, Instant] = field(default_factory=dict)
     """Nodes that declined or failed the shard, each with the earliest time to retry it."""
     reasons: dict[NodeId, str] = field(default_factory=dict)
@@ -567,6 +582,22 @@ class ShardWatch:
         self.lease_ns = lease_ns
         self.awaiting_input = awaits_input
         self.inputs = None
+
+    def on_renewed(self, now: Instant) -> None:
+        self.renewed_at = now
+        self.overdue_count = 0
+
+    def on_overdue(self) -> None:
+        self.overdue_count += 1
+
+    def on_lost_behind_gap(self, holder: NodeId, epoch: int) -> None:
+        """Remember a holder that is not told to stop. It may not know of its latest epoch."""
+        known = self.former.get(holder)
+        if known is None or known.inputs != self.inputs:
+            self.former[holder] = FormerLease(epoch, self.inputs)
+
+    def on_released(self, holder: NodeId) -> None:
+        self.former.pop(holder, None)
 
     def on_claimed(self) -> None:
         self.awaits_claim = False

@@ -34,6 +34,16 @@ LEASE_REVIEW_NS = 30 * SECOND
 The wait may have been predicted while a link was down that has since recovered.
 """
 
+OVERDUE_NS = 20 * SECOND
+"""Shortest extension of a lease whose renewal is overdue, but may have been held up by a pass."""
+
+OVERDUE_MAX = 5
+"""Number of such extensions in a row after which the lease expires all the same.
+
+During a contact they outlast the tolerated clock error. A missed pass uses up two, so a holder
+that no neighbour watches, such as one behind a relay, keeps its lease for two missed passes.
+"""
+
 
 def lease_length_ns(work_ns: Duration) -> Duration:
     """Return the lease duration for a shard: three times its expected run time, within limits.
@@ -54,6 +64,7 @@ class LeaseDeadlines:
         self._router = router
         self._loads = loads
         self._known: tuple[Instant, dict[tuple[NodeId, Duration], Instant]] = (0, {})
+        self._intermittent: tuple[Instant, dict[NodeId, bool]] = (0, {})
 
     def lease_ns(self, usual_ns: Duration) -> Duration:
         """Return the lease duration to put in an offer, given the normal duration `usual_ns`.
@@ -84,6 +95,25 @@ class LeaseDeadlines:
             has_gap = PROMPT.is_gap(arrives_at - leaves_at - trip_ns)
             deadlines[node, patience_ns] = arrives_at + (wait_ns if has_gap else 0)
         return deadlines[node, patience_ns]
+
+    def is_intermittent(self, node: NodeId, now: Instant) -> bool:
+        """Return whether passes connect a holder and this node."""
+        if self._intermittent[0] != now:
+            self._intermittent = (now, {})
+        known = self._intermittent[1]
+        if node not in known:
+            known[node] = self._router.is_intermittent(node, now)
+        return known[node]
+
+    def may_be_held_up(self, node: NodeId, renewed_at: Instant, now: Instant) -> bool:
+        """Return whether a pass can explain why a holder has been silent since `renewed_at`.
+
+        It cannot if a new presence, as after a restart, has arrived in place of a renewal.
+        """
+        member = self._router.directory.members.get(node)
+        if member is None or not self.is_intermittent(node, now):
+            return False
+        return member.issued_at <= renewed_at or not self._router.is_reachable(node, now, PROMPT)
 
     def has_just_returned(self, node: NodeId, now: Instant) -> bool:
         """Return whether a gap between a node and this one has ended within the last second.

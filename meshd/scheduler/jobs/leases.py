@@ -4,6 +4,9 @@
 holders and sinks. Every offer has a new epoch that acts as a fencing token, so a shard has only one
 valid holder and messages from earlier holders are rejected. A shard that loses its holder goes back
 to waiting, and the coordinator places it again without disturbing the other shards.
+
+A holder that falls silent behind a gap is not told to stop. If it returns with its work before the
+next holder has finished, it gets the shard back under a further epoch.
 """
 
 from __future__ import annotations
@@ -21,6 +24,8 @@ from meshd.scheduler.jobs.lease_deadline import (
     LEASE_NS,
     LONG_LEASE_NS,
     LONG_SHARD_NS,
+    OVERDUE_MAX,
+    OVERDUE_NS,
     LeaseDeadlines,
     lease_length_ns,
 )
@@ -147,7 +152,7 @@ class Leases:
     def adopt(
         self, job: ActiveJob, claim: HolderMessage, node: NodeId, now: Instant
     ) -> list[Effect]:
-        """Let a node keep a shard that it got from an earlier leader, under a new epoch."""
+        """Let a node keep a shard whose lease has expired or is an earlier leader's."""
         shard = claim.shard
         watch = job.watches[shard]
         lease_ns = LONG_LEASE_NS if self._is_long(job, shard) else watch.lease_ns
@@ -169,7 +174,12 @@ class Leases:
             replicator and any(map(replicator.runs_earlier_release, self._leaders(job.name)))
         )
 
-    def _extend(self, job: ActiveJob, shard: int, now: Instant, at_most: Instant = 0) -> None:
+    def _extend(self, job: ActiveJob, shard: int, now: Instant) -> None:
+        """Give a shard's holder a whole lease from now on."""
+        job.watches[shard].on_renewed(now)
+        self._set_timer(job, shard, now)
+
+    def _set_timer(self, job: ActiveJob, shard: int, now: Instant, at_most: Instant = 0) -> None:
         """Restart the expiry timer of a shard's lease, which ends no later than `at_most` if given.
 
         A finished shard never gets a short lease, because others may need its output. The
@@ -181,6 +191,7 @@ class Leases:
         assert row.holder is not None
         watch = job.watches[shard]
         lease_ns = max(LEASE_NS, watch.lease_ns) if row.phase is Phase.FINISHED else watch.lease_ns
+        lease_ns = max(OVERDUE_NS, lease_ns) if watch.overdue_count else lease_ns
         due_at = self._deadlines.renewal_due_at(row.holder, lease_ns, now)
         if row.holder == self._me and row.phase is Phase.FINISHED:  # It renews at the next pass.
             due_at += (self._loads.gaps.arrival(job.sink, now) or now) - now
@@ -286,6 +297,8 @@ class Leases:
             if lost.code == "payload-too-large":
                 job.fail("shard-too-large")
                 return []
+            if lost.code == "expired" and self.may_return(job, shard, now):
+                return self._give_up_on_holder(job, shard, lost.code, now)
             if lost.node != self._me:  # A local send failure says nothing about the destination.
                 self._loads.suspend(lost.destination, now)
             if not watch.awaits_claim:  # After a lost `Adopt`, the node claims the shard again.
@@ -301,8 +314,9 @@ class Leases:
         """Respond to a node that reports on a lease that is not valid here.
 
         If the lease is from an earlier leader and the shard is still unassigned, the shard is
-        adopted. If another node leads the job, the sender is redirected to the job's guardians with
-        `NotLeader`. Otherwise it gets a `Release` with `code`, which tells it to stop.
+        adopted. So it may be if the lease has expired behind a gap. If another node leads the job,
+        the sender is redirected to the job's guardians with `NotLeader`. Otherwise it gets a
+        `Release` with `code`, which tells it to stop.
         """
         if job is None and self._replicator and self._replicator.knows_ended(claim.job):
             code = JOB_ENDED
@@ -318,6 +332,8 @@ class Leases:
                 return []  # The lease is from a later term, so this node has been deposed.
             if row.phase is Phase.OFFERED and row.holder == node and claim.epoch < row.epoch:
                 return []  # The node sent this before it learned of the new epoch.
+            if (answer := self._on_return(job, node, claim, now)) is not None:
+                return answer
             is_orphan = row.phase is Phase.WAITING and job.watches[shard].awaits_claim
             if is_orphan and node not in stages.refused(job, shard):
                 work = job.row.spec.work(job.spec_of(shard))
@@ -326,6 +342,39 @@ class Leases:
                 return self.adopt(job, claim, node, now) if may_adopt else []
         return self._messenger.answer(node, Release(claim.job, claim.shard, claim.epoch, code), now)
 
+    def _on_return(
+        self, job: ActiveJob, node: NodeId, claim: HolderMessage, now: Instant
+    ) -> list[Effect] | None:
+        """Answer a holder that was lost behind a gap, or return None if its work is of no use.
+
+        It gets the shard back if no other node has begun, or if it is the first to have a result.
+        Until then both copies run.
+        """
+        shard = claim.shard
+        row = job.shards[shard]
+        watch = job.watches[shard]
+        former = watch.former.get(node)
+        if former is None or claim.epoch < former.epoch or row.holder == node:
+            return None
+        is_needed = row.phase in (Phase.OFFERED, Phase.HELD) or shard in job.waiting
+        is_voter = any(job.shards[copy].holder == node for copy in job.copies[job.shard_of(shard)])
+        if not is_needed or is_voter or job.shard_of(shard) in job.outputs:
+            return None
+        if job.spec_of(shard).takes:
+            inputs = stages.digest_of_inputs(job, shard)
+            if inputs is None:
+                return []  # The holder of an input may be returning too.
+            if inputs != former.inputs:
+                return None
+        is_first = isinstance(claim, Finished) and claim.code == "ok"
+        is_untaken = row.phase is Phase.WAITING or shard in job.offered_ahead
+        if not (is_first or is_untaken) or not job.allows(JobEvent.LEASE_GRANTED):
+            return []
+        overtaken = [] if row.holder is None else self.reclaim(job, shard, "overtaken", now)
+        adopted = self.adopt(job, claim, node, now)
+        watch.on_inputs(former.inputs)
+        return [*overtaken, *adopted]
+
     def _leaders(self, job: JobId) -> Members:
         return self._replicator.possible_leaders(job) if self._replicator else ()
 
@@ -333,32 +382,70 @@ class Leases:
 
     def on_timer(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
         """End a lease that has expired, or review one whose expiry is still ahead."""
-        expires_at = job.watches[shard].expires_at
+        watch = job.watches[shard]
         holder = job.shards[shard].holder
-        if expires_at <= now and holder and self._deadlines.has_just_returned(holder, now):
-            expires_at = 0  # Its link is still coming up, so it gets one more lease.
-        elif expires_at <= now:
+        assert holder is not None
+        deadlines = self._deadlines
+        if watch.expires_at > now:
+            self._set_timer(job, shard, now, at_most=watch.expires_at)
+        elif deadlines.has_just_returned(holder, now):  # Its link is still coming up.
+            self._set_timer(job, shard, now)
+        elif watch.overdue_count < OVERDUE_MAX and deadlines.may_be_held_up(
+            holder, watch.renewed_at, now
+        ):
+            watch.on_overdue()
+            self._set_timer(job, shard, now)
+        else:
             return self.expire(job, shard, now)
-        self._extend(job, shard, now, at_most=expires_at)
         return []
 
-    def expire(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
-        """Reclaim a shard whose lease has expired, and avoid its holder until its next beacon."""
+    def expire(
+        self, job: ActiveJob, shard: int, now: Instant, *, is_trusted: bool = True
+    ) -> list[Effect]:
+        """Reclaim a shard whose lease has expired, and avoid its holder until its next beacon.
+
+        Args:
+            is_trusted: Whether the holder's work may be adopted if it returns from a gap.
+        """
         holder = job.shards[shard].holder
         if holder is not None:
             self._loads.suspend(holder, now)
+        if is_trusted and self.may_return(job, shard, now):
+            return self._give_up_on_holder(job, shard, "lease-expired", now)
         return self.reclaim(job, shard, "lease-expired", now)
+
+    def may_return(self, job: ActiveJob, shard: int, now: Instant) -> bool:
+        """Return whether a shard's holder may be working behind a gap, on inputs that are known."""
+        holder = job.shards[shard].holder
+        if holder is None or shard in job.gangs or job.split is not None:
+            return False
+        is_known = not job.spec_of(shard).takes or job.watches[shard].inputs is not None
+        return is_known and self._deadlines.is_intermittent(holder, now)
+
+    def _give_up_on_holder(
+        self, job: ActiveJob, shard: int, code: str, now: Instant
+    ) -> list[Effect]:
+        """Queue a shard for placement like `reclaim`, but let its holder go on with it."""
+        row = job.shards[shard]
+        assert row.holder is not None
+        self._loads.on_ended(row.holder, (job.name, shard))
+        job.watches[shard].on_lost_behind_gap(row.holder, row.epoch)
+        return [self._requeue(job, shard, code, now)]
 
     def reclaim(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
         """Revoke a shard's lease for the reason `code`, and queue the shard for placement."""
         row = job.shards[shard]
         effects = self.release(job, shard, code, now)
-        job.requeue(shard, is_replaced=row.phase is not Phase.OFFERED)
         if row.phase is Phase.FINISHED and row.holder is not None:  # Its result was unusable.
             job.watches[shard].avoid([row.holder], now)
+        return [*effects, self._requeue(job, shard, code, now)]
+
+    def _requeue(self, job: ActiveJob, shard: int, code: str, now: Instant) -> ReportJob:
+        row = job.shards[shard]
+        job.requeue(shard, is_replaced=row.phase is not Phase.OFFERED)
         if job.place_at is None:
             job.place_by(now)
-        return [*effects, ReportJob(job.name, "replaced", shard, row.holder, code)]
+        return ReportJob(job.name, "replaced", shard, row.holder, code)
 
     def release(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
         """Send a `Release` that tells a shard's holder, if any, that its lease has ended."""
@@ -366,6 +453,7 @@ class Leases:
         if row.holder is None or job.split is not None:  # A child job is ended as a whole.
             return []
         self._loads.on_ended(row.holder, (job.name, shard))
+        job.watches[shard].on_released(row.holder)
         return [self._messenger.send(row.holder, Release(job.name, shard, row.epoch, code), now)]
 
     # --- pipelines ------------------------------------------------------------------------------

@@ -80,7 +80,8 @@ class Renewals:
                 if is_leader and gap_ends[awaited] is None:
                     messages += [(node, report) for report in shard.take_withheld()]
                 is_overdue = is_leader and shard.since <= ended_by
-                if shard.finished and is_overdue and shard.repeats_report():
+                is_in_gap = gap_ends.get(node) is not None
+                if shard.finished and is_overdue and shard.repeats_report(is_in_gap=is_in_gap):
                     messages.append((node, shard.finished))
                 else:
                     leases.setdefault(node, []).append(Leased(*lease, shard.awaits_input))

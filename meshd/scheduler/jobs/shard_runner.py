@@ -87,6 +87,9 @@ RELEASED_TRIPS = 4
 They are the report, the request for the output, the output, and the release.
 """
 
+EPOCHS_BACK_MAX = 4
+"""Number of epochs before that of an offer in which a node looks for a run of the same shard."""
+
 OUTAGE_RETRY_NS = 5 * SECOND
 """Time for which a shard that was declined for an outage stays away, as that may be cancelled."""
 
@@ -150,6 +153,7 @@ class ShardRunner:
         self._messenger = JobMessenger(me, "h", pace)
         self.held: dict[Lease, HeldShard] = {}
         self.schedule: SlotSchedule[Lease] = SlotSchedule(policy.slots)
+        self._gaps = gaps
         self.renewals = Renewals(me, gaps)
         self._draining = False
         self._replica_slots = 0.0
@@ -212,6 +216,8 @@ class ShardRunner:
             return [self._messenger.send(scheduler, Decline(*lease, "job-id-taken"), now)]
         if known is not None:
             return [accept]
+        if adoption := self._adoption_for(scheduler, offer, now):
+            return self._on_adopt(scheduler, adoption, now)
         if code := self._refusal(scheduler, offer.kind) or self._image_refusal(offer):
             return [self._messenger.send(scheduler, Decline(*lease, code), now)]
         expected_ns = expected_run_ns(offer)
@@ -234,6 +240,21 @@ class ShardRunner:
         wanted = [BlobWanted(cid, node, FETCH_NS, offer.priority) for cid, node in shard.blobs]
         # Send `Accept` last: the coordinator may be this node, and may release a result at once.
         return [*wanted, *(self._start(now) if not shard.missing else []), accept]
+
+    def _adoption_for(self, scheduler: NodeId, offer: Offer, now: Instant) -> Adopt | None:
+        """Return the adoption that an offer amounts to if the same run is here already, or None.
+
+        A coordinator behind a gap repeats an offer under a new epoch if it has heard no answer.
+        """
+        for epoch in range(max(0, offer.epoch - EPOCHS_BACK_MAX), offer.epoch):
+            shard = self.held.get((offer.job, offer.shard, epoch))
+            if shard is None or shard.scheduler != scheduler or offer.waits_ns is not None:
+                continue
+            is_sound = shard.finished is None or shard.finished.code == "ok"
+            is_same = inputs_digest(shard.offer.inputs) == inputs_digest(offer.inputs)
+            if is_sound and is_same and self._gaps and self._gaps.is_intermittent(scheduler, now):
+                return Adopt(offer.job, offer.shard, offer.epoch, epoch, offer.guardians)
+        return None
 
     def _image_refusal(self, offer: Offer) -> str:
         """Return the code with which to decline an image that this node cannot run, or ""."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
@@ -10,6 +11,7 @@ from random import Random
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import Effect
 from meshd.routing.tolerances import PLACEMENT
+from meshd.scheduler.placement.across_passes import schedule_of
 from meshd.scheduler.placement.auction import Auction, Auctioneer
 from meshd.scheduler.placement.candidates import (
     Candidate,
@@ -128,15 +130,7 @@ class ResourceBroker:
             InputError: "bad-function" if the user's placement rule fails.
         """
         work_ns = self.expect(request.work, request.heaviest)
-        is_free = request.spec.placement == PlacementSpec() and not features_of(request.spec)
-        count = None if is_free else NODES_MAX
-        if named := frozenset(request.spec.placement.nodes):
-            candidates = self._loads.named_candidates(named, request.work.kind, request.sink, now)
-        else:
-            candidates = self._loads.candidates(request.work.kind, request.sink, now, count)
-        if request.is_in_contact:
-            candidates = [each for each in candidates if not each.is_away]
-        groups = self._constraints.eligible_groups(request, candidates, now)
+        groups = self._eligible_groups(request, now)
         placed = {shard for shards, _ in groups for shard in shards}
         nowhere = tuple(shard for shard in request.shards if shard not in placed)
         effects: list[Effect] = []
@@ -165,6 +159,52 @@ class ResourceBroker:
                 haul_bytes = 0 if has_inputs else None
                 effects.append(self._messenger.send(node, probe, now, haul_bytes))
         return effects
+
+    def _eligible_groups(
+        self, request: PlacementRequest, now: Instant
+    ) -> list[tuple[tuple[int, ...], list[Candidate]]]:
+        """Group the requested shards that some node may run by the candidates for them."""
+        is_free = request.spec.placement == PlacementSpec() and not features_of(request.spec)
+        count = None if is_free else NODES_MAX
+        if named := frozenset(request.spec.placement.nodes):
+            candidates = self._loads.named_candidates(named, request.work.kind, request.sink, now)
+        else:
+            candidates = self._loads.candidates(request.work.kind, request.sink, now, count)
+        if request.is_in_contact:
+            candidates = [each for each in candidates if not each.is_away]
+        return self._constraints.eligible_groups(request, candidates, now)
+
+    def sooner_elsewhere(
+        self,
+        request: PlacementRequest,
+        holder: NodeId,
+        ends_at: Mapping[int, Instant],
+        now: Instant,
+    ) -> list[int]:
+        """Return the requested shards whose results other nodes would deliver before a suspect.
+
+        Args:
+            ends_at: The time at which each shard is expected to end on its holder.
+        """
+        forecast = self._loads.forecast(request, (), now)
+        if not self._loads.gaps.arrival(holder, now) and forecast.route(forecast.me, holder, now):
+            return []  # It is in contact, and about to refute the suspicion.
+        sooner = []
+        for shards, eligible in self._eligible_groups(request, now):
+            part = replace(request, shards=shards)
+            table = self.in_contact_time(self._candidates.table_of(eligible), part, eligible, now)
+            places = schedule_of(table, len(shards))
+            rows = {node: row for row, node in enumerate(table.nodes)}
+            lots = dict(zip(shards, self._lots(part), strict=True))
+            for shard in sorted(shards, key=ends_at.__getitem__, reverse=True):
+                lot = lots[shard]
+                ends = places.ends_of(lot, [rows[node] for node in lot.refused if node in rows])
+                row = places.choose(lot.work_ns, ends)
+                stays_at = forecast.arrives_at(holder, lot, (), max(now, ends_at[shard]))
+                if row is not None and now + int(ends[row]) < stays_at:
+                    places.reserve(row, lot.work_ns, lot.size_bytes)
+                    sooner.append(shard)
+        return sorted(sooner)
 
     def in_contact_time(
         self,

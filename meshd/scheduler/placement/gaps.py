@@ -7,7 +7,7 @@ from dataclasses import replace
 from meshd.core import Effect, PayloadOffered
 from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PLACEMENT
+from meshd.routing.tolerances import PASS_TOLERANCE_NS, PLACEMENT
 from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols.types import SECOND, Instant, NodeId
 
@@ -58,6 +58,10 @@ class Gaps:
         """Return whether a node is out of contact now, or will be at the later time `at`."""
         return node != self._me and bool(self.arrival(node, now) or self._late_arrival(node, at))
 
+    def is_intermittent(self, node: NodeId, now: Instant) -> bool:
+        """Return whether passes connect this node and another."""
+        return self._router.is_intermittent(node, now)
+
     def _late_arrival(self, node: NodeId, at: Instant) -> Instant | None:
         route = self._router.predict(self._me, node, at)
         arrives_at = self.isolated_until(at) if route is None else route.arrive
@@ -75,11 +79,14 @@ class Gaps:
     def outlast(self, effect: Effect, now: Instant) -> Effect:
         """Extend the lifetime of a job's packet, so that it waits in custody for its contact.
 
-        Its own lifetime then begins with that contact, and so it is lost if the pass fails.
+        Its own lifetime then begins when that contact is as late as is tolerated. It is lost if the
+        pass is.
         """
         if not isinstance(effect, PayloadOffered) or effect.port not in (JOB_PORT, BLOB_PORT):
             return effect
         arrives_at = self.latest_arrival(effect.destination, now)
         if arrives_at is None:
             return effect
-        return replace(effect, lifetime_ns=arrives_at - now + effect.lifetime_ns)
+        return replace(
+            effect, lifetime_ns=arrives_at + PASS_TOLERANCE_NS - now + effect.lifetime_ns
+        )

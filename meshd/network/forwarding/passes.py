@@ -1,0 +1,276 @@
+"""Compares a node's passes with their prediction.
+
+A *pass* is a contact between two nodes that the plan separates by gaps at other times. Its link
+may come up and end before or after the predicted times, or fail in between, without any node having
+failed. `Passes` says when such a link is worth having outside its contact, reports how it deviates
+from the plan, and judges a pass only when it is over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple
+
+from meshd.core import Effect, PassMissed, Publish, StatementAccepted
+from meshd.network.forwarding.dialing import DIAL_TIMEOUT_NS, light_allowance_ns
+from meshd.orbits.contacts.plan import Contact
+from meshd.routing.router import Router
+from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, PASS_TOLERANCE_NS, PROMPT
+from protocols.bounds import STANDING_MAX
+from protocols.record import PassDeviation, PassReport
+from protocols.tag import tag_of
+from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
+
+REPORT_TTL_NS = 24 * HOUR
+"""Time to live of a `PassReport`. Each of its deviations states its own end."""
+
+LATE_NS = SECOND
+"""Time after its predicted start, on top of the light times of a handshake, that a pass is late."""
+
+HANDSHAKE_LIGHT_TIMES = 20
+"""Upper bound of the number of one-way light times from a dial until its link is ready."""
+
+EVIDENCE_NS = 30 * SECOND
+"""Predicted length below which a pass that does not happen is no evidence against the peer.
+
+Such a pass grazes the horizon, or may lie between two dials.
+"""
+
+CLASSIFIED_NS = MINUTE
+"""Time for which the answer to whether passes connect this node and a peer is reused."""
+
+
+class Margin(NamedTuple):
+    """An interval [begin, finish) next to a predicted contact, in which its link is tolerated."""
+
+    begin: Instant
+    finish: Instant
+    is_early: bool
+    """Whether the interval precedes the contact. Otherwise it follows the contact."""
+
+
+class Passes:
+    """Watches the passes of one node. A node in a lattice has none.
+
+    Args:
+        tolerance_ns: The length of the margins before and after each predicted contact.
+    """
+
+    def __init__(self, me: NodeId, router: Router, tolerance_ns: Duration) -> None:
+        self._me = me
+        self._router = router
+        self._tolerance_ns = tolerance_ns
+        self._started_at: Instant | None = None
+        self._is_pass: dict[NodeId, tuple[Instant, bool]] = {}
+        """Whether passes connect this node and each peer, and until when that answer is reused."""
+        self._is_gap: dict[tuple[NodeId, Margin], bool] = {}
+        self._gaps_index: object = None
+        """The router's index of nodes for which `_is_gap` was computed."""
+        self._over_until: dict[NodeId, Instant] = {}
+        """The end of the margin after each pass whose link stopped working as predicted."""
+        self._late_from: dict[NodeId, Instant] = {}
+        """The time from which each link that an open contact lacks counts as missing."""
+        self._heard_at: dict[int, Instant] = {}
+        """The time at which this node last heard from the node at each site that it has met."""
+        self._unheard: dict[NodeId, Instant] = {}
+        """The predicted end of each pass whose peer has not been heard in it so far."""
+        self._report = PassReport(())
+        self._deadline: Instant | None = None
+
+    def is_pass(self, node: NodeId, now: Instant) -> bool:
+        """Return whether the contact with a neighbour is a pass, whose silence proves nothing."""
+        if self._is_pass.get(node, (now, False))[0] <= now:
+            self._is_pass = {peer: known for peer, known in self._is_pass.items() if known[0] > now}
+            self._is_pass[node] = now + CLASSIFIED_NS, self._router.is_intermittent(node, now)
+        return self._is_pass[node][1]
+
+    # --- links outside their contacts -------------------------------------------------------------
+
+    def margin(self, node: NodeId, now: Instant) -> Margin | None:
+        """Return the margin of a contact with a node in which `now` lies, or None if there is none.
+
+        There is none during a contact, or while an outage rules out the link.
+        """
+        contacts = self._contacts_with(node)
+        after = next((each for each in contacts if each.finish > now), None)
+        before = next((each for each in reversed(contacts) if each.finish <= now), None)
+        if (after and after.begin <= now) or self._router.outages.excused_until(node, now):
+            return None
+        if before and now < (until := before.finish + self._tolerance_ns):
+            return Margin(before.finish, min(until, after.begin) if after else until, False)
+        if after and now >= (since := after.begin - self._tolerance_ns):
+            return Margin(max(since, before.finish) if before else since, after.begin, True)
+        return None
+
+    def bridges_gap(self, node: NodeId, margin: Margin) -> bool:
+        """Return whether the plan has no other prompt route to a node where a margin meets it.
+
+        Only then is the link worth having. In a connected mesh, links keep to their contacts.
+        """
+        if self._gaps_index is not self._router.node_index:
+            self._gaps_index = self._router.node_index
+            self._is_gap = {}
+        if (node, margin) not in self._is_gap:
+            at = margin.finish - 2 * PROMPT.limit_ns if margin.is_early else margin.begin
+            self._is_gap[node, margin] = self._router.predicts_gap(node, at)
+        return self._is_gap[node, margin]
+
+    def to_dial(self, now: Instant, until: Instant | None) -> tuple[list[NodeId], Instant | None]:
+        """Return the nodes to dial outside their contacts, and when to ask again.
+
+        Args:
+            until: The next start or end of a contact, at which the caller asks again anyway.
+        """
+        self._is_gap = {key: is_gap for key, is_gap in self._is_gap.items() if key[1].finish > now}
+        self._over_until = {node: at for node, at in self._over_until.items() if at > now}
+        nodes = []
+        changes = [] if until is None else [until]
+        for node, since in self._margins_until(now, until or now):
+            margin = self.margin(node, since)
+            if margin is None or not self.bridges_gap(node, margin):
+                continue
+            if since > now:
+                changes.append(since)
+            elif node not in self._over_until and not self._delays_contact(node, now):
+                nodes.append(node)
+                changes.append(margin.finish)
+        return nodes, min(changes, default=None)
+
+    def _margins_until(self, now: Instant, until: Instant) -> Iterable[tuple[NodeId, Instant]]:
+        """Yield each peer with a margin between two times, and the first such time in it."""
+        router = self._router
+        site = router.directory.site(self._me)
+        if router.plan is None or site is None or not self._tolerance_ns:
+            return
+        for contact in router.plan.contacts_of(site):
+            since = contact.begin - self._tolerance_ns
+            if since > until:
+                return
+            is_near = now < contact.begin or contact.finish <= now < (
+                contact.finish + self._tolerance_ns
+            )
+            if is_near and (node := router.directory.node_at(contact.peer)) is not None:
+                yield node, max(now, since)
+
+    def _delays_contact(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a dial that fails might still be pending when the next contact begins."""
+        ends_at = now + DIAL_TIMEOUT_NS + light_allowance_ns(self._light_ns(node, now))
+        return any(now < each.begin < ends_at for each in self._contacts_with(node))
+
+    def on_over(self, node: NodeId, now: Instant) -> None:
+        """Stop dialling a node whose link has not outlasted its contact."""
+        if (margin := self.margin(node, now)) is not None:
+            self._over_until[node] = margin.finish
+
+    # --- deviations and missed passes -------------------------------------------------------------
+
+    def on_link_lost(self, node: NodeId, now: Instant) -> None:
+        self.on_heard(node, now)
+        self._late_from[node] = now
+
+    def on_statement(self, event: StatementAccepted, now: Instant) -> list[Effect]:
+        """Count news of a peer as a sign of life, and replace an own report from an earlier run."""
+        if event.author in self._unheard:
+            since = self._late_from.get(event.author, self._unheard[event.author])
+            if event.issued_at >= since - CLOCK_TOLERANCE_NS:
+                self.on_heard(event.author, now)
+        is_own = event.author == self._me and isinstance(event.body, PassReport)
+        is_stale = is_own and event.body != self._report
+        return [Publish(self._report, REPORT_TTL_NS)] if is_stale else []
+
+    def on_heard(self, node: NodeId, now: Instant) -> None:
+        """Record a sign of life, with which a node has not missed its current pass."""
+        self._unheard.pop(node, None)
+        if (site := self._router.directory.site(node)) is not None:
+            self._heard_at[site] = now
+
+    def next_deadline(self) -> Instant | None:
+        return self._deadline
+
+    def review(
+        self, missing: Collection[NodeId], extra: Mapping[NodeId, Margin], now: Instant
+    ) -> list[Effect]:
+        """Publish how the passes deviate from the plan, and judge those that are over.
+
+        Args:
+            missing: The nodes with which this one has an open contact but no link.
+            extra: The nodes to which it has a working link outside any contact, with its margin.
+        """
+        self._started_at = now if self._started_at is None else self._started_at
+        self._late_from = {
+            node: self._late_from.get(node) or now + self._grace_ns(node, now) for node in missing
+        }
+        effects: list[Effect] = []
+        deviations = [
+            PassDeviation(tag_of(node), margin.begin, margin.finish, True)
+            for node, margin in extra.items()
+            if self.bridges_gap(node, margin)
+        ]
+        times = [at for at in self._late_from.values() if at > now]
+        times += [margin.finish for margin in extra.values()]
+        for node, since in self._late_from.items():
+            if since <= now and self.is_pass(node, now):
+                begin, finish = self._pass_at(node, now)
+                effects += self._expect(node, begin, finish)
+                back_at = since + PASS_TOLERANCE_NS
+                until = min(back_at, finish) if now < back_at else finish
+                deviations.append(PassDeviation(tag_of(node), begin, until, False))
+                times.append(until)
+        for node, finish in list(self._unheard.items()):
+            if now < finish + self._tolerance_ns:
+                times.append(finish + self._tolerance_ns)
+            else:
+                del self._unheard[node]
+                effects.append(PassMissed(node))
+        self._deadline = min(times, default=None)
+        return [*self._publish(deviations), *effects]
+
+    def _expect(self, node: NodeId, begin: Instant, finish: Instant) -> list[Effect]:
+        """Await a peer that is missing from a pass, unless it was heard in that pass already.
+
+        Returns:
+            The judgement of the previous pass, if that ended only a moment ago.
+        """
+        assert self._started_at is not None
+        heard_at = self._heard_at.get(self._router.directory.site(node) or 0)
+        is_heard = heard_at is not None and heard_at >= begin - self._tolerance_ns
+        if is_heard or finish - max(begin, self._started_at) < EVIDENCE_NS:
+            return []
+        previous = self._unheard.get(node, finish)
+        self._unheard[node] = finish
+        return [PassMissed(node)] if previous < begin else []
+
+    def _publish(self, deviations: list[PassDeviation]) -> list[Effect]:
+        report = PassReport(tuple(sorted(deviations)[:STANDING_MAX]))
+        if report == self._report:
+            return []
+        self._report = report
+        return [Publish(report, REPORT_TTL_NS)]
+
+    def _grace_ns(self, node: NodeId, now: Instant) -> Duration:
+        handshake_ns = HANDSHAKE_LIGHT_TIMES * self._light_ns(node, now)
+        return self._router.pace.stretch(LATE_NS) + handshake_ns
+
+    def _light_ns(self, node: NodeId, now: Instant) -> Duration:
+        plan = self._router.plan
+        is_known = plan is not None and plan.start <= now < plan.end
+        return (is_known and self._router.light_time_ns(self._me, node, now)) or 0
+
+    def _pass_at(self, node: NodeId, now: Instant) -> tuple[Instant, Instant]:
+        """Return the start and end of the open pass, which has a contact for each of its rates."""
+        begin = finish = 0
+        for contact in self._contacts_with(node):
+            if contact.begin != finish:
+                if contact.begin > now:
+                    break
+                begin = contact.begin
+            finish = contact.finish
+        return begin, finish
+
+    def _contacts_with(self, node: NodeId) -> tuple[Contact, ...]:
+        router = self._router
+        a = router.directory.site(self._me)
+        b = router.directory.site(node)
+        if router.plan is None or a is None or b is None:
+            return ()
+        return router.plan.contacts_between(a, b)
