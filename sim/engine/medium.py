@@ -119,12 +119,13 @@ class Medium:
 
     def _as_expected(self, channel: LinkChannel, site: int, peer: int, at: Instant) -> LinkChannel:
         """Return a true channel with the end that the nodes' plan gives a link that opens `at`."""
-        if self._believed is not None:
-            for contact in self._believed.contacts_between(site, peer):
-                if at < contact.finish:
-                    finish = _channel_of(self._believed, site, contact).finish
-                    return replace(channel, expected_finish=finish)
-        return channel
+        if self._believed is None:
+            return channel
+        for contact in self._believed.contacts_between(site, peer):
+            if at < contact.finish:
+                finish = _channel_of(self._believed, site, contact).finish
+                return replace(channel, expected_finish=finish)
+        return replace(channel, expected_finish=at)
 
     def transmit(self, link: Link, side: int, size: int, now: Instant) -> Transmission | DropReason:
         """Transmit a frame of `size` bytes from one side of a link, after all earlier frames.

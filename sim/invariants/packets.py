@@ -16,6 +16,8 @@ from protocols.gossip import Listing
 from protocols.priority import Priority
 from protocols.types import Instant, LinkId, NodeId, PacketId
 from sim.engine.host import Host
+from sim.engine.links import SILENCE_NS
+from sim.engine.medium import LinkChannel
 from sim.invariants.encryption import plain_text_of
 from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.waivers import Waiver, waive
@@ -111,7 +113,7 @@ class ForwardingRules(Invariant):
         )
         there = host.links.get(link)
         if there is not None and host.clock is None and host.backlog is None:
-            is_open = there.channel.is_expected_at(local_time) or _is_standing(host, link)
+            is_open = _seems_open(there.channel, local_time) or _is_standing(host, link)
             require(is_open, "no packet is sent outside a contact", packet.id)
             key = (host.index, packet.destination, packet.id, hops)
             self.reached["a packet was sent again"] += key in self._sent
@@ -124,6 +126,12 @@ class ForwardingRules(Invariant):
         """
         seen = packet in self._forged or (packet, hop) in host.running.forwarder.tables().seen
         require(seen, "a node records every packet that it accepts", host.name, packet, hop)
+
+
+def _seems_open(channel: LinkChannel, at: Instant) -> bool:
+    """Return whether a contact is open by the plan, or outlasts it as far as a node can tell."""
+    is_longer = channel.expected_finish not in (None, channel.finish)
+    return channel.is_expected_at(at) or (is_longer and channel.open_at(at - SILENCE_NS))
 
 
 def _is_standing(host: Host, link: LinkId) -> bool:
