@@ -118,6 +118,8 @@ SETTINGS: dict[str, Any] = {
     "ground": Ground,
     "antennas": Antennas,
     "link": "Override one link rule, as KEY=VALUE, such as acquisition=15s. Can be repeated.",
+    "pass_tolerance": "Dial and use the link of a pass for this long before and after its "
+    "predicted time, at most 5m; 0s keeps links exactly to the plan. Default: 3m.",
     "blobs_max_mb": "Disk space for stored files (blobs), in MiB. Default: half of the space that "
     "would be free without them, and at least 2048.",
     "metrics": "Serve Prometheus metrics at this HOST:PORT, such as 127.0.0.1:9469. Default: off.",

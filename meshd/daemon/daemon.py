@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from meshd.base.distribution import installed_version
+from meshd.base.durations import parse_duration
 from meshd.base.intake.functions import UserFunction
 from meshd.base.python_version import python_platform
 from meshd.base.waits import Pace
@@ -382,6 +383,7 @@ class Daemon:
             features=features_with(self.plan_source, self._machine_features()),
             placement=self.placement,
             require_encryption=config.require_encryption,
+            pass_tolerance_ns=parse_duration(config.pass_tolerance),
         )
 
     def _machine_features(self) -> list[str]:

@@ -10,12 +10,14 @@ import os
 import sys
 import tomllib
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, Literal, get_args
 
 import msgspec
 from msgspec import Meta
 
+from meshd.base.durations import parse_duration
 from meshd.base.intake.places import name_of_place, split_places
 from meshd.base.names import did_you_mean
 from meshd.host.adapters.address import host_and_port, split_address
@@ -24,6 +26,7 @@ from meshd.host.adapters.user_files import read_user_settings
 from meshd.scheduler.power.spacecraft import is_craft_file, spacecraft_named
 from protocols.errors import InputError
 from protocols.jobspec import Accelerator
+from protocols.types import MINUTE
 
 JOIN_VARIABLE = "MESHD_JOIN"
 """Environment variable that gives the token of `meshd up --join`. It is not a setting."""
@@ -55,6 +58,9 @@ RIVALS = {
     "city": "satellite",
 }
 """Mutually exclusive settings. A flag or variable for one overrides the other in config.toml."""
+
+PASS_TOLERANCE_MAX_NS = 5 * MINUTE
+"""Largest accepted value of the setting `pass_tolerance`."""
 
 Text = Annotated[str, Meta(max_length=1_024)]
 
@@ -126,6 +132,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     link: Annotated[tuple[Text, ...], Meta(max_length=32)] = ()
     """Further link parameters that override the constellation's defaults, each as KEY=VALUE, such
     as `isl_range_max_km=5000`.
+    """
+    pass_tolerance: Text = "3m"
+    """Mission time before and after a predicted pass in which its link is dialled and used, as a
+    duration of at most `5m`. With `0s`, links keep exactly to the plan.
     """
     slots: Annotated[int, Meta(ge=0, le=4_096)] = 1
     """Number of shards that this node runs concurrently."""
@@ -386,9 +396,19 @@ def _convert(data: dict[str, Any], source: str) -> Config:
         if isinstance(data.get(key), str):
             data[key] = [data[key]] if data[key] else []
     try:
-        return msgspec.convert(data, Config, strict=False)
+        config = msgspec.convert(data, Config, strict=False)
     except msgspec.ValidationError as error:
         raise InputError("bad-config", f"{source}: {error}") from None
+    _check_pass_tolerance(config.pass_tolerance, source)
+    return config
+
+
+def _check_pass_tolerance(text: str, source: str) -> None:
+    with suppress(InputError):
+        if parse_duration(text) <= PASS_TOLERANCE_MAX_NS:
+            return
+    allowed = f"a duration from 0s to {PASS_TOLERANCE_MAX_NS // MINUTE}m, such as 90s"
+    raise InputError("bad-config", f"{source}: pass_tolerance must be {allowed}, not {text!r}")
 
 
 def is_loopback(address: str) -> bool:

@@ -55,7 +55,7 @@ from sim.drivers.commands import (
     StoreAndRequest,
     SubmitJob,
 )
-from sim.drivers.environment import ExperimentEnvironment
+from sim.drivers.environment import ExperimentEnvironment, RealEnvironment
 from sim.engine.simulator import LETTER_READ_DELAY_NS
 from sim.outcomes.power import PowerLog
 from sim.outcomes.recorder import letter_payload, packets_held_by, predicted_arrival
@@ -153,6 +153,9 @@ class LocalDaemonGroup:
             slots=node.slots if satellite else node.ground_slots,
             craft="none" if craft is None else craft.name,
         )
+        if isinstance(self._environment, RealEnvironment):
+            # Loopback works at all times, but this driver's true passes are those of the plan.
+            config = msgspec.structs.replace(config, pass_tolerance="0s")
         source = PlanSource(setting.sky, setting.policy) if setting.sky and setting.policy else None
         self.fleet.shared.placement = setting.placement
         await self.fleet.wait_ended(name)

@@ -6,8 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from meshd.base.durations import parse_duration
 from meshd.host.adapters.home_folder import home_folder
 from meshd.host.config import Config, load_config
+from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols.errors import InputError
 
 
@@ -28,6 +30,9 @@ def test_the_order_of_sources(tmp_path: Path) -> None:
         ("slots = ", "config.toml"),
         ("speed = 0.0", "> 0"),
         ('accept_jobs = "maybe"', "accept_jobs"),
+        ('pass_tolerance = "301s"', "config.toml: pass_tolerance must be .* 0s to 5m.* not '301s'"),
+        ('pass_tolerance = "-1s"', "pass_tolerance must be a duration"),
+        ("pass_tolerance = 90", "pass_tolerance"),
     ],
 )
 def test_a_bad_key_is_named(tmp_path: Path, text: str, message: str) -> None:
@@ -49,6 +54,12 @@ def test_contradictions_are_refused(tmp_path: Path, flags: dict[str, str]) -> No
     with pytest.raises(InputError) as refused:
         load_config(tmp_path, flags, {})
     assert refused.value.code == "bad-config"
+
+
+def test_the_pass_tolerance_is_the_stated_one_unless_it_is_set(tmp_path: Path) -> None:
+    assert parse_duration(Config().pass_tolerance) == PASS_TOLERANCE_NS
+    assert load_config(tmp_path, {"pass_tolerance": "5m"}, {}).pass_tolerance == "5m"
+    assert load_config(tmp_path, {}, {"MESHD_PASS_TOLERANCE": "0s"}).pass_tolerance == "0s"
 
 
 def test_remote_jobs_are_accepted_only_on_loopback_by_default() -> None:

@@ -15,8 +15,9 @@ from typing import TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
+from meshd.base.durations import parse_duration as parse_duration
 from protocols.errors import InputError
-from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration, Instant
+from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Instant
 
 FloatArray: TypeAlias = NDArray[np.float64]
 IntArray: TypeAlias = NDArray[np.int64]
@@ -36,9 +37,6 @@ EARTH_ROTATION_RAD_S = 1.002737909350795 * 2 * math.pi / 86_400
 _UNIX_ORDINAL = date(1970, 1, 1).toordinal()
 """The `date.toordinal` day number of 1 January 1970."""
 
-_UNITS = {"ms": MILLISECOND, "s": SECOND, "m": MINUTE, "h": HOUR, "d": DAY}
-"""Nanoseconds in each unit that a duration may be written in."""
-
 _TIME = re.compile(
     r"(?P<year>\d{4})[-/](?:(?P<month>\d\d)[-/](?P<day>\d\d)|(?P<ordinal>\d{3}))"
     r"(?:[T -](?P<hour>\d\d):(?P<minute>\d\d)(?::(?P<second>\d\d)(?:[.,](?P<part>\d{0,18}))?)?)?"
@@ -46,12 +44,6 @@ _TIME = re.compile(
     re.ASCII | re.IGNORECASE,
 )
 """Pattern of a calendar or day-of-year date, with an optional time of day and time zone."""
-
-_DURATION = re.compile(r"(?:\d+(?:\.\d+)?(?:ms|s|m|h|d))+", re.ASCII)
-"""Pattern of a complete duration, such as `1h30m`."""
-
-_DURATION_PART = re.compile(r"(\d+)(?:\.(\d+))?(ms|s|m|h|d)", re.ASCII)
-"""Pattern of one term of a duration; it captures the integer part, decimals and unit."""
 
 
 def julian_date(at: Instant) -> tuple[float, float]:
@@ -99,26 +91,6 @@ def calendar_instant(year: int, month: int, day: int, nanoseconds: int = 0) -> I
         ValueError: If the date does not exist.
     """
     return (date(year, month, day).toordinal() - _UNIX_ORDINAL) * DAY + nanoseconds
-
-
-def parse_duration(text: str) -> Duration:
-    """Parse a duration such as `90s`, `20m`, `1.5h`, `1h30m`, `1d` or `250ms` into nanoseconds.
-
-    Raises:
-        InputError: "bad-duration" if the text has another form.
-    """
-    word = text.strip().lower()
-    if not _DURATION.fullmatch(word):
-        raise InputError(
-            "bad-duration", f"not a duration: {text!r}; write 90s, 20m, 2h, 1d or 1h30m"
-        )
-    total = 0
-    for whole, decimals, unit in _DURATION_PART.findall(word):
-        size = _UNITS[unit]
-        total += int(whole) * size
-        if decimals:
-            total += int(decimals) * size // 10 ** len(decimals)
-    return total
 
 
 def parse_time(text: str, base: Instant | None = None) -> Instant:
