@@ -64,8 +64,8 @@ class Passes:
         self._is_pass: dict[NodeId, tuple[Instant, bool]] = {}
         """Whether passes connect this node and each peer, and until when that answer is reused."""
         self._is_gap: dict[tuple[NodeId, Margin], bool] = {}
-        self._gaps_index: object = None
-        """The router's index of nodes for which `_is_gap` was computed."""
+        self._gaps_mesh: object = None
+        """The absent sites and the standing links for which `_is_gap` was computed."""
         self._over_until: dict[NodeId, Instant] = {}
         """The end of the margin after each pass whose link stopped working as predicted."""
         self._late_from: dict[NodeId, Instant] = {}
@@ -107,9 +107,10 @@ class Passes:
 
         Only then is the link worth having. In a connected mesh, links keep to their contacts.
         """
-        if self._gaps_index is not self._router.node_index:
-            self._gaps_index = self._router.node_index
+        mesh = self._router.node_index.absent, self._router.overlay.standing
+        if mesh != self._gaps_mesh:
             self._is_gap = {}
+        self._gaps_mesh = mesh
         if (node, margin) not in self._is_gap:
             at = margin.finish - 2 * PROMPT.limit_ns if margin.is_early else margin.begin
             self._is_gap[node, margin] = self._router.predicts_gap(node, at)
@@ -121,7 +122,8 @@ class Passes:
         Args:
             until: The next start or end of a contact, at which the caller asks again anyway.
         """
-        self._is_gap = {key: is_gap for key, is_gap in self._is_gap.items() if key[1].finish > now}
+        recent = now - CLASSIFIED_NS
+        self._is_gap = {key: gap for key, gap in self._is_gap.items() if key[1].finish > recent}
         self._over_until = {node: at for node, at in self._over_until.items() if at > now}
         nodes = []
         changes = [] if until is None else [until]
@@ -170,10 +172,9 @@ class Passes:
 
     def on_statement(self, event: StatementAccepted, now: Instant) -> list[Effect]:
         """Count news of a peer as a sign of life, and replace an own report from an earlier run."""
-        if event.author in self._unheard:
-            since = self._late_from.get(event.author, self._unheard[event.author])
-            if event.issued_at >= since - CLOCK_TOLERANCE_NS:
-                self.on_heard(event.author, now)
+        since = self._late_from.get(event.author) or self._unheard.get(event.author)
+        if since is not None and event.issued_at >= since - CLOCK_TOLERANCE_NS:
+            self.on_heard(event.author, now)
         is_own = event.author == self._me and isinstance(event.body, PassReport)
         is_stale = is_own and event.body != self._report
         return [Publish(self._report, REPORT_TTL_NS)] if is_stale else []
@@ -206,7 +207,8 @@ class Passes:
             for node, margin in extra.items()
             if self.bridges_gap(node, margin)
         ]
-        times = [at for at in self._late_from.values() if at > now]
+        awaited = ((node, at) for node, at in self._late_from.items() if at > now)
+        times = [at for node, at in awaited if self._follows_gap(node, now)]
         times += [margin.finish for margin in extra.values()]
         for node, since in self._late_from.items():
             if since <= now and self.is_pass(node, now):
@@ -224,6 +226,13 @@ class Passes:
                 effects.append(PassMissed(node))
         self._deadline = min(times, default=None)
         return [*self._publish(deviations), *effects]
+
+    def _follows_gap(self, node: NodeId, now: Instant) -> bool:
+        """Return whether an open contact has ended a gap. Any other is missed when a dial fails."""
+        begin, _ = self._pass_at(node, now)
+        plan = self._router.plan
+        before = Margin(begin - self._tolerance_ns, begin, True)
+        return plan is not None and begin > plan.start and self.bridges_gap(node, before)
 
     def _expect(self, node: NodeId, begin: Instant, finish: Instant) -> list[Effect]:
         """Await a peer that is missing from a pass, unless it was heard in that pass already.

@@ -534,8 +534,8 @@ class ShardWatch:
     """Time at which the offer or lease expires. It is renewed until the result is delivered."""
     lease_ns: Duration = LEASE_NS
     """Lease duration: how long the node that holds the shard may go without renewing."""
-    renewed_at: Instant = 0
-    """Time at which the lease was granted or last renewed."""
+    presence_at: Instant = 0
+    """Issue time of the holder's presence when the lease was granted or last renewed."""
     overdue_count: int = 0
     """Number of times since then that a pass was taken to have held up the renewal."""
     former: dict[NodeId, FormerLease] = field(default_factory=dict)
@@ -583,8 +583,8 @@ class ShardWatch:
         self.awaiting_input = awaits_input
         self.inputs = None
 
-    def on_renewed(self, now: Instant) -> None:
-        self.renewed_at = now
+    def on_renewed(self, presence_at: Instant) -> None:
+        self.presence_at = presence_at
         self.overdue_count = 0
 
     def on_overdue(self) -> None:

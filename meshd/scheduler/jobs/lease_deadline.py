@@ -105,15 +105,25 @@ class LeaseDeadlines:
             known[node] = self._router.is_intermittent(node, now)
         return known[node]
 
-    def may_be_held_up(self, node: NodeId, renewed_at: Instant, now: Instant) -> bool:
-        """Return whether a pass can explain why a holder has been silent since `renewed_at`.
-
-        It cannot if a new presence, as after a restart, has arrived in place of a renewal.
-        """
+    def presence_of(self, node: NodeId) -> Instant:
+        """Return the issue time of a node's latest presence, or 0 if the node is unknown."""
         member = self._router.directory.members.get(node)
-        if member is None or not self.is_intermittent(node, now):
+        return member.issued_at if member else 0
+
+    def may_be_held_up(self, node: NodeId, presence_at: Instant, count: int, now: Instant) -> bool:
+        """Return whether a pass can explain why a holder's renewal is overdue.
+
+        It hardly can if a new presence, as after a restart, has arrived in place of the renewal.
+
+        Args:
+            presence_at: The holder's presence at its last renewal, as `presence_of` gave it.
+            count: The number of times that this renewal has been excused before.
+        """
+        if count >= OVERDUE_MAX or not self.is_intermittent(node, now):
             return False
-        return member.issued_at <= renewed_at or not self._router.is_reachable(node, now, PROMPT)
+        if self.presence_of(node) == presence_at:
+            return True
+        return count == 0 and not self._router.is_reachable(node, now, PROMPT)
 
     def has_just_returned(self, node: NodeId, now: Instant) -> bool:
         """Return whether a gap between a node and this one has ended within the last second.

@@ -24,7 +24,6 @@ from meshd.scheduler.jobs.lease_deadline import (
     LEASE_NS,
     LONG_LEASE_NS,
     LONG_SHARD_NS,
-    OVERDUE_MAX,
     OVERDUE_NS,
     LeaseDeadlines,
     lease_length_ns,
@@ -176,7 +175,8 @@ class Leases:
 
     def _extend(self, job: ActiveJob, shard: int, now: Instant) -> None:
         """Give a shard's holder a whole lease from now on."""
-        job.watches[shard].on_renewed(now)
+        holder = job.shards[shard].holder
+        job.watches[shard].on_renewed(self._deadlines.presence_of(holder) if holder else 0)
         self._set_timer(job, shard, now)
 
     def _set_timer(self, job: ActiveJob, shard: int, now: Instant, at_most: Instant = 0) -> None:
@@ -390,9 +390,7 @@ class Leases:
             self._set_timer(job, shard, now, at_most=watch.expires_at)
         elif deadlines.has_just_returned(holder, now):  # Its link is still coming up.
             self._set_timer(job, shard, now)
-        elif watch.overdue_count < OVERDUE_MAX and deadlines.may_be_held_up(
-            holder, watch.renewed_at, now
-        ):
+        elif deadlines.may_be_held_up(holder, watch.presence_at, watch.overdue_count, now):
             watch.on_overdue()
             self._set_timer(job, shard, now)
         else:

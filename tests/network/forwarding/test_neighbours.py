@@ -57,13 +57,23 @@ L2 = LinkId(2)
 """Id of the second link that a test opens."""
 
 
+class ConnectedRouter(PlanRouter):
+    """The router of a mesh in which other routes connect A and B, so that they have no passes."""
+
+    def predicts_gap(self, node, at):
+        return False
+
+    def is_intermittent(self, node, now):
+        return False
+
+
 class NeighboursHarness:
     """One node's `Neighbours` state machine, with a plan that has one contact between A and B."""
 
     def __init__(self, me: NodeId, begin: int = BEGIN, next_begin: int = FINISH) -> None:
         self.me = me
         self.other = B if me == A else A
-        self.router = PlanRouter(me)
+        self.router = ConnectedRouter(me)
         self.neighbours = Neighbours(me, me, self.router, open_trust(me))
         contacts = [(0, 1, begin, FINISH)]
         if next_begin > FINISH:

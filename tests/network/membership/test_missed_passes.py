@@ -43,16 +43,17 @@ both_dial = pytest.mark.parametrize("seed", [1, 2, 3])
 
 
 @both_dial
-def test_a_satellite_that_misses_its_only_station_is_gone_until_it_returns(seed: int) -> None:
-    world = fleet(("east", 5 * MINUTE, MINUTE), ("east", 10 * MINUTE, MINUTE), seed=seed)
+def test_a_satellite_that_misses_two_passes_is_gone_until_it_returns(seed: int) -> None:
+    """Each pass is judged three minutes after its end, at minutes 9 and 19."""
+    world = fleet(*(("east", at * MINUTE, MINUTE) for at in (5, 15, 25)), seed=seed)
     world.kill("sat")
-    world.run_until(5 * MINUTE)
-    assert verdicts(world) == {None}
-    world.run_for(15 * SECOND)
-    assert verdicts(world) == {"gone"}
-    world.run_until(8 * MINUTE)
+    for minute, before, after in ((9, None, "suspect"), (19, "suspect", "gone")):
+        world.run_until(minute * MINUTE - SECOND)
+        assert verdicts(world) == {before}
+        world.run_for(2 * SECOND)
+        assert verdicts(world) == {after}
     world.restart("sat")
-    world.run_until(10 * MINUTE + 15 * SECOND)
+    world.run_until(25 * MINUTE + 15 * SECOND)
     assert verdicts(world) == verdicts(world, on="east") == {None}
 
 
@@ -60,9 +61,9 @@ def test_a_satellite_that_misses_its_only_station_is_gone_until_it_returns(seed:
 def test_a_satellite_is_suspect_after_one_station_and_gone_after_two(seed: int) -> None:
     world = fleet(("east", 5 * MINUTE, MINUTE), ("west", 10 * MINUTE, MINUTE), seed=seed)
     world.kill("sat")
-    world.run_until(5 * MINUTE + 15 * SECOND)
+    world.run_until(14 * MINUTE - SECOND)
     assert verdicts(world) == {"suspect"}
-    world.run_until(10 * MINUTE + 15 * SECOND)
+    world.run_for(2 * SECOND)
     assert verdicts(world) == {"gone"}
 
 
@@ -104,7 +105,7 @@ def test_a_pass_too_short_for_a_link_is_no_evidence(seed: int, length_ms: int) -
 def test_a_suspect_that_awaits_a_pass_is_not_rechecked_every_second() -> None:
     world = fleet(("east", 5 * MINUTE, MINUTE), ("west", HOUR, MINUTE))
     world.kill("sat")
-    world.run_until(7 * MINUTE)
+    world.run_until(10 * MINUTE)
     waits = []
     for _ in range(3):
         world.run_for(7 * SECOND)
@@ -112,9 +113,10 @@ def test_a_suspect_that_awaits_a_pass_is_not_rechecked_every_second() -> None:
     assert max(waits) > 10 * SECOND
 
 
-def test_the_shard_of_a_satellite_is_taken_back_at_the_first_pass_that_it_misses() -> None:
+def test_a_shard_that_no_other_node_can_run_is_taken_back_after_two_missed_passes() -> None:
     first = ("east", 2 * MINUTE, 20 * SECOND)
-    world = fleet(first, ("east", 10 * MINUTE, MINUTE), ("west", HOUR, MINUTE))
+    later = (("west", hours * HOUR, MINUTE) for hours in (1, 2))
+    world = fleet(first, ("east", 10 * MINUTE, MINUTE), *later)
     spec = JobSpec(
         "name",
         "onnx",
@@ -128,7 +130,7 @@ def test_the_shard_of_a_satellite_is_taken_back_at_the_first_pass_that_it_misses
     reports = world.recorder.jobs[job].reports
     world.run_until(3 * MINUTE)
     world.kill("sat")
-    world.run_until(10 * MINUTE)
+    world.run_until(HOUR + 4 * MINUTE - SECOND)
     assert (reports["held"], reports["replaced"]) == (1, 0)
-    world.run_for(30 * SECOND)
+    world.run_for(2 * SECOND)
     assert reports["replaced"] == 1
