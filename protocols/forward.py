@@ -90,7 +90,10 @@ def answer_id(packet: PacketId, mark: str) -> PacketId:
 
 
 class Hop(msgspec.Struct, frozen=True, array_like=True):
-    """One entry in a packet's recorded path: a node, and the mission time of arrival there."""
+    """One entry in a packet's recorded path: a node, and the time of arrival there.
+
+    The time is on the clock of the node that holds the packet, and each receiver translates it.
+    """
 
     node: Node_
     arrived_at: Nanoseconds

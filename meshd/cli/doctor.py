@@ -24,7 +24,9 @@ from meshd.host.adapters.lost_store import RESTORE_ADVICE, STORE, check_store_ex
 from meshd.host.adapters.processes import raise_file_limit
 from meshd.host.adapters.terminal import print_json, print_line
 from meshd.host.config import Config, load_config
+from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols.errors import MeshError
+from protocols.types import SECOND
 
 FREE_BYTES_MIN = 256 << 20
 """Free disk space, in bytes, below which `meshd doctor` warns."""
@@ -32,7 +34,7 @@ FREE_BYTES_MIN = 256 << 20
 CLOCK_WARNING_S = 5.0
 """Clock offset from the neighbours, in seconds, above which `meshd doctor` warns."""
 
-CLOCK_FAILURE_S = 60.0
+CLOCK_FAILURE_S = CLOCK_TOLERANCE_NS / SECOND
 """Clock offset from the neighbours, in seconds, above which the clock check fails."""
 
 FILES_MIN = 1_024
@@ -171,13 +173,13 @@ def _daemon(client: Client) -> Iterator[Finding]:
             each["code"], "warning" if mild else "failed", each["message"], each["advice"]
         )
     ahead = status["clock_ahead_s"]
-    explained = any(problem["code"] == "clock-mismatch" for problem in problems)
+    explained = any(problem["code"] in ("clock-mismatch", "clock-error") for problem in problems)
     if ahead is not None and abs(ahead) > CLOCK_WARNING_S and not explained:
         state: Literal["failed", "warning"] = (
-            "failed" if abs(ahead) > CLOCK_FAILURE_S else "warning"
+            "failed" if round(abs(ahead)) > CLOCK_FAILURE_S else "warning"
         )
         found = f"{abs(ahead):.0f} s {'ahead of' if ahead > 0 else 'behind'} the neighbours' clocks"
-        advice = "set it with NTP: other nodes reject this node's records if it is over 60 s off"
+        advice = f"set it with NTP before it drifts further: {CLOCK_FAILURE_S:.0f} s are tolerated"
         yield Finding("clock", state, found, advice)
     for line in status["warnings"]:
         yield Finding("elements", "warning", line, "load new ones: meshd elements FILE --at TIME")

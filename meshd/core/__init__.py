@@ -87,6 +87,7 @@ from meshd.core.signals import (
     BlobStored,
     BlobUnwanted,
     BlobWanted,
+    ClockMeasured,
     LinkLost,
     LinkReady,
     MessageReceived,

@@ -28,7 +28,7 @@ from protocols.record import (
     verify,
 )
 from protocols.tag import mark_of, tag_of
-from protocols.types import Instant, NodeId
+from protocols.types import Duration, Instant, NodeId
 
 READ_MAX = 16_384
 """Size of the cache of decoded records, which helps because a process's nodes get the
@@ -47,6 +47,13 @@ class StatementEntry(msgspec.Struct, frozen=True):
     """A 63-bit hash of the statement's bytes, which distinguishes its versions."""
     hops: int = HOPS_EVERYWHERE
     """Remaining hop limit: the number of further links that the statement may be gossiped over."""
+    ahead_ns: Duration = 0
+    """Time by which this node's clock is known to be ahead of the author's."""
+
+    @property
+    def expires_at(self) -> Instant:
+        """The time on this node's clock at which the statement's time to live runs out."""
+        return self.statement.issued_at + self.statement.ttl_ns + self.ahead_ns
 
     @property
     def key(self) -> tuple[NodeId, str]:
@@ -77,7 +84,7 @@ class StatementEntry(msgspec.Struct, frozen=True):
 
     def expired(self, now: Instant) -> bool:
         """Return whether the statement's time to live has run out at `now`."""
-        return self.statement.issued_at + self.statement.ttl_ns <= now
+        return self.expires_at <= now
 
 
 @dataclass(frozen=True, slots=True)

@@ -67,7 +67,7 @@ class PayloadArrived:
     hops: tuple[NodeId, ...]
     """The nodes on the path that the packet took, in order."""
     arrived: tuple[Instant, ...]
-    """The mission time at which the packet reached each node in `hops`."""
+    """The time at which the packet reached each node in `hops`, on this node's clock."""
     behind_ns: Duration = 0
     """Time that the busiest link on the path needs to finish the transfers announced earlier.
 
@@ -223,6 +223,15 @@ class RoutesChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class ClockMeasured:
+    """A signal that the offset between this node's clock and a neighbour's has changed."""
+
+    node: NodeId
+    ahead_ns: Duration
+    """Time by which this node's clock is ahead of the neighbour's."""
+
+
+@dataclass(frozen=True, slots=True)
 class OutagesChanged:
     """A signal that a planned outage was added or cancelled, or that one has reached a new step."""
 
@@ -291,6 +300,7 @@ Signal: TypeAlias = (
     | NodeForgotten
     | StandingLinkRequested
     | RoutesChanged
+    | ClockMeasured
     | OutagesChanged
     | BlobStored
     | BlobWanted

@@ -32,7 +32,7 @@ async def watch_clock(context: DaemonContext) -> None:
     """Poll the system clock, report its steps, and wake the node and the planner after each.
 
     They need waking because trio's timers ignore clock steps and time spent asleep. The task also
-    reports, once per link, a neighbour whose mission clock is configured differently.
+    reports a neighbour whose clock is too far off or configured differently, once while it is so.
 
     Raises:
         ClockSetBack: If the clock was set back too far for mission time to follow.
@@ -53,13 +53,13 @@ async def watch_clock(context: DaemonContext) -> None:
             driver.post(TimerFired())
             if context.plan_source is not None:
                 context.plan_source.updates.wake()
-        ready = [neighbour for neighbour in context.node.neighbours.view() if neighbour.ready]
-        for neighbour in ready:
-            if neighbour.link not in reported and (problem := clock_mismatch(context, neighbour)):
-                driver.report(
-                    Note(problem.code, {"node": neighbour.node, "advice": problem.advice})
-                )
-        reported = {neighbour.link for neighbour in ready}
+        ready = (neighbour for neighbour in context.node.neighbours.view() if neighbour.ready)
+        found = [(each, problem) for each in ready if (problem := clock_mismatch(context, each))]
+        for neighbour, problem in found:
+            if neighbour.link not in reported:
+                fields = {"node": neighbour.node, "message": problem.message}
+                driver.report(Note(problem.code, {**fields, "advice": problem.advice}))
+        reported = {neighbour.link for neighbour, _ in found}
 
 
 async def watch_addresses(context: DaemonContext, links: Libp2pLinks) -> None:

@@ -14,9 +14,10 @@ from meshd.daemon.handlers.events import EventLog
 from meshd.host.adapters.clock import format_epoch
 from meshd.host.adapters.lost_store import STORE
 from meshd.network.forwarding.neighbours import DUPLICATE, EDGE_NS, Neighbour
-from meshd.network.gossip.gossip import DUPLICATE_REPORT_NS, FUTURE_MAX_NS
+from meshd.network.gossip.gossip import DUPLICATE_REPORT_NS
 from meshd.node.stored_rows import SET_ASIDE_ROW
 from meshd.orbits.sky.timescale import format_time
+from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols.errors import MeshError
 from protocols.link import Instance
 from protocols.types import SECOND
@@ -99,28 +100,42 @@ def problems_of(context: DaemonContext, events: EventLog) -> Iterator[Problem]:
 
 
 def clock_mismatch(context: DaemonContext, neighbour: Neighbour) -> Problem | None:
-    """Return a problem if a neighbour's `--epoch` or `--speed` differs from ours, else None.
+    """Return a problem if a neighbour's clock is too far from ours, or set up differently.
 
-    A system clock that is merely wrong is detected separately, by `meshd doctor`.
+    The code is "clock-mismatch" if `--epoch` or `--speed` differ, and "clock-error" if the clocks
+    are merely further apart than is tolerated.
     """
     ours = context.node.config.instance
     theirs = neighbour.instance
     name = context.names.name_of(neighbour.node)
     if ours is None:
-        return None
+        return _clock_error(name, neighbour)
     advice = f"restart {name} {_flags_for(ours)}"
     if theirs is None:  # release 0.1.0 does not send its clock settings
-        differs = abs(neighbour.ahead_ns) > FUTURE_MAX_NS
+        differs = _clock_error(name, neighbour) is not None
         advice += ", or else set the clocks of both machines"
     else:
         apart_ns = ours.epoch - theirs.epoch + (theirs.anchor - ours.anchor) * ours.speed
         differs = ours.speed != theirs.speed or abs(apart_ns) > EDGE_NS
         advice = f"to join its mesh, restart this daemon {_flags_for(theirs)}; or {advice}"
     message = (
-        f"{name} has a different mission clock, {abs(neighbour.ahead_ns) / SECOND:,.0f} s off when "
-        "the link came up: routes and jobs between the two nodes can fail"
+        f"{name} has a different mission clock, {abs(neighbour.ahead_ns) / SECOND:,.0f} s off: "
+        "routes and jobs between the two nodes can fail"
     )
-    return Problem("clock-mismatch", message, advice) if differs else None
+    return Problem("clock-mismatch", message, advice) if differs else _clock_error(name, neighbour)
+
+
+def _clock_error(name: str, neighbour: Neighbour) -> Problem | None:
+    """Return a problem if a neighbour's clock is off by more than the tolerance, to the second."""
+    apart_s = round(abs(neighbour.ahead_ns) / SECOND)
+    tolerated_s = CLOCK_TOLERANCE_NS // SECOND
+    if apart_s <= tolerated_s:
+        return None
+    message = (
+        f"this node's clock is {apart_s:,} s {'ahead of' if neighbour.ahead_ns > 0 else 'behind'} "
+        f"that of {name}; beyond {tolerated_s} s, messages and work can be lost"
+    )
+    return Problem("clock-error", message, "synchronise the clocks of both machines with NTP")
 
 
 def _flags_for(clock: Instance) -> str:

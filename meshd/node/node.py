@@ -209,7 +209,9 @@ class Node:
         self.membership = Membership(me, self.router)
         health = self.router.local_health
         scope = scope_of(self.router)
-        self.gossip = Gossip(me, rng, signer, verifier, self.trust, health, scope)
+        self.gossip = Gossip(
+            me, rng, signer, verifier, self.trust, health, scope, self.router.clocks
+        )
         self.blobs = self.blobs_type(me, self.router)
         self.files = PublishedFiles(me, self.blobs.pins)
         self.listings = FileListings(me, self.router, self.files)
@@ -345,7 +347,7 @@ class Node:
     def _wake(self, timer: TimerFired, now: Instant) -> list[Effect]:
         """Deliver a timer event to each machine whose deadline has passed; return the effects."""
         effects: list[Effect] = []
-        self.router.local_health.on_late_timer(max(0, now - (self.next_deadline() or now)))
+        self.router.local_health.on_timer(self.next_deadline() or now, now)
         for part, cached in enumerate(self._deadlines):
             at = self._machines[part].next_deadline() if self._touched >> part & 1 else cached
             if at is not None and at <= now:

@@ -21,6 +21,7 @@ from meshd.core import (
     BlobUnwanted,
     BlobWanted,
     BootstrapAddressChanged,
+    ClockMeasured,
     DrainChanged,
     Draining,
     FileAdded,
@@ -209,6 +210,7 @@ def _gossip_subscribers() -> _Subscribers:
             Part.MEMBERSHIP,
             Part.SCHEDULER,
         ),
+        ClockMeasured: (Part.OUTAGES,),
         OutagesChanged: (Part.ROUTER, Part.MEMBERSHIP, Part.NEIGHBOURS, Part.SCHEDULER),
         StatementAccepted: (
             Part.TRUST,

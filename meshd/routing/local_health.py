@@ -8,7 +8,7 @@ it down further.
 
 from __future__ import annotations
 
-from protocols.types import MILLISECOND, SECOND, Duration
+from protocols.types import MILLISECOND, SECOND, Duration, Instant
 
 WAKES = 8
 """Smoothing of the moving averages of lateness: each new sample has a weight of 1 / WAKES."""
@@ -18,6 +18,9 @@ LATE_MAX_NS = SECOND
 
 A process that was stopped or suspended once should not count as slow long afterwards.
 """
+
+STALL_NS = SECOND // 2
+"""Lateness of a timer, beyond the usual, which shows that the node was paused or its clock set."""
 
 TURNS = 20
 """Approximate number of event loop iterations for which a multi-hop message waits.
@@ -52,6 +55,17 @@ class LocalHealth:
     def __init__(self) -> None:
         self._late_ns: Duration = 0
         self._answered_ns: Duration = 0
+        self.stalled_at: Instant = 0
+        """The end of the latest pause of this node, or the latest forward step of its clock.
+
+        The two look alike: much time has passed in which the node could not hear anyone.
+        """
+
+    def on_timer(self, due_at: Instant, now: Instant) -> None:
+        """Record that the node's earliest timer, which was due at `due_at`, has fired."""
+        if now - due_at > STALL_NS + self.slack_ns:
+            self.stalled_at = now
+        self.on_late_timer(max(0, now - due_at))
 
     def on_late_timer(self, late_ns: Duration) -> None:
         """Record that a timer fired `late_ns` after its deadline.

@@ -7,21 +7,26 @@ An outage is approached in steps, so that each step has time to complete before 
 3. Routes stop crossing the node, while its links stay up for packets in flight (`ROUTE_LEAD_NS`).
 4. The links close. They reopen `ROUTE_LEAD_NS` after the outage.
 5. The node may be suspected again (`RETURN_NS`).
+
+The times of an outage are on the clock of its node. Neighbours translate them into their own,
+so that both ends of a link take each step together. Nobody knows which clock is right, so steps 1,
+2 and 5 also allow for the clock offsets that the node knows of.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 from msgspec.structs import replace
 
 from meshd.base.waits import REAL_TIME, Pace
-from meshd.core import Effect, Event, OutagesChanged, StatementAccepted, TimerFired
+from meshd.core import ClockMeasured, Effect, Event, OutagesChanged, StatementAccepted, TimerFired
 from meshd.core.roster import Member
 from meshd.orbits.contacts.interruptions import Interruption, interrupted
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky.timescale import format_time
+from meshd.routing.clocks import ClockOffsets
 from protocols.errors import InputError
 from protocols.outage import (
     OUTAGE_HORIZON_NS,
@@ -65,17 +70,28 @@ class Outages:
         changed_at: The time of the latest `OutagesChanged`. No step has been reached since.
     """
 
-    def __init__(self, me: NodeId, pace: Pace = REAL_TIME) -> None:
+    def __init__(
+        self, me: NodeId, pace: Pace = REAL_TIME, clocks: ClockOffsets | None = None
+    ) -> None:
         self._me = me
-        lead = Pace.from_speed(pace.factor / PACE_PER_LEAD)
-        self._replica_lead_ns = lead.stretch(REPLICA_LEAD_NS)
-        self._work_lead_ns = lead.stretch(WORK_LEAD_NS)
-        self._route_lead_ns = lead.stretch(ROUTE_LEAD_NS)
-        self._return_ns = lead.stretch(RETURN_NS)
+        self._clocks = clocks or ClockOffsets()
+        self._lead = Pace.from_speed(pace.factor / PACE_PER_LEAD)
+        self._route_lead_ns = self._lead.stretch(ROUTE_LEAD_NS)
+        self._allow_for(0, 0)
         self.schedules: dict[NodeId, OutageSchedule] = {}
         self.changed_at: Instant = 0
         self._steps: list[Instant] = []
         """The times of all future steps, in order."""
+        self._neighbours = ClockOffsets()
+        """The neighbours' clock offsets as last signalled, from which the steps were computed."""
+
+    def _allow_for(self, behind_ns: Duration, ahead_ns: Duration) -> None:
+        """Set the lead times, given how far this node's clock is behind and ahead of others."""
+        self._errors_ns = behind_ns, ahead_ns
+        self._replica_lead_ns = self._lead.stretch(REPLICA_LEAD_NS) + behind_ns
+        self._work_lead_ns = self._lead.stretch(WORK_LEAD_NS) + behind_ns
+        self._margin_ns = self._route_lead_ns + max(behind_ns, ahead_ns)
+        self._return_ns = self._lead.stretch(RETURN_NS) + max(behind_ns, ahead_ns)
 
     # --- events ---------------------------------------------------------------------------------
 
@@ -83,8 +99,15 @@ class Outages:
         if isinstance(event, StatementAccepted) and isinstance(event.body, OutageSchedule):
             if not self._store(event.body, now):
                 return []
+        elif isinstance(event, ClockMeasured):
+            self._neighbours.learn(event.node, event.ahead_ns)
+            if not any(self.pending(node, now - self._return_ns) for node in self.schedules):
+                return []
+            self._find_steps()
         elif not isinstance(event, TimerFired):
             return []
+        elif self._clocks.extremes_ns() != self._errors_ns:
+            self._find_steps()
         del self._steps[: bisect_right(self._steps, now)]
         self.changed_at = now
         return [OutagesChanged()]
@@ -102,9 +125,13 @@ class Outages:
         if known and (known.version, known.outages) >= (schedule.version, schedule.outages):
             return False
         self.schedules[schedule.node] = schedule
-        outages = (outage for each in self.schedules.values() for outage in each.outages)
-        self._steps = sorted({at for outage in outages for at in self._steps_of(outage)})
+        self._find_steps()
         return True
+
+    def _find_steps(self) -> None:
+        self._allow_for(*self._clocks.extremes_ns())
+        outages = (outage for node in self.schedules for outage in self._outages_of(node))
+        self._steps = sorted({at for outage in outages for at in self._steps_of(outage)})
 
     def _steps_of(self, outage: PlannedOutage) -> tuple[Instant, ...]:
         leads = (self._replica_lead_ns, self._work_lead_ns, self._route_lead_ns, 0)
@@ -113,16 +140,32 @@ class Outages:
 
     # --- queries --------------------------------------------------------------------------------
 
+    def ahead_ns(self, node: NodeId) -> Duration:
+        """Return the clock offset by which a node's outages are translated."""
+        return self._neighbours.ahead_ns(node)
+
     def pending(self, node: NodeId, now: Instant) -> list[PlannedOutage]:
-        """Return a node's outages that have not ended, in order of time."""
-        return sorted(self._within(node, now, 1 << 62, 0))
+        """Return a node's outages that have not ended, as announced and in order of time."""
+        schedule = self.schedules.get(node)
+        now -= self.ahead_ns(node)
+        return sorted(each for each in (schedule.outages if schedule else ()) if now < each.finish)
+
+    def _outages_of(self, node: NodeId) -> Sequence[PlannedOutage]:
+        """Return a node's outages with their times on this node's clock."""
+        schedule = self.schedules.get(node)
+        outages = schedule.outages if schedule else ()
+        if not outages or not (ahead_ns := self.ahead_ns(node)):
+            return outages
+        return [
+            replace(each, begin=each.begin + ahead_ns, finish=each.finish + ahead_ns)
+            for each in outages
+        ]
 
     def _within(
         self, node: NodeId, now: Instant, before_ns: Duration, after_ns: Duration
     ) -> list[PlannedOutage]:
         """Return a node's outages that include `now` if they are extended at both ends."""
-        schedule = self.schedules.get(node)
-        outages = schedule.outages if schedule else ()
+        outages = self._outages_of(node)
         return [each for each in outages if each.begin - before_ns <= now < each.finish + after_ns]
 
     def begins_within(self, node: NodeId, now: Instant, lead_ns: Duration) -> bool:
@@ -139,22 +182,19 @@ class Outages:
 
         The time is in the past while the node is out.
         """
-        outages = self._within(node, now, 1 << 62, self._route_lead_ns)
+        outages = self._within(node, now, 1 << 62, self._margin_ns)
         return min((each.begin - self._work_lead_ns for each in outages), default=None)
 
     def obstacle(self, node: NodeId, start: Instant, run_ns: Duration) -> PlannedOutage | None:
         """Return the first outage that a shard with this start and expected run time could meet."""
         before_ns = round(RUN_FACTOR * run_ns) + self._work_lead_ns
-        return min(self._within(node, start, before_ns, self._route_lead_ns), default=None)
+        return min(self._within(node, start, before_ns, self._margin_ns), default=None)
 
     def blocked_starts(self, node: NodeId, run_ns: Duration) -> tuple[tuple[Instant, Instant], ...]:
         """Return the intervals in which `obstacle` keeps a shard from starting, in order."""
         before_ns = round(RUN_FACTOR * run_ns) + self._work_lead_ns
-        schedule = self.schedules.get(node)
-        outages = sorted(schedule.outages) if schedule else ()
-        return tuple(
-            (each.begin - before_ns, each.finish + self._route_lead_ns) for each in outages
-        )
+        outages = sorted(self._outages_of(node))
+        return tuple((each.begin - before_ns, each.finish + self._margin_ns) for each in outages)
 
     def is_avoided(self, node: NodeId, now: Instant, *, by_laser: bool = False) -> bool:
         """Return whether routes must not use a node's laser links, or else its other links.
@@ -178,11 +218,11 @@ class Outages:
 
     def is_away(self, node: NodeId, now: Instant) -> bool:
         """Return whether an outage of a node explains why others have lost their links to it."""
-        return bool(self._within(node, now, self._route_lead_ns, self._return_ns))
+        return bool(self._within(node, now, self._margin_ns, self._return_ns))
 
     def excused_until(self, peer: NodeId, now: Instant) -> Instant:
         """Return until when an outage of this node or of `peer` explains its silence, or 0."""
-        leads = self._route_lead_ns, self._return_ns
+        leads = self._margin_ns, self._return_ns
         outages = (*self._within(self._me, now, *leads), *self._within(peer, now, *leads))
         return max((each.finish + self._return_ns for each in outages), default=0)
 
@@ -197,7 +237,7 @@ class Outages:
         for node, schedule in list(self.schedules.items()):  # a query's thread may call this
             site = site_of(schedule.site)
             before_ns = 0 if node == self._me else self._route_lead_ns
-            for outage in schedule.outages:
+            for outage in self._outages_of(node):
                 begin = outage.begin - before_ns
                 finish = outage.finish + self._route_lead_ns
                 if site is not None:
@@ -226,8 +266,8 @@ class Outages:
         if len(wanted) > OUTAGES_MAX:
             message = f"{member.presence.name} has {OUTAGES_MAX} planned outages; cancel one first"
             raise InputError("outages-full", message)
-        recent = self._within(member.node, now, 0, self._return_ns)
-        listed = sorted(wanted.union(each for each in recent if each.finish <= now))
+        recent = self.pending(member.node, now - self._return_ns)
+        listed = sorted(wanted.union(set(recent) - set(self.pending(member.node, now))))
         known = self.schedules.get(member.node)
         presence = member.presence
         schedule = OutageSchedule(

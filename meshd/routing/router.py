@@ -40,6 +40,7 @@ from meshd.core import (
 from meshd.core.roster import Member
 from meshd.orbits.contacts.plan import Contact, ContactPlan
 from meshd.orbits.geometry import Geometry, PlanGeometry
+from meshd.routing.clocks import ClockOffsets
 from meshd.routing.directory import Directory
 from meshd.routing.link_load import LinkLoad
 from meshd.routing.local_health import LocalHealth
@@ -172,7 +173,8 @@ class Router(ABC):
         self.plan: ContactPlan | None = None
         """The contact plan without planned outages, or None if there is none, as in a lattice."""
         self._loaded_plan: ContactPlan | None = None
-        self.outages = Outages(me, pace)
+        self.clocks = ClockOffsets()
+        self.outages = Outages(me, pace, self.clocks)
         self.plan_ids = ("", "")
         """The constellation digest and the link policy code by which links are predicted."""
         self.directory = Directory(me, PlanGeometry())

@@ -60,7 +60,8 @@ class DormantLinks(LinkLayer):
         other = self.peer_of(host, link)
         if link.channel.finish is not None:
             self._down_at(host, link, "contact-ended", link.channel.finish + SILENCE_NS)
-        hello = self._hello(other, local_time - light_ns, local_time - 2 * light_ns)
+        sent_at = other.local_time(self._simulator.now) - light_ns
+        hello = self._hello(other, sent_at, local_time - 2 * light_ns)
         up = LinkUp(link.id, other.id, link.ends[0] == host.index, other.address)
         return up, FrameReceived(link.id, hello)
 
@@ -75,7 +76,7 @@ class DormantLinks(LinkLayer):
 
     def answer(self, host: Host, event: Event) -> None:
         """Answer a new link, a hello or a heartbeat as a dormant host's node would."""
-        now = self._simulator.now
+        now = host.local_time(self._simulator.now)
         if isinstance(event, LinkUp):
             self.send(host, SendFrame(event.link, self._hello(host, now, 0)))
         if not isinstance(event, FrameReceived):

@@ -378,6 +378,10 @@ class LinkLayer:
         if host.incarnation == incarnation and host.links.pop(link.id, None) is not None:
             self._simulator.deliver(host, LinkDown(link.id, code))
 
+    def hosts_at(self, link: Link) -> tuple[Host, Host]:
+        """Return the hosts at the two ends of a link."""
+        return self._host_at(link, 0), self._host_at(link, 1)
+
     def _host_at(self, link: Link, side: int) -> Host:
         return self._simulator.hosts_by_index[link.ends[side]]
 

@@ -19,6 +19,7 @@ from meshd.core import (
     LinkUp,
     MessageReceived,
 )
+from meshd.network.forwarding.clock_offsets import expiry
 from meshd.network.forwarding.custody import FLIGHT_BYTES_MAX, HELD_MAX, Custody
 from meshd.network.forwarding.forwarder import ACK_MARGIN_NS, LATENESS_FACTOR, Forwarder
 from meshd.network.forwarding.neighbours import Neighbours
@@ -59,7 +60,7 @@ class PlainForwarder(Forwarder):
         """
         hops = packet.hops
         me = self._me
-        if packet.expires_at <= now or len(hops) >= min(packet.hop_limit, HOP_LIMIT_MAX - 1):
+        if expiry(packet) <= now or len(hops) >= min(packet.hop_limit, HOP_LIMIT_MAX - 1):
             return False
         if (packet.id, len(hops)) in self._seen or packet.id in self._delivered:
             return False

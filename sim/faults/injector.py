@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
+import protocols
+from meshd.core import SendFrame
 from meshd.host.adapters.clock import SLEW_MAX_NS
+from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.orbits.sky import parse_duration
+from protocols.link import Heartbeat
 from sim.engine.host import EventBacklog, Host, SkewedClock
 from sim.engine.identity import CertificateAuthorities
 from sim.engine.links import LinkLayer
@@ -136,6 +141,26 @@ class FaultInjector:
             simulator.kill(host.name)
             simulator.start(host.name)
         simulator.schedule_wake(host, host.deadline)
+        if not host.config.beat_ns and back_ns:
+            self._show_clock(host, host.clock)
+
+    def _show_clock(self, host: Host, clock: SkewedClock) -> None:
+        """Send the heartbeats, otherwise only modelled, by which neighbours learn of a clock step.
+
+        Each end of a link probes the other, until a clock that was set back has caught up.
+        """
+        simulator = self._simulator
+        now = simulator.now
+        if host.clock is not clock:
+            return
+        for link in list(host.links.values()):
+            for end in self._links.hosts_at(link):
+                views = end.node.neighbours.view() if end.node and end.backlog is None else ()
+                if any(each.link == link.id and each.ready for each in views):
+                    probe = protocols.LINK.encode(Heartbeat(end.local_time(now)))
+                    self._links.send(end, SendFrame(link.id, probe))
+        if clock.read(now) > replace(clock, shown=None).read(now):
+            simulator.schedule(now + HEARTBEAT_NS, self._show_clock, (host, clock))
 
     # --- disks and results ----------------------------------------------------------------------
 

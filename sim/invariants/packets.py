@@ -9,6 +9,7 @@ from copy import copy
 import protocols
 from meshd.core import Effect, Note, PayloadArrived, PayloadLost, SendFrame, Started
 from meshd.network.forwarding.batching import PARCEL_PORT
+from meshd.network.forwarding.clock_offsets import expiry
 from meshd.network.forwarding.custody import Key, custody_row, restore_packets
 from protocols import LinkMessage
 from protocols.forward import Accepted, Packet, Refused, covered, hop_limit_max
@@ -91,9 +92,7 @@ class ForwardingRules(Invariant):
 
     def _forwarded(self, host: Host, link: LinkId, packet: Packet, local_time: Instant) -> None:
         hops = len(packet.hops)
-        require(
-            packet.expires_at > local_time, "no expired packet is forwarded", host.name, packet.id
-        )
+        require(expiry(packet) > local_time, "no expired packet is forwarded", host.name, packet.id)
         require(
             packet.hops[-1].node == host.id, "a packet lists its sender as the last hop", packet.id
         )

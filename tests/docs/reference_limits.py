@@ -437,6 +437,7 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit("planned outages of one node", "protocols:OUTAGES_MAX", "", "outages-full"),
         Limit("reason for an outage", "protocols:REASON_BYTES_MAX", "bytes", "bad-outage"),
         Limit("nodes with planned outages", "meshd.routing:SCHEDULES_MAX", ""),
+        Limit("nodes whose clock offsets are remembered", "meshd.routing:OFFSETS_MAX", ""),
         Limit(
             "period of a screening",
             "meshd.queries.conjunctions:SCREENING_DAYS_MAX",

@@ -37,6 +37,7 @@ from meshd.core import (
 )
 from meshd.core.refusals import refusal
 from meshd.network.forwarding.batching import PayloadBatcher
+from meshd.network.forwarding.clock_offsets import ahead_of_source_ns, expiry
 from meshd.network.forwarding.custody import (
     Custody,
     CustodyStore,
@@ -94,10 +95,10 @@ TRIES_MAX = 3
 """Number of unacknowledged transmissions to one neighbour after which a packet is rerouted."""
 
 BUSY_NS = SECOND // 5
-"""Delay before retrying a bulk packet that the next hop refused as "busy" for lack of room."""
+"""Delay before retrying a packet that the next hop refused as "busy", as for lack of room."""
 
 BUSY_MAX = 25
-"""Number of retries after "busy" refusals before a bulk packet is rerouted."""
+"""Number of retries after "busy" refusals before a packet is rerouted."""
 
 HANDOVER_NS = 5 * SECOND
 """Acknowledgement timeout for packets that a node passes to a neighbour while shutting down."""
@@ -206,7 +207,7 @@ class Forwarder:
     def _on_message(self, received: MessageReceived, now: Instant) -> list[Effect]:
         message = received.message
         if isinstance(message, Packet):
-            return self._receive(received.node, message, now)
+            return self._on_packet(received, message, now)
         if isinstance(message, Accepted):
             return self._on_accepted(received.node, (message.packet, message.hop), now)
         assert isinstance(message, Refused)
@@ -286,14 +287,31 @@ class Forwarder:
             self._lookups.expect(packet.destination, now)
         return self._route(self._custody.add(sealed, now), now)
 
+    def _on_packet(self, received: MessageReceived, packet: Packet, now: Instant) -> list[Effect]:
+        """Translate a neighbour's packet into this node's clock, and receive it.
+
+        If the packet's times suggest that a clock has been set, the offset is measured again. A
+        packet that seems to have expired before it was sent is then refused as "busy", so that the
+        neighbour repeats it after it has answered the probe.
+        """
+        node = received.node
+        hops = len(packet.hops)
+        if not hops or packet.hops[-1].node != node:
+            return self._neighbours.send(node, Refused(packet.id, hops, "bad-hops"))
+        packet, is_in_doubt = self._neighbours.clocks.on_packet(received.link, packet, now)
+        if not is_in_doubt:
+            return self._receive(node, packet, now)
+        probe = self._neighbours.clocks.probe(received.link, now)
+        if expiry(packet) <= now and (packet.id, hops) not in self._seen:
+            return probe + self._neighbours.send(node, Refused(packet.id, hops, "busy"))
+        return self._receive(node, packet, now) + probe
+
     def _receive(self, node: NodeId, packet: Packet, now: Instant) -> list[Effect]:
         """Acknowledge or refuse a packet from a neighbour, and deliver or forward it if
         it is new.
         """
         hops = len(packet.hops)
         key = (packet.id, hops)
-        if not packet.hops or packet.hops[-1].node != node:
-            return self._neighbours.send(node, Refused(packet.id, hops, "bad-hops"))
         accepted = self._neighbours.send(node, Accepted(packet.id, hops))
         verified = self._verified(packet)
         if verified is None:  # acknowledge to stop retransmissions, then discard it
@@ -315,6 +333,8 @@ class Forwarder:
             full = "busy" if packet.priority is Priority.BULK else "store-full"
             return self._neighbours.send(node, Refused(packet.id, hops, full))
         self._remember(self._seen, key)
+        if packet.source != self._me:
+            self._router.clocks.learn(packet.source, ahead_of_source_ns(packet))
         onward = self._carry(self._stamp(verified, now), now)
         if not packet.durable:
             return accepted + onward
@@ -336,7 +356,7 @@ class Forwarder:
         """Deliver or forward a newly accepted packet, or drop it if it has run out of
         time or hops.
         """
-        if packet.expires_at <= now:  # a neighbour could replay a packet after it has expired
+        if expiry(packet) <= now:  # a neighbour could replay a packet after it has expired
             return self._give_up(packet, "expired", now)
         if self._router.is_mine(packet.destination):
             if self.encryption.refuses(packet):
@@ -447,7 +467,7 @@ class Forwarder:
         due_at, accepted_at = self._last_bulk[custody.sent_to]
         byte_ns = self._router.link_load.byte_time_ns(custody.sent_to, accepted_at)
         next_at = accepted_at + round(len(custody.packet.payload) * byte_ns)
-        until = min(next_at + self._router.pace.stretch(ACK_MARGIN_NS), custody.packet.expires_at)
+        until = min(next_at + self._router.pace.stretch(ACK_MARGIN_NS), expiry(custody.packet))
         return until if due_at <= custody.due_at else 0
 
     def _hand_over(self, now: Instant) -> list[Effect]:
@@ -476,7 +496,7 @@ class Forwarder:
         expired.
         """
         packet = custody.packet
-        if packet.expires_at <= now:
+        if expiry(packet) <= now:
             dropped = self._drop(custody.key)
             return self._give_up(packet, "expired", now) + dropped
         if (until := self._circling_until(packet)) > now:
@@ -514,7 +534,7 @@ class Forwarder:
         if not returns[-1] or sum(returns) != RETURNS_MAX:
             return 0
         until = packet.hops[-1].arrived_at + self._router.pace.stretch(LINK_NEWS_NS)
-        return until if until + LINK_NEWS_NS < packet.expires_at else 0
+        return until if until + LINK_NEWS_NS < expiry(packet) else 0
 
     def _send(self, custody: Custody, hop: NextHop | None, now: Instant) -> list[Effect]:
         """Transmit a packet to `hop` and set its retransmission timer, or requeue it if it must
@@ -562,7 +582,7 @@ class Forwarder:
         """
         due_at = now + 2 * hop.hop_ns
         patient_until = due_at + LATENESS_FACTOR * self._late.get(hop.node, 0) * tries
-        patient_until = min(patient_until, packet.expires_at)
+        patient_until = min(patient_until, expiry(packet))
         return max(due_at + self._router.pace.stretch(ACK_MARGIN_NS) * tries, patient_until)
 
     def _hold_for_contact(self, custody: Custody, contact: Instant, now: Instant) -> list[Effect]:
@@ -583,7 +603,7 @@ class Forwarder:
     def _requeue(
         self, custody: Custody, until: Instant, queued_for: NodeId | None = None
     ) -> list[Effect]:
-        wake_at = min(until, custody.packet.expires_at)
+        wake_at = min(until, expiry(custody.packet))
         self._custody.update(
             Custody(
                 packet=custody.packet,

@@ -43,6 +43,7 @@ from meshd.core import (
 from meshd.core.refusals import refusal
 from meshd.core.trust.trust import Trust
 from meshd.network.forwarding.callers import Callers
+from meshd.network.forwarding.clock_offsets import LinkClocks
 from meshd.network.forwarding.dialing import (
     NOT_DIALLED_NS,
     DialBackoff,
@@ -107,7 +108,7 @@ class Neighbour:
     delay_ns: Duration = 0
     """One-way delay, measured by the handshake and, on standing links, updated by heartbeats."""
     ahead_ns: Duration = 0
-    """Estimate of how far this node's clock was ahead of the peer's during the handshake."""
+    """Latest estimate of how far this node's clock is ahead of the peer's."""
     features: tuple[str, ...] = ()
     """The optional protocol features that the peer advertised in its hello."""
     instance: Instance | None = None
@@ -160,6 +161,7 @@ class Neighbours:
         self._optional_dials: set[NodeId] = set()
         """The nodes that were optional when they were last dialled. Such dials usually fail."""
         self._ready: dict[NodeId, LinkId] = {}
+        self.clocks = LinkClocks(router)
         self._seed_dials: set[NodeId] = set()
         """The nodes that were last dialled only as seeds. They are not missed if that fails."""
         self._opening: dict[NodeId, Instant] = {}
@@ -420,7 +422,8 @@ class Neighbours:
             beats = [Heartbeat(now, beat.sent_at)]
             if is_measured and self._detector.take_probe(link, now):
                 beats.append(Heartbeat(now))
-            return [SendFrame(link, protocols.LINK.encode(each)) for each in beats]
+            frames: list[Effect] = [SendFrame(link, protocols.LINK.encode(each)) for each in beats]
+            return frames + self.clocks.on_probe(link, beat, now)
         self._detector.on_heartbeat_reply(link, beat.answers, now)
         effects = self._refuse_duplicates(neighbour, beat.answers, now)
         if link in self._probed_at and beat.answers >= self._probed_at[link]:
@@ -429,6 +432,12 @@ class Neighbours:
         if is_measured and (delay_ns := self._detector.changed_delay_ns(link, neighbour.delay_ns)):
             self._links[link] = replace(neighbour, delay_ns=delay_ns)
             effects.append(LinkReady(link, neighbour.node, False, delay_ns))
+        return effects + self._measure_clock(link, beat, now)
+
+    def _measure_clock(self, link: LinkId, reply: Hello | Heartbeat, now: Instant) -> list[Effect]:
+        ahead_ns, effects = self.clocks.measure(link, self._links[link].node, reply, now)
+        if ahead_ns != self._links[link].ahead_ns:
+            self._links[link] = replace(self._links[link], ahead_ns=ahead_ns)
         return effects
 
     def _wake(self, now: Instant) -> list[Effect]:
@@ -459,9 +468,9 @@ class Neighbours:
         notes: list[Effect] = [mismatch_note] if mismatch else []
         delay = max(0, now - hello.answers) // 2
         standing = neighbour.standing or hello.standing or mismatch
-        ahead = now - delay - hello.sent_at
-        ready = replace(neighbour, ready=True, delay_ns=delay, standing=standing, ahead_ns=ahead)
+        ready = replace(neighbour, ready=True, delay_ns=delay, standing=standing)
         self._links[ready.link] = ready
+        measured = self._measure_clock(ready.link, hello, now)
         if contact_end := self._router.contact_end(ready.node, now):
             self._contact_ends[ready.link] = contact_end
         queue_ns = full_queue_ns(self._router, self._me, ready.node, now)
@@ -470,13 +479,14 @@ class Neighbours:
         self.refusals.forget(ready.node)
         self._roles.forget(ready.node)
         if ready.node in self._ready:
-            return notes + self._on_second_link(ready, now)
+            return notes + self._on_second_link(ready, now) + measured
         self._ready[ready.node] = ready.link
         self._passes.on_heard(ready.node, now)
         return [
             *notes,
             *self._review_passes(now),
             LinkReady(ready.link, ready.node, not standing, delay),
+            *measured,
         ]
 
     def _answer_hello(self, neighbour: Neighbour, hello: Hello, now: Instant) -> list[Effect]:
@@ -544,6 +554,7 @@ class Neighbours:
         if gone is None:
             return []
         self._detector.end(link)
+        self.clocks.end(link)
         contact_end = self._contact_ends.pop(link, now)
         if self._probed_at.pop(link, None) is not None:
             self._passes.on_over(gone.node, now)

@@ -45,7 +45,9 @@ from meshd.network.gossip.saved_statements import SavedStatements
 from meshd.network.gossip.scope import WHOLE_MESH, GossipScope
 from meshd.network.gossip.table import StatementTable
 from meshd.network.gossip.want_list import WantList
+from meshd.routing.clocks import ClockOffsets
 from meshd.routing.local_health import LocalHealth
+from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols import LinkMessage
 from protocols.bounds import HOPS_EVERYWHERE
 from protocols.errors import ProtocolError
@@ -85,7 +87,7 @@ CALM_NS = 5 * MINUTE
 As in Trickle (RFC 6206), any inconsistency restores the short interval.
 """
 
-FUTURE_MAX_NS = 60 * SECOND
+FUTURE_MAX_NS = CLOCK_TOLERANCE_NS
 """Tolerated clock skew: a statement issued further than this in the future is rejected."""
 
 DUPLICATE_REPORT_NS = 60 * SECOND
@@ -135,7 +137,9 @@ class Gossip:
         trust: Trust,
         local_health: LocalHealth,
         scope: GossipScope = WHOLE_MESH,
+        clocks: ClockOffsets | None = None,
     ) -> None:
+        self._clocks = clocks or ClockOffsets()
         self._scope = scope
         self._me = me
         self._own_tags = tuple(tag_of(me, kind) for kind in sorted(KINDS.values()))
@@ -481,7 +485,9 @@ class Gossip:
             return self._on_own(statement, known, node, now)
         if statement.issued_at > now + FUTURE_MAX_NS:
             return [Note("record-from-future", {"author": statement.author, "via": node})]
-        if statement.issued_at + statement.ttl_ns <= now:
+        if ahead_ns := self._clocks.ahead_ns(statement.author):
+            entry = replace(entry, ahead_ns=ahead_ns)
+        if entry.expired(now):
             return []
         if known is None and len(self._table) >= TABLE_MAX:
             return [Note("gossip-table-full", {"author": statement.author, "max": TABLE_MAX})]

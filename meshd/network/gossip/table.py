@@ -68,7 +68,7 @@ class StatementTable:
     def put(self, entry: StatementEntry) -> None:
         statement = entry.statement
         self._received[entry.tag] = entry
-        ends = statement.issued_at + statement.ttl_ns
+        ends = entry.expires_at
         if self.earliest_expiry is None or ends < self.earliest_expiry:
             self.earliest_expiry = ends
         if not isinstance(statement.body, self._limited):
@@ -100,7 +100,7 @@ class StatementTable:
         expired = [entry for entry in self._received.values() if entry.expired(now)]
         for entry in expired:
             self._drop(entry)
-        ends = (e.statement.issued_at + e.statement.ttl_ns for e in self._received.values())
+        ends = (entry.expires_at for entry in self._received.values())
         self.earliest_expiry = min(ends, default=None)
         return expired
 

@@ -32,6 +32,7 @@ class Letters:
     def __init__(self, me: NodeId, router: Router) -> None:
         self.outbox = LetterOutbox(me, router)
         self.mailbox = Mailbox()
+        self._clocks = router.clocks
         self._blocked = ""
         """Error code for why the store cannot accept incoming letters at present; "" if it can."""
         self._receipts = ReceiptSender(me, router)
@@ -83,7 +84,8 @@ class Letters:
         code = self._blocked
         effects = list[Effect]()
         if not code:
-            code, effects = self.mailbox.receive(arrived.source, message, now)
+            ahead_ns = self._clocks.ahead_ns(arrived.source)
+            code, effects = self.mailbox.receive(arrived.source, message, now, ahead_ns)
         if not code:
             return effects
         return [*effects, self._receipts.send(arrived.source, message.id, code, now)]

@@ -11,8 +11,9 @@ import msgspec
 
 from meshd.core import Effect, LetterArrived, Persist
 from meshd.network.letters.quotas import LetterQuotas
+from meshd.routing.clocks import CORRECTION_MAX_NS
 from protocols.letter import Letter
-from protocols.types import Instant, NodeId, PacketId
+from protocols.types import Duration, Instant, NodeId, PacketId
 
 TAKEN_MAX = 16_384
 """Maximum number of tombstones, which mark read letters until they expire to reject duplicates."""
@@ -27,7 +28,7 @@ EARLY_ROW = "mail-early/"
 """Key prefix of the stored rows that hold letters waiting for earlier ones in their stream."""
 
 TAKEN_ROW = "mail-taken/"
-"""Key prefix of the stored tombstones of read letters. Each holds the letter's expiry time."""
+"""Key prefix of the stored tombstones of read letters. Each holds its own expiry time."""
 
 STREAM_ROW = "mail-stream/"
 """Key prefix of the stored rows that hold the last released position of each stream."""
@@ -133,8 +134,13 @@ class Mailbox:
                 self._last_read[NodeId(source), stream] = int(value)
         self._last_number = max(self._unread, default=0)
 
-    def receive(self, source: NodeId, letter: Letter, now: Instant) -> tuple[str, list[Effect]]:
+    def receive(
+        self, source: NodeId, letter: Letter, now: Instant, ahead_ns: Duration = 0
+    ) -> tuple[str, list[Effect]]:
         """Store an incoming letter, unless it is a duplicate, has expired or exceeds a quota.
+
+        Args:
+            ahead_ns: Time by which this node's clock is ahead of the sender's.
 
         Returns:
             The receipt code and the effects. The code is "ok" for a stored letter or a duplicate, a
@@ -142,8 +148,10 @@ class Mailbox:
                 receipt. The caller must emit the receipt after the effects, so that it is sent only
                 once the letter is on disk.
         """
-        if letter.expires_at <= now:
+        if letter.expires_at + ahead_ns <= now:
             return "", []
+        if letter.gap_until:
+            letter = msgspec.structs.replace(letter, gap_until=max(0, letter.gap_until + ahead_ns))
         stored = StoredLetter(source, letter, now)
         known = self._known_row(stored)
         if known is not None:
@@ -177,8 +185,9 @@ class Mailbox:
         del self._by_port[port][number]
         if not self._by_port[port]:
             del self._by_port[port]
-        self._remember(key, stored.letter.expires_at)
-        row = Persist(_taken_key(key), str(stored.letter.expires_at).encode())
+        until = stored.letter.expires_at + CORRECTION_MAX_NS  # whatever the clocks show by then
+        self._remember(key, until)
+        row = Persist(_taken_key(key), str(until).encode())
         return [Persist(_mail_key(number), None), row, *self._forget_oldest()]
 
     def wake(self, now: Instant) -> list[Effect]:

@@ -41,6 +41,7 @@ TAGS: dict[type, str] = {
     core.ModelsChanged: "ModelsChanged",
     core.ReplicaLoadChanged: "ReplicaLoadChanged",
     core.Leaving: "Leaving",
+    core.ClockMeasured: "ClockMeasured",
     core.OutagesChanged: "OutagesChanged",
     core.ShardFinished: "ShardFinished",
     core.ShardLogged: "ShardSaid",

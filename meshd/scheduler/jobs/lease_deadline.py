@@ -136,6 +136,14 @@ class LeaseDeadlines:
             return False
         return PROMPT.stretched(self._router.pace).is_gap(route.wait_ns)
 
+    def has_just_stalled(self, now: Instant) -> bool:
+        """Return whether this node was paused, or its clock set forward, too recently to judge.
+
+        A holder whose renewals this node had no chance to hear must not lose its lease.
+        """
+        stalled_at = self._router.local_health.stalled_at
+        return 0 < stalled_at > now - self._router.pace.stretch(LEASE_NS // 2)
+
     def review_at(self, due_at: Instant, now: Instant) -> Instant:
         """Return when to predict a distant expiry again. That is rare while nothing has failed."""
         usual_ns = self._router.pace.stretch(LEASE_REVIEW_NS)

@@ -388,8 +388,8 @@ class Leases:
         deadlines = self._deadlines
         if watch.expires_at > now:
             self._set_timer(job, shard, now, at_most=watch.expires_at)
-        elif deadlines.has_just_returned(holder, now):  # Its link is still coming up.
-            self._set_timer(job, shard, now)
+        elif deadlines.has_just_returned(holder, now) or deadlines.has_just_stalled(now):
+            self._set_timer(job, shard, now)  # No renewal could be heard yet.
         elif deadlines.may_be_held_up(holder, watch.presence_at, watch.overdue_count, now):
             watch.on_overdue()
             self._set_timer(job, shard, now)

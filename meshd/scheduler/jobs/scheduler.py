@@ -10,6 +10,8 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 import protocols
 from meshd.base.intake.functions import UserFunction
 from meshd.core import (
@@ -80,8 +82,10 @@ from protocols.job import (
     STILL_FETCHING,
     Adopt,
     Bid,
+    Decline,
     Finished,
     InputsReady,
+    JobMessage,
     NotLeader,
     Offer,
     Probe,
@@ -426,14 +430,16 @@ class Scheduler:
         return delivered
 
     def _learn(self, event: StatementAccepted | RosterLoaded) -> None:
+        clocks = self._router.clocks
         match event:
             case RosterLoaded(roster=roster):
                 self.loads.load_roster(roster)
             case StatementAccepted(author=author, body=Beacon() as beacon, issued_at=issued_at):
-                self.loads.on_beacon(author, beacon, issued_at)
+                self.loads.on_beacon(author, beacon, clocks.local_time(author, issued_at))
             case StatementAccepted(author=author, body=Bookings() as bookings):
                 self.loads.shared.on_statement(author, bookings)
             case StatementAccepted(author=author, body=Presence() as presence, issued_at=issued_at):
+                issued_at = clocks.local_time(author, issued_at)
                 self.loads.set_idle_beacon(author, presence.idle, issued_at)
         self.runner.beacon_publisher.set_known(self.loads.idle_beacon(self._me))
 
@@ -456,7 +462,7 @@ class Scheduler:
         self, source: NodeId, payload: bytes, behind_ns: Duration, now: Instant
     ) -> list[Effect]:
         try:
-            message = protocols.JOB.decode(payload)
+            message = self._in_local_time(source, protocols.JOB.decode(payload))
         except ProtocolError as error:
             return [refusal(source, error)]
         if isinstance(message, Finished) and (code := self._receipts.refusal(source, message)):
@@ -471,6 +477,18 @@ class Scheduler:
             return [self._messenger.send(source, pending, now)]
         handler = self._handlers.get(type(message), self.coordinator.on_message)
         return handler(source, message, now)
+
+    def _in_local_time(self, source: NodeId, message: JobMessage) -> JobMessage:
+        """Translate the instant that a message names, if any, from its sender's clock."""
+        clocks = self._router.clocks
+        if not clocks.ahead_ns(source):
+            return message
+        match message:
+            case Offer():
+                return replace(message, ends_at=clocks.local_time(source, message.ends_at))
+            case Decline():
+                return replace(message, until=clocks.local_time(source, message.until))
+        return message
 
     def _is_fetching(self, leader: NodeId, ready: ResultReady) -> bool:
         """Return whether a coordinator repeats an announcement, and can be asked for patience."""

@@ -333,6 +333,7 @@ class StandingMember:
             order = replace(
                 order, spec=_for_platform(order.spec, advertised_by(self._router, self._me))
             )
+        order = replace(order, since=self._router.clocks.local_time(origin, order.since))
         duty = Duty(OrderRow(origin, order), now)
         self._duties[duty.key] = duty
         duty.missing = set(duty.program)

@@ -69,7 +69,7 @@ def test_packets_for_other_nodes_are_relayed_unverified() -> None:
 def test_an_expired_packet_is_not_delivered() -> None:
     """Delivering expired packets would let a relay replay a packet at any later time."""
     harness = ForwarderHarness(C, LINE)
-    harness.link(B)
+    harness.link(B, now=T0 + 60 * SECOND)
     effects = harness.get(B, packet(A, C, (A, B)), now=T0 + 60 * SECOND)
     assert not any(isinstance(effect, PayloadArrived) for effect in effects)
     assert harness.held == ["p!"]  # only the loss report is held

@@ -239,15 +239,15 @@ def test_a_letter_that_arrives_again_is_read_once() -> None:
     assert len(b.get(offer, A)) == 1 and b.unread == []
 
 
-def test_a_letter_that_was_read_is_remembered_until_it_expires() -> None:
+def test_a_letter_that_was_read_is_remembered_until_it_has_expired_everywhere() -> None:
     a = LetterNode(A)
     b = LetterNode(B)
     (offer,) = a.post("x", lifetime_s=60)
     b.get(offer, A)
     b.do(b.machine.handle(LetterTaken(1), T0))
     assert list(b.rows) == ["mail-taken/A/x"]
-    assert b.wake() == (T0 + 60 * SECOND, []) and b.rows == {}
     assert b.get(offer, A, T0 + 60 * SECOND) == [] and b.unread == []
+    assert b.wake() == (T0 + 125 * SECOND, []) and b.rows == {}  # 65 s more for a wrong clock
 
 
 def test_a_full_mailbox_refuses_a_letter_that_then_arrives_later(

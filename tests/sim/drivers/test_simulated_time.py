@@ -351,3 +351,20 @@ def test_homes_go_when_the_run_is_over() -> None:
         return mesh.fleet.folder
 
     assert not with_mesh(a_line(), body).exists()
+
+
+@pytest.mark.long
+def test_a_clock_is_a_problem_only_while_it_is_beyond_the_tolerance() -> None:
+    async def body(mesh: SimulatedMesh) -> None:
+        a = mesh.fleet.daemons["a"]
+        await wait(mesh, 3)
+        seen = []
+        for by in ("60s", "62s", "59s"):
+            await mesh.act(Skew(nodes=("b",), by=by))
+            await wait(mesh, 10)
+            status = a.api.nodes.status()
+            seen.append((round(status.clock_ahead_s), [each.message for each in status.problems]))
+        warning = "this node's clock is 62 s behind that of b; beyond 60 s, messages and work can"
+        assert seen == [(-60, []), (-62, [f"{warning} be lost"]), (-59, [])]
+
+    with_mesh(a_line(duration="60s"), body)

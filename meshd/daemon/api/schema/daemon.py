@@ -210,8 +210,8 @@ class DaemonStatus(DaemonIdentity):
     speed: float
     """Rate of the mission clock, in mission seconds per real second."""
     clock_ahead_s: float | None
-    """Median offset by which this node's clock was ahead of its neighbours' clocks at their
-    handshakes; null if it has no neighbours.
+    """Median offset by which this node's clock is ahead of its neighbours' clocks; null if it has
+    no neighbours.
     """
     uptime_s: float
     """Real time since the daemon started."""

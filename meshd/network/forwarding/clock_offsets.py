@@ -1,0 +1,131 @@
+"""Measures the clock offset across each link, and translates the times in packets by it.
+
+A packet's `sent_at` and `expires_at` are authenticated, and stay in the source's clock. Its hop
+list is not, so each node that receives the packet translates the whole list into its own clock. The
+first hop is the instant `sent_at`. The difference between the two is therefore the offset between
+the source and the packet's holder, however many links lie between them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import msgspec
+
+import protocols
+from meshd.core import ClockMeasured, Effect, SendFrame
+from meshd.routing.clocks import AGREEMENT_NS, correction_ns
+from meshd.routing.router import Router
+from protocols.forward import Hop, Packet
+from protocols.link import Heartbeat, Hello
+from protocols.types import SECOND, Duration, Instant, LinkId, NodeId
+
+FRESH_NS = SECOND
+"""Time for which a measured clock offset is beyond doubt, and the least time between two probes."""
+
+HELD_NS = 5 * SECOND
+"""Time that a packet may seem to have spent at a neighbour before their offset is measured anew."""
+
+_INSTANT_MAX = 1 << 62
+"""The latest time that the protocol can express."""
+
+
+@dataclass(slots=True)
+class _Estimate:
+    """How far this node's clock is ahead of the clock at the other end of one link."""
+
+    ahead_ns: Duration = 0
+    delay_ns: Duration = _INSTANT_MAX
+    """Half of the shortest round trip so far."""
+    measured_at: Instant = 0
+    probed_at: Instant = 0
+
+
+class LinkClocks:
+    """Keeps the clock offset across each ready link, and measures it again when it is in doubt."""
+
+    def __init__(self, router: Router) -> None:
+        self._router = router
+        self._fresh_ns = router.pace.stretch(FRESH_NS)
+        self._links: dict[LinkId, _Estimate] = {}
+
+    def measure(
+        self, link: LinkId, node: NodeId, reply: Hello | Heartbeat, now: Instant
+    ) -> tuple[Duration, list[Effect]]:
+        """Return a link's offset after a round trip, and the signal of any change.
+
+        The round trip bounds the offset from both sides (Cristian's algorithm). The estimate is 0
+        or stays as it is if the bounds allow that, so that a queue is not taken for an offset.
+        """
+        known = self._links.setdefault(link, _Estimate())
+        least_ns = reply.answers - reply.sent_at - AGREEMENT_NS
+        most_ns = now - reply.sent_at + AGREEMENT_NS
+        known.measured_at = now
+        known.delay_ns = min(known.delay_ns, max(0, now - reply.answers) // 2)
+        if least_ns <= 0 <= most_ns:
+            known.ahead_ns = 0
+        elif not least_ns <= known.ahead_ns <= most_ns:
+            known.ahead_ns = (least_ns + most_ns) // 2
+        self._router.clocks.learn(node, known.ahead_ns)
+        ahead_ns = correction_ns(known.ahead_ns)
+        is_news = ahead_ns != self._router.outages.ahead_ns(node)
+        return known.ahead_ns, [ClockMeasured(node, ahead_ns)] if is_news else []
+
+    def end(self, link: LinkId) -> None:
+        self._links.pop(link, None)
+
+    def on_probe(self, link: LinkId, probe: Heartbeat, now: Instant) -> list[Effect]:
+        """Return a probe in return, if the time in the peer's probe is not the expected one."""
+        is_in_doubt = self._is_in_doubt(link, probe.sent_at, self._fresh_ns, now)
+        return self.probe(link, now) if is_in_doubt else []
+
+    def on_packet(self, link: LinkId, packet: Packet, now: Instant) -> tuple[Packet, bool]:
+        """Translate a received packet, and return it with whether the offset is in doubt."""
+        known = self._links.get(link)
+        if known is None:
+            return packet, False
+        stamp = packet.hops[-1].arrived_at
+        left_ns = expiry(packet) - stamp + AGREEMENT_NS
+        age_max_ns = min(left_ns, self._router.pace.stretch(HELD_NS))
+        return translated(packet, known.ahead_ns), self._is_in_doubt(link, stamp, age_max_ns, now)
+
+    def probe(self, link: LinkId, now: Instant) -> list[Effect]:
+        """Return the effect that starts a new measurement, unless one has just been started."""
+        known = self._links[link]
+        if now < known.probed_at + self._fresh_ns:
+            return []
+        known.probed_at = now
+        return [SendFrame(link, protocols.LINK.encode(Heartbeat(now)))]
+
+    def _is_in_doubt(
+        self, link: LinkId, stamp: Instant, age_max_ns: Duration, now: Instant
+    ) -> bool:
+        """Return whether a time on the peer's clock suggests that either clock has been set.
+
+        It does if it lies in the future, or was more than `age_max_ns` old when it was sent.
+        """
+        known = self._links[link]
+        age_ns = now - stamp - known.ahead_ns
+        is_plausible = -2 * AGREEMENT_NS <= age_ns <= age_max_ns + known.delay_ns
+        return not is_plausible and now >= known.measured_at + self._fresh_ns
+
+
+def translated(packet: Packet, ahead_ns: Duration) -> Packet:
+    """Return a neighbour's packet with its hop times in a clock that is ahead by `ahead_ns`."""
+    if not ahead_ns:
+        return packet
+    hops = (
+        Hop(hop.node, min(max(0, hop.arrived_at + ahead_ns), _INSTANT_MAX)) for hop in packet.hops
+    )
+    return msgspec.structs.replace(packet, hops=tuple(hops))
+
+
+def ahead_of_source_ns(packet: Packet) -> Duration:
+    """Return how far the clock of a packet's holder is ahead of the clock of its source."""
+    ahead_ns = packet.hops[0].arrived_at - packet.sent_at
+    return ahead_ns and correction_ns(ahead_ns)
+
+
+def expiry(packet: Packet) -> Instant:
+    """Return the time at which a packet expires, on the clock of the node that holds it."""
+    return packet.expires_at + ahead_of_source_ns(packet)
