@@ -233,7 +233,7 @@ class Neighbours:
         if isinstance(event, StatementAccepted):
             if corrections := self._passes.on_statement(event, now):
                 return corrections
-            if not self._concerns(event):
+            if not self._concerns(event, now):
                 return []
         if isinstance(event, TimerFired):
             return self._wake(now)
@@ -274,18 +274,20 @@ class Neighbours:
                 assert isinstance(event, RosterLoaded | NodeForgotten)
         return self._review(now)
 
-    def _concerns(self, event: StatementAccepted) -> bool:
+    def _concerns(self, event: StatementAccepted, now: Instant) -> bool:
         """Return whether a gossiped statement can affect this node's links.
 
         That is true of the presence of this node itself, of a caller, and of any node that has or
-        currently needs a link to this node.
+        currently needs a link to this node, or whose pass may begin before the next review.
         """
         node = event.author
         if not isinstance(event.body, Presence):
             return False
         linked = node in self._ready or node in self._required or node == self._me
         site_of = self._router.directory.site
-        return linked or node in self._callers or site_of(node) in self._open_sites
+        if linked or node in self._callers or site_of(node) in self._open_sites:
+            return True
+        return self._passes.has_margin(node, now, self._next_change or now)
 
     def next_deadline(self) -> Instant | None:
         """Return the time of the next link timer or heartbeat, or None if there is none.

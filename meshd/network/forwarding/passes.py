@@ -138,6 +138,13 @@ class Passes:
                 changes.append(margin.finish)
         return nodes, min(changes, default=None)
 
+    def has_margin(self, node: NodeId, now: Instant, until: Instant) -> bool:
+        """Return whether a contact with a node lies within the tolerance of a span of time."""
+        return any(
+            each.begin - self._tolerance_ns <= until and now < each.finish + self._tolerance_ns
+            for each in self._contacts_with(node)
+        )
+
     def _margins_until(self, now: Instant, until: Instant) -> Iterable[tuple[NodeId, Instant]]:
         """Yield each peer with a margin between two times, and the first such time in it."""
         router = self._router
