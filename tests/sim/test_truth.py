@@ -158,7 +158,8 @@ def test_an_early_end_looks_like_a_cut_to_the_nodes():
         run(PASSES | {"timeline": [cut | {"at": "10s"}, cut | {"at": "140s"}]}),
     )
     early, with_cuts = ({k: v for k, v in o.counters.items() if "note." in k} for o in outcomes)
-    assert early == with_cuts and early["note.node-gone"]
+    assert early == with_cuts and early["note.link-failed"]
+    assert "note.node-suspected" not in early
 
 
 def test_a_packet_that_is_sent_into_an_unexpected_end_arrives_in_the_next_pass():

@@ -183,15 +183,15 @@ def test_a_cancelled_job_gives_up_the_pass_that_its_unsent_offer_waited_for() ->
     assert world.node("ground").scheduler.coordinator.broker.next_deadline() is None
 
 
-def test_a_failed_pass_is_noticed_at_that_pass() -> None:
+def test_a_lost_holder_is_replaced_after_two_missed_passes() -> None:
+    """Its second pass is judged at 1,440 s. The other satellite passes at 1,500 and 2,100 s."""
     world = fleet({"ground": 0}, a=0, b=300)
     job = submit(world, 1, 100)
     run_to(world, 200)
     world.destroy("a")
-    run_to(world, 1_510)
-    ((second, node),) = steps(world, job, "replaced")
-    assert node == "a" and 600 <= second < 615
-    assert steps(world, job, "delivered") == [(1_500, "b")]
+    run_to(world, 2_110)
+    assert steps(world, job, "replaced") == [(1_440, "a")]
+    assert steps(world, job, "delivered") == [(2_100, "b")]
 
 
 @pytest.mark.parametrize("restart_s", [200, 590])
