@@ -586,6 +586,14 @@ class Router(ABC):
         """
         return False
 
+    def awaits_pass(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a node is intermittent and has not been declared gone."""
+        return not self.directory.is_gone(node) and self.is_intermittent(node, now)
+
+    def is_missing(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a node that is out of contact is in a predicted pass, which may resume."""
+        return not self.predicts_gap(node, now) and self.awaits_pass(node, now)
+
     def has_gaps(self, now: Instant) -> bool:
         """Return whether any live node is out of contact at one of a few times in the plan."""
         return False

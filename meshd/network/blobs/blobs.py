@@ -42,10 +42,10 @@ from meshd.network.blobs.paths import (
     disjoint_paths,
 )
 from meshd.network.blobs.pins import PinSet
-from meshd.network.blobs.server import PIECE_LIFETIME_NS, BlobServer
+from meshd.network.blobs.server import PIECE_LIFETIME_NS, BlobServer, piece_lifetime_ns
 from meshd.network.blobs.sources import BlobSource
 from meshd.routing.router import Router
-from meshd.routing.tolerances import STEADY, TRANSFER
+from meshd.routing.tolerances import PASS_TOLERANCE_NS, STEADY, TRANSFER
 from protocols.blob import Chunk, Missing, Want
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
@@ -233,6 +233,7 @@ class Blobs:
         fetch.patience_ns = max(fetch.patience_ns, patience_ns)
         fetch.until = max(fetch.until, max(now, fetch.carried_until) + patience_ns)
         fetch.idle_ns = 0
+        fetch.is_extended = False
         fetch.queued_at = now
         is_moved = wanted.source not in (fetch.source, self._me)
         is_moved = is_moved and self._has_room_for(wanted.source)
@@ -452,7 +453,7 @@ class Blobs:
         want = protocols.BLOB.encode(
             Want(fetch.cid, asked[0], asked[1] - asked[0], path.avoid or None)
         )
-        lifetime_ns = wait_ns + fetch.pace.stretch(PIECE_LIFETIME_NS)
+        lifetime_ns = piece_lifetime_ns(wait_ns, fetch.pace)
         return [PayloadOffered(packet, fetch.source, BLOB_PORT, want, lifetime_ns)]
 
     def _wake(self, now: Instant) -> list[Effect]:
@@ -468,7 +469,15 @@ class Blobs:
         return effects
 
     def _time_out(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
+        """Fail a fetch, unless it is the first timeout at a source that a pass may have hidden.
+
+        The plan claims a missing link until its ends report it, or for as long as a clock is wrong.
+        """
         is_queued = fetch.cid not in self._pushes
+        if is_queued and not fetch.is_extended and self._router.awaits_pass(fetch.source, now):
+            fetch.is_extended = True
+            fetch.until = now + PASS_TOLERANCE_NS
+            return self._retry_late(fetch, now)
         others = self._sources[fetch.source].hopeless(fetch, now) if is_queued else []
         return [e for each in (fetch, *others) for e in self._fail(each.cid, "fetch-timeout")]
 

@@ -92,6 +92,8 @@ class BlobFetch:
     """Time at which the running fetch times out, unless another piece arrives first."""
     idle_ns: Duration = 0
     """The part of the idle timeout that had passed when the fetch was last suspended."""
+    is_extended: bool = False
+    """Whether the idle timeout has been extended since the last piece, to allow for a pass."""
     carried_until: Instant = 0
     """Time until which relays carry the latest request or its response, which is not idle time."""
     wants: int = 1
@@ -275,6 +277,7 @@ class BlobFetch:
         piece = self.asked.pop(offset)
         self.writing[offset] = length
         self.idle_ns = 0
+        self.is_extended = False
         self.run(now)
         self.response_ns += (max(0, now - piece.asked_at) - self.response_ns) // AVERAGE_SHARE
         if piece.place:

@@ -8,10 +8,11 @@ from collections import Counter, OrderedDict, deque
 
 from msgspec import UNSET
 
+from meshd.base.waits import Pace
 from meshd.core import Effect, ReadBlob
 from meshd.routing.route_cache import DeadLinks
 from meshd.routing.router import Router
-from meshd.routing.tolerances import TRANSFER
+from meshd.routing.tolerances import PASS_TOLERANCE_NS, TRANSFER
 from protocols.blob import Want
 from protocols.bounds import CHUNK_BYTES_MAX, PUSHED_BYTES_MAX
 from protocols.forward import PacketIds
@@ -20,7 +21,7 @@ from protocols.types import SECOND, Cid, Duration, Instant, NodeId, PacketId
 PIECE_LIFETIME_NS: Duration = 120 * SECOND
 """Time to live of the packets that carry blob pieces and requests for them.
 
-The time for which a packet is predicted to wait in gaps is added to it.
+The time for which a packet may have to wait in gaps is added to it.
 """
 
 SENDING_MAX = 192
@@ -96,7 +97,7 @@ class BlobServer:
         if peer not in self._queues and len(self._queues) >= PEERS_MAX:
             return []
         queue = self._queues.setdefault(peer, {})
-        lifetime_ns = self._gap_ns(peer, now) + self._router.pace.stretch(PIECE_LIFETIME_NS)
+        lifetime_ns = piece_lifetime_ns(self._gap_ns(peer, now), self._router.pace)
         for offset in range(want.offset, want.offset + want.length, CHUNK_BYTES_MAX):
             length = min(CHUNK_BYTES_MAX, want.offset + want.length - offset)
             request = (want.cid, offset, length, want.avoid or ())
@@ -126,7 +127,7 @@ class BlobServer:
         if len(self._pushed) > PUSHES_MAX:
             self._pushed.popitem(last=False)
         packet = self._ids.next(now)
-        lifetime_ns = gap_ns + self._router.pace.stretch(PIECE_LIFETIME_NS)
+        lifetime_ns = piece_lifetime_ns(gap_ns, self._router.pace)
         return [ReadBlob(packet, cid, 0, PUSHED_BYTES_MAX, node, lifetime_ns, whole=True)]
 
     def _gap_ns(self, node: NodeId, now: Instant) -> Duration:
@@ -165,3 +166,8 @@ class BlobServer:
                 ReadBlob(packet, cid, offset, length, peer, lifetime_ns, avoid=avoid or UNSET)
             )
         return effects
+
+
+def piece_lifetime_ns(gap_ns: Duration, pace: Pace) -> Duration:
+    """Return the lifetime of a piece or request that is predicted to wait for `gap_ns` in gaps."""
+    return gap_ns + (PASS_TOLERANCE_NS if gap_ns else 0) + pace.stretch(PIECE_LIFETIME_NS)

@@ -32,14 +32,14 @@ from meshd.core.refusals import refusal
 from meshd.network.files.published import PUBLISHED_MAX, PublishedFiles
 from meshd.network.files.table import FileTable
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PLACEMENT
+from meshd.routing.tolerances import PASS_TOLERANCE_NS, PLACEMENT
 from protocols.codecs import FILE
 from protocols.errors import ProtocolError
 from protocols.features import FILES, V4
 from protocols.files import FILE_PORT, FileChanges, FileMessage, ListFiles
 from protocols.forward import PacketIds
 from protocols.record import Presence
-from protocols.types import HOUR, SECOND, Instant, NodeId
+from protocols.types import HOUR, SECOND, Duration, Instant, NodeId
 
 LISTED_ROW = "listed/"
 """Key prefix of the stored rows of other nodes' files. The node's id and the name follow."""
@@ -179,22 +179,26 @@ class FileListings:
                 effects += self._ask(node, now)
         return effects
 
+    @property
+    def _poll_ns(self) -> Duration:
+        """The interval between requests, which is a real second at a high speed."""
+        return max(POLL_NS, self._router.pace.stretch(SECOND))
+
     def _ask(self, node: NodeId, now: Instant) -> list[Effect]:
         """Send a request that waits for the next contact, and schedule the one after it."""
         listing = self._listings[node]
-        # At a high speed, the interval is a real second.
-        poll_ns = max(POLL_NS, self._router.pace.stretch(SECOND))
         trip = self._router.round_trip(node, now)
         listing.is_awaited = trip is not None and self._router.is_reachable(node, now, PLACEMENT)
         if trip is None:
-            listing.ask_at = now + poll_ns
+            listing.ask_at = now + self._poll_ns
             return self._forget(node) if 0 < listing.as_of < now - SILENT_NS else []
         there, back = trip
-        listing.ask_at = back.arrive + poll_ns
+        listing.ask_at = back.arrive + self._poll_ns
         return [self._send(node, ListFiles(listing.cursor), there.arrive, now)]
 
     def _send(self, node: NodeId, message: FileMessage, arrive: Instant, now: Instant) -> Effect:
         lifetime_ns = arrive - now + self._router.pace.stretch(TRANSIT_NS)
+        lifetime_ns += PASS_TOLERANCE_NS if PLACEMENT.is_gap(arrive - now) else 0
         packet = self._ids.next(now)
         return PayloadOffered(packet, node, FILE_PORT, FILE.encode(message), lifetime_ns)
 
@@ -213,6 +217,7 @@ class FileListings:
         listing = self._listings.get(node)
         if listing is None or message.after != listing.cursor:
             return []
+        listing.ask_at = min(listing.ask_at, now + self._poll_ns)  # Its pass may have come early.
         if not self._has_room(listing, message):
             listing.is_awaited = False
             return [Note("listings-full", {"node": node, "max": LISTED_MAX})]

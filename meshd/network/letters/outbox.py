@@ -22,7 +22,7 @@ from meshd.core import (
 )
 from meshd.network.letters.quotas import LetterQuotas
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PROMPT, TRANSFER
+from meshd.routing.tolerances import PASS_TOLERANCE_NS, PROMPT, TRANSFER
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.forward import PacketIds
@@ -256,7 +256,7 @@ class LetterOutbox:
         receipt_due = min(late_at, letter.expires_at)
         awaited_until = sending.awaited_until
         if there < letter.expires_at and PROMPT.is_gap(back - now):
-            awaited_until = max(awaited_until, late_at)
+            awaited_until = max(awaited_until, late_at + PASS_TOLERANCE_NS)
         wake_at = min(receipt_due, now + self._pace.stretch(REVIEW_NS))
         self._sending[letter.id] = LetterInTransit(
             sending.posted, packet, wake_at, tries, receipt_due, awaited_until=awaited_until

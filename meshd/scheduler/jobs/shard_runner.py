@@ -363,10 +363,19 @@ class ShardRunner:
         return self._start(now)
 
     def on_blob_failed(self, cid: Cid, code: str, now: Instant) -> list[Effect]:
-        """Fail every shard that is still waiting for a blob that could not be fetched."""
+        """Fail every shard that is still waiting for a blob that could not be fetched.
+
+        A shard whose coordinator has only missed its passes fetches the blob again instead.
+        """
         effects: list[Effect] = []
         for lease, shard in self.held.items():
             if cid not in shard.missing:
+                continue
+            is_cut_off = shard.lost and code == "fetch-timeout"
+            if is_cut_off and self._gaps and self._gaps.is_intermittent(shard.scheduler, now):
+                sources = (node for each, node in shard.blobs if each == cid)
+                priority = shard.offer.priority
+                effects += [BlobWanted(cid, node, FETCH_NS, priority) for node in sources]
                 continue
             shard.failed += (cid,)
             if shard.state is RunState.FETCHING:

@@ -138,13 +138,16 @@ class SinkFailover:
     def _is_gone(self, sink: NodeId, now: Instant) -> bool:
         """Return whether the sink is revoked, or is unreachable although no gap explains that.
 
-        Suspicion alone is not enough, since a suspect may be alive.
+        Suspicion alone is not enough, since a suspect may be alive. That holds too if it has missed
+        the last pass that the plan covers.
         """
         if self._is_revoked(sink):
             return True
         directory = self._router.directory
         is_missed = sink in directory.suspects or directory.site(sink) is None
-        return is_missed and sink != self._me and self._router.predict(self._me, sink, now) is None
+        if not is_missed or sink == self._me or self._router.predict(self._me, sink, now):
+            return False
+        return directory.site(sink) is None or not self._router.awaits_pass(sink, now)
 
 
 def _is_overdue(job: ActiveJob, now: Instant) -> bool:

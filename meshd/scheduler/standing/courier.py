@@ -6,16 +6,17 @@ import protocols
 from meshd.base.waits import Backoff
 from meshd.core import PayloadOffered
 from meshd.routing.router import Router
+from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols.forward import PacketIds
 from protocols.priority import Priority
 from protocols.standing import StandingMessage
-from protocols.types import MINUTE, SECOND, Instant, NodeId
+from protocols.types import SECOND, Instant, NodeId
 
 ANSWER_BACKOFF = Backoff(10 * SECOND, 320 * SECOND)
 """Time, beyond the predicted round trip, to wait for an answer before retransmitting."""
 
-QUEUEING_NS = MINUTE
-"""Time for which a message outlives its timeout, as it may queue behind blobs on a slow link."""
+LINGER_NS = PASS_TOLERANCE_NS
+"""Time for which a message outlives its timeout, as its pass may be late or busy with blobs."""
 
 
 class Courier:
@@ -41,13 +42,13 @@ class Courier:
     ) -> PayloadOffered:
         """Return the effect that sends a message, which has been sent `tries` times before.
 
-        The packet can wait for its contact, and lives a little longer than `answer_due` says.
+        The packet can wait for its contact, and lives longer than `answer_due` says.
         """
         trip = self._router.round_trip(node, now)
         trip_ns = trip[1].arrive - now if trip else 0
         margin_ns = self._router.pace.stretch(ANSWER_BACKOFF.delay_ns(tries))
         payload = protocols.STANDING.encode(message)
-        lifetime_ns = trip_ns + margin_ns + QUEUEING_NS
+        lifetime_ns = trip_ns + margin_ns + LINGER_NS
         packet = self._ids.next(now)
         return PayloadOffered(
             packet, node, self._port, payload, lifetime_ns, priority=Priority.CONTROL
@@ -56,4 +57,4 @@ class Courier:
 
 def answer_due(sent: PayloadOffered, now: Instant) -> Instant:
     """Return when to retransmit a message that a `Courier` has sent at `now`."""
-    return now + sent.lifetime_ns - QUEUEING_NS
+    return now + sent.lifetime_ns - LINGER_NS

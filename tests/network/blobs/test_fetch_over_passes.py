@@ -104,14 +104,25 @@ def test_a_fetch_keeps_its_pieces_when_either_end_restarts_in_a_gap(name: str, r
     assert arrival(world, cid) < (7_200 + rest_s) * SECOND
 
 
-def test_a_lost_source_fails_the_fetch_after_its_timeout_in_contact() -> None:
-    world = world_of([("ground", "sat", hour * 3_600, hour * 3_600 + 25) for hour in range(1, 8)])
+def test_a_lost_source_fails_the_fetch_once_it_has_missed_two_passes() -> None:
+    """The second pass is judged 180 s after its end, and the timeout of 60 s runs from then on."""
+    world = world_of([("ground", "sat", hour * 3_600, hour * 3_600 + 40) for hour in range(1, 8)])
     world.destroy("sat")
     cid = fetch(world, 100_000)
-    run_to(world, 3_599)
+    run_to(world, 2 * 3_600 + 40 + 180 + 50)
     assert world.node("ground").blobs.progress(cid) is not None
-    run_to(world, 3 * 3_600 + 25)
+    run_to(world, 2 * 3_600 + 40 + 180 + 60)
     assert world.node("ground").blobs.view() == () and not has(world, cid)
+
+
+def test_a_source_that_is_silent_in_its_pass_gets_three_more_minutes() -> None:
+    world = world_of([("ground", "sat", 0, 400), ("ground", "sat", 3_600, 4_000)])
+    world.node("sat").blobs._server.on_want = lambda *_: []
+    cid = fetch(world, 100_000)
+    run_to(world, 1 + 60 + 179)
+    assert world.node("ground").blobs.progress(cid) is not None
+    run_to(world, 1 + 60 + 181)
+    assert world.node("ground").blobs.view() == ()
 
 
 def test_a_satellite_carries_a_fetch_between_two_stations_that_it_never_sees_at_once() -> None:

@@ -1,0 +1,244 @@
+"""Blobs, sinks, standing jobs, letters and services, when passes differ from their prediction.
+
+The station is `g` and the satellite is `s`.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.core import BlobWanted, FilePublished, FilesWanted
+from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
+from protocols.types import MINUTE, SECOND, JobId
+from sim.engine.modelled_shards import filter_command
+from sim.world import World, post_letter
+from tests.sim.wrong_passes import (
+    BREAKS,
+    CASES,
+    Windows,
+    outcome_of,
+    passes,
+    run_to,
+    with_error,
+    world_of,
+)
+
+RATE_BYTES = 100_000
+"""Number of bytes that a slow pass carries in each second."""
+
+each_case = pytest.mark.parametrize(("error", "length_s"), CASES)
+
+
+def submit(
+    world: World, on: str, sink: str, run_s: int, input_bytes: int = 8, output_bytes: int = 64
+) -> JobId:
+    """Submit a job of one shard at the station."""
+    shard = ShardSpec(world.store("g", bytes(input_bytes)), command=filter_command(output_bytes, 0))
+    spec = JobSpec(
+        "job",
+        "onnx",
+        (shard,),
+        model=world.store("g", b"model"),
+        estimate_s=run_s,
+        deadline_s=20_000,
+        guardians=1,
+        limits=Limits(wall_s=5_000),
+        sink=world.host(sink).id,
+        placement=PlacementSpec(nodes=(world.host(on).id,)),
+    )
+    job = world.submit("g", spec)
+    world.run_for(SECOND)
+    return job
+
+
+def setbacks(world: World, job: JobId) -> list[str]:
+    steps = (report for _, report in world.recorder.jobs[job].steps)
+    return [each.code or each.what for each in steps if each.what in ("replaced", "redirected")]
+
+
+def completed_s(world: World, job: JobId) -> float:
+    """Run until a job completes, check that its shard has run once, and return the time."""
+    reports = world.recorder.jobs[job].reports
+    world.run_while(lambda: not reports["completed"], 6_000 * SECOND)
+    assert reports["completed"] and sum(world.shard_runs.values()) == 1
+    return world.now / SECOND
+
+
+def pass_that_carries(windows: Windows, since_s: int, seconds: int) -> tuple[int, int]:
+    """Return the contact in which the link has been up for `seconds` since `since_s`."""
+    for begin, finish in windows:
+        seconds -= max(0, finish - max(begin, since_s))
+        if seconds < 0:
+            return begin, finish
+    raise AssertionError("the passes are too short")
+
+
+# --- blobs and the sink -------------------------------------------------------------------------
+
+
+@each_case
+def test_an_input_goes_up_over_several_passes(error: str, length_s: int) -> None:
+    """The input needs the first pass and 15 s more. The small result follows a second later."""
+    actual = with_error(passes(length_s), error)
+    world = world_of({"gs": passes(length_s)}, {"gs": actual}, RATE_BYTES)
+    job = submit(world, "s", "g", 1, input_bytes=(length_s + 10) * RATE_BYTES)
+    begin, finish = pass_that_carries(actual, 5, length_s + 10)
+    assert begin < completed_s(world, job) < min(finish, begin + 25)
+    assert setbacks(world, job) == []
+
+
+@each_case
+@pytest.mark.parametrize(("on", "sink"), [("s", "g"), ("g", "s")])
+def test_a_result_reaches_its_sink_over_several_passes(
+    error: str, length_s: int, on: str, sink: str
+) -> None:
+    """The result is ready in the first gap, and needs 45 s of contact."""
+    actual = with_error(passes(length_s), error)
+    world = world_of({"gs": passes(length_s)}, {"gs": actual}, RATE_BYTES)
+    job = submit(world, on, sink, 400, output_bytes=45 * RATE_BYTES)
+    begin, finish = pass_that_carries(actual, 405, 45)
+    assert begin < completed_s(world, job) < min(finish, begin + 55)
+    assert setbacks(world, job) == []
+
+
+def test_an_input_outlasts_two_lost_passes_after_which_the_station_is_gone() -> None:
+    predicted = passes(100)
+    actual = [predicted[0], *predicted[3:]]
+    world = world_of({"gs": predicted}, {"gs": actual}, RATE_BYTES)
+    job = submit(world, "s", "g", 1, input_bytes=110 * RATE_BYTES)
+    run_to(world, 2_600)
+    assert world.node("s").membership.verdict(world.host("g").id) == "gone"
+    assert 2_700 < completed_s(world, job) < 2_735
+    assert setbacks(world, job) == ["lease-expired"]
+
+
+def test_a_sink_that_has_missed_the_last_pass_of_the_plan_is_not_replaced() -> None:
+    world = world_of({"gs": passes(60, 2), "gh": [(0, 3_000)]}, {"gs": passes(60, 1)})
+    job = submit(world, "g", "s", 400)
+    run_to(world, 1_500)
+    assert world.node("g").membership.verdict(world.host("s").id) == "suspect"
+    assert setbacks(world, job) == []
+
+
+def test_a_destroyed_sink_is_replaced_after_two_passes() -> None:
+    """The second pass is judged 180 s after its end, and the job then waits for 120 s."""
+    world = world_of({"gs": passes(60)}, {})
+    job = submit(world, "g", "s", 400)
+    run_to(world, 100)
+    world.destroy("s")
+    assert completed_s(world, job) == pytest.approx(1_860 + 180 + 120, abs=2)
+    assert setbacks(world, job) == ["redirected"]
+
+
+# --- messages -----------------------------------------------------------------------------------
+
+
+@each_case
+def test_a_standing_job_and_a_letter_use_the_first_seconds_of_a_pass(
+    error: str, length_s: int
+) -> None:
+    actual = with_error(passes(length_s, 3), error)
+    outcome = outcome_of(
+        {"gs": passes(length_s, 3)},
+        {"gs": actual},
+        {"do": "standing", "from": "g", "on": "s", "at": "5s", "output_bytes": 300_000},
+        {"do": "publish", "from": "s", "name": "image", "at": "500s"},
+        {"do": "post", "from": "s", "to": "g", "at": "500s"},
+    )
+    (result,) = (each for each in outcome.results if each.kind == "result")
+    (letter,) = outcome.letters
+    assert letter.state == "ok" and letter.settled_at is not None
+    for at in (result.at, letter.settled_at):
+        assert 0 < at / SECOND - actual[1][0] < 10
+
+
+@each_case
+def test_one_request_for_a_listing_is_answered_in_the_next_pass(error: str, length_s: int) -> None:
+    actual = with_error(passes(length_s), error)
+    world = world_of({"gs": passes(length_s)}, {"gs": actual})
+    run_to(world, 500)
+    satellite = world.host("s")
+    world.inject(satellite, FilePublished("image", world.store("s", b"image"), 5))
+    world.inject(world.host("g"), FilesWanted((satellite.id,), follow=error == "lost"))
+    run_to(world, actual[1][0] + 10)
+    assert list(world.node("g").listings.view()[satellite.id].table.files) == ["image"]
+
+
+def test_a_letter_is_not_called_expired_while_its_receipt_awaits_a_late_pass() -> None:
+    """The satellite takes the letter to `h` at 300 s, and brings the receipt back at 1,020 s."""
+    predicted = {"gs": passes(150), "hs": [(300, 400)]}
+    world = world_of(predicted, {"gs": with_error(passes(150), "late-120")})
+    letter = post_letter(world, "g", "h", lifetime_ns=10 * MINUTE)
+    run_to(world, 1_030)
+    assert world.recorder.letters[letter].state == "ok"
+
+
+def test_a_satellite_carries_a_piece_to_a_station_whose_pass_is_late() -> None:
+    """The request goes up at 5 s and down at 300 s. The piece is due at 900 s."""
+    predicted = {"gs": passes(150), "hs": [(300, 400)]}
+    world = world_of(predicted, {"gs": with_error(passes(150), "late-120")})
+    cid = world.host("h").blobs.put(bytes(50_000))
+    world.inject(world.host("g"), BlobWanted(cid, world.host("h").id, MINUTE))
+    run_to(world, 1_030)
+    assert cid in world.node("g").blobs.pins
+
+
+# --- services -----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("lost", "runs"), [(0, 2), (1, 2), (2, 3)])
+def test_each_turn_of_a_service_has_one_state(lost: int, runs: int) -> None:
+    """A turn ends in each gap. Only a satellite that is gone loses its turn, which is not adopted.
+
+    The invariants check that each state derives from the one before.
+    """
+    predicted = passes(150)
+    actual = with_error([predicted[0], *predicted[1 + lost :]], "late-120")
+    world = world_of({"gs": predicted}, {"gs": actual})
+    program = b"program"
+    turn = JobSpec(
+        "turn",
+        "onnx",
+        (ShardSpec(),),
+        model=world.store("g", program),
+        estimate_s=300,
+        deadline_s=20_000,
+        limits=Limits(wall_s=5_000),
+        placement=PlacementSpec(nodes=(world.host("s").id,)),
+    )
+    world.serve("g", "service", turn, program, SECOND, 2)
+    run_to(world, 4_700)
+    (service,) = world.node("g").services.view()
+    assert (service.row.turn, service.row.stopped) == (2, True)
+    assert sum(world.shard_runs.values()) == runs
+
+
+# --- streams and served models ------------------------------------------------------------------
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("error", BREAKS)
+def test_a_stream_survives_a_short_unexpected_gap(error: str) -> None:
+    predicted, actual = BREAKS[error]
+    outcome = outcome_of(
+        {"gs": predicted},
+        {"gs": actual},
+        {"do": "stream", "from": "g", "to": "s", "at": "3s", "writes": 20, "rate_hz": 1},
+        duration="80s",
+    )
+    (stream,) = outcome.streams
+    assert stream.delivered_bytes == stream.size_bytes
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("error", BREAKS)
+def test_a_served_model_answers_every_frame_across_a_short_unexpected_gap(error: str) -> None:
+    predicted, actual = BREAKS[error]
+    outcome = outcome_of(
+        {"gs": predicted},
+        {"gs": actual},
+        {"do": "serve-model", "from": "g", "on": ["s"], "at": "3s"},
+        {"do": "infer", "from": "g", "at": "8s", "count": 20, "rate_hz": 1},
+        duration="80s",
+    )
+    assert [each.node for each in outcome.requests] == ["s"] * 20
