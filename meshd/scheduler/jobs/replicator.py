@@ -21,7 +21,7 @@ import protocols
 from meshd.core import BlobPushed, Effect, PayloadArrived, Persist, ReportJob
 from meshd.core.refusals import refusal
 from meshd.routing.router import Router
-from meshd.routing.tolerances import NO_WAIT
+from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, NO_WAIT, PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.acceptance import Durability
 from meshd.scheduler.jobs.departed import DepartedJobs
 from meshd.scheduler.jobs.incarnation import GuardianMemory
@@ -47,7 +47,7 @@ from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.replicas import choose_replicas, stays_in_contact
 from meshd.scheduler.replication.gap_waits import GapWaits
 from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS
-from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
+from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS, HEAD_KEY, RaftNode
 from meshd.scheduler.replication.reconfiguration import LOOK_NS
 from meshd.scheduler.replication.state import END_KEY, RaftOutput, fits_messages, hard_states
 from protocols.bounds import GUARDIANS_MAX, PARTS_MAX, SHARDS_MAX, SPLIT_PARTS_MAX
@@ -101,7 +101,7 @@ QUORUM_LOST = "quorum-lost"
 """The error code of a job that was abandoned because no quorum could commit its end."""
 
 MESSAGE_LIFETIME_NS = 30 * SECOND
-"""Time, beyond any predicted gap, after which the mesh drops an undelivered Raft message."""
+"""Time after which the mesh drops a Raft message, beyond a gap and the tolerance of its pass."""
 
 LINK_SETUP_NS = 2 * SECOND
 """Real time allowed after a gap for the link to come up and the waiting messages to cross it."""
@@ -504,7 +504,7 @@ class JobReplicator:
         raft = RaftNode(self._me, name, self._trip_ns, RecordCheck().faults, self._pace)
         replica = ReplicatedJob(raft)
         replica.raft.readmits = lambda leader: not self.runs_earlier_release(leader)
-        replica.raft.gaps = GapWaits(self._gap_ns, self._router.is_gap_planned)
+        replica.raft.gaps = GapWaits(self._gap_ns, self._router.is_gap_planned, self._grace_ns)
         self.replicas[name] = self.live[name] = replica
         return replica
 
@@ -530,6 +530,15 @@ class JobReplicator:
         else:
             until = None
         return 0 if until is None else until - at + self._pace.stretch(LINK_SETUP_NS)
+
+    def _grace_ns(self, node: NodeId, at: Instant) -> Duration:
+        """Return for how long the plan may claim a link to `node` that a pass lacks, or 0.
+
+        A break takes seconds to be noticed, and a wrong clock shifts both ends of every pass.
+        """
+        if not self._router.awaits_pass(node, at):
+            return 0
+        return max(CLOCK_TOLERANCE_NS, self._pace.stretch(ELECTION_TIMEOUT_NS))
 
     def _after(
         self, name: JobId, replica: ReplicatedJob, output: RaftOutput, now: Instant
@@ -584,7 +593,8 @@ class JobReplicator:
     def _send(self, node: NodeId, message: GuardMessage, now: Instant) -> Effect:
         offer = self._messenger.send(node, message, now)
         gap_ns = self._gap_ns(node, now)
-        return replace(offer, lifetime_ns=offer.lifetime_ns + gap_ns) if gap_ns else offer
+        lifetime_ns = gap_ns + PASS_TOLERANCE_NS + offer.lifetime_ns
+        return replace(offer, lifetime_ns=lifetime_ns) if gap_ns else offer
 
     def _report_ready(self, name: JobId, replica: ReplicatedJob, now: Instant) -> None:
         """Emit `ReplicationReady` once the guardians have the job, or the wait has timed out.
@@ -646,7 +656,8 @@ class JobReplicator:
         router = self._router
         ranked = choose_replicas(router, self._loads, self._me, taken, ends_at, now)
         able = (node for node in ranked if not missing_features(router, node, features))
-        steady = (node for node in able if stays_in_contact(router, self._me, node, ends_at, now))
+        until = ends_at + PASS_TOLERANCE_NS  # A pass may end early, and take the quorum with it.
+        steady = (node for node in able if stays_in_contact(router, self._me, node, until, now))
         return list(islice(steady, GUARDIANS_MAX))
 
     def _next_attempt(self, job: ActiveJob, now: Instant) -> Instant:

@@ -2,6 +2,7 @@
 
 Raft retransmits until it gets an answer, and takes silence for failure. Across a predicted gap, one
 message waits in the network's custody instead, and silence counts only once the gap is over.
+A pass can also fail unexpectedly, so a member behind passes gets time for that to be reported.
 """
 
 from __future__ import annotations
@@ -28,13 +29,18 @@ class GapWaits:
 
     Args:
         is_planned: Tells whether a gap at the given time is in the plan, or is due to failures.
+        grace_ns: Returns for how long a pass may hide a node before `gap_ns` shows that, or 0.
     """
 
     def __init__(
         self,
         gap_ns: GapTime = lambda node, at: 0,
         is_planned: Callable[[NodeId, Instant], bool] = lambda node, at: True,
+        grace_ns: Callable[[NodeId, Instant], Duration] = lambda node, at: 0,
     ) -> None:
+        self.grace_ns = grace_ns
+        self._overdue_at: dict[NodeId, Instant] = {}
+        """The time at which each leader's silence first lacked a gap that explains it."""
         self._gap_ns = gap_ns
         self._is_planned = is_planned
         self._until: dict[NodeId, Instant] = {}
@@ -59,6 +65,12 @@ class GapWaits:
 
     def on_heard(self, node: NodeId) -> None:
         self._until.pop(node, None)
+        self._overdue_at.pop(node, None)
+
+    def grace_end(self, node: NodeId, now: Instant) -> Instant:
+        """Return until when to wait for the report of a gap towards a silent node, or 0."""
+        grace_ns = self.grace_ns(node, now)
+        return grace_ns and self._overdue_at.setdefault(node, now) + grace_ns
 
     def recent_gap_end(self, node: NodeId, window_ns: Duration, now: Instant) -> Instant:
         """Return the end of the latest planned gap towards a node in the past `window_ns`, or 0.
@@ -67,5 +79,6 @@ class GapWaits:
         """
         for at in range(now, now - window_ns, -window_ns // WINDOW_SAMPLES):
             if (gap_ns := self._gap_ns(node, at)) and self._is_planned(node, at):
+                self._overdue_at.pop(node, None)
                 return at + gap_ns
         return 0

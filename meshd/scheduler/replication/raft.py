@@ -231,13 +231,14 @@ class RaftNode:
 
     def unresponsive(self, now: Instant, patience_ns: Duration) -> tuple[NodeId, ...]:
         """Return the followers silent for longer than `patience_ns` plus the predicted RTT."""
-        patience_ns = self.pace.stretch(patience_ns)
-        return tuple(
-            node
-            for node, progress in self._followers.items()
-            if now - max(progress.heard_at, self.gaps.excused_until(node))
-            > patience_ns + progress.extra_ns + 2 * self._trip_ns(node, now)
-        )
+        silent = []
+        for node, progress in self._followers.items():
+            allowed_ns = self.pace.stretch(patience_ns) + progress.extra_ns
+            silent_ns = now - max(progress.heard_at, self.gaps.excused_until(node))
+            overdue_ns = silent_ns - allowed_ns - 2 * self._trip_ns(node, now)
+            if overdue_ns > 0 and overdue_ns > self.gaps.grace_ns(node, now):
+                silent.append(node)
+        return tuple(silent)
 
     def next_deadline(self) -> Instant | None:
         """Return the time at which `wake` must next be called, or None if no timer is running."""
@@ -656,8 +657,10 @@ class RaftNode:
         if leader is None or leader == self.me:
             return 0
         gap_end = self.gaps.recent_gap_end(leader, self.pace.stretch(ELECTION_TIMEOUT_NS), now)
-        is_excused = 0 < gap_end < self.hard_state.ends_at
-        return gap_end + self._election_timeout_ns(now) if is_excused else 0
+        if not gap_end:
+            grace_end = self.gaps.grace_end(leader, now)
+            return grace_end if grace_end < self.hard_state.ends_at else 0
+        return gap_end + self._election_timeout_ns(now) if gap_end < self.hard_state.ends_at else 0
 
     def _rank(self) -> int:
         return sorted({*self.hard_state.voters, self.me}).index(self.me)

@@ -13,6 +13,8 @@ from meshd.scheduler.jobs.states import JobStatus
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Instant, JobId
 from sim.world import World
+from tests.sim import wrong_passes
+from tests.sim.wrong_passes import CASES, with_error, world_of
 
 ALWAYS = [(0, 4 * HOUR)]
 """The contacts of two nodes that never lose each other."""
@@ -80,9 +82,13 @@ def test_a_job_has_no_guardians_behind_gaps_and_ends_in_one(origin: str) -> None
     assert guardians(world, origin, job) == "" and is_completed(world, job)
 
 
-def test_a_job_that_ends_within_a_pass_has_guardians_in_it() -> None:
+@pytest.mark.parametrize(("deadline_s", "expected"), [(270, "ast"), (320, "")])
+def test_a_job_has_guardians_in_a_pass_that_would_outlast_it_even_if_it_ended_early(
+    deadline_s: int, expected: str
+) -> None:
+    """The job begins at 20 s, and the pass may end at 300 s. A gap of 30 s is tolerated."""
     world = mesh({"as": passes(), "at": passes()})
-    assert guardians(world, "a", submit(world, "a", 50, deadline_s=300)) == "ast"
+    assert guardians(world, "a", submit(world, "a", 50, deadline_s)) == expected
 
 
 def test_a_gap_between_all_sampled_times_is_seen() -> None:
@@ -132,23 +138,56 @@ def test_guardians_behind_a_gap_are_quiet_and_keep_their_places(
         world.restart(restarted)
     world.run_until(10 * MINUTE - SECOND)
     in_gap = Counter(node for at, node, _ in sent if at >= windows[0][1])
+    assert in_gap.pop(world.host("a").id, 0) <= 2  # Each follower may answer a last heartbeat.
     assert max(in_gap.values()) <= (2 if restarted == "a" else 1)
     world.run_for(90 * SECOND)
     assert "RequestVote" not in {kind for _, _, kind in sent}
     assert guardians(world, "a", job) == before and is_completed(world, job)
 
 
-def test_a_leader_that_misses_its_pass_is_replaced_at_that_pass(
+@pytest.mark.parametrize("leader", ["s", "g"])
+@pytest.mark.parametrize(("error", "length_s"), CASES)
+def test_guardians_keep_their_places_when_a_pass_differs_from_its_prediction(
+    sent: list[tuple[Instant, str, str]], leader: str, error: str, length_s: int
+) -> None:
+    """The satellite `s` passes over `g`. The station `h` has only a cable to `g`."""
+    predicted = wrong_passes.passes(length_s)
+    actual = with_error(predicted, error)
+    world = world_of({"gs": predicted, "gh": [(0, 5_000)]}, {"gs": actual})
+    job = submit(world, leader, 3_000)
+    world.run_until(actual[1][0] * SECOND + MINUTE)
+    assert "RequestVote" not in {kind for _, _, kind in sent}
+    assert guardians(world, leader, job) == "ghs"
+
+
+@pytest.mark.parametrize("break_ms", [10_000, 10_500, 11_000, 11_500, 11_990])
+def test_guardians_elect_nobody_before_the_break_of_a_pass_is_noticed(
+    sent: list[tuple[Instant, str, str]], break_ms: int
+) -> None:
+    """The break may come just before a heartbeat, when 2 s of the election timeout have passed."""
+    world = world_of({"gs": wrong_passes.passes(600), "gh": [(0, 5_000)]}, {})
+    job = submit(world, "s", 3_000)
+    world.run_until(break_ms * MILLISECOND)
+    world.partition(["s"])
+    world.run_for(30 * SECOND)
+    world.heal()
+    world.run_for(30 * SECOND)
+    assert "RequestVote" not in {kind for _, _, kind in sent}
+    assert guardians(world, "s", job) == "ghs"
+
+
+def test_a_leader_is_replaced_once_it_has_missed_two_passes(
     sent: list[tuple[Instant, str, str]],
 ) -> None:
-    windows = [(0, 40 * SECOND), (10 * MINUTE, 15 * MINUTE), (HOUR, 2 * HOUR)]
+    """The second pass ends at 25 minutes, and is judged three minutes later."""
+    windows = [(0, 40 * SECOND), *((n * MINUTE, (n + 5) * MINUTE) for n in (10, 20, 40))]
     world = mesh({"ab": windows, "bc": ALWAYS})
     job = submit(world, "a", 50)
     world.run_until(MINUTE)
     world.kill("a")
-    world.run_until(10 * MINUTE)
+    world.run_until(28 * MINUTE)
     assert world.recorder.jobs[job].reports["taken-over"] == 0
-    world.run_for(30 * SECOND)
+    world.run_for(40 * SECOND)
     assert world.recorder.jobs[job].reports["taken-over"] == 1
 
 
