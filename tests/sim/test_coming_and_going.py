@@ -147,15 +147,16 @@ def test_a_node_that_has_joined_stays_dark_between_its_contacts() -> None:
     world = station_under(("near", 20, 60), ("vacant", 70, 150), ("next", 200, 240))
     assert links_during(world, 5, 20) == {"standing seed"}
     assert links_during(world, 35, 60) == {"planned near"}
-    assert links_during(world, 61, 200) == set()
+    assert links_during(world, 63, 200) == set()
     assert links_during(world, 200, 240) == {"planned next"}
 
 
 def test_a_seed_that_is_the_only_neighbour_sets_like_any_satellite() -> None:
-    world = station_under(("seed", 20, 60), ("seed", 200, 240))
-    assert links_during(world, 40, 60) == {"planned seed"}
-    assert links_during(world, 61, 200) == set()
-    assert links_during(world, 201, 240) == {"planned seed"}
+    """The link to the seed always works, so it lasts from 180 s before to 180 s after a pass."""
+    world = station_under(("seed", 20, 60), ("seed", 600, 640))
+    assert links_during(world, 40, 240) == {"planned seed"}
+    assert links_during(world, 241, 420) == set()
+    assert links_during(world, 421, 640) == {"planned seed"}
 
 
 @pytest.mark.parametrize("satellite", ["seed", "near"])
@@ -192,6 +193,16 @@ def test_a_contact_that_brings_no_link_leads_to_the_seed_until_the_next_gap() ->
     assert links_during(world, 161, 260) == set()
 
 
+def test_a_pass_is_not_bridged_until_it_is_later_than_is_tolerated() -> None:
+    """The pass begins at 100 s. It may be 180 s late, and a dial then gets 15 s."""
+    world = station_under(("near", 20, 60), ("next", 100, 400))
+    world.run_for(65 * SECOND)
+    world.kill("next")
+    assert links_during(world, 66, 294) == set()
+    assert links_during(world, 300, 400) == {"standing seed"}
+    assert links_during(world, 401, 420) == set()
+
+
 def test_adding_an_address_during_a_gap_dials_it() -> None:
     world = station_under(("near", 20, 60))
     world.run_for(70 * SECOND)
@@ -203,7 +214,7 @@ def test_adding_an_address_during_a_gap_dials_it() -> None:
 def test_a_node_joins_anew_after_the_longest_gap(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bootstrap, "GAP_MAX_NS", 100 * SECOND)
     world = station_under(("near", 20, 60))
-    assert links_during(world, 61, 160) == set()
+    assert links_during(world, 63, 160) == set()
     assert links_during(world, 185, 200) == {"standing seed"}
 
 

@@ -5,8 +5,8 @@ tries the neighbours it had before its last restart. Once links from the contact
 stable, it closes the bootstrap links.
 
 A node with a constellation has joined once it has had a planned link. From then on it dials only
-if a contact with another daemon is open and brings no link, and it closes any bootstrap link when
-a predicted gap begins (`planned_gaps.py`).
+if a contact with another daemon is open and brings no link, for longer than a pass may be late. It
+closes any bootstrap link when a predicted gap begins (`planned_gaps.py`).
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from meshd.network.forwarding.dialing import dial_timeout_ns
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.network.forwarding.planned_gaps import PlannedGaps
 from meshd.network.forwarding.seeds import Seeds
+from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols.errors import ProtocolError
 from protocols.record import Presence, Record, read
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
@@ -255,7 +256,8 @@ class Bootstrap:
             return self._release(list(self._requested))
         if self._gaps.has_joined and self._missed_since is None:
             self._missed_since = now
-            self._dial_at = max(self._dial_at, now + dial_timeout_ns(self._router.pace))
+            late_ns = PASS_TOLERANCE_NS if self._gaps.may_be_late(now) else 0
+            self._dial_at = max(self._dial_at, now + late_ns + dial_timeout_ns(self._router.pace))
         if self._dial_at <= now:
             effects += self._dial(alone_ns)
             self._dial_at = now + ANSWER_NS

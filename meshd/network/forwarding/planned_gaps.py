@@ -41,6 +41,7 @@ class PlannedGaps:
         self._router = router
         self._record: JoinRecord | None = None
         self._is_stored = False
+        self._has_had_link = False
 
     @property
     def site(self) -> str:
@@ -66,6 +67,7 @@ class PlannedGaps:
             seeds: The configured bootstrap nodes. Without any, nothing is written to disk.
             peers: The neighbours to which the node has, or has just had, a planned link.
         """
+        self._has_had_link = True
         members = self._router.directory.members
         sites = frozenset(member.presence.site for member in members.values()) - {""}
         is_complete = len(sites) <= SITES_MAX and not self._reaches_gossip_limit(peers, now)
@@ -105,6 +107,17 @@ class PlannedGaps:
             occupied is None or router.directory.node_at(site) or names[site] in occupied
             for site in router.planned_peers(now).sites
         )
+
+    def may_be_late(self, now: Instant) -> bool:
+        """Return whether all open contacts with other nodes are passes, whose links may yet come.
+
+        It is False if this node has had no planned link since it started, because the addresses
+        that it remembers may be outdated.
+        """
+        router = self._router
+        nodes = filter(None, map(router.directory.node_at, router.planned_peers(now).sites))
+        passes = [router.awaits_pass(node, now) for node in nodes]
+        return self._has_had_link and bool(passes) and all(passes)
 
     def _reaches_gossip_limit(self, peers: Iterable[NodeId], now: Instant) -> bool:
         """Return whether the mesh may extend beyond the neighbourhood that gossip describes."""
