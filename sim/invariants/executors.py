@@ -14,6 +14,9 @@ from sim.invariants.invariant import require
 REACTION_NS = 8 * SECOND
 """Time within which a pool must act on what its node knows. It reuses predictions for 5 s."""
 
+_MISSING = "a worker whose pass has failed is kept no longer than its stream"
+"""The invariant that applies instead of the one on long gaps, during a predicted pass."""
+
 
 @dataclass(slots=True)
 class ExecutorLog:
@@ -62,20 +65,23 @@ class ExecutorLog:
         local = host.local_time(now)
         loads = host.running.scheduler.loads.view(local) if is_idle else {}
         load, _ = loads.get(node, (None, 0))
-        path = None if node == host.id else host.running.router.predict(host.id, node, local)
+        router = host.running.router
+        path = None if node == host.id else router.predict(host.id, node, local)
+        is_away = path is not None and path.wait_ns > SILENCE_MAX_NS
+        may_resume = is_away and router.is_missing(node, local)
         states = {
             "an idle worker gives its slot to waiting work": (
                 load is not None and load.queued > 0 and load.running >= load.slots
             ),
-            "no worker is kept across a long gap": (
-                path is not None and path.wait_ns > SILENCE_MAX_NS
-            ),
+            "no worker is kept across a long gap": is_away and not may_resume,
+            _MISSING: may_resume,
         }
         for invariant, is_broken in states.items():
             since = self._since.pop((invariant, worker.worker), now)
             if is_broken:
                 self._since[invariant, worker.worker] = since
-                require(now < since + REACTION_NS, invariant, worker)
+                allowed_ns = REACTION_NS + (SILENCE_MAX_NS if invariant == _MISSING else 0)
+                require(now < since + allowed_ns, invariant, worker)
 
     def check_recovered(self, recovered_at: Instant) -> None:
         """Check that an executor which was opened before all faults ended has finished."""
