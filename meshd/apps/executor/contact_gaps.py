@@ -57,7 +57,8 @@ class LongGaps:
             length_ns = window.begin - at + window.wait_ns
             if at > now and router.plan_end and router.predict(self._me, node, at) is None:
                 length_ns = router.plan_end - at  # The last contact of the plan has ended.
-            if length_ns >= self._timeout_ns:
+            # The length of a gap within a pass is a guess, so the stream's own timeout decides.
+            if length_ns >= self._timeout_ns and not (at == now and router.is_missing(node, now)):
                 return at, length_ns
             following = window.begin if window.begin > at else window.finish
             if following is None or following > self._until + self._horizon_ns:

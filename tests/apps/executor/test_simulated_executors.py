@@ -12,8 +12,9 @@ from sim.experiment import ScenarioRunner
 from sim.invariants.executors import ExecutorLog
 from sim.scenario.actions import MapCalls
 from sim.scenario.schema import ContactWindow, Scenario
-from sim.scenario.topology import build_topology
+from sim.scenario.topology import Topology, build_topology
 from tests.mutants.hunt import SCENARIOS
+from tests.sim.wrong_passes import BREAKS, Windows, prepare
 from tests.stored_scenarios import StoredScenario
 
 pytestmark = pytest.mark.long
@@ -22,8 +23,8 @@ MAP = MapCalls(source="station", on=("a",), count=30, rate_hz=1.0, retries=0, at
 """Calls that run at most once, so that each one fails if its worker is lost."""
 
 
-def logs_of(scenario: Scenario) -> list[ExecutorLog]:
-    topology = build_topology(scenario, Path())
+def logs_of(scenario: Scenario, given: Topology | None = None) -> list[ExecutorLog]:
+    topology = given or build_topology(scenario, Path())
 
     async def body(mesh: NodeMesh) -> list[ExecutorLog]:
         await ScenarioRunner(scenario, topology, mesh).run_to_end()
@@ -64,6 +65,26 @@ def test_a_worker_and_its_calls_survive_a_handover_to_a_relay() -> None:
     (log,) = logs_of(passes(50, MAP, *contacts))
     assert is_answered(log)
     assert nodes_of(log, "started") == ["a"]
+
+
+def log_under_wrong_passes(predicted: Windows, actual: Windows, seconds: int) -> ExecutorLog:
+    scenario, topology = prepare(
+        {"ag": predicted}, {"ag": actual}, 1e9, {"duration": f"{seconds}s"}
+    )
+    (log,) = logs_of(replace(scenario, timeline=(replace(MAP, source="g", count=15),)), topology)
+    return log
+
+
+@pytest.mark.parametrize("error", BREAKS)
+def test_a_worker_and_its_calls_survive_a_short_unexpected_gap(error: str) -> None:
+    log = log_under_wrong_passes(*BREAKS[error], 75)
+    assert is_answered(log)
+    assert nodes_of(log, "started") == ["a"]
+
+
+def test_a_worker_ends_with_its_stream_if_its_pass_does_not_resume() -> None:
+    log = log_under_wrong_passes([(0, 600), (1_500, 1_600)], [(0, 15), (1_500, 1_600)], 150)
+    assert [report.code for report in log.reports if report.event == "ended"] == ["worker-lost"]
 
 
 def test_a_worker_retires_before_a_long_gap_and_another_node_takes_over() -> None:
