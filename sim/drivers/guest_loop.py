@@ -49,7 +49,8 @@ class GuestLoop(SimClock):
     async def _main(self) -> None:
         async with trio.open_nursery() as self._nursery:
             while True:  # noqa: ASYNC110 - trio delivers Ctrl-C only when it is stepped
-                await trio.sleep(1)
+                # A step in each second would take most of the CPU time of an idle day.
+                await trio.sleep(max(1, (self._simulator.now - self._epoch) // (1_000 * SECOND)))
 
     def spawn(self, task: Callable[[], Awaitable[None]]) -> None:
         """Start a task at the current simulated time."""
