@@ -21,7 +21,7 @@ from protocols.errors import MeshError
 from sim.cli.options import FirstSeed, Processes
 from sim.cli.output import EXIT_INTERRUPTED, EXIT_UNMET, fail, print_verdict
 from sim.fuzz.campaign import CampaignResult, run_campaign
-from sim.fuzz.generator import RECOVERY_S, generate_scenario
+from sim.fuzz.generator import RECOVERY_S, generate_scenario, select_seeds
 from sim.fuzz.pairs import all_pairs, never_met
 from sim.fuzz.seed_run import run_scenario
 from sim.fuzz.shrinker import Shrinker
@@ -34,6 +34,14 @@ FAULTS_LISTED = 4
 
 Seeds = Annotated[
     int, typer.Option(min=1, help="Number of seeds to run. Each seed generates one scenario.")
+]
+OnlyPasses = Annotated[
+    bool,
+    typer.Option("--passes", help="Run only seeds whose satellites have gaps of hours."),
+]
+OnlyTruth = Annotated[
+    bool,
+    typer.Option("--truth", help="Run only seeds whose passes or clocks differ from the plan."),
 ]
 FailingScenario = Annotated[
     Path | None,
@@ -52,28 +60,36 @@ ShrunkFile = Annotated[
 
 
 def swarm(
-    seeds: Seeds = 100, first: FirstSeed = 0, processes: Processes = 2, json: Json = False
+    seeds: Seeds = 100,
+    first: FirstSeed = 0,
+    processes: Processes = 2,
+    json: Json = False,
+    passes: OnlyPasses = False,
+    truth: OnlyTruth = False,
 ) -> None:
     """Fuzz random networks with random faults and check invariants.
 
     Each seed generates one scenario. With --seeds 1, that scenario is also printed as TOML.
+    Seeds that --passes or --truth skip do not count towards --seeds.
 
     Exit status: 0 if every invariant held; 1 if one was violated, or if a long campaign never
     reached a state that it should cover.
 
     Example: meshsim swarm --first-seed 17 --seeds 1
     """
+    chosen = select_seeds(first, seeds, passes=passes, truth=truth)
     if seeds == 1 and not json:
-        print_bytes(to_toml(generate_scenario(first).scenario).encode())
+        print_bytes(to_toml(generate_scenario(chosen[0]).scenario).encode())
     began = time.perf_counter()
     try:
         with ProgressLine() as line:
             report = _reporter(line, seeds)
-            campaign = run_campaign(range(first, first + seeds), min(processes, seeds), report)
+            campaign = run_campaign(chosen, min(processes, seeds), report)
     except KeyboardInterrupt:
         fail("interrupted", EXIT_INTERRUPTED)
     wall_s = time.perf_counter() - began
-    missing = never_reached(campaign.reached) if seeds >= SEEDS_TO_REACH_ALL else ()
+    is_complete = seeds >= SEEDS_TO_REACH_ALL and not (passes or truth)
+    missing = never_reached(campaign.reached) if is_complete else ()
     if json:
         print_json(_as_json(campaign, wall_s, missing))
     else:

@@ -6,6 +6,7 @@ scenario stay the same, and so that it occurs independently of them.
 
 from __future__ import annotations
 
+import itertools
 from collections import Counter
 from dataclasses import dataclass
 from random import Random
@@ -26,6 +27,7 @@ from sim.faults.registry import (
 )
 from sim.fuzz.applications import application_actions
 from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
+from sim.fuzz.pass_errors import draw_truth
 from sim.fuzz.passes import PassScenario
 from sim.fuzz.topologies import (
     RandomTopology,
@@ -48,6 +50,15 @@ LATTICE_SHARE = 1 / 16
 PASSES_SHARE = 1 / 16
 """Probability that a seed is a fleet without lasers, with gaps of hours (passes.py)."""
 
+FLEET_TRUTH_SHARE = 3 / 4
+"""Probability that the passes or clocks of such a fleet differ from its plan."""
+
+MESH_TRUTH_SHARE = 1 / 8
+"""Probability that the contacts or clocks of any other mesh do, unless it is a lattice."""
+
+MESH_ERROR_S = 10
+"""Maximum of each error of a contact in such a mesh, where contacts last 8 to 60 s."""
+
 RECOVERY_S = 120
 """Time in seconds that the mesh has to recover after all faults have ended."""
 
@@ -67,10 +78,33 @@ class GeneratedScenario:
 def generate_scenario(seed: int) -> GeneratedScenario:
     """Generate the random scenario of a seed. The same seed always gives the same scenario."""
     rng = random_stream(seed, "passes")
+    errors = random_stream(seed, "truth")
     if rng.random() < PASSES_SHARE:
-        fleet = PassScenario(rng)
+        fleet = PassScenario(rng, errors if errors.random() < FLEET_TRUTH_SHARE else None)
         return GeneratedScenario(seed, fleet.draw(f"swarm-{seed}"), "passes", fleet.faults)
-    return _generate_mesh_scenario(seed)
+    mesh = _generate_mesh_scenario(seed)
+    if errors.random() >= MESH_TRUTH_SHARE or mesh.shape == "lattice":
+        return mesh
+    limit_s = MESH_ERROR_S if mesh.scenario.contacts or mesh.shape == "sky" else 0
+    scenario = replace(mesh.scenario, truth=draw_truth(errors, limit_s, mesh.faults))
+    return GeneratedScenario(seed, scenario, mesh.shape, mesh.faults)
+
+
+def select_seeds(first: int, count: int, *, passes: bool = False, truth: bool = False) -> list[int]:
+    """Return `count` seeds from `first` on, skipping those whose scenarios lack what is asked for.
+
+    Args:
+        passes: Whether the scenario must be a fleet with gaps of hours.
+        truth: Whether it must have a `[truth]`.
+    """
+
+    def is_wanted(seed: int) -> bool:
+        is_fleet = random_stream(seed, "passes").random() < PASSES_SHARE
+        share = FLEET_TRUTH_SHARE if is_fleet else 0 if _is_lattice(seed) else MESH_TRUTH_SHARE
+        has_truth = random_stream(seed, "truth").random() < share
+        return (is_fleet or not passes) and (has_truth or not truth)
+
+    return list(itertools.islice(filter(is_wanted, itertools.count(first)), count))
 
 
 def _generate_mesh_scenario(seed: int) -> GeneratedScenario:
@@ -158,12 +192,16 @@ def _recovery_s(mesh: RandomTopology, timeline: list[Action], lasting: LastingFa
 
 def _mesh(seed: int, rng: Random, lasts_s: int) -> RandomTopology:
     """Generate a topology: a lattice or part of a real constellation for some seeds, or a graph."""
-    if random_stream(seed, "lattices").random() < LATTICE_SHARE:
+    if _is_lattice(seed):
         return generate_lattice_topology(random_stream(seed, "lattice"), FAULTS_END_S, lasts_s)
     sky = random_stream(seed, "skies")
     if sky.random() < 1 / 8:
         return generate_sky_topology(sky, FAULTS_END_S, lasts_s)
     return generate_topology(rng, lasts_s + 600)
+
+
+def _is_lattice(seed: int) -> bool:
+    return random_stream(seed, "lattices").random() < LATTICE_SHARE
 
 
 def _link_rules(rng: Random, mesh: RandomTopology) -> LinkRules:

@@ -12,7 +12,8 @@ from random import Random
 from msgspec.structs import replace
 
 from sim.faults.registry import format_seconds
-from sim.scenario.actions import Action, Cut, Destroy, Kill, MapCalls, Submit
+from sim.fuzz.pass_errors import TOLERATED_S, draw_truth
+from sim.scenario.actions import Action, Cut, Destroy, Drain, Kill, MapCalls, Submit
 from sim.scenario.schema import Cable, ContactWindow, Liveness, NodeRules, Scenario
 
 PASS_LENGTHS_S = (2, 40, 240, 240, 480, 480)
@@ -27,6 +28,9 @@ HANDOVER_S = 20
 BUSY_ORBITS = 2
 """Number of orbits during which faults occur. Jobs are submitted in the first."""
 
+ERROR_ORBITS = 4
+"""Number of orbits during which passes differ from their prediction, if a fleet has a `[truth]`."""
+
 SPARE_ORBITS = 4
 """Number of orbits that a job may spend waiting for passes, after the faults have ended.
 
@@ -35,10 +39,15 @@ Its offer, its result, the report to the sink and the sink's receipt may each wa
 
 
 class PassScenario:
-    """Draws a fleet, its jobs and its faults. Half of all fleets suffer no fault at all."""
+    """Draws a fleet, its jobs and its faults. Half of all fleets have no fault in their timeline.
 
-    def __init__(self, rng: Random) -> None:
+    Args:
+        errors: The random stream for a `[truth]`, or None if passes happen as predicted.
+    """
+
+    def __init__(self, rng: Random, errors: Random | None = None) -> None:
         self._rng = rng
+        self._errors = errors
         self._stations = tuple(f"g{k}" for k in range(rng.choice((1, 1, 1, 2, 3, 3))))
         # Stations that are linked gossip all the time, so their runs are kept shorter.
         self._orbit_s = 60 * rng.choice((95, 130, 240) if len(self._stations) == 1 else (35, 65))
@@ -50,7 +59,7 @@ class PassScenario:
     def draw(self, name: str) -> Scenario:
         """Return the scenario, whose jobs fail at their deadlines if they take too long."""
         rng = self._rng
-        busy_s = BUSY_ORBITS * self._orbit_s
+        busy_s = (ERROR_ORBITS if self._errors else BUSY_ORBITS) * self._orbit_s
         # A station runs short work itself. Only hours of work are worth a wait for passes.
         lengths_s = (60, 600, self._orbit_s // 2, self._orbit_s)
         job_count = rng.choice((1, 1, 2))
@@ -65,7 +74,7 @@ class PassScenario:
             jobs += (self._job_on_board(len(jobs), due_s),)
         if rng.random() < 0.3:
             timeline += (self._calls_across_a_gap(),)
-        return Scenario(
+        scenario = Scenario(
             name=name,
             question="Does every invariant hold across gaps of hours?",
             method=f"{len(self._satellites)} x satellite, {len(self._stations)} x station.",
@@ -80,6 +89,28 @@ class PassScenario:
             liveness=Liveness(f"{busy_s}s", f"{end_s - busy_s}s"),
             sample_every=f"{end_s}s",
         )
+        return self._with_errors(scenario, self._errors) if self._errors else scenario
+
+    def _with_errors(self, scenario: Scenario, rng: Random) -> Scenario:
+        """Add a `[truth]`, and make the satellites' work more likely to meet its errors.
+
+        One fleet in eight gets errors beyond the tolerance, and one in four gets them on the link
+        of a third station too.
+        """
+        truth = draw_truth(rng, TOLERATED_S * (3 if rng.random() < 1 / 8 else 1), self.faults)
+        if rng.random() >= 1 / 4 and not truth.is_only_of_clocks:
+            truth = replace(truth, nodes=self._satellites)
+        jobs = tuple(
+            replace(job, shards=job.shards - 1, gather=True, varying=True)
+            if job.shards > 1 and rng.random() < 0.3
+            else job
+            for job in scenario.jobs
+        )
+        # An executor that finds no worker polls for one, which would take minutes to simulate.
+        has_calls = any(isinstance(action, MapCalls) for action in scenario.timeline)
+        is_drained = rng.random() < 0.5 and not has_calls
+        drains = (Drain(nodes=self._stations, at="5s"),) if is_drained else ()
+        return replace(scenario, truth=truth, jobs=jobs, timeline=(*scenario.timeline, *drains))
 
     def _contacts(self, until_s: int) -> tuple[ContactWindow, ...]:
         """Return the passes, and the link of a third station, whose gaps a guardian may have."""

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
+from msgspec import UNSET
 
 from meshd.orbits.sky import parse_duration
 from protocols.errors import MeshError
@@ -16,7 +17,7 @@ from sim.fuzz.seed_run import run_scenario
 from sim.scenario.actions import Destroy, Revoke, Start
 from sim.scenario.files import check_scenario
 from sim.scenario.node_selection import as_names
-from sim.scenario.schema import LetterFlow, PacketFlow, Scenario
+from sim.scenario.schema import LetterFlow, PacketFlow, Scenario, Truth
 
 LISTS = ("timeline", "jobs", "packets", "letters")
 """The list fields of a scenario from which the shrinker tries to remove items."""
@@ -51,6 +52,7 @@ class Shrinker:
             before = _size(self.scenario)
             for field in LISTS:
                 self._fewer(field)
+            self._fewer_errors()
             self._without_late_joiners()
             self._fewer_members()
             self._fewer_edges()
@@ -97,6 +99,14 @@ class Shrinker:
                 if not self._keep(_with(self.scenario, **{field: left}), f"fewer {field}"):
                     at += size
             size //= 2
+
+    def _fewer_errors(self) -> None:
+        """Try to remove the `[truth]` table, or else each of its keys."""
+        if not self.scenario.truth or self._keep(_with(self.scenario, truth=UNSET), "no [truth]"):
+            return
+        for key in _truth_keys(self.scenario):
+            truth = msgspec.structs.replace(self.scenario.truth, **{key: getattr(Truth(), key)})
+            self._keep(_with(self.scenario, truth=truth), f"without truth.{key}")
 
     def _without_late_joiners(self) -> None:
         if self.scenario.node.asleep:
@@ -153,6 +163,9 @@ def without_member(scenario: Scenario, name: str) -> Scenario:
         elif name in (nodes, *getattr(action, "between", ()), *ends):
             continue
         timeline.append(action)
+    truth = scenario.truth
+    if truth and isinstance(truth.nodes, tuple):
+        truth = msgspec.structs.replace(truth, nodes=tuple(n for n in truth.nodes if n != name))
     return _with(
         scenario,
         members=tuple(member for member in scenario.members if member != name),
@@ -162,6 +175,7 @@ def without_member(scenario: Scenario, name: str) -> Scenario:
         packets=_flows_without(scenario.packets, name),
         letters=_flows_without(scenario.letters, name),
         timeline=tuple(timeline),
+        truth=truth,
         node=msgspec.structs.replace(
             scenario.node, asleep=tuple(n for n in as_names(scenario.node.asleep) if n != name)
         ),
@@ -230,6 +244,12 @@ def _shorter_ones(scenario: Scenario) -> Iterator[Scenario]:
             yield _with(scenario, duration=f"{end // SECOND}s", liveness=healed)
 
 
+def _truth_keys(scenario: Scenario) -> list[str]:
+    """Return the keys of a scenario's `[truth]` that differ from their defaults."""
+    keys = msgspec.structs.asdict(scenario.truth or Truth())
+    return [key for key, value in keys.items() if value != getattr(Truth(), key)]
+
+
 def _with(scenario: Scenario, **changes: Any) -> Scenario:
     return msgspec.structs.replace(scenario, **changes)
 
@@ -238,7 +258,7 @@ def _size(scenario: Scenario) -> int:
     lists = (*LISTS, "members", "contacts", "cables")
     packets = sum(flow.count for flow in scenario.packets)
     letters = sum(flow.count for flow in scenario.letters)
-    items = sum(len(getattr(scenario, field)) for field in lists)
+    items = sum(len(getattr(scenario, field)) for field in lists) + len(_truth_keys(scenario))
     return items + packets + letters + scenario.duration_ns // SECOND
 
 

@@ -30,12 +30,18 @@ SOMETIMES = (
     "a link ended: contact-ended",
     "a dial failed",
     "a seed was dialled",
+    "a link was used before its predicted pass",
+    "a link was used after its predicted pass",
     # membership
     "a node was held for gone",
     "a node was doubted and cleared",
     "a satellite missed a pass",
+    "a live satellite missed a pass",
     # jobs
     "a shard was held across a long gap",
+    "a second copy began while the first went on",
+    "work was adopted after a gap",
+    "a second copy was overtaken by the first",
     "a lease was replaced",
     "a holder was silent and its lease ended",
     "a job was taken up again after a restart",

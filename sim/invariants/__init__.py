@@ -28,6 +28,7 @@ from sim.invariants.letters import LetterDelivery
 from sim.invariants.membership import DetectorAccuracy
 from sim.invariants.outages import OutagePlanning
 from sim.invariants.packets import CustodyConservation, ForwardingRules, SourceAuthenticity
+from sim.invariants.passes import PassLinks
 from sim.invariants.records import RecordAuthorization, RecordMonotonicity
 from sim.invariants.replication import ReplicationSafety
 from sim.invariants.revoked_jobs import RevokedJobs
@@ -45,6 +46,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     DetectorAccuracy,
     OutagePlanning,
     QuietGaps,
+    PassLinks,
     LeaseSafety,
     EndingJobs,
     ChildResults,

@@ -17,11 +17,15 @@ from meshd.core import (
 from meshd.network.forwarding.batching import PARCEL_PORT
 from meshd.network.forwarding.neighbours import EDGE_NS
 from meshd.node.node import Node
+from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from meshd.scheduler.jobs.replicator import GUARD_PORT
+from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.placement.messenger import JOB_PORT
+from protocols.link import Hello
 from protocols.types import MINUTE, SECOND, Instant, JobId, LinkId, NodeId, PacketId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
+from sim.invariants.passes import MissedPass, PassLog
 
 LONG_GAP_NS = 10 * MINUTE
 """Time without any contact from which a gap counts as long."""
@@ -39,11 +43,31 @@ SCHEDULER_PORTS = (JOB_PORT, GUARD_PORT, PARCEL_PORT)
 """The ports of the packets that carry messages about jobs."""
 
 
+SUSPICION = "no node is suspected because of a planned gap"
+"""The property that only a missed pass of the suspect excuses."""
+
+DEATH = "no live node is declared dead before it has missed two passes"
+"""The property that only two missed passes of the suspect excuse."""
+
+RERUN = "no shard runs again because of a planned gap"
+"""The property that a holder which is heard in every pass keeps its lease."""
+
+EXPIRY = "no offer expires because its pass is late"
+"""The property that any missed pass excuses, even one that is too short to count against a node."""
+
+WASTE = "a holder that returns from a gap keeps its work until there is a result"
+"""The property that no missed pass excuses."""
+
+
 class QuietGaps(Invariant):
     """Checks that predicted gaps cause no suspicion, election, rerun or retransmission.
 
     A fault may cause the first three, so they count only before the first sign of one. That sign
     can come late, so offences are judged with the liveness properties, in runs that had a long gap.
+
+    A pass that is late, short or broken is no fault, and nor is a clock within the tolerance. A
+    pass that is missed altogether excuses a suspicion of its node, an election and a rerun. It
+    takes two to excuse a death, and none excuses the loss of work that may still be needed.
     """
 
     def __post_init__(self) -> None:
@@ -58,8 +82,11 @@ class QuietGaps(Invariant):
         self._fault_at: Instant | None = None
         self._has_crashed = False
         """Whether a node has crashed. One that is back by its next pass excuses no suspicion."""
-        self._offences: dict[str, tuple[Instant, str]] = {}
-        """The time and the details of the first offence against each property."""
+        self._offences: dict[tuple[str, NodeId | None], tuple[Instant, str]] = {}
+        """The time and the details of the first offence, by property and by suspect, if any."""
+        self._passes = PassLog()
+        self._former: dict[tuple[NodeId, JobId, int], Host] = {}
+        """The coordinator of each shard that a node still holds, although its lease has expired."""
 
     def after_event(self, host: Host, step: Step) -> None:
         node = host.running
@@ -67,12 +94,16 @@ class QuietGaps(Invariant):
         local_time = step.local_time
         if type(event) is Started:
             self._hosts[host.id] = host
+            self._passes.on_started(host, local_time)
         if node.router.plan_end is None or len(self._hosts) > HOSTS_MAX:
             return
-        if self._shows_fault(host, node, step):
-            self._fault_at = self._fault_at or local_time
+        if self._fault_at is None and self._shows_fault(host, node, step):
+            self._fault_at = local_time
+        if type(step.message) is Hello or _ended_links(step):
+            self._passes.on_links_changed(host, local_time)
         for effect in step.effects:
             self._check_effect(host, effect, local_time)
+        self._check_former_holder(host, local_time)
         if type(event) is LinkUp and host.id in self._gap_until:
             self._gap_until[host.id] = local_time  # A standing link may end a gap early.
         if type(event) is TimerFired:
@@ -88,46 +119,92 @@ class QuietGaps(Invariant):
     def on_settled(self) -> None:
         if not self._gap_until:
             return
-        for name, (at, details) in self._offences.items():
+        missed = list(self._passes.missed(self._hosts))
+        for (name, suspect), (at, details) in self._offences.items():
             is_excused = self._fault_at is not None and self._fault_at <= at + NOTICE_NS
-            require(is_excused, name, details)
+            require(is_excused or _is_explained(name, suspect, at, missed), name, details)
         for (source, destination, until), packets in self._sent.items():
             names = (self._hosts[source].name, self._hosts[destination].name)
             is_quiet = len(packets) <= MESSAGES_PER_LEASE * (self._offers + 1)
             require(is_quiet, "nothing is repeated into a planned gap", *names, until, len(packets))
 
     def _shows_fault(self, host: Host, node: Node, step: Step) -> bool:
-        """Return whether a node is impaired, or a link has failed that should be up."""
+        """Return whether a node is impaired, or a link has failed that is not that of a pass."""
         event = step.event
         now = step.local_time
         if type(event) is LinkUp:
             self._peers[host.id, event.link] = event.node
-        ends = (each for each in (event, *step.effects) if isinstance(each, LinkDown | CloseLink))
-        lost = [self._peers.pop((host.id, each.link), None) for each in ends]
+        lost = [self._peers.pop((host.id, link), None) for link in _ended_links(step)]
         lost += [event.node] if type(event) is LinkFailed else []
-        is_impaired = host.clock or host.backlog or host.waived or node.router.outages.schedules
+        is_skewed = host.clock is not None and not host.clock_error_ns
+        is_impaired = is_skewed or host.backlog or host.waived or node.router.outages.schedules
         return bool(is_impaired) or any(
             node.neighbours.wants_standing_link(peer)
-            or (node.router.contact_end(peer, now) or now) > now + EDGE_NS
+            or (
+                (node.router.contact_end(peer, now) or now) > now + EDGE_NS
+                and not node.router.is_intermittent(peer, now)
+            )
             for peer in lost
             if peer is not None
         )
 
     def _check_effect(self, host: Host, effect: Effect, now: Instant) -> None:
         match effect:
-            case Note(code="node-suspected" | "node-gone", fields=fields):
-                suspect = self._hosts.get(NodeId(str(fields["node"])))
+            case Note(code="node-suspected" | "node-gone" as code, fields=fields):
+                name = NodeId(str(fields["node"]))
+                suspect = self._hosts.get(name)
                 if suspect is not None and suspect.node is None:
                     self._fault_at = self._fault_at or now
                     self.reached["a satellite missed a pass"] += suspect.id in self._gap_until
-                self._offend("no node is suspected because of a planned gap", host, effect, now)
+                elif name in self._gap_until:
+                    self.reached["a live satellite missed a pass"] += 1
+                self._offend(DEATH if code == "node-gone" else SUSPICION, host, effect, now, name)
             case ReportJob(what="offered"):
                 self._offers += 1
             case ReportJob(what="replaced", code="lease-expired" | "expires-before-arrival"):
                 if not self._has_crashed:
-                    self._offend("no shard runs again because of a planned gap", host, effect, now)
+                    self._offend(RERUN, host, effect, now)
+                    self._note_former_holder(host, effect)
+            case ReportJob(what="replaced", code="expired") if not self._has_crashed:
+                self._offend(EXPIRY, host, effect, now)
+            case ReportJob(what="replaced", code="overtaken"):
+                self.reached["a second copy was overtaken by the first"] += 1
+            case ReportJob(what="adopted" | "held"):
+                self._note_next_holder(effect)
             case PayloadLost(packet=packet, port=port) if port in SCHEDULER_PORTS:
                 self._count(host, effect.destination, packet, now)
+
+    def _note_former_holder(self, host: Host, report: ReportJob) -> None:
+        """Watch a holder behind a long gap, if its job has one stage and is not verified."""
+        job = host.running.scheduler.coordinator.store.running.get(report.job)
+        if job is None or report.shard is None or report.node not in self._gap_until:
+            return
+        key = (report.node, report.job, report.shard)
+        if (
+            not job.staged
+            and job.row.spec.verify == "none"
+            and _holds(self._hosts[key[0]], *key[1:])
+        ):
+            self._former[key] = host
+
+    def _note_next_holder(self, report: ReportJob) -> None:
+        for key in [key for key in self._former if key[1:] == (report.job, report.shard)]:
+            if key[0] == report.node:
+                del self._former[key]
+                self.reached["work was adopted after a gap"] += 1
+            else:
+                self.reached["a second copy began while the first went on"] += 1
+
+    def _check_former_holder(self, host: Host, now: Instant) -> None:
+        """Check that a node whose lease has expired keeps its work until there is a result."""
+        for key in [
+            key for key in self._former if key[0] == host.id and not _holds(host, *key[1:])
+        ]:
+            leader = self._former.pop(key).node
+            job = leader and leader.scheduler.coordinator.store.running.get(key[1])
+            is_needed = job and job.shards[key[2]].phase not in (Phase.FINISHED, Phase.DELIVERED)
+            if is_needed and not self._has_crashed:
+                self._offend(WASTE, host, key[1:], now)
 
     def _track_gap(self, host: Host, node: Node, now: Instant) -> None:
         if host.links or now < self._gap_until.get(host.id, 0):
@@ -156,5 +233,30 @@ class QuietGaps(Invariant):
         if now < until and destination in self._hosts:
             self._sent.setdefault((host.id, destination, until), set()).add(packet)
 
-    def _offend(self, name: str, host: Host, about: object, now: Instant) -> None:
-        self._offences.setdefault(name, (now, f"{host.name}, {about}, at {now}"))
+    def _offend(
+        self, name: str, host: Host, about: object, now: Instant, suspect: NodeId | None = None
+    ) -> None:
+        self._offences.setdefault((name, suspect), (now, f"{host.name}, {about}, at {now}"))
+
+
+def _is_explained(name: str, suspect: NodeId | None, at: Instant, missed: list[MissedPass]) -> bool:
+    """Return whether the passes that were missed by the time of an offence justify it."""
+    by = at + CLOCK_TOLERANCE_NS  # The offender's clock may be behind that of the listener.
+    if suspect is None:
+        begun = (each for each in missed if each.begin <= by)
+        return name != WASTE and any(each.is_evidence or name == EXPIRY for each in begun)
+    streaks: dict[NodeId, int] = {}
+    for each in missed:
+        if each.peer == suspect and each.finish <= by:
+            streaks[each.listener] = max(each.streak, streaks.get(each.listener, 0))
+    return sum(streaks.values()) >= (2 if name == DEATH else 1)
+
+
+def _ended_links(step: Step) -> list[LinkId]:
+    ends = (step.event, *step.effects)
+    return [each.link for each in ends if isinstance(each, LinkDown | CloseLink)]
+
+
+def _holds(host: Host, job: JobId, shard: int) -> bool:
+    held = () if host.node is None else host.node.scheduler.runner.held
+    return any(lease[:2] == (job, shard) for lease in held)

@@ -315,6 +315,8 @@ class StageInputs(Invariant):
         time the coordinator tells it to start.
         """
         self._begun: set[tuple[NodeId, Lease]] = set()
+        self._expired: set[tuple[NodeId, JobId, int | None, NodeId | None]] = set()
+        """The leases that have expired, as (coordinator, job, shard, holder)."""
         self._forgotten: set[tuple[NodeId, Lease]] = set()
         """Offers that a coordinator may repeat with other inputs, because its disk was rolled back.
 
@@ -324,13 +326,12 @@ class StageInputs(Invariant):
     def after_event(self, host: Host, step: Step) -> None:
         if isinstance(step.event, ShardFinished) and step.event.output is not None:
             self._made[host.id, step.event.run] = step.event.output
-        # Adopted shards are already running, so their inputs need not exist any more.
         jobs = host.running.scheduler.coordinator.store.jobs
-        adopted = [e for e in step.effects if isinstance(e, ReportJob) and e.what == "adopted"]
-        for report in adopted:
-            job = jobs[report.job]
-            assert report.shard is not None
-            self._due[host.id, (job.name, report.shard, job.shards[report.shard].epoch)] = [()]
+        for report in step.effects:
+            if isinstance(report, ReportJob) and report.what == "adopted":
+                self._adopted(host, jobs[report.job], report)
+            elif isinstance(report, ReportJob) and report.code in ("lease-expired", "expired"):
+                self._expired.add((host.id, report.job, report.shard, report.node))
         for job in jobs.values():
             if job.staged and job.split is None:
                 self._offered(host, job)
@@ -344,8 +345,25 @@ class StageInputs(Invariant):
             self._begun.add((host.id, lease))
             given = holding.offer.inputs
             self.reached["a shard was fed by others"] += any(due)
-            right = any(given[len(given) - len(one) :] == one for one in due)
+            is_adopted = not holding.run.endswith(f"/{lease[2]}")
+            right = any(_ends_with(given, one, from_any_node=is_adopted) for one in due)
             require(right, "a shard's inputs come from the valid lease", lease, given)
+
+    def _adopted(self, host: Host, job: ActiveJob, report: ReportJob) -> None:
+        """Record the inputs that an adopted run must have had.
+
+        After an expiry, they are those that a new run would get. A new leader adopts shards that
+        are already running, and whose inputs need not exist any more.
+        """
+        index = report.shard
+        assert index is not None
+        has_expired = (host.id, job.name, index, report.node) in self._expired
+        is_checked = has_expired and index not in job.gangs
+        due = self._takes(job, index) if is_checked else ()
+        self._due[host.id, (job.name, index, job.shards[index].epoch)] = [due]
+
+    def on_killed(self, host: Host) -> None:
+        self._expired = {each for each in self._expired if each[0] != host.id}
 
     def _offered(self, host: Host, job: ActiveJob) -> None:
         for index, row in enumerate(job.shards):
@@ -439,3 +457,11 @@ class StageInputs(Invariant):
                 host.name,
                 effect.run,
             )
+
+
+def _ends_with(given: Sequence[Input], due: Sequence[Input], *, from_any_node: bool) -> bool:
+    """Return whether a run's last inputs are those due, which another node may have made since."""
+    last = given[len(given) - len(due) :]
+    if from_any_node:
+        return [each.cid for each in last] == [each.cid for each in due]
+    return last == due

@@ -16,6 +16,7 @@ from meshd.core import (
 from protocols.types import SECOND, Instant, LinkId, NodeId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
+from sim.invariants.passes import is_optional_dial
 from sim.invariants.waivers import Waiver, waive
 
 LATELY_NS = 60 * SECOND
@@ -56,7 +57,7 @@ class DetectorAccuracy(Invariant):
         match step.event:
             case Started():
                 self._down.discard(host.id)
-                self._trouble[host.id] = step.local_time
+                self.on_link_failed(host.id, host.id, step.local_time)
                 is_transit = host.node is None or host.node.router.is_transit
                 self._stations.update(() if is_transit else (host.id,))
             case PlanLoaded(plan=plan):
@@ -68,9 +69,9 @@ class DetectorAccuracy(Invariant):
             case LinkDown(link=link, code=code):
                 self._ended(host, link, code, step.local_time)
             case LinkFailed(node=node):
-                self.on_link_failed(host.id, node, step.local_time)
+                self._dial_failed(host, node, step.local_time)
         if host.backlog is not None or host.clock is not None:
-            self._trouble[host.id] = step.local_time
+            self.on_link_failed(host.id, host.id, step.local_time)
         for effect in step.effects:
             if isinstance(effect, CloseLink):
                 self._ended(host, effect.link, effect.code, step.local_time)
@@ -89,9 +90,22 @@ class DetectorAccuracy(Invariant):
         if ended is not None and code not in PLANNED:
             self.on_link_failed(host.id, ended[0], local_time)
 
+    def _dial_failed(self, host: Host, peer: NodeId, local_time: Instant) -> None:
+        """Record a failed dial, unless it was only a try in the margin of a pass.
+
+        A pass is judged when its margin is over, so a failure during it counts until then.
+        """
+        router = host.running.router
+        ends_at = router.contact_end(peer, local_time)
+        if ends_at is not None and router.is_intermittent(peer, local_time):
+            self.on_link_failed(host.id, peer, ends_at + host.config.pass_tolerance_ns)
+        elif ends_at is not None or not is_optional_dial(host, peer, local_time):
+            self.on_link_failed(host.id, peer, local_time)
+
     def on_link_failed(self, node: NodeId, peer: NodeId, at: Instant) -> None:
         """Record a failure that may justify declaring either end of a link dead."""
-        self._trouble[node] = self._trouble[peer] = at
+        for end in (node, peer):
+            self._trouble[end] = max(at, self._trouble.get(end, at))
 
     def on_killed(self, host: Host) -> None:
         self._down.add(host.id)

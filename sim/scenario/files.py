@@ -296,9 +296,9 @@ def _check_truth(truth: Truth, scenario: Scenario) -> None:
     if truth.catalog and not scenario.catalog:
         message = "a true catalogue needs `catalog`, the earlier one from which the nodes predict"
         raise ScenarioError(message, "truth.catalog")
-    if scenario.liveness is not None and not truth.known:
-        message = "[liveness] needs all faults to end, and those of [truth] do not: remove one"
-        raise ScenarioError(f"{message} of the two tables", "liveness")
+    if scenario.liveness is not None and truth.catalog and not truth.known:
+        message = "[liveness] needs all faults to end, and those of truth.catalog do not"
+        raise ScenarioError(f"{message}: remove one of the two", "liveness")
 
 
 def _check_packets(scenario: Scenario) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
+from math import inf
 from pathlib import Path
 
 import msgspec
@@ -149,7 +150,10 @@ def with_truth(topology: Topology, scenario: Scenario, seed: int) -> Topology:
     topology = replace(topology, clock_errors_ns=clock_errors(topology.names, scenario.truth, seed))
     if scenario.truth.is_only_of_clocks or topology.plan is None or topology.truth is not None:
         return topology
-    truth = true_plan(topology.later or topology.plan, scenario.truth, seed)
+    until = inf
+    if scenario.liveness is not None and not scenario.truth.known:  # The errors are faults.
+        until = scenario.start + parse_duration(scenario.liveness.at)
+    truth = true_plan(topology.later or topology.plan, scenario.truth, seed, until)
     given = truth if scenario.truth.known else topology.plan
     return replace(topology, plan=given, truth=truth, predicted=topology.plan)
 

@@ -11,6 +11,7 @@ import hashlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import NamedTuple
 
 import numpy as np
@@ -50,10 +51,11 @@ def clock_errors(names: Sequence[str], truth: Truth, seed: int) -> dict[str, Dur
     return {name: round((each - least) / spread * error_ns) for name, each in samples.items()}
 
 
-def true_plan(plan: ContactPlan, truth: Truth, seed: int) -> ContactPlan:
+def true_plan(plan: ContactPlan, truth: Truth, seed: int, until: float = inf) -> ContactPlan:
     """Return the contacts of `plan` with the errors of a `[truth]` table.
 
-    The terrestrial links between stations are not passes, and stay as they are.
+    The terrestrial links between stations are not passes, and stay as they are. So do the passes
+    that are predicted to end after the time `until`.
 
     Raises:
         ScenarioError: If `truth.nodes` names no site of the plan.
@@ -63,7 +65,8 @@ def true_plan(plan: ContactPlan, truth: Truth, seed: int) -> ContactPlan:
     for steps in _passes(_rows_of(plan)):
         first = steps[0]
         names = sorted((plan.names[first.a], plan.names[first.b]))
-        if chosen.isdisjoint(names) or plan.kinds[first.a] == plan.kinds[first.b] == "ground":
+        is_terrestrial = plan.kinds[first.a] == plan.kinds[first.b] == "ground"
+        if chosen.isdisjoint(names) or is_terrestrial or steps[-1].finish > until:
             rows += steps
         else:
             sample = partial(random_fraction, seed, "truth", *names, first.begin)

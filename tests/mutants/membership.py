@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from meshd.core import LinkReady
+from meshd.core import LinkLost, LinkReady
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.network.membership.membership import Membership
 from meshd.routing.plan_router import PlanRouter
 from tests.mutants.registry import mutant, together_with
 
 
-@mutant("the planned end of a contact counts as a failure", Membership, "_on_link_lost")
+@mutant("the planned end of a contact counts as a failure", Membership, "_on_silence")
 def contact_end_taken_for_silence(original):
-    return lambda self, lost, now: original(self, replace(lost, expected=False), now)
+    def on_silence(self, lost, now):
+        original(self, replace(lost, expected=False) if isinstance(lost, LinkLost) else lost, now)
+
+    return on_silence
 
 
 @together_with(Membership, "_has_second_opinion", lambda self, node, now: False)

@@ -1,13 +1,16 @@
-"""Planted bugs in the handling of predicted gaps between passes."""
+"""Planted bugs in the handling of gaps between passes, and of passes that defy the plan."""
 
 from __future__ import annotations
 
 from meshd.network.forwarding.neighbours import Neighbours
+from meshd.network.forwarding.passes import Passes
+from meshd.network.membership import membership
 from meshd.routing.tolerances import Tolerance
-from meshd.scheduler.jobs import replicator
+from meshd.scheduler.jobs import replicator, stages
 from meshd.scheduler.jobs.lease_deadline import LeaseDeadlines
+from meshd.scheduler.jobs.leases import Leases
 from meshd.scheduler.jobs.renewals import Renewals
-from meshd.scheduler.placement import replicas
+from meshd.scheduler.placement import gaps, replicas
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.replication.raft import RaftNode
 from protocols.types import HOUR, SECOND
@@ -17,14 +20,15 @@ from tests.mutants.registry import mutant, together_with
 @mutant("a dial that outlasts a short pass counts as a failure", Neighbours, "_on_dial_failed")
 def short_pass_taken_for_failure(original):
     def on_dial_failed(self, node, code, message, now):
-        self._contact_goes_on = lambda node, since, now: True
+        self._is_due = lambda node, since, now: True
         effects = original(self, node, code, message, now)
-        del self._contact_goes_on
+        del self._is_due
         return effects
 
     return on_dial_failed
 
 
+@together_with(LeaseDeadlines, "may_be_held_up", lambda *_: False)
 @mutant("a lease expires although its renewal waits for a pass", LeaseDeadlines, "renewal_due_at")
 def lease_expires_in_gap(original):
     return lambda self, node, patience_ns, now: min(
@@ -60,3 +64,44 @@ def election_in_gap(original):
 @mutant("a job is guarded by nodes behind gaps of hours", replicator, "stays_in_contact")
 def guardians_behind_gaps(original):
     return lambda router, me, node, ends_at, now: True
+
+
+@mutant("a pass is judged at its first failed dial", Passes, "is_pass")
+def pass_judged_at_once(original):
+    return lambda self, node, now: False
+
+
+@mutant("a node is declared dead after one missed pass", membership, "MISSED_PASSES_MAX")
+def dead_after_one_pass(original):
+    return 1
+
+
+@mutant("a lease expires although a pass has held up its renewal", LeaseDeadlines, "may_be_held_up")
+def overdue_lease_expires(original):
+    return lambda *_: False
+
+
+@mutant("a job's messages expire if their pass is late", gaps, "PASS_TOLERANCE_NS")
+def messages_expire_before_late_pass(original):
+    return 0
+
+
+@mutant("a link that outlasts its pass is never closed", Neighbours, "_is_covered")
+def late_link_never_closes(original):
+    return lambda self, link, now: original(self, link, now) or link.link not in self._contact_ends
+
+
+@mutant("a holder that is lost behind a gap is told to stop", Leases, "_give_up_on_holder")
+def absent_holder_released(original):
+    return lambda self, job, shard, code, now: self.reclaim(job, shard, code, now)
+
+
+@mutant("a returning holder's run is adopted although its inputs changed", Leases, "_on_return")
+def adopted_with_old_inputs(original):
+    def on_return(self, job, node, claim, now):
+        former = job.watches[claim.shard].former
+        if node in former:
+            former[node] = former[node]._replace(inputs=stages.digest_of_inputs(job, claim.shard))
+        return original(self, job, node, claim, now)
+
+    return on_return

@@ -15,14 +15,14 @@ from sim.engine.host import SkewedClock
 from sim.engine.medium import Impairment, corrupted
 from sim.fuzz import shrinker
 from sim.fuzz.campaign import run_campaign
-from sim.fuzz.generator import generate_scenario
+from sim.fuzz.generator import generate_scenario, select_seeds
 from sim.fuzz.pairs import FAULT_KINDS
 from sim.fuzz.seed_run import SeedResult, run_scenario, run_seed
 from sim.fuzz.shrinker import Shrinker, count_components, without_member
 from sim.fuzz.sometimes import SOMETIMES, never_reached
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import parse_scenario, to_toml
-from sim.scenario.schema import Scenario
+from sim.scenario.schema import Scenario, Truth
 from tests.mutants.hunt import MUTANTS
 
 
@@ -94,6 +94,30 @@ def test_shrinking_neither_cuts_a_mesh_apart_nor_makes_it_longer(monkeypatch: py
     for scenario in tried:
         assert scenario.duration_ns <= kept[-1]
         kept += [scenario.duration_ns] if len(scenario.members) > 2 else []
+
+
+def test_shrinking_keeps_only_the_error_of_a_truth_that_matters(monkeypatch: pytest.MonkeyPatch):
+    def fails(scenario: Scenario, seed: int, folder: Path) -> SeedResult:
+        return SeedResult(seed, violated="lost" if scenario.truth and scenario.truth.lost else "")
+
+    whole = generate_scenario(12).scenario
+    whole = msgspec.structs.replace(whole, truth=Truth(shift="9s", lost=0.3, clock_error="1s"))
+    monkeypatch.setattr(shrinker, "run_scenario", fails)
+    assert Shrinker(whole, 1, "lost").run().truth == Truth(lost=0.3)
+    monkeypatch.setattr(shrinker, "run_scenario", lambda *_: SeedResult(1, violated="any"))
+    assert Shrinker(whole, 1, "any").run().truth is msgspec.UNSET
+
+
+@pytest.mark.long
+def test_selected_seeds_are_those_whose_scenarios_have_passes_or_a_truth():
+    drawn = [generate_scenario(seed) for seed in range(162, 183)]
+    fleets = [each.seed for each in drawn if each.shape == "passes"]
+    wrong = [each.seed for each in drawn if each.scenario.truth]
+    both = [seed for seed in fleets if seed in wrong]
+    assert both and fleets != both != wrong
+    assert select_seeds(162, len(fleets), passes=True) == fleets
+    assert select_seeds(162, len(wrong), truth=True) == wrong
+    assert select_seeds(162, len(both), passes=True, truth=True) == both
 
 
 def test_a_shrunk_scenario_that_cannot_be_saved_is_printed(

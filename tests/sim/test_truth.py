@@ -185,7 +185,12 @@ def test_nodes_are_held_to_the_end_that_their_own_plan_gives(true_end_s):
         (PASSES | {"truth": {"lost": 1.0, "nodes": "c"}}, "heap", "truth.nodes"),
         (PASSES | {"truth": {}, "contacts": []}, "heap", "cables have none"),
         (PASSES | {"truth": {}, "mode": "paths"}, "heap", 'set mode = "packets"'),
-        (PASSES | {"truth": {}, "liveness": {"at": "1s"}}, "heap", "needs all faults to end"),
+        (
+            {"duration": "9m", "catalog": "x.tle", "truth": {"catalog": "y.tle"}}
+            | {"liveness": {"at": "1s"}},
+            "heap",
+            "needs all faults to end",
+        ),
         (PASSES | {"truth": {}}, "real", "use the heap or the full driver"),
         (ORBITS | {"truth": {"catalog": "x.tle"}}, "heap", "needs `catalog`"),
         (ORBITS | {"truth": {}, "link": {"isl": "lattice"}}, "heap", "nodes of a lattice"),
@@ -194,6 +199,15 @@ def test_nodes_are_held_to_the_end_that_their_own_plan_gives(true_end_s):
 def test_a_truth_that_cannot_work_is_refused(keys, driver, message):
     with pytest.raises(ScenarioError, match=message):
         run(keys, driver)
+
+
+def test_errors_end_with_the_faults_of_a_scenario_that_checks_liveness():
+    plan = plan_of((100, 200), (300, 400), (500, 600))
+    true = true_plan(plan, Truth(late_start="20s"), 1, until=350 * SECOND)
+    assert windows_of(true) == [(120, 200), (300, 400), (500, 600)]
+    liveness = {"at": "90s", "within": "50s"}
+    outcome = run(PASSES | send("1s") | {"truth": {"lost": 1.0}, "liveness": liveness})
+    assert 100 * SECOND < outcome.packets[0].arrived_at - outcome.packets[0].sent_at + SECOND
 
 
 def test_overrides_add_a_truth_and_only_random_errors_make_seeds_matter():

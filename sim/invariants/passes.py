@@ -1,0 +1,150 @@
+"""The links of passes: when they may be open, and the record of the passes that nodes missed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from meshd.core import TimerFired
+from meshd.network.forwarding.passes import EVIDENCE_NS
+from meshd.routing.tolerances import PASS_TOLERANCE_NS
+from protocols.forward import Packet
+from protocols.types import SECOND, Duration, Instant, NodeId
+from sim.engine.host import Host
+from sim.engine.links import DIAL_TIMEOUT_NS
+from sim.invariants.invariant import Invariant, Step, require
+
+CLOSING_NS = 5 * SECOND
+"""Time that a node has to close a link, and the interval at which its links are checked."""
+
+
+class PassLinks(Invariant):
+    """Checks that a planned link is open only within the tolerance around one of its contacts.
+
+    A node that has stood still closes its links when its timer fires, so they are checked then.
+    """
+
+    def __post_init__(self) -> None:
+        self._checked_at: dict[NodeId, Instant] = {}
+
+    def after_event(self, host: Host, step: Step) -> None:
+        now = step.local_time
+        router = host.running.router
+        if router.plan is None:
+            return
+        if type(step.message) is Packet and step.message.hops:
+            self._count_use(host, step.message.hops[-1].node, now)
+        if type(step.event) is not TimerFired:
+            return
+        if abs(now - self._checked_at.get(host.id, 0)) < CLOSING_NS:
+            return
+        self._checked_at[host.id] = now
+        for link in host.running.neighbours.view():
+            if link.ready and not link.standing and router.contact(link.node, now) is None:
+                is_near = _is_near_pass(host, link.node, now, CLOSING_NS)
+                require(is_near, "no link outlasts its pass by over the tolerance", host.name, link)
+
+    def _count_use(self, host: Host, peer: NodeId, now: Instant) -> None:
+        node = host.running
+        if node.router.contact(peer, now) or node.neighbours.wants_standing_link(peer):
+            return
+        for begin, finish in _predicted(host, peer):
+            if begin - PASS_TOLERANCE_NS <= now < begin - CLOSING_NS:
+                self.reached["a link was used before its predicted pass"] += 1
+            if finish + CLOSING_NS <= now < finish + PASS_TOLERANCE_NS:
+                self.reached["a link was used after its predicted pass"] += 1
+
+
+class MissedPass(NamedTuple):
+    """A predicted pass in whose whole window a node had no working link to its peer."""
+
+    listener: NodeId
+    peer: NodeId
+    begin: Instant
+    finish: Instant
+    streak: int
+    """Number of passes that the peer has missed in a row, without those too short to count."""
+
+    @property
+    def is_evidence(self) -> bool:
+        """Whether the pass is long enough to count against the peer."""
+        return self.finish - self.begin >= EVIDENCE_NS
+
+
+class PassLog:
+    """Records when each node had a working link to each peer, by its own clock."""
+
+    def __init__(self) -> None:
+        self._since: dict[NodeId, dict[NodeId, Instant]] = {}
+        self._heard: dict[tuple[NodeId, NodeId], list[tuple[Instant, Instant]]] = {}
+        self._starts: dict[NodeId, list[Instant]] = {}
+
+    def on_started(self, host: Host, now: Instant) -> None:
+        self._since[host.id] = {}
+        self._starts.setdefault(host.id, []).append(now)
+
+    def on_links_changed(self, host: Host, now: Instant) -> None:
+        since = self._since[host.id]
+        ready = {link.node for link in host.running.neighbours.view() if link.ready}
+        for peer in sorted(ready - since.keys()):
+            since[peer] = now
+        for peer in sorted(since.keys() - ready):
+            self._heard.setdefault((host.id, peer), []).append((since.pop(peer), now))
+
+    def missed(self, hosts: Mapping[NodeId, Host]) -> Iterator[MissedPass]:
+        """Yield the missed passes of the whole plan, which include those still to come."""
+        witness = next(host for host in hosts.values() if host.node is not None)
+        for listener in hosts:
+            for peer in hosts:
+                streak = 0
+                for begin, finish in _predicted(witness, peer, listener):
+                    if self._was_heard(listener, peer, begin, finish):
+                        streak = 0
+                    else:
+                        streak += finish - begin >= EVIDENCE_NS
+                        yield MissedPass(listener, peer, begin, finish, streak)
+
+    def _was_heard(self, listener: NodeId, peer: NodeId, begin: Instant, finish: Instant) -> bool:
+        """Return whether a link worked in a pass's window, and no restart made a node forget it."""
+        periods = list(self._heard.get((listener, peer), ()))
+        if (open_since := self._since[listener].get(peer)) is not None:
+            periods.append((open_since, max(open_since, finish)))
+        return any(
+            since < finish + PASS_TOLERANCE_NS
+            and until >= begin - PASS_TOLERANCE_NS
+            and not any(since < at < finish for at in self._starts[listener])
+            for since, until in periods
+        )
+
+
+def is_optional_dial(host: Host, peer: NodeId, now: Instant) -> bool:
+    """Return whether a dial that has just failed was a try in a margin of a pass."""
+    router = host.running.router
+    return (
+        not host.running.neighbours.wants_standing_link(peer)
+        and router.contact(peer, now - DIAL_TIMEOUT_NS) is None
+        and _is_near_pass(host, peer, now, DIAL_TIMEOUT_NS)
+    )
+
+
+def _is_near_pass(host: Host, peer: NodeId, now: Instant, slack_ns: Duration) -> bool:
+    margin_ns = host.config.pass_tolerance_ns + slack_ns
+    return any(begin - margin_ns <= now < end + margin_ns for begin, end in _predicted(host, peer))
+
+
+def _predicted(
+    host: Host, peer: NodeId, node: NodeId | None = None
+) -> list[tuple[Instant, Instant]]:
+    """Return the start and end of each pass in a host's plan between a peer and a node, or itself.
+
+    Contacts that follow each other without a gap, at different rates, are one pass.
+    """
+    router = host.running.router
+    a = router.directory.site(node or host.id)
+    b = router.directory.site(peer)
+    passes: list[tuple[Instant, Instant]] = []
+    if router.plan is not None and a is not None and b is not None:
+        for contact in router.plan.contacts_between(a, b):
+            goes_on = passes and passes[-1][1] == contact.begin
+            passes.append((passes.pop()[0] if goes_on else contact.begin, contact.finish))
+    return passes
