@@ -207,7 +207,7 @@ def test_errors_end_with_the_faults_of_a_scenario_that_checks_liveness():
     assert windows_of(true) == [(120, 200), (300, 400), (500, 600)]
     liveness = {"at": "90s", "within": "50s"}
     outcome = run(PASSES | send("1s") | {"truth": {"lost": 1.0}, "liveness": liveness})
-    assert 100 * SECOND < outcome.packets[0].arrived_at - outcome.packets[0].sent_at + SECOND
+    assert outcome.packets[0].arrived_at - outcome.packets[0].sent_at > 99 * SECOND
 
 
 def test_overrides_add_a_truth_and_only_random_errors_make_seeds_matter():
