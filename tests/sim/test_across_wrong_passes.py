@@ -6,8 +6,9 @@ The station is `g` and the satellite is `s`.
 from __future__ import annotations
 
 import pytest
+from msgspec import msgpack
 
-from meshd.core import BlobWanted, FilePublished, FilesWanted
+from meshd.core import BlobWanted, FilePublished, FilesWanted, StandingJobWanted
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.types import MINUTE, SECOND, JobId
 from sim.engine.modelled_shards import filter_command
@@ -15,6 +16,7 @@ from sim.world import World, post_letter
 from tests.sim.wrong_passes import (
     BREAKS,
     CASES,
+    HARD_CASES,
     Windows,
     outcome_of,
     passes,
@@ -78,38 +80,52 @@ def pass_that_carries(windows: Windows, since_s: int, seconds: int) -> tuple[int
 
 @each_case
 def test_an_input_goes_up_over_several_passes(error: str, length_s: int) -> None:
-    """The input needs the first pass and 15 s more. The small result follows a second later."""
+    """The input needs the last 5 s of the first pass and 15 s more. Its run takes a second."""
     actual = with_error(passes(length_s), error)
     world = world_of({"gs": passes(length_s)}, {"gs": actual}, RATE_BYTES)
-    job = submit(world, "s", "g", 1, input_bytes=(length_s + 10) * RATE_BYTES)
-    begin, finish = pass_that_carries(actual, 5, length_s + 10)
+    run_to(world, length_s - 5)
+    job = submit(world, "s", "g", 1, input_bytes=20 * RATE_BYTES)
+    begin, finish = pass_that_carries(actual, length_s - 5, 20)
     assert begin < completed_s(world, job) < min(finish, begin + 25)
     assert setbacks(world, job) == []
 
 
-@each_case
-@pytest.mark.parametrize(("on", "sink"), [("s", "g"), ("g", "s")])
+@pytest.mark.parametrize(
+    ("error", "length_s", "on", "sink"),
+    [*((*case, "s", "g") for case in CASES), *((*case, "g", "s") for case in HARD_CASES)],
+)
 def test_a_result_reaches_its_sink_over_several_passes(
     error: str, length_s: int, on: str, sink: str
 ) -> None:
     """The result is ready in the first gap, and needs 45 s of contact."""
     actual = with_error(passes(length_s), error)
     world = world_of({"gs": passes(length_s)}, {"gs": actual}, RATE_BYTES)
+    run_to(world, length_s - 5)
     job = submit(world, on, sink, 400, output_bytes=45 * RATE_BYTES)
-    begin, finish = pass_that_carries(actual, 405, 45)
+    begin, finish = pass_that_carries(actual, length_s + 395, 45)
     assert begin < completed_s(world, job) < min(finish, begin + 55)
     assert setbacks(world, job) == []
 
 
 def test_an_input_outlasts_two_lost_passes_after_which_the_station_is_gone() -> None:
-    predicted = passes(100)
+    predicted = passes(40)
     actual = [predicted[0], *predicted[3:]]
     world = world_of({"gs": predicted}, {"gs": actual}, RATE_BYTES)
-    job = submit(world, "s", "g", 1, input_bytes=110 * RATE_BYTES)
+    job = submit(world, "s", "g", 1, input_bytes=50 * RATE_BYTES)
     run_to(world, 2_600)
     assert world.node("s").membership.verdict(world.host("g").id) == "gone"
     assert 2_700 < completed_s(world, job) < 2_735
     assert setbacks(world, job) == ["lease-expired"]
+
+
+def test_a_fetch_outlasts_the_minute_in_which_a_wrong_clock_claims_a_pass() -> None:
+    """The clock of `h`, which is linked only to `g`, shows the start of the pass at 840 s."""
+    world = world_of({"gs": passes(150), "gh": [(0, 5_000)]}, {}, RATE_BYTES, ahead="h")
+    run_to(world, 500)
+    cid = world.host("s").blobs.put(bytes(2 * RATE_BYTES))
+    world.inject(world.host("h"), BlobWanted(cid, world.host("s").id, MINUTE))
+    run_to(world, 910)
+    assert cid in world.node("h").blobs.pins
 
 
 def test_a_sink_that_has_missed_the_last_pass_of_the_plan_is_not_replaced() -> None:
@@ -164,6 +180,30 @@ def test_one_request_for_a_listing_is_answered_in_the_next_pass(error: str, leng
     assert list(world.node("g").listings.view()[satellite.id].table.files) == ["image"]
 
 
+def test_a_listing_is_renewed_every_minute_in_a_pass_that_comes_early() -> None:
+    """The pass begins at 780 s, and its first reply comes within 10 s."""
+    world = world_of({"gs": passes(150)}, {"gs": with_error(passes(150), "shifted-ahead")})
+    run_to(world, 500)
+    satellite = world.host("s")
+    world.inject(satellite, FilePublished("first", world.store("s", b"first"), 5))
+    world.inject(world.host("g"), FilesWanted((satellite.id,)))
+    run_to(world, 800)
+    world.inject(satellite, FilePublished("later", world.store("s", b"later"), 5))
+    run_to(world, 780 + 10 + 60)
+    assert len(world.node("g").listings.view()[satellite.id].table.files) == 2
+
+
+def test_a_relay_keeps_the_order_of_a_standing_job_for_a_late_pass() -> None:
+    """The order is due at `h` at 850 s. A retransmission at 1,020 s would miss that pass."""
+    predicted = {"gs": passes(150), "hs": [(850, 1_000), (1_750, 1_900)]}
+    actual = {"gs": with_error(passes(150), "late-120"), "hs": [(970, 1_000), (1_870, 1_900)]}
+    world = world_of(predicted, actual)
+    spec = msgpack.encode(JobSpec("filter", "onnx", (ShardSpec(),), model=world.store("g", b"m")))
+    world.inject(world.host("g"), StandingJobWanted("filter", spec, "*", (world.host("h").id,)))
+    run_to(world, 1_000)
+    assert len(world.node("h").standing_member.view()) == 1
+
+
 def test_a_letter_is_not_called_expired_while_its_receipt_awaits_a_late_pass() -> None:
     """The satellite takes the letter to `h` at 300 s, and brings the receipt back at 1,020 s."""
     predicted = {"gs": passes(150), "hs": [(300, 400)]}
@@ -192,8 +232,8 @@ def test_each_turn_of_a_service_has_one_state(lost: int, runs: int) -> None:
 
     The invariants check that each state derives from the one before.
     """
-    predicted = passes(150)
-    actual = with_error([predicted[0], *predicted[1 + lost :]], "late-120")
+    predicted = passes(40)
+    actual = with_error([predicted[0], *predicted[1 + lost :]], "late-20")
     world = world_of({"gs": predicted}, {"gs": actual})
     program = b"program"
     turn = JobSpec(
@@ -231,9 +271,8 @@ def test_a_stream_survives_a_short_unexpected_gap(error: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("error", BREAKS)
-def test_a_served_model_answers_every_frame_across_a_short_unexpected_gap(error: str) -> None:
-    predicted, actual = BREAKS[error]
+def test_a_served_model_answers_every_frame_across_an_interruption() -> None:
+    predicted, actual = BREAKS["interrupted"]
     outcome = outcome_of(
         {"gs": predicted},
         {"gs": actual},

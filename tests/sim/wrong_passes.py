@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from protocols.types import SECOND
+from protocols.types import MINUTE, SECOND
 from sim.drivers.discrete_event import build_world
 from sim.experiment import run_experiment
 from sim.outcomes.outcome import Outcome
@@ -43,6 +43,9 @@ CASES = [
 ]
 """Errors, each with a length of passes in seconds. The short ones miss their prediction wholly."""
 
+HARD_CASES = [("late-120", 150), ("interrupted", 150), ("lost", 40), ("shifted-ahead", 40)]
+"""A few cases of different kinds, for tests that take longer."""
+
 BREAKS = {
     "interrupted": ([(0, 600), (1_500, 1_600)], [(0, 15), (45, 600), (1_500, 1_600)]),
     "late": ([(0, 15), (20, 600)], [(0, 15), (60, 600)]),
@@ -64,15 +67,19 @@ def with_error(windows: Windows, error: str) -> Windows:
     return [first, *(part for window in later for part in ERRORS[error](*window))]
 
 
-def world_of(predicted: Contacts, actual: Contacts, rate_bytes: float = 1e9, **keys: Any) -> World:
+def world_of(
+    predicted: Contacts, actual: Contacts, rate_bytes: float = 1e9, ahead: str = ""
+) -> World:
     """Return a world that has run for 5 s, with invariants.
 
     Args:
         actual: The contacts of those pairs that do not follow the prediction.
         rate_bytes: The number of bytes that each link carries in a second.
-        keys: Further keys of the scenario.
+        ahead: The nodes whose clocks are a minute ahead.
     """
-    world = build_world(*prepare(predicted, actual, rate_bytes, keys), 1)
+    scenario, setting = prepare(predicted, actual, rate_bytes, {})
+    setting = replace(setting, clock_errors_ns=dict.fromkeys(ahead, MINUTE))
+    world = build_world(scenario, setting, 1)
     run_to(world, 5)
     return world
 

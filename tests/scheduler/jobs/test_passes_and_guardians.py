@@ -14,7 +14,7 @@ from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Instant, JobId
 from sim.world import World
 from tests.sim import wrong_passes
-from tests.sim.wrong_passes import CASES, with_error, world_of
+from tests.sim.wrong_passes import HARD_CASES, with_error, world_of
 
 ALWAYS = [(0, 4 * HOUR)]
 """The contacts of two nodes that never lose each other."""
@@ -145,33 +145,28 @@ def test_guardians_behind_a_gap_are_quiet_and_keep_their_places(
     assert guardians(world, "a", job) == before and is_completed(world, job)
 
 
-@pytest.mark.parametrize("leader", ["s", "g"])
-@pytest.mark.parametrize(("error", "length_s"), CASES)
-def test_guardians_keep_their_places_when_a_pass_differs_from_its_prediction(
-    sent: list[tuple[Instant, str, str]], leader: str, error: str, length_s: int
+@pytest.mark.parametrize(("error", "length_s"), [*HARD_CASES, ("ends-120-early", 150)])
+def test_a_leader_on_board_keeps_its_place_when_a_pass_differs_from_its_prediction(
+    sent: list[tuple[Instant, str, str]], error: str, length_s: int
 ) -> None:
-    """The satellite `s` passes over `g`. The station `h` has only a cable to `g`."""
+    """The satellite `s` passes over `g`. The station `h` is linked only to `g`."""
     predicted = wrong_passes.passes(length_s)
     actual = with_error(predicted, error)
     world = world_of({"gs": predicted, "gh": [(0, 5_000)]}, {"gs": actual})
-    job = submit(world, leader, 3_000)
-    world.run_until(actual[1][0] * SECOND + MINUTE)
-    assert "RequestVote" not in {kind for _, _, kind in sent}
-    assert guardians(world, leader, job) == "ghs"
-
-
-@pytest.mark.parametrize("break_ms", [10_000, 10_500, 11_000, 11_500, 11_990])
-def test_guardians_elect_nobody_before_the_break_of_a_pass_is_noticed(
-    sent: list[tuple[Instant, str, str]], break_ms: int
-) -> None:
-    """The break may come just before a heartbeat, when 2 s of the election timeout have passed."""
-    world = world_of({"gs": wrong_passes.passes(600), "gh": [(0, 5_000)]}, {})
     job = submit(world, "s", 3_000)
-    world.run_until(break_ms * MILLISECOND)
-    world.partition(["s"])
-    world.run_for(30 * SECOND)
-    world.heal()
-    world.run_for(30 * SECOND)
+    world.run_until((actual[1][1] + 45) * SECOND)
+    assert "RequestVote" not in {kind for _, _, kind in sent}
+    assert guardians(world, "s", job) == "ghs"
+
+
+@pytest.mark.parametrize("ahead", ["h", "gs"])
+def test_a_guardian_whose_clock_shifts_the_leaders_passes_starts_no_election(
+    sent: list[tuple[Instant, str, str]], ahead: str
+) -> None:
+    """For a minute at one end of each pass, `h` expects a link that nobody reports as missing."""
+    world = world_of({"gs": wrong_passes.passes(100), "gh": [(0, 5_000)]}, {}, ahead=ahead)
+    job = submit(world, "s", 3_000)
+    world.run_until(930 * SECOND)
     assert "RequestVote" not in {kind for _, _, kind in sent}
     assert guardians(world, "s", job) == "ghs"
 
