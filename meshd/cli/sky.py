@@ -31,6 +31,7 @@ from meshd.cli.output import (
     print_records,
     print_table,
 )
+from meshd.cli.passes import show_passes
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
 from protocols.errors import InputError
@@ -40,26 +41,47 @@ if TYPE_CHECKING:
     from meshd.orbits.sky.presets import Constellation as Preset
     from meshd.orbits.sky.walker import Shell
 
+LinkedNode = Annotated[
+    str | None,
+    typer.Argument(
+        metavar="[NODE]",
+        help="Node, satellite or city whose contacts are listed. Required offline. Default: "
+        "this node.",
+        autocompletion=complete_node,
+    ),
+]
 Span = Annotated[
     str | None,
     typer.Option(
-        "--for", help="Length of the period to list, such as 90s, 20m or 2h. Default: 20m."
+        "--for",
+        help="Length of the period to list, such as 90s, 20m or 2h. Default: 20m, or with --past "
+        "the whole record.",
+    ),
+]
+Past = Annotated[
+    bool,
+    typer.Option(
+        "--past",
+        help="List the daemon's recent passes instead: when each was predicted, and what "
+        "happened. NODE then selects the passes of one peer.",
+    ),
+]
+Everything = Annotated[
+    bool,
+    typer.Option(
+        "--all",
+        help="Make --past list every recorded pass, also those of sites without a node. "
+        "Default: the latest 20.",
     ),
 ]
 
 
 def links(
-    node: Annotated[
-        str | None,
-        typer.Argument(
-            metavar="[NODE]",
-            help="Node, satellite or city whose contacts are listed. Required offline. Default: "
-            "this node.",
-            autocompletion=complete_node,
-        ),
-    ] = None,
+    node: LinkedNode = None,
     start: Start = None,
     duration: Span = None,
+    past: Past = False,
+    everything: Everything = False,
     stations: Stations = None,
     constellation: Constellation = None,
     catalog: Catalog = None,
@@ -68,14 +90,25 @@ def links(
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """List the predicted contacts (link windows) of a node.
+    """List the predicted contacts (link windows) of a node, or its past passes.
 
-    With --constellation, --catalog or --plan, no daemon is needed.
+    With --constellation, --catalog or --plan, no daemon is needed. Times are in UTC.
 
     Example: meshd links --for 2h
 
     Example: meshd links London --constellation iridium --for 10m
+
+    Example: meshd links --past
+
+    Example: meshd links s-1-1 --past --for 24h --json
     """
+    if past:
+        if start or stations or constellation or catalog or plan or link:
+            message = "--past reads a daemon's record, and takes only NODE, --for and --all"
+            raise InputError("usage", message)
+        return show_passes(Client(home), node, duration, everything, json)
+    if everything:
+        raise InputError("usage", "--all only works with --past")
     if constellation or catalog or plan:
         from meshd.host.offline import OfflineSource, offline_links
 

@@ -133,6 +133,8 @@ class DaemonEnvironment:
     """The placement rule of the daemons whose configuration names none."""
     crafts: dict[str, Spacecraft] = field(default_factory=dict, kw_only=True)
     """Spacecraft that the `craft` setting may name besides the built-in ones and files."""
+    records_passes: bool = field(default=True, kw_only=True)
+    """Whether the daemons keep a record of their passes. A simulation has a report instead."""
 
     def lattice_of(self, source: PlanSource | None) -> LatticeSearches | None:
         """Return the shared lattice of a constellation, or None if it has contact plans."""
@@ -439,6 +441,8 @@ class Daemon:
             if self.recorder is not None:
                 nursery.start_soon(self.recorder.run)
             nursery.start_soon(api.elements.run)
+            if self.shared.records_passes and self.site:
+                api.passes.watch.start(nursery, is_saved=self.shared.standalone)
             await nursery.start(self.driver.run, ports, self.addresses)
             nursery.start_soon(follow_sky_rules, self.context)
             if self.lattice is None:

@@ -24,6 +24,7 @@ from meshd.daemon.handlers.links import LinksApi
 from meshd.daemon.handlers.metrics import MetricsCollector
 from meshd.daemon.handlers.nodes import NodesApi
 from meshd.daemon.handlers.outages import OutagesApi
+from meshd.daemon.handlers.passes import PassesApi
 from meshd.daemon.handlers.records import RecordsApi
 from meshd.daemon.handlers.regions import RegionsApi
 from meshd.daemon.handlers.routes import ForwardingTableCache, RoutesApi
@@ -60,7 +61,10 @@ class DaemonApi:
         self.applications.operations = OPERATIONS
         self.applications.http_app = partial(control_app, bind=self.bind)
         vars(self).update(self.applications.by_name)
-        self.metrics = MetricsCollector(context, links, self.events, self.applications)
+        self.passes = PassesApi(context)
+        self.metrics = MetricsCollector(
+            context, links, self.events, self.applications, self.passes.watch.log
+        )
         self.links = LinksApi(context)
         self.records = RecordsApi(context)
         self.outages = OutagesApi(context)
@@ -155,6 +159,12 @@ OPERATIONS: tuple[Operation, ...] = (
     Operation("GET", "/v1/peers", "List the links that are up", NodesApi.peers),
     Operation("GET", "/v1/nodes", "List the known nodes", NodesApi.nodes),
     Operation("GET", "/v1/links", "List the predicted contacts of a site", RoutesApi.contacts),
+    Operation(
+        "GET",
+        "/v1/passes",
+        "List this node's recent passes, as predicted and as they happened",
+        PassesApi.recent,
+    ),
     Operation(
         "GET",
         "/v1/route",

@@ -239,6 +239,16 @@ class Node:
         self._touched = sum(1 << part for part in parts)
         """A bit for each machine that has handled an event since its deadline was last read."""
 
+    def add_observer(self, observer: Machine, kinds: tuple[type, ...]) -> None:
+        """Show some types of events and signals to a machine, before the node's own get them.
+
+        The observer must return no effects and have no deadline, because a replay runs without it.
+        """
+        first = {kind: (len(self._machines), *self._subscribers[kind]) for kind in kinds}
+        self._subscribers = {**self._subscribers, **first}
+        self._machines = (*self._machines, observer)
+        self._deadlines.append(_NEVER)
+
     def _all_machines(self) -> tuple[Machine, ...]:
         """Return the machines in the order of `Part`."""
         return (

@@ -61,7 +61,7 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
         plan: ContactPlan | None,
         options: EnvironmentOptions,
     ) -> None:
-        super().__init__(clock, pool, FixedPlan(plan))
+        super().__init__(clock, pool, FixedPlan(plan), records_passes=False)
         self.run_seed = seed
         self.options = options
         self.medium = Medium(seed, plan, options.loss, truth=options.truth)

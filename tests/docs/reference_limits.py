@@ -410,6 +410,7 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         ),
         Limit("daemons of `meshd local up`", "meshd.cli:LOCAL_NODES_MAX", "", "usage"),
         Limit("events retained for `meshd events`", "meshd.daemon:ROWS_MAX"),
+        Limit("passes of known nodes retained for `meshd links --past`", "meshd.daemon:PASSES_MAX"),
         Limit(
             "concurrent requests from libp2p clients",
             "meshd.host.adapters:REQUESTS_MAX",

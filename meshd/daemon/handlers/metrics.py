@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from itertools import product
+from typing import get_args
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import (
@@ -14,10 +15,12 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
+from meshd.daemon.api.schema.passes import PassOutcome
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.power import own_supply
+from meshd.daemon.pass_log import PassLog
 from meshd.host.adapters.libp2p.links import Libp2pLinks
 from meshd.scheduler.jobs.shard_runner import RunState
 from meshd.scheduler.jobs.states import JobStatus
@@ -37,7 +40,9 @@ class MetricsCollector(Collector):
         links: Libp2pLinks,
         events: EventLog,
         applications: Applications,
+        passes: PassLog,
     ) -> None:
+        self._passes = passes
         self._applications = applications
         self._context = context
         self._open_links = links
@@ -54,6 +59,7 @@ class MetricsCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         yield from self._node()
         yield from self._links()
+        yield self._pass_counts()
         yield from self._packets()
         yield from self._work()
         yield from self._power()
@@ -133,6 +139,17 @@ class MetricsCollector(Collector):
                 family.add_metric((peer, direction), sum(link[column] for link in links))
         yield frames
         yield sizes
+
+    def _pass_counts(self) -> Metric:
+        passes = CounterMetricFamily(
+            "meshd_passes",
+            "Passes of this node that are over, by the outcome that `meshd links --past` shows.",
+            labels=("outcome",),
+        )
+        for outcome in get_args(PassOutcome):
+            if outcome != "in-progress":
+                passes.add_metric((outcome,), self._passes.counts[outcome])
+        return passes
 
     def _packets(self) -> Iterator[Metric]:
         context = self._context

@@ -81,6 +81,7 @@ class SceneApi:
             speed=context.clock.speed,
             sky="",
             has_orbits=context.plan_source is not None,
+            has_passes=bool(context.site) and context.plan_source is not None,
             routes=self._suggested(keys),
             states=[SceneState(now / SECOND, list(self._nodes(keys, now)), self._links(keys))],
             events=events,

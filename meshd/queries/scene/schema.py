@@ -309,6 +309,8 @@ class SceneUpdate(msgspec.Struct, kw_only=True):
     """Manually injected faults, each as the key of a node or the two keys of a link; null if fault
     injection is unavailable.
     """
+    has_passes: bool = False
+    """Whether the daemon is at a site of a constellation, so that `/v1/passes` answers."""
     is_lattice: bool = False
     """Whether the daemon is in a lattice, whose frames describe shells and not every satellite."""
     zones: list[SceneZone] = []
