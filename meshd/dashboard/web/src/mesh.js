@@ -127,6 +127,13 @@ const serviceList = new AnswerCache(1);
 export const services = () =>
   isLive() ? (serviceList.get("", mesh.heardAt, () => ask("/v1/services")).value ?? []) : [];
 
+const passLists = new AnswerCache(4);
+export function passes(peer) {
+  if (!mesh.scene.has_passes) return null;
+  const query = peer ? { peer } : {};
+  return passLists.get(query, mesh.heardAt, () => ask("/v1/passes", query)).value;
+}
+
 const jobList = new AnswerCache(1);
 export const jobs = () =>
   jobList.get("", mesh.scene.cursors.shards, () => ask("/v1/jobs")).value ?? [];

@@ -49,6 +49,11 @@ const KEYS = [
   ["esc", "overview"],
 ];
 
+const SITES = [
+  ["occupied", "site with a node"],
+  ["", "unmarked: no node is known"],
+];
+
 const Icon = ({ label, path, onClick, id }) => (
   <button class="round" id={id} title={label} aria-label={label} onClick={onClick}>
     <svg viewBox="0 0 20 20">
@@ -223,6 +228,7 @@ function legendOf(shells) {
 export function Page({ snapshot, route, notice, jump }) {
   const Panel = PANELS[view.kind] ?? Overview;
   const { has_orbits, is_lattice } = mesh.scene;
+  const legend = [...legendOf(snapshot?.frame.shells), ...(snapshot?.hasVacant ? SITES : [])];
   return (
     <>
       <header>
@@ -264,7 +270,7 @@ export function Page({ snapshot, route, notice, jump }) {
           aria-label="The mesh. The panel beside it has the same in words."
         />
         <p id="key" hidden={view.layout === "graph" && has_orbits && !is_lattice}>
-          {legendOf(snapshot?.frame.shells).map(([mark, text]) => (
+          {legend.map(([mark, text]) => (
             <span>
               <i class={mark} />
               {text}

@@ -1,6 +1,6 @@
 // The mesh at one instant: the plan's contacts, corrected by what is known of nodes and links.
 import { clamp, indexAt } from "./maths.js";
-import { isAway, mesh, now, pairKey } from "./mesh.js";
+import { isAway, isLive, mesh, now, pairKey } from "./mesh.js";
 
 const SOON_S = 60;
 
@@ -42,6 +42,13 @@ class Snapshot {
     const placeless = [...this.nodes.keys()].filter((key) => !frame.index.has(key)).sort();
     this.names = frame.names.concat(placeless);
     this.placeless = new Map(placeless.map((key, k) => [key, frame.names.length + k]));
+    // The sites with a node are marked only if there are others to tell them from.
+    const sited = [...this.nodes.values()].filter((node) => frame.index.has(node.key));
+    this.hasVacant =
+      isLive() && frame.hasOrbits && Boolean(frame.shells || sited.length < frame.names.length);
+    this.occupied = (this.hasVacant ? sited : [])
+      .filter((node) => !isAway(node))
+      .map((node) => frame.index.get(node.key));
     const ends = new Uint32Array(frame.contacts.length / 2 + 2 * this.known.size);
     const loads = new Float32Array(ends.length / 2);
     let open = 0;

@@ -30,6 +30,7 @@ const LOOKS = {
     route: "#ffc46b",
     fail: "#ff8a73",
     pick: "#ffffff",
+    node: "#c8f06a",
     jobs: ["#6cb9ee", "#1f9372", "#e6a3c8", "#eadb6c", "#7268d6"],
   },
   light: {
@@ -61,6 +62,7 @@ const LOOKS = {
     route: "#b8450a",
     fail: "#a3123a",
     pick: "#0b1620",
+    node: "#3f6d00",
     jobs: ["#3f9bdc", "#0a6b4e", "#c76aa0", "#b89a12", "#443c9e"],
   },
 };

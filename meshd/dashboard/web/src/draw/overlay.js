@@ -55,6 +55,7 @@ export function drawOverlay(picture) {
   drawLinks(picture, chosen);
   drawReplacedRoute(picture);
   const lit = drawRoute(picture, names);
+  drawOccupied(picture);
   drawStates(picture, names);
   drawNames(picture, names, chosen, lit);
 }
@@ -120,6 +121,25 @@ function drawRoute({ g, look, layout, snapshot, path }, names) {
       names.block(x - 5, y - 5, 10, 10);
     }
   return lit;
+}
+
+// A frame of corners marks each site that has a node. Every other site is only predicted.
+function drawOccupied({ g, look, layout, snapshot }) {
+  const r = 8;
+  const corners = snapshot.occupied
+    .map((i) => layout.at(i))
+    .filter(([, , isSeen]) => isSeen)
+    .flatMap(([x, y]) =>
+      [-r, r].flatMap((dx) =>
+        [-r, r].map((dy) => [
+          [x + dx / 2, y + dy],
+          [x + dx, y + dy],
+          [x + dx, y + dy / 2],
+        ]),
+      ),
+    );
+  marks.line(g, corners, look.casing, 4);
+  marks.line(g, corners, look.node, 1.6);
 }
 
 // Shapes say what colours say: a square is away, an empty square suspect, a ring at work.

@@ -6,6 +6,7 @@ import { isLive, mesh } from "../mesh.js";
 import { reasonsOf, rttAt } from "../routes.js";
 import { goTo, select, view } from "../view.js";
 import { Action, Fault, Go, List, Row } from "./parts.jsx";
+import { Passes } from "./passes.jsx";
 
 const LIGHT_KM_MS = 299.792458;
 const BASIS = {
@@ -358,6 +359,9 @@ export function NodePanel({ snapshot }) {
           </Row>
         )}
       />
+      {snapshot.frame.index.has(key) && (
+        <Passes title={key === me ? "Recent passes" : `Recent passes with ${me}`} peer={key} />
+      )}
       <List
         title="Contacts to come"
         items={contacts.filter((each) => each.begin > view.t)}

@@ -6,6 +6,7 @@ import { goTo } from "../view.js";
 import { idAndTime, progressOf, showJob, Submit } from "./jobs.jsx";
 import { slotsOf, stateOf } from "./network.jsx";
 import { Go, List, Row, useTask } from "./parts.jsx";
+import { Passes } from "./passes.jsx";
 import { RegionsLink } from "./regions.jsx";
 import { Services } from "./services.jsx";
 
@@ -92,6 +93,7 @@ export function Overview({ snapshot }) {
         )}
       />
       {isLive() && has_orbits && <RegionsLink />}
+      <Passes title="Recent passes" />
       <Services snapshot={snapshot} />
       <List
         title={me ? "Jobs that this daemon accepted" : "Jobs"}

@@ -22,12 +22,13 @@ export const Row = ({ title, value, bad, children }) => (
   </li>
 );
 
-export function List({ title, items, row }) {
-  const [shown, setShown] = useState(ROWS_AT_FIRST);
+export function List({ title, items, row, atFirst = ROWS_AT_FIRST, children }) {
+  const [shown, setShown] = useState(atFirst);
   return (
     items.length > 0 && (
       <section aria-label={title}>
         <h3>{title}</h3>
+        {children}
         <ul class="rows">{items.slice(0, shown).map(row)}</ul>
         {items.length > shown && (
           <button class="go sub" onClick={() => setShown(shown * 5)}>
