@@ -75,7 +75,7 @@ def epochs_forgotten(original):
     return restore
 
 
-@mutant("an ended lease comes back under the same epoch", Leases, "reclaim")
+@mutant("an ended lease comes back under the same epoch", Leases, "_requeue")
 def epoch_not_raised(original):
     def take_back(self, job, shard, code, now):
         effects = original(self, job, shard, code, now)
@@ -156,7 +156,7 @@ def piece_asked_once(original):
     return 1 << 50
 
 
-@mutant("a shard is given up without a reason", Leases, "reclaim")
+@mutant("a shard is given up without a reason", Leases, "_requeue")
 def reclaim_without_a_code(original):
     return lambda self, job, shard, code, now: original(self, job, shard, "", now)
 
