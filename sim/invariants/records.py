@@ -27,6 +27,8 @@ class RecordMonotonicity(Invariant):
 
     def __post_init__(self) -> None:
         self._seen: dict[tuple[int, int, int], int] = {}
+        self._expires_at: dict[tuple[int, int, int], Instant] = {}
+        """The time at which each statement of `_seen` expires."""
         self._forgiven: set[NodeId] = set()
         """Authors whose disk was rolled back, and which may therefore reuse sequence numbers."""
         self._statements: dict[tuple[NodeId, int], bytes] = {}
@@ -85,16 +87,19 @@ class RecordMonotonicity(Invariant):
             )
             if entry is None:
                 continue
-            if isinstance(statement.body, Beacon) and entry is table.roster.entries.get(said.tag):
-                continue  # The node's beacon has expired, so the roster's idle load applies again.
-            sequence = entry.statement.sequence
             place = (host.index, host.incarnation, said.tag)
+            has_expired = self._expires_at.get(place, local_time + 1) <= local_time
+            may_revert = has_expired or isinstance(statement.body, Beacon)
+            if may_revert and entry is table.roster.entries.get(said.tag):
+                continue  # The roster's presence or idle load applies again.
+            sequence = entry.statement.sequence
             last = self._seen.get(place, 0)
             risen = sequence >= last or self._is_excused(statement.author in self._forgiven)
             require(
                 risen, "a stored sequence number never decreases", host.name, said.key, sequence
             )
             self._seen[place] = sequence
+            self._expires_at[place] = entry.expires_at
             if sequence != last:
                 proof = entry.record
                 genuine = self.verifier(

@@ -1,6 +1,8 @@
-"""Tests that the invariants accept a node's return to the roster when a beacon expires."""
+"""Tests that the invariants accept a node's return to the roster when a statement expires."""
 
 from __future__ import annotations
+
+import msgspec
 
 import protocols
 from meshd.core import FrameReceived
@@ -26,3 +28,21 @@ def test_a_beacon_that_expires_in_flight_leaves_the_rosters_idle_load() -> None:
         world.deliver(reader, FrameReceived(link, protocols.LINK.encode(Records((record,), 0))))
         assert any(each.body == busy for each in world.node("b").gossip.view()) == is_fresh
         world.run_for(MINUTE)
+
+
+def test_a_presence_that_expires_leaves_the_rosters() -> None:
+    rows = [(0, 1, 0, HOUR)]
+    plan = plan_from_contacts(("satellite",) * 2, rows, MILLISECOND, (0, HOUR), ["a", "b"])
+    world = World(1, plan, physics=WorldOptions(roster="all"))
+    author = world.add("a", "a")
+    reader = world.add("b", "b")
+    world.start()
+    world.run_for(SECOND)
+    known = world.node("b").router.directory.members[author.id].presence
+    renamed = msgspec.structs.replace(known, name="renamed")
+    record = sign(Statement(author.id, 9, world.now, 30 * SECOND, renamed), author.sign)
+    (link,) = reader.links
+    for is_fresh in (True, False):
+        world.deliver(reader, FrameReceived(link, protocols.LINK.encode(Records((record,), 0))))
+        assert any(each.body == renamed for each in world.node("b").gossip.view()) == is_fresh
+        world.run_for(10 * MINUTE)
