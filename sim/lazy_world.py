@@ -38,6 +38,7 @@ from meshd.core.commits import split_commit
 from meshd.node.node import Node, work_at
 from meshd.orbits.lattice.lattice import light_times_ns
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
+from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.zones.layout import ROUND_NS, layout_of
 from protocols.children import CHILD_PORT
@@ -493,6 +494,8 @@ class LazyWorld(World):
         """Offset the clocks of some sites from the true time, without making any of them whole."""
         numbers = np.asarray(sites, np.int64)
         self.fleet.clock_offset_ns[numbers] = offset_ns
+        if np.ptp(np.append(self.fleet.clock_offset_ns, 0)) > CLOCK_TOLERANCE_NS:
+            self.injector.waive_clocks()
         for host in filter(None, map(self._by_site.get, numbers.tolist())):
             shown = host.local_time(self.now) if host.node else None  # it never goes back
             is_wrong = offset_ns or (shown or 0) > self.now

@@ -57,6 +57,7 @@ from meshd.orbits.lattice import PathFinder
 from meshd.orbits.sky import parse_duration
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.path_cache import search_path
+from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from meshd.scheduler.jobs.identity import identity_of
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import JobView
@@ -331,6 +332,10 @@ class World(Simulator):
             host.clock_error_ns = error_ns
             host.clock = SkewedClock(self.now, error_ns)
         self.add_host(host)
+        if error_ns > CLOCK_TOLERANCE_NS:
+            self.injector.waive_clocks()
+        elif self.injector.has_intolerable_clocks:
+            host.waived.add("clock")
         self._executors.append(HostWorkers(self, host, self.geometry, self.options.upsets_per_h))
         self._packet_ids[name] = PacketIds(me, APPLICATION_IDS)
         if site and self.plan is not None:

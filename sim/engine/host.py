@@ -42,9 +42,12 @@ class SkewedClock:
 
     def read(self, now: Instant) -> Instant:
         """Return the time that this clock shows at the true time `now`."""
-        passed_ns = now - self.since
-        target = now + self.offset_ns + passed_ns * self.drift_ppm // MILLION
-        return target if self.shown is None else max(target, self.shown + passed_ns // 2)
+        target = self.target(now)
+        return target if self.shown is None else max(target, self.shown + (now - self.since) // 2)
+
+    def target(self, now: Instant) -> Instant:
+        """Return the time that this clock would show if it could run backwards."""
+        return now + self.offset_ns + (now - self.since) * self.drift_ppm // MILLION
 
     def true_time_of(self, shown: Instant) -> Instant:
         """Return a true time at which this clock shows at least `shown`, to schedule a timer."""
@@ -61,8 +64,7 @@ class SkewedClock:
 
         It shows no time before `start`, the start of the run, at which the contact plan begins.
         """
-        offset_ns = self.offset_ns + (now - self.since) * self.drift_ppm // MILLION
-        return SkewedClock(now, offset_ns, self.drift_ppm, start)
+        return SkewedClock(now, self.target(now) - now, self.drift_ppm, start)
 
 
 @dataclass(slots=True)
@@ -331,8 +333,8 @@ class Host:
     waived: set[str] = field(default_factory=set)
     """Guarantees that the invariants no longer check on this host because a fault broke them.
 
-    The possible entries are "sequence", "jobs", "results", "custody", "disk", "links", "presence"
-    and "neighbourhood".
+    The possible entries are "sequence", "jobs", "results", "custody", "disk", "links", "presence",
+    "neighbourhood" and "clock".
     """
     model_blobs: set[Cid] = field(default_factory=set)
     """The blobs of served models, which the daemon's applications pin instead of the node."""

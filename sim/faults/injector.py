@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Any
 
 import protocols
@@ -11,7 +10,9 @@ from meshd.core import SendFrame
 from meshd.host.adapters.clock import SLEW_MAX_NS
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.orbits.sky import parse_duration
+from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols.link import Heartbeat
+from protocols.types import SECOND
 from sim.engine.host import EventBacklog, Host, SkewedClock
 from sim.engine.identity import CertificateAuthorities
 from sim.engine.links import LinkLayer
@@ -56,6 +57,7 @@ class FaultInjector:
         self._medium = medium
         self._links = links
         self._recorder = recorder
+        self.has_intolerable_clocks = False
         liar = Liar(simulator, links, authorities)
         self.table: dict[type, Callable[[Any], None]] = {
             Cut: self._cut,
@@ -137,12 +139,35 @@ class FaultInjector:
         host.clock = SkewedClock(simulator.now, offset, round(action.drift_ppm), shown)
         back_ns = shown - simulator.now - offset
         simulator.sometimes("a node's clock ran at half speed after a step back", back_ns > 0)
+        self._judge_clocks(host, host.clock)
         if back_ns > SLEW_MAX_NS and host.node is not None:  # as a daemon does, see `ClockSetBack`
             simulator.kill(host.name)
             simulator.start(host.name)
         simulator.schedule_wake(host, host.deadline)
         if not host.config.beat_ns and back_ns:
             self._show_clock(host, host.clock)
+
+    def _judge_clocks(self, host: Host, clock: SkewedClock) -> None:
+        """Waive what needs tolerable clocks, if a clock that was just set leaves the tolerance.
+
+        The true time counts as one of the clocks, and so does the time that a clock was set to. A
+        drifting clock is judged again every second.
+        """
+        simulator = self._simulator
+        now = simulator.now
+        clocks = [each.clock for each in simulator.hosts.values() if each.clock is not None]
+        times = [now, *(at for each in clocks for at in (each.read(now), each.target(now)))]
+        if max(times) - min(times) > CLOCK_TOLERANCE_NS:
+            self.waive_clocks()
+        elif clock.drift_ppm and host.clock is not None and host.clock.drift_ppm == clock.drift_ppm:
+            simulator.schedule(now + SECOND, self._judge_clocks, (host, clock))
+
+    def waive_clocks(self) -> None:
+        """Record, for all present and later hosts, that clocks have been too far apart."""
+        self._simulator.sometimes("clocks were further apart than is tolerated")
+        self.has_intolerable_clocks = True
+        for host in self._simulator.hosts.values():
+            host.waived.add("clock")
 
     def _show_clock(self, host: Host, clock: SkewedClock) -> None:
         """Send the heartbeats, otherwise only modelled, by which neighbours learn of a clock step.
@@ -159,7 +184,7 @@ class FaultInjector:
                 if any(each.link == link.id and each.ready for each in views):
                     probe = protocols.LINK.encode(Heartbeat(end.local_time(now)))
                     self._links.send(end, SendFrame(link.id, probe))
-        if clock.read(now) > replace(clock, shown=None).read(now):
+        if clock.read(now) > clock.target(now):
             simulator.schedule(now + HEARTBEAT_NS, self._show_clock, (host, clock))
 
     # --- disks and results ----------------------------------------------------------------------

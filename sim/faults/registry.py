@@ -169,8 +169,12 @@ def _slow(rng: Random, scope: FaultScope) -> list[Action]:
 
 
 def _skew(rng: Random, scope: FaultScope) -> list[Action]:
-    by = rng.choice(("5s", "-5s"))
-    return [Skew(nodes=_some(rng, scope), by=by, at=_at(rng, scope))]
+    """Generate a lasting offset: a small one, the whole tolerance, or more than is tolerated."""
+    sign = rng.choice(("", "-"))
+    nodes = _some(rng, scope)
+    at = _at(rng, scope)
+    size = Random(at).choice(("5s", "30s", "60s", "60s", "90s"))
+    return [Skew(nodes=nodes, by=sign + size, at=at)]
 
 
 def _drift(rng: Random, scope: FaultScope) -> list[Action]:
@@ -179,8 +183,8 @@ def _drift(rng: Random, scope: FaultScope) -> list[Action]:
 
 
 def _step(rng: Random, scope: FaultScope) -> list[Action]:
-    """Generate a clock step of up to 30 s in either direction, which is undone later."""
-    by = format_seconds(rng.uniform(0.1, 30.0))
+    """Generate a clock step of up to 70 s in either direction, which is undone later."""
+    by = format_seconds(rng.uniform(0.1, 70.0))
     back = rng.random() < 0.5
     by = f"-{by}" if back else by
     return [Skew(nodes=_one(rng, scope), by=by, at=_at(rng, scope), lasting=_for(rng))]
@@ -232,7 +236,7 @@ FAULTS: dict[str, Fault] = {
         Fault("crash during recovery", _crash_during_recovery),
         Fault("pause", _temporary(Pause, _one)),
         Fault("slow node", _slow),
-        Fault("skew of 5 s", _skew),
+        Fault("skew", _skew),
         Fault("drift", _drift),
         Fault("step", _step),
         Fault("EIO", _eio),

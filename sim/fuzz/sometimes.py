@@ -85,6 +85,7 @@ SOMETIMES = (
     "a blob was refused: store-full",
     "events waited for a node that stood still",
     "a node's clock ran at half speed after a step back",
+    "clocks were further apart than is tolerated",
 )
 """Labels of the states that a campaign must reach, as counted in `InvariantChecker.reached`."""
 

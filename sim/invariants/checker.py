@@ -146,7 +146,7 @@ class InvariantChecker:
         """
         local_time = host.local_time(self._now)
         hooks = self._after_heartbeat if _is_heartbeat(event, effects) else self._after_event
-        step = Step(event, self._message, effects, local_time)
+        step = Step(event, self._message, effects, local_time, self._now)
         for check in hooks:
             check(host, step)
         self.checks += len(hooks) + 1

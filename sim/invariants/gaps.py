@@ -136,8 +136,7 @@ class QuietGaps(Invariant):
             self._peers[host.id, event.link] = event.node
         lost = [self._peers.pop((host.id, link), None) for link in _ended_links(step)]
         lost += [event.node] if type(event) is LinkFailed else []
-        is_skewed = host.clock is not None and not host.clock_error_ns
-        is_impaired = is_skewed or host.backlog or host.waived or node.router.outages.schedules
+        is_impaired = host.backlog or host.waived or node.router.outages.schedules
         return bool(is_impaired) or any(
             node.neighbours.wants_standing_link(peer)
             or (

@@ -42,6 +42,8 @@ class Step:
     effects: Sequence[Effect]
     local_time: Instant
     """The time on the node's own clock, which may be skewed."""
+    now: Instant
+    """The true time, by which the events of different nodes can be compared."""
 
 
 @dataclass(eq=False)

@@ -51,19 +51,15 @@ class IdleSlots(Invariant):
     def after_event(self, host: Host, step: Step) -> None:
         if type(step.event) is Started:
             self._hosts[host.id] = host
-        if (
-            step.local_time < self._check_at
-            or host.clock is not None
-            or len(self._hosts) > HOSTS_MAX
-        ):
+        if step.now < self._check_at or len(self._hosts) > HOSTS_MAX:
             return
-        self._check_at = step.local_time + SECOND
-        pairs = self._idle_pairs(step.local_time)
-        self._since = {pair: self._since.get(pair, step.local_time) for pair in pairs}
+        self._check_at = step.now + SECOND
+        pairs = self._idle_pairs(step.now)
+        self._since = {pair: self._since.get(pair, step.now) for pair in pairs}
         self.reached["a node was idle beside a long queue"] += bool(pairs)
         for pair, since in self._since.items():
             names = (self._hosts[node].name for node in pair)
-            require(step.local_time - since < IDLE_MAX_NS, "a free slot takes queued work", *names)
+            require(step.now - since < IDLE_MAX_NS, "a free slot takes queued work", *names)
 
     def _idle_pairs(self, now: Instant) -> list[tuple[NodeId, NodeId]]:
         if not all(map(_is_healthy, self._hosts.values())):
@@ -87,7 +83,7 @@ class IdleSlots(Invariant):
 
 def _is_healthy(host: Host) -> bool:
     """Return whether no fault delays a host, misleads it or makes it drop packets."""
-    return not (host.clock or host.backlog or host.is_black_hole or host.blobs.full)
+    return not ("clock" in host.waived or host.backlog or host.is_black_hole or host.blobs.full)
 
 
 def _is_idle(node: Node) -> bool:
@@ -175,13 +171,13 @@ class BootstrapDials(Invariant):
         if host.id not in self._addresses:
             return
         node = host.running
-        if step.local_time - self._joined.get(host.id, step.local_time) >= bootstrap.GAP_MAX_NS:
+        if step.now - self._joined.get(host.id, step.now) >= bootstrap.GAP_MAX_NS:
             del self._joined[host.id]
         for effect in step.effects:
             if type(effect) is OpenLink and effect.node in self._addresses[host.id]:
-                self._check_dial(host, effect, step.local_time)
+                self._check_dial(host, effect, step.now)
         if host.config.site and _uses_planned_link(node):
-            self._joined[host.id] = step.local_time
+            self._joined[host.id] = step.now
 
     def _on_address(self, host: Host, event: BootstrapAddressChanged) -> None:
         seeds = self._addresses.setdefault(host.id, {})

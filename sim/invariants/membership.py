@@ -51,13 +51,13 @@ class DetectorAccuracy(Invariant):
 
     def after_event(self, host: Host, step: Step) -> None:
         links = self._ends.setdefault(host.id, {})
-        self._note_solitude(host, step.local_time)
+        self._note_solitude(host, step.now)
         if "links" in host.waived:
             self._liars.add(host.id)
         match step.event:
             case Started():
                 self._down.discard(host.id)
-                self.on_link_failed(host.id, host.id, step.local_time)
+                self.on_link_failed(host.id, host.id, step.now)
                 is_transit = host.node is None or host.node.router.is_transit
                 self._stations.update(() if is_transit else (host.id,))
             case PlanLoaded(plan=plan):
@@ -65,42 +65,44 @@ class DetectorAccuracy(Invariant):
                 if site is not None and not plan.relays[site]:
                     self._stations.add(host.id)
             case LinkUp(link=link, node=node):
-                links[link] = (node, step.local_time)
+                links[link] = (node, step.now)
             case LinkDown(link=link, code=code):
-                self._ended(host, link, code, step.local_time)
+                self._ended(host, link, code, step.now)
             case LinkFailed(node=node):
-                self._dial_failed(host, node, step.local_time)
-        if host.backlog is not None or host.clock is not None:
-            self.on_link_failed(host.id, host.id, step.local_time)
+                self._dial_failed(host, node, step)
+        if host.backlog is not None or "clock" in host.waived:
+            self.on_link_failed(host.id, host.id, step.now)
         for effect in step.effects:
             if isinstance(effect, CloseLink):
-                self._ended(host, effect.link, effect.code, step.local_time)
+                self._ended(host, effect.link, effect.code, step.now)
             elif isinstance(effect, Note):
-                self._check_verdict(host, effect, step.local_time)
+                self._check_verdict(host, effect, step.now)
 
-    def _note_solitude(self, host: Host, local_time: Instant) -> None:
+    def _note_solitude(self, host: Host, now: Instant) -> None:
         if not self._ends[host.id]:
-            since, _ = self._alone.get(host.id, (local_time, 0))
-            self._alone[host.id] = (since, local_time)
+            since, _ = self._alone.get(host.id, (now, 0))
+            self._alone[host.id] = (since, now)
 
-    def _ended(self, host: Host, link: LinkId, code: str, local_time: Instant) -> None:
+    def _ended(self, host: Host, link: LinkId, code: str, now: Instant) -> None:
         ended = self._ends[host.id].pop(link, None)
         if ended is not None and not self._ends[host.id]:
-            self._alone[host.id] = (local_time, local_time)
+            self._alone[host.id] = (now, now)
         if ended is not None and code not in PLANNED:
-            self.on_link_failed(host.id, ended[0], local_time)
+            self.on_link_failed(host.id, ended[0], now)
 
-    def _dial_failed(self, host: Host, peer: NodeId, local_time: Instant) -> None:
+    def _dial_failed(self, host: Host, peer: NodeId, step: Step) -> None:
         """Record a failed dial, unless it was only a try in the margin of a pass.
 
         A pass is judged when its margin is over, so a failure during it counts until then.
         """
         router = host.running.router
+        local_time = step.local_time
         ends_at = router.contact_end(peer, local_time)
         if ends_at is not None and router.is_intermittent(peer, local_time):
-            self.on_link_failed(host.id, peer, ends_at + host.config.pass_tolerance_ns)
+            left_ns = ends_at - local_time + host.config.pass_tolerance_ns
+            self.on_link_failed(host.id, peer, step.now + left_ns)
         elif ends_at is not None or not is_optional_dial(host, peer, local_time):
-            self.on_link_failed(host.id, peer, local_time)
+            self.on_link_failed(host.id, peer, step.now)
 
     def on_link_failed(self, node: NodeId, peer: NodeId, at: Instant) -> None:
         """Record a failure that may justify declaring either end of a link dead."""
@@ -111,7 +113,7 @@ class DetectorAccuracy(Invariant):
         self._down.add(host.id)
         self._ends.pop(host.id, None)
 
-    def _check_verdict(self, host: Host, note: Note, local_time: Instant) -> None:
+    def _check_verdict(self, host: Host, note: Note, now: Instant) -> None:
         if note.code == "node-cleared":
             self.reached["a node was doubted and cleared"] += 1
         if note.code != "node-gone":
@@ -121,17 +123,17 @@ class DetectorAccuracy(Invariant):
         if node in self._down:
             return
         stale_at = self._trouble.get(node, -LATELY_NS) + LATELY_NS
-        lately = local_time < stale_at or any(
-            self._was_alone(end, stale_at, local_time - LATELY_NS) for end in (host.id, node)
+        lately = now < stale_at or any(
+            self._was_alone(end, stale_at, now - LATELY_NS) for end in (host.id, node)
         )
-        reachable = node in self._reachable_from(host, local_time, self._ends)
+        reachable = node in self._reachable_from(host, now, self._ends)
         if (lately and not reachable) or self._is_excused(host, node):
             return
         require(
             lately, "no node is declared dead because of a planned contact gap", host.name, node
         )
         is_hidden = "neighbourhood" in host.waived and node not in self._reachable_from(
-            host, local_time, host.running.router.directory.members
+            host, now, host.running.router.directory.members
         )
         is_fair = waive(self.reached, Waiver.DORMANT_SITES, is_hidden)
         require(is_fair, "no reachable node is declared dead", host.name, node)
@@ -144,13 +146,11 @@ class DetectorAccuracy(Invariant):
     def _is_excused(self, host: Host, node: NodeId) -> bool:
         """Return whether a host's verdict on a node rests on a wrong clock or on a liar's word."""
         is_deceived = not self._liars.isdisjoint(host.running.membership.accusers(node))
-        return waive(self.reached, Waiver.WRONG_CLOCK, host.clock is not None) or waive(
+        return waive(self.reached, Waiver.WRONG_CLOCK, "clock" in host.waived) or waive(
             self.reached, Waiver.LYING_NODE, is_deceived
         )
 
-    def _reachable_from(
-        self, host: Host, local_time: Instant, known: Container[NodeId]
-    ) -> set[NodeId]:
+    def _reachable_from(self, host: Host, now: Instant, known: Container[NodeId]) -> set[NodeId]:
         """Return the `known` nodes that a host reaches over links that are older than `OLD_NS`."""
         found = {host.id}
         edge = [host.id]
@@ -158,7 +158,7 @@ class DetectorAccuracy(Invariant):
             here = edge.pop()
             for link, (there, since) in self._ends.get(here, {}).items():
                 other = self._ends.get(there, {}).get(link)
-                old = other is not None and local_time - max(since, other[1]) > OLD_NS
+                old = other is not None and now - max(since, other[1]) > OLD_NS
                 if old and there in known and there not in found:
                     found.add(there)
                     edge += [] if there in self._stations else [there]

@@ -58,15 +58,13 @@ class ForwardingRules(Invariant):
         self._forged = {note.fields["packet"] for note in notes if note.code == "forged-source"}
         for effect in step.effects:
             if isinstance(effect, SendFrame) and message_tag(effect.frame) in DECODED_SENT_TAGS:
-                self._check_sent(host, effect, protocols.LINK.decode(effect.frame), step.local_time)
+                self._check_sent(host, effect, protocols.LINK.decode(effect.frame), step)
             elif isinstance(effect, PayloadArrived):
                 key = (host.index, host.incarnation, effect.packet)
                 require(key not in self._delivered, "a packet is delivered once", effect.packet)
                 self._delivered.add(key)
 
-    def _check_sent(
-        self, host: Host, sent: SendFrame, message: LinkMessage, local_time: Instant
-    ) -> None:
+    def _check_sent(self, host: Host, sent: SendFrame, message: LinkMessage, step: Step) -> None:
         urgent = message.priority if isinstance(message, Packet) else Priority.CONTROL
         require(
             sent.priority == urgent,
@@ -78,7 +76,7 @@ class ForwardingRules(Invariant):
             case Packet():
                 first = self._urgent.setdefault(message.id, urgent)
                 require(first == urgent, "no hop changes a packet's priority", message.id)
-                self._forwarded(host, sent.link, message, local_time)
+                self._forwarded(host, sent.link, message, step)
             case Accepted(packet=packet, hop=hop):
                 key = (host.index, host.incarnation, packet, hop)
                 self.reached["a packet came again and was accepted again"] += key in self._accepted
@@ -90,9 +88,11 @@ class ForwardingRules(Invariant):
             case Listing():
                 self.reached["gossip was levelled by a listing"] += 1
 
-    def _forwarded(self, host: Host, link: LinkId, packet: Packet, local_time: Instant) -> None:
+    def _forwarded(self, host: Host, link: LinkId, packet: Packet, step: Step) -> None:
         hops = len(packet.hops)
-        require(expiry(packet) > local_time, "no expired packet is forwarded", host.name, packet.id)
+        require(
+            expiry(packet) > step.local_time, "no expired packet is forwarded", host.name, packet.id
+        )
         require(
             packet.hops[-1].node == host.id, "a packet lists its sender as the last hop", packet.id
         )
@@ -111,8 +111,11 @@ class ForwardingRules(Invariant):
             hops,
         )
         there = host.links.get(link)
-        if there is not None and host.clock is None and host.backlog is None:
-            is_open = _seems_open(there.channel, local_time) or _is_standing(host, link)
+        if there is not None and "clock" not in host.waived and host.backlog is None:
+            # With a wrong clock, a contact can end unexpectedly, which only its silence reveals.
+            is_wrong = step.local_time != step.now
+            at = min(step.local_time, step.now - SILENCE_NS) if is_wrong else step.now
+            is_open = _seems_open(there.channel, at) or _is_standing(host, link)
             require(is_open, "no packet is sent outside a contact", packet.id)
             key = (host.index, packet.destination, packet.id, hops)
             self.reached["a packet was sent again"] += key in self._sent

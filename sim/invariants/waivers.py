@@ -46,7 +46,7 @@ class Waiver(StrEnum):
     LYING_NODE = "lying-node"
     """Others may believe what a Byzantine node has signed about its own addresses and links."""
     WRONG_CLOCK = "wrong-clock"
-    """A node with a wrong clock may declare a live node dead."""
+    """A live node may be declared dead, because clocks were further apart than is tolerated."""
     DORMANT_SITES = "dormant-sites"
     """A node may miss a path through satellites that the simulation keeps dormant."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from meshd.core import LinkReady, SendFrame
+from meshd.network.forwarding import clock_offsets
 from meshd.network.forwarding import forwarder as forwarding
 from meshd.network.forwarding.custody import CustodyStore
 from meshd.network.forwarding.dialing import DialBackoff
@@ -46,6 +47,11 @@ def expiry_ignored(original):
         return original(self, custody, min(now, custody.packet.expires_at - 1))
 
     return route
+
+
+@mutant("a packet expires by the clock of its holder, however wrong", clock_offsets, "translated")
+def clock_offset_ignored(original):
+    return lambda packet, ahead_ns: packet
 
 
 @mutant("an unacknowledged packet is never retransmitted", forwarding, "ACK_MARGIN_NS")
