@@ -194,15 +194,7 @@ class Node:
         keys = SourceKeys(signer, verifier, lambda: self.gossip.presence(me))
         self.router, self.roll_calls = self._new_router(keys, rng)
         self.trust = Trust(me, config.trust, verifier)
-        self.neighbours = Neighbours(
-            me,
-            config.name,
-            self.router,
-            self.trust,
-            config.beat_ns,
-            config.instance,
-            config.pass_tolerance_ns,
-        )
+        self.neighbours = self._new_neighbours(config)
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
         encryption = self._new_encryption(authenticator, cipher)
         self.forwarder = Forwarder(me, self.router, self.neighbours, encryption)
@@ -270,6 +262,17 @@ class Node:
             self.standing,
             self.standing_member,
             *([self.roll_calls] if self.roll_calls else []),
+        )
+
+    def _new_neighbours(self, config: NodeConfig) -> Neighbours:
+        return Neighbours(
+            config.node,
+            config.name,
+            self.router,
+            self.trust,
+            config.beat_ns,
+            config.instance,
+            config.pass_tolerance_ns,
         )
 
     def _new_encryption(self, authenticator: Authenticator, cipher: Cipher | None) -> Encryption:

@@ -68,6 +68,17 @@ class PlanRouter(Router):
             return None
         return self.plan.open_contact(a, b, now)
 
+    def own_contacts(self) -> Sequence[Contact]:
+        site = self.directory.site(self._me)
+        return () if self.plan is None or site is None else self.plan.contacts_of(site)
+
+    def contacts_with(self, node: NodeId) -> Sequence[Contact]:
+        a = self.directory.site(self._me)
+        b = self.directory.site(node)
+        if self.plan is None or a is None or b is None:
+            return ()
+        return self.plan.contacts_between(a, b)
+
     def planned_peers(self, now: Instant) -> PlannedPeers:
         plan = self.plan
         site = self.directory.site(self._me)
@@ -298,7 +309,8 @@ class PlanRouter(Router):
         return tree.arrival(far) is None or NO_WAIT.is_gap(_wait_ns(tree.path(far), at))
 
     def predicts_gap(self, node: NodeId, at: Instant) -> bool:
-        return self._prompt_contacts(node, at) is None
+        plan = self._loaded_plan
+        return plan is not None and at >= plan.start and self._prompt_contacts(node, at) is None
 
     def is_intermittent(self, node: NodeId, now: Instant) -> bool:
         plan = self._loaded_plan

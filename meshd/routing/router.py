@@ -452,6 +452,14 @@ class Router(ABC):
             ProtocolError: The link must be refused.
         """
 
+    def own_contacts(self) -> Sequence[Contact]:
+        """Return this node's contacts in order of their start, if they are listed in advance."""
+        return ()
+
+    def contacts_with(self, node: NodeId) -> Sequence[Contact]:
+        """Return those of `own_contacts` that lead to one node."""
+        return ()
+
     def contact_end(self, node: NodeId, now: Instant) -> Instant | None:
         """Return when the current contact with a neighbour ends, or None if none is open."""
         contact = self.contact(node, now)

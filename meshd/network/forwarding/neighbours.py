@@ -10,6 +10,7 @@ existing ones. The link of a pass is also required for a while before and after 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from typing import Literal, TypeAlias
 
 import msgspec
 
@@ -87,6 +88,13 @@ STANDING_MAX = 64
 DUPLICATE = "duplicate-key"
 """Error code for two running daemons that use the same node key."""
 
+Purpose: TypeAlias = Literal["seed", "optional"]
+"""The reason for a dial whose failure says nothing about the peer.
+
+A "seed" is dialled only to join the mesh. An "optional" dial is made outside a contact, and usually
+fails.
+"""
+
 _LINK_CONTROL = frozenset((Hello, Bye, Instance, Heartbeat))
 """The types of the messages that concern the link itself, which no other machine receives."""
 
@@ -144,12 +152,7 @@ class Neighbours:
         self._plan_ids = router.plan_ids
         """The constellation digest and policy string of this node's plan, as sent in its hello."""
         self._ids_by_rules: tuple[tuple[str, str], ...] = ()
-        """The (constellation digest, policy string) pair under each known set of constellation
-        rules.
-
-        A peer that presents any of these is not a mismatch, because gossip will settle which set of
-        rules applies.
-        """
+        """Those ids under each known set of rules. A peer may present any, as gossip settles it."""
         self._links: dict[LinkId, Neighbour] = {}
         self._contact_ends: dict[LinkId, Instant] = {}
         """The end of the contact that each link served when it was last looked at."""
@@ -158,12 +161,10 @@ class Neighbours:
         self._passes = Passes(me, router, pass_tolerance_ns)
         self._optional: set[NodeId] = set()
         """The required nodes that have no contact, but might be in reach early or late."""
-        self._optional_dials: set[NodeId] = set()
-        """The nodes that were optional when they were last dialled. Such dials usually fail."""
         self._ready: dict[NodeId, LinkId] = {}
         self.clocks = LinkClocks(router)
-        self._seed_dials: set[NodeId] = set()
-        """The nodes that were last dialled only as seeds. They are not missed if that fails."""
+        self._purposes: dict[NodeId, Purpose] = {}
+        """The reason for the latest dial of each node, if it was not an ordinary one."""
         self._opening: dict[NodeId, Instant] = {}
         self._backoff = DialBackoff(router.pace)
         self.refusals = LinkRefusals()
@@ -592,14 +593,15 @@ class Neighbours:
         self._backoff.failed(
             node, until - timeout_ns, excluded=bool(self._trust.distrust_reason(node))
         )
-        if node in self._optional_dials:
+        purpose = self._purposes.get(node)
+        if purpose == "optional":
             return []
         note = Note("link-failed", {"node": node, "code": code, "message": message})
         if node in self._ready:
             return [note]  # the peer's own dial has succeeded in the meantime
         # A dial that outlasts a short pass says nothing about the peer.
         is_due = node in self._wanted or self._is_due(node, until - timeout_ns, now)
-        return [note, LinkLost(None, node, node in self._seed_dials or not is_due, code)]
+        return [note, LinkLost(None, node, purpose == "seed" or not is_due, code)]
 
     def _on_request(self, event: StandingLinkRequested, now: Instant) -> list[Effect]:
         node = event.node
@@ -638,12 +640,13 @@ class Neighbours:
 
     def _note_purpose(self, node: NodeId, now: Instant) -> None:
         """Record whether a dial that begins now only serves to join the mesh, or is optional."""
-        self._optional_dials.intersection_update(self._opening.keys() - {node})
-        self._optional_dials |= self._optional & {node}
-        self._seed_dials.intersection_update(self._opening.keys() - {node})
+        pending = self._opening.keys() - {node}
+        self._purposes = {peer: why for peer, why in self._purposes.items() if peer in pending}
         is_temporary = node in self._wanted and not self._wanted.is_persistent(node)
         if is_temporary and self._router.contact_end(node, now) is None:
-            self._seed_dials.add(node)
+            self._purposes[node] = "seed"
+        elif node in self._optional:
+            self._purposes[node] = "optional"
 
     def _review(self, now: Instant) -> list[Effect]:
         """Close links that have timed out or are no longer required, and dial those that are
@@ -676,10 +679,9 @@ class Neighbours:
         return effects + self._review_passes(now)
 
     def _review_passes(self, now: Instant) -> list[Effect]:
-        if self._router.plan is None:
-            return []
         self._moved = True
-        planned = map(self._router.directory.node_at, self._open_sites)
+        sites = self._open_sites if self._router.own_contacts() else ()
+        planned = map(self._router.directory.node_at, sites)
         unlinked = (node for node in planned if node is not None and node not in self._ready)
         missing = [node for node in unlinked if self._planned(node, now)]
         links = (

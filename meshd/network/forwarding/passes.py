@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from meshd.core import Effect, PassMissed, Publish, StatementAccepted
 from meshd.network.forwarding.dialing import DIAL_TIMEOUT_NS, light_allowance_ns
-from meshd.orbits.contacts.plan import Contact
 from meshd.routing.router import Router
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, PASS_TOLERANCE_NS, PROMPT
 from protocols.bounds import STANDING_MAX
@@ -91,7 +90,7 @@ class Passes:
 
         There is none during a contact, or while an outage rules out the link.
         """
-        contacts = self._contacts_with(node)
+        contacts = self._router.contacts_with(node)
         after = next((each for each in contacts if each.finish > now), None)
         before = next((each for each in reversed(contacts) if each.finish <= now), None)
         if (after and after.begin <= now) or self._router.outages.excused_until(node, now):
@@ -142,29 +141,24 @@ class Passes:
         """Return whether a contact with a node lies within the tolerance of a span of time."""
         return any(
             each.begin - self._tolerance_ns <= until and now < each.finish + self._tolerance_ns
-            for each in self._contacts_with(node)
+            for each in self._router.contacts_with(node)
         )
 
     def _margins_until(self, now: Instant, until: Instant) -> Iterable[tuple[NodeId, Instant]]:
         """Yield each peer with a margin between two times, and the first such time in it."""
         router = self._router
-        site = router.directory.site(self._me)
-        if router.plan is None or site is None or not self._tolerance_ns:
-            return
-        for contact in router.plan.contacts_of(site):
+        for contact in router.own_contacts() if self._tolerance_ns else ():
             since = contact.begin - self._tolerance_ns
             if since > until:
                 return
-            is_near = now < contact.begin or contact.finish <= now < (
-                contact.finish + self._tolerance_ns
-            )
+            is_near = now < contact.begin or 0 <= now - contact.finish < self._tolerance_ns
             if is_near and (node := router.directory.node_at(contact.peer)) is not None:
                 yield node, max(now, since)
 
     def _delays_contact(self, node: NodeId, now: Instant) -> bool:
         """Return whether a dial that fails might still be pending when the next contact begins."""
         ends_at = now + DIAL_TIMEOUT_NS + light_allowance_ns(self._light_ns(node, now))
-        return any(now < each.begin < ends_at for each in self._contacts_with(node))
+        return any(now < each.begin < ends_at for each in self._router.contacts_with(node))
 
     def on_over(self, node: NodeId, now: Instant) -> None:
         """Stop dialling a node whose link has not outlasted its contact."""
@@ -237,9 +231,7 @@ class Passes:
     def _follows_gap(self, node: NodeId, now: Instant) -> bool:
         """Return whether an open contact has ended a gap. Any other is missed when a dial fails."""
         begin, _ = self._pass_at(node, now)
-        plan = self._router.plan
-        before = Margin(begin - self._tolerance_ns, begin, True)
-        return plan is not None and begin > plan.start and self.bridges_gap(node, before)
+        return self.bridges_gap(node, Margin(begin - self._tolerance_ns, begin, True))
 
     def _expect(self, node: NodeId, begin: Instant, finish: Instant) -> list[Effect]:
         """Await a peer that is missing from a pass, unless it was heard in that pass already.
@@ -268,25 +260,19 @@ class Passes:
         return self._router.pace.stretch(LATE_NS) + handshake_ns
 
     def _light_ns(self, node: NodeId, now: Instant) -> Duration:
-        plan = self._router.plan
-        is_known = plan is not None and plan.start <= now < plan.end
-        return (is_known and self._router.light_time_ns(self._me, node, now)) or 0
+        """Return the light time of the present or next contact with a node, or 0 if it has none."""
+        for contact in self._router.contacts_with(node):
+            if now < contact.finish:
+                return self._router.light_time_ns(self._me, node, max(now, contact.begin)) or 0
+        return 0
 
     def _pass_at(self, node: NodeId, now: Instant) -> tuple[Instant, Instant]:
         """Return the start and end of the open pass, which has a contact for each of its rates."""
         begin = finish = 0
-        for contact in self._contacts_with(node):
+        for contact in self._router.contacts_with(node):
             if contact.begin != finish:
                 if contact.begin > now:
                     break
                 begin = contact.begin
             finish = contact.finish
         return begin, finish
-
-    def _contacts_with(self, node: NodeId) -> tuple[Contact, ...]:
-        router = self._router
-        a = router.directory.site(self._me)
-        b = router.directory.site(node)
-        if router.plan is None or a is None or b is None:
-            return ()
-        return router.plan.contacts_between(a, b)

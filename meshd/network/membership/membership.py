@@ -368,7 +368,7 @@ class Membership:
         for suspicion in report.peers:
             members = self._router.directory.tagged((suspicion.peer,))
             nodes = [node for node in members if self._epoch(node) == suspicion.epoch]
-            for node in set(nodes) - self._missing.keys():
+            for node in [node for node in nodes if node not in self._missing]:
                 self._expect([node], now, restored=True)
                 self._count_missed_passes(node, suspicion.passes, now)
         return self._publish_suspicions(now) or [
