@@ -30,6 +30,7 @@ from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
 from sim.fuzz.pass_errors import draw_truth
 from sim.fuzz.passes import PassScenario
 from sim.fuzz.topologies import (
+    LASTING_UNTIL,
     RandomTopology,
     generate_lattice_topology,
     generate_sky_topology,
@@ -181,8 +182,12 @@ def _recovery_s(mesh: RandomTopology, timeline: list[Action], lasting: LastingFa
 
     It is doubled if a job's sink is gone for good, since a sink is replaced after two minutes. It
     is also doubled for a long service in a mesh with contact gaps, since any turn may meet a gap,
-    and for a backlog that begins as the faults end.
+    and for a backlog that begins as the faults end. It is four times as long if a node with
+    contact gaps is gone for good, which shows only when it has missed two passes.
     """
+    windows = mesh.fields.get("contacts", ())
+    if any(each.finish != LASTING_UNTIL and lasting.gone & {*each.between} for each in windows):
+        return 4 * RECOVERY_S
     services = (action for action in timeline if isinstance(action, Serve))
     longest_ns = max((each.turns * parse_duration(each.every) for each in services), default=0)
     is_long = longest_ns > RECOVERY_S * SECOND // 3 and mesh.fields.get("contacts")

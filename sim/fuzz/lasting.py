@@ -342,10 +342,13 @@ class LastingFaults:
     def _expendable(self, rng: Random) -> list[str]:
         """Return the nodes without which the others stay connected, in random order.
 
-        Sinks come last, because a run that loses one takes two minutes longer.
+        Sinks come last, because a run that loses one takes two minutes longer. The cities under a
+        constellation are left out, because it takes two of their passes to notice their loss.
         """
+        cities = self._mesh.fields["stations"] if self._mesh.shape == "sky" else ()
         names = [name for name in self._scope.names if name not in self.gone]
         rng.shuffle(names)
+        names = [name for name in names if name not in cities]
         names.sort(key=lambda name: any(job.sink == name for job in self.jobs))
         return [name for name in names if self._mesh.is_connected_without({*self.gone, name})]
 

@@ -52,6 +52,9 @@ Iridium's orbit.
 LATTICE = "D:1200:55:168/12/1"
 """The constellation of random lattice topologies, whose links form a grid."""
 
+LASTING_UNTIL = "1h"
+"""End of each pair's last contact. An end within 20 minutes would make every contact a pass."""
+
 SNAPSHOT_S = 5
 """Interval in seconds at which a random constellation topology is checked for connectivity."""
 
@@ -129,7 +132,7 @@ def _edges(shape: str, count: int) -> list[Edge]:
 def _windows(rng: Random, ends: tuple[str, str], lasts_s: int) -> list[ContactWindow]:
     """Generate the contacts of one pair: usually intermittent ones, sometimes a permanent one."""
     if rng.random() < 0.3:
-        return [ContactWindow(ends, "0s", f"{lasts_s}s")]
+        return [ContactWindow(ends, "0s", LASTING_UNTIL)]
     windows = []
     at = rng.uniform(0.0, 8.0)
     while at < lasts_s:
@@ -137,7 +140,7 @@ def _windows(rng: Random, ends: tuple[str, str], lasts_s: int) -> list[ContactWi
         gap = rng.uniform(1.0, 20.0)
         windows.append(ContactWindow(ends, format_seconds(at), format_seconds(at + length)))
         at += length + gap
-    return windows
+    return [*windows, ContactWindow(ends, format_seconds(at), LASTING_UNTIL)]
 
 
 def generate_sky_topology(rng: Random, connected_s: int, lasts_s: int) -> RandomTopology:
