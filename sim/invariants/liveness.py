@@ -112,6 +112,8 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
                 and other.running.neighbours.ready_link(host.id)
             ):
                 contact = _contact(simulator, host, other)
+                if contact is None and not neighbour.standing and not host.config.lattice:
+                    continue  # Its pass is over, and the two ends are still probing it.
                 delay = _delay(simulator, host, other, contact)
                 # The contact ends before a packet from a distant node could use it.
                 ending = contact is not None and contact.finish < simulator.now + SLACK_NS
