@@ -125,7 +125,7 @@ def _generate_mesh_scenario(seed: int) -> GeneratedScenario:
     lasting = LastingFaults(mesh, scope, jobs, faults, node)
     lasting.draw(seed)
     timeline += lasting.timeline
-    recovery_s = _recovery_s(mesh, timeline, lasting)
+    recovery_s = _recovery_s(mesh, lasting)
     has_applications = mesh.shape != "lattice" and len(mesh.members) <= BUSY_MEMBERS_MAX
     applications = application_actions(seed, scope, timeline) if has_applications else []
     scenario = Scenario(
@@ -177,22 +177,20 @@ def _all_jobs(
     return jobs + _tiny_jobs(random_stream(seed, "bundles"), mesh, timeline)
 
 
-def _recovery_s(mesh: RandomTopology, timeline: list[Action], lasting: LastingFaults) -> int:
+def _recovery_s(mesh: RandomTopology, lasting: LastingFaults) -> int:
     """Return the time that a mesh has to recover, and to finish its work.
 
-    It is doubled if a job's sink is gone for good, since a sink is replaced after two minutes. It
-    is also doubled for a long service in a mesh with contact gaps, since any turn may meet a gap,
-    and for a backlog that begins as the faults end. It is four times as long if a node with
-    contact gaps is gone for good, which shows only when it has missed two passes.
+    It is doubled if a job's sink is gone for good, since a sink is replaced after two minutes, and
+    for a backlog that begins as the faults end. It is also doubled in a mesh with contact gaps,
+    where a lease outlasts a lost message by minutes. It is four times as long if a node with such
+    gaps is gone for good, which shows only when it has missed two passes.
     """
-    windows = mesh.fields.get("contacts", ())
-    if any(each.finish != LASTING_UNTIL and lasting.gone & {*each.between} for each in windows):
+    windows = (each for each in mesh.fields.get("contacts", ()) if each.finish != LASTING_UNTIL)
+    with_gaps = {name for window in windows for name in window.between}
+    if with_gaps & lasting.gone:
         return 4 * RECOVERY_S
-    services = (action for action in timeline if isinstance(action, Serve))
-    longest_ns = max((each.turns * parse_duration(each.every) for each in services), default=0)
-    is_long = longest_ns > RECOVERY_S * SECOND // 3 and mesh.fields.get("contacts")
     loses_sink = any(job.sink in lasting.gone for job in lasting.jobs)
-    return 2 * RECOVERY_S if is_long or loses_sink or lasting.has_backlog else RECOVERY_S
+    return 2 * RECOVERY_S if with_gaps or loses_sink or lasting.has_backlog else RECOVERY_S
 
 
 def _mesh(seed: int, rng: Random, lasts_s: int) -> RandomTopology:
