@@ -190,7 +190,6 @@ class QuietGaps(Invariant):
         for key in [key for key in self._former if key[1:] == (report.job, report.shard)]:
             if key[0] == report.node:
                 del self._former[key]
-                self.reached["work was adopted after a gap"] += 1
             else:
                 self.reached["a second copy began while the first went on"] += 1
 

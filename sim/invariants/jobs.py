@@ -358,6 +358,7 @@ class StageInputs(Invariant):
         index = report.shard
         assert index is not None
         has_expired = (host.id, job.name, index, report.node) in self._expired
+        self.reached["work was adopted after a gap"] += has_expired
         is_checked = has_expired and index not in job.gangs
         due = self._takes(job, index) if is_checked else ()
         self._due[host.id, (job.name, index, job.shards[index].epoch)] = [due]
