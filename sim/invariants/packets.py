@@ -113,8 +113,7 @@ class ForwardingRules(Invariant):
         there = host.links.get(link)
         if there is not None and "clock" not in host.waived and host.backlog is None:
             # With a wrong clock, a contact can end unexpectedly, which only its silence reveals.
-            is_wrong = step.local_time != step.now
-            at = min(step.local_time, step.now - SILENCE_NS) if is_wrong else step.now
+            at = min(step.local_time, step.now - SILENCE_NS) if host.clock else step.now
             is_open = _seems_open(there.channel, at) or _is_standing(host, link)
             require(is_open, "no packet is sent outside a contact", packet.id)
             key = (host.index, packet.destination, packet.id, hops)

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
+from meshd.core import Publish
+from meshd.scheduler.placement.load_beacon import BEACON_TTL_NS
+from protocols.types import SECOND
+from sim.drivers.discrete_event import build_world
 from sim.outcomes.result import summarize_run
+from sim.scenario.actions import Skew
+from sim.scenario.topology import build_topology
 from tests.sim.modes.drawn_traffic import run_in, scenario_with
 
 LINE = {
@@ -102,3 +110,38 @@ def test_a_job_crosses_passes_under_a_wrong_clock(node: str, by: str) -> None:
     )
     assert (metrics["shards_delivered"], metrics["shards_rerun"]) == (2, 0)
     assert "note.node-gone" not in metrics
+
+
+@pytest.mark.parametrize(
+    ("skews", "is_waived"),
+    [
+        ([Skew(nodes=("a",), by="60s")], False),
+        ([Skew(nodes=("a",), by="-60s")], False),
+        ([Skew(nodes=("a",), by="31s"), Skew(nodes=("c",), by="-30s")], True),
+        ([Skew(nodes=("a",), by="59.95s", drift_ppm=20_000)], True),
+    ],
+)
+def test_invariants_excuse_clocks_only_beyond_the_tolerance(
+    skews: list[Skew], is_waived: bool
+) -> None:
+    scenario = scenario_with({**LINE, "duration": "10s"})
+    world = build_world(scenario, build_topology(scenario, Path()), 1)
+    for each in skews:
+        world.injector.table[Skew](each)
+    world.run_for(5 * SECOND)
+    assert {"clock" in host.waived for host in world.hosts.values()} == {is_waived}
+
+
+@pytest.mark.parametrize("ahead", ["a", "b"])
+def test_a_neighbours_beacon_has_its_true_age(ahead: str) -> None:
+    scenario = scenario_with({**LINE, "duration": "20s"})
+    world = build_world(scenario, build_topology(scenario, Path()), 1)
+    world.run_for(2 * SECOND)
+    world.injector.table[Skew](Skew(nodes=(ahead,), by="60s"))
+    world.run_for(2 * SECOND)
+    busy = replace(world.hosts["b"].config.work.idle, queued=3)
+    world.inject(world.hosts["b"], Publish(busy, BEACON_TTL_NS))
+    world.run_for(SECOND // 10)
+    now = world.hosts["a"].local_time(world.now)
+    beacon, issued_at = world.node("a").scheduler.loads.view(now)[world.hosts["b"].id]
+    assert beacon.queued == 3 and now - issued_at == pytest.approx(SECOND // 10, abs=1_000_000)
