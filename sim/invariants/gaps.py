@@ -163,7 +163,7 @@ class QuietGaps(Invariant):
             case ReportJob(what="replaced", code="lease-expired" | "expires-before-arrival"):
                 if not self._has_crashed:
                     self._offend(RERUN, host, effect, now)
-                    self._note_former_holder(host, effect)
+                self._note_former_holder(host, effect)
             case ReportJob(what="replaced", code="expired") if not self._has_crashed:
                 self._offend(EXPIRY, host, effect, now)
             case ReportJob(what="replaced", code="overtaken"):
@@ -174,17 +174,9 @@ class QuietGaps(Invariant):
                 self._count(host, effect.destination, packet, now)
 
     def _note_former_holder(self, host: Host, report: ReportJob) -> None:
-        """Watch a holder behind a long gap, if its job has one stage and is not verified."""
-        job = host.running.scheduler.coordinator.store.running.get(report.job)
-        if job is None or report.shard is None or report.node not in self._gap_until:
-            return
-        key = (report.node, report.job, report.shard)
-        if (
-            not job.staged
-            and job.row.spec.verify == "none"
-            and _holds(self._hosts[key[0]], *key[1:])
-        ):
-            self._former[key] = host
+        holder = report.node and self._hosts.get(report.node)
+        if holder and report.shard is not None and _holds(holder, report.job, report.shard):
+            self._former[holder.id, report.job, report.shard] = host
 
     def _note_next_holder(self, report: ReportJob) -> None:
         for key in [key for key in self._former if key[1:] == (report.job, report.shard)]:
@@ -194,15 +186,20 @@ class QuietGaps(Invariant):
                 self.reached["a second copy began while the first went on"] += 1
 
     def _check_former_holder(self, host: Host, now: Instant) -> None:
-        """Check that a node whose lease has expired keeps its work until there is a result."""
-        for key in [
-            key for key in self._former if key[0] == host.id and not _holds(host, *key[1:])
-        ]:
-            leader = self._former.pop(key).node
-            job = leader and leader.scheduler.coordinator.store.running.get(key[1])
-            is_needed = job and job.shards[key[2]].phase not in (Phase.FINISHED, Phase.DELIVERED)
-            if is_needed and not self._has_crashed:
-                self._offend(WASTE, host, key[1:], now)
+        """Check that a holder behind a long gap keeps its work until there is a result.
+
+        The work of a job with stages or verification may become useless for other reasons.
+        """
+        for holder, name, shard in list(self._former):
+            if holder != host.id or _holds(host, name, shard):
+                continue
+            leader = self._former.pop((holder, name, shard)).node
+            job = leader.scheduler.coordinator.store.running.get(name) if leader else None
+            if job is None or job.staged or job.row.spec.verify != "none":
+                continue
+            is_needed = job.shards[shard].phase not in (Phase.FINISHED, Phase.DELIVERED)
+            if is_needed and holder in self._gap_until and not self._has_crashed:
+                self._offend(WASTE, host, (name, shard), now)
 
     def _track_gap(self, host: Host, node: Node, now: Instant) -> None:
         if host.links or now < self._gap_until.get(host.id, 0):
