@@ -134,14 +134,14 @@ def test_invariants_excuse_clocks_only_beyond_the_tolerance(
 
 @pytest.mark.parametrize("ahead", ["a", "b"])
 def test_a_neighbours_beacon_has_its_true_age(ahead: str) -> None:
-    scenario = scenario_with({**LINE, "duration": "20s"})
+    scenario = scenario_with({**LINE, "duration": "30s"})
     world = build_world(scenario, build_topology(scenario, Path()), 1)
     world.run_for(2 * SECOND)
     world.injector.table[Skew](Skew(nodes=(ahead,), by="60s"))
     world.run_for(2 * SECOND)
     busy = replace(world.hosts["b"].config.work.idle, queued=3)
     world.inject(world.hosts["b"], Publish(busy, BEACON_TTL_NS))
-    world.run_for(SECOND // 10)
+    world.run_for(20 * SECOND)
     now = world.hosts["a"].local_time(world.now)
     beacon, issued_at = world.node("a").scheduler.loads.view(now)[world.hosts["b"].id]
-    assert beacon.queued == 3 and now - issued_at == pytest.approx(SECOND // 10, abs=1_000_000)
+    assert beacon.queued == 3 and now - issued_at == pytest.approx(20 * SECOND, abs=1_000_000)

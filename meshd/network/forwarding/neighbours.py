@@ -152,7 +152,7 @@ class Neighbours:
         self._plan_ids = router.plan_ids
         """The constellation digest and policy string of this node's plan, as sent in its hello."""
         self._ids_by_rules: tuple[tuple[str, str], ...] = ()
-        """Those ids under each known set of rules. A peer may present any, as gossip settles it."""
+        """The plan ids under each known set of rules. A peer may present any of them."""
         self._links: dict[LinkId, Neighbour] = {}
         self._contact_ends: dict[LinkId, Instant] = {}
         """The end of the contact that each link served when it was last looked at."""
