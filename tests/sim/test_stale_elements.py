@@ -7,12 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from meshd.core import Effect, Event, Note
-from protocols.types import MINUTE, SECOND, Instant, NodeId
+from meshd.core import Effect, Note
+from protocols.types import MINUTE, SECOND, NodeId
+from sim.engine.host import Host
+from sim.engine.simulator import Simulator
 from sim.experiment import run_experiment
 from sim.outcomes.outcome import Outcome
-from sim.outcomes.recorder import OutcomeRecorder
 from sim.scenario.files import ScenarioFile, scenario_from_mapping
+from sim.world import World
 
 WEEK = Path(__file__).parents[3] / "shared" / "data" / "week"
 SATELLITES = 24
@@ -80,21 +82,26 @@ def moves_ns(outcome: Outcome) -> list[tuple[str, int]]:
 def test_old_elements_cost_no_job_and_no_node_within_the_tolerance(
     fleet: str, strays: set[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The passes of the one stray come 8 to 19 minutes early, when no station dials it."""
+    """The passes of the one stray come 8 to 19 minutes early, when no station dials it.
+
+    The mesh therefore declares it dead, and it declares the stations dead.
+    """
     verdicts: list[tuple[str, str]] = []
-    record = OutcomeRecorder.record
+    """Each declaration of death, as the node that made it and the node that it concerns."""
+    record = Simulator._record
 
-    def record_verdicts(recorder: OutcomeRecorder, effect: Effect | Event, now: Instant) -> None:
-        if isinstance(effect, Note) and effect.code in ("node-suspected", "node-gone"):
-            verdicts.append((effect.code, recorder.name_of(NodeId(str(effect.fields["node"])))))
-        record(recorder, effect, now)
+    def record_verdicts(world: World, host: Host, effect: Effect) -> None:
+        if isinstance(effect, Note) and effect.code == "node-gone":
+            verdicts.append((host.name, world.name_of(NodeId(str(effect.fields["node"])))))
+        record(world, host, effect)
 
-    monkeypatch.setattr(OutcomeRecorder, "record", record_verdicts)
+    monkeypatch.setattr(Simulator, "_record", record_verdicts)
     outcome = run_experiment(day_of_jobs(fleet, tmp_path), "heap", seed=1)
     moves = moves_ns(outcome)
     assert max(move for name, move in moves if name not in strays) > 5 * SECOND
     assert all(move > 5 * MINUTE for name, move in moves if name in strays)
     assert [job.status for job in outcome.jobs] == ["completed"] * len(JOB_HOURS)
-    assert {name for code, name in verdicts if code == "node-gone"} <= strays
+    assert len(verdicts) == outcome.counters.get("note.node-gone", 0)
+    assert [verdict for verdict in verdicts if strays.isdisjoint(verdict)] == []
     assert outcome.counters["shards_rerun"] == 0
     assert outcome.broken == ()
