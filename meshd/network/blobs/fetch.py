@@ -252,8 +252,9 @@ class BlobFetch:
         """Shorten the request timeouts because the source is now reachable within `trip_ns`."""
         self.carry_until(0, now)
         for piece in self.asked.values():
+            piece.asked_at = min(piece.asked_at, now)  # relays no longer carry it until then
             if piece.lost:  # a lost request says nothing about response time, so reset its tries
-                piece.again_at = max(now, min(now, piece.asked_at) + REQUEST_GAP_MIN_NS)
+                piece.again_at = max(now, piece.asked_at + REQUEST_GAP_MIN_NS)
                 piece.tries = 0
             piece.again_at = min(piece.again_at, self._due_at(trip_ns, now, piece.tries))
 
@@ -262,6 +263,7 @@ class BlobFetch:
         for piece in self.asked.values():
             if piece.packet == packet:
                 piece.lost = True
+                piece.asked_at = min(piece.asked_at, now)
                 piece.again_at = min(piece.again_at, now + self._margin_ns(piece.tries))
                 self.carry_until(0, now)
 

@@ -434,3 +434,15 @@ def test_a_fetch_ends_when_a_shard_of_this_node_puts_out_the_blob() -> None:
     assert blobs.view() == () and deliver(blobs, piece(0)) == []
     assert blobs.handle(BlobUnwanted(CID), T0) == []
     assert blobs.handle(BlobUnwanted(CID), T0) == [ReleaseBlob(CID)]
+
+
+def test_a_request_that_relays_need_not_carry_after_all_counts_from_now() -> None:
+    """It was to be carried until 6,000 s, and a pass comes early at 100 s."""
+    blobs = new_blobs()
+    want(blobs)
+    begin(blobs)
+    (fetch,) = blobs.fetches()
+    fetch.on_requested(PacketId("p"), (0, 10), fetch.paths[0], 0, 6_000 * SECOND)
+    fetch.retry_soon(0, 100 * SECOND)
+    request = fetch.asked[0]
+    assert request.asked_at == 100 * SECOND < request.again_at < 110 * SECOND
