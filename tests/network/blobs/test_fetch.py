@@ -439,7 +439,6 @@ def test_a_fetch_ends_when_a_shard_of_this_node_puts_out_the_blob() -> None:
 def test_a_request_that_relays_need_not_carry_after_all_counts_from_now() -> None:
     """It was to be carried until 6,000 s, and a pass comes early at 100 s."""
     blobs = new_blobs()
-    want(blobs)
     begin(blobs)
     (fetch,) = blobs.fetches()
     fetch.on_requested(PacketId("p"), (0, 10), fetch.paths[0], 0, 6_000 * SECOND)
