@@ -13,7 +13,7 @@ silence is counted in whole passes: a node is suspect after missing one, and dea
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Set
+from collections.abc import Collection, Set
 from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
@@ -463,10 +463,23 @@ class Membership:
         passes = self._suspicions.missed_passes(tag_of(node), self._epoch(node), now)
         if 0 in passes.values():
             return len(passes) == 1 and self._has_second_opinion(node, now)
+        if self._is_hearsay(node, passes, now):
+            return True
         if len(passes) == 1 or max(passes.values()) >= MISSED_PASSES_MAX:
             return max(passes.values()) < MISSED_PASSES_MAX
         near = (each for each in passes if self._router.is_reachable(each, now, PROMPT))
         return sum(map(passes.__getitem__, near)) < MISSED_PASSES_MAX
+
+    def _is_hearsay(self, node: NodeId, accusers: Collection[NodeId], now: Instant) -> bool:
+        """Return whether all accusers are beyond passes, and a route avoids their links to a node.
+
+        Their counts may be hours old, and a satellite with wrong elements misses every station.
+        """
+        router = self._router
+        if not all(router.is_intermittent(accuser, now) for accuser in accusers):
+            return False
+        links = tuple((accuser, node) for accuser in sorted(accusers))
+        return router.predict(self._me, node, now, dead=links) is not None
 
     def _has_second_opinion(self, node: NodeId, now: Instant) -> bool:
         """Return whether a later contact will show if a suspect or only one link has failed.

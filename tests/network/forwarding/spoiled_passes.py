@@ -10,7 +10,7 @@ from sim.world import World, WorldOptions
 def world_with(predicted, true, *, seed=1, cables=(), **options) -> World:
     """Return a running world, given its passes as (station, satellite, start, end) in seconds."""
     stations = sorted({each[0] for each in predicted}.union(*cables))
-    names = (*sorted({each[1] for each in predicted}), *stations)
+    names = (*sorted({each[1] for each in predicted}.difference(stations)), *stations)
     kinds = ["ground" if name in stations else "satellite" for name in names]
 
     def plan_of(passes):

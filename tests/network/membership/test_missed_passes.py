@@ -9,6 +9,7 @@ from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.scenario.actions import Cut
 from sim.world import World
+from tests.network.forwarding.spoiled_passes import verdict, world_with
 
 NAMES = ("sat", "east", "west")
 """One satellite, and two stations that a cable joins."""
@@ -134,3 +135,14 @@ def test_a_shard_that_no_other_node_can_run_is_taken_back_after_two_missed_passe
     assert (reports["held"], reports["replaced"]) == (1, 0)
     world.run_for(2 * SECOND)
     assert reports["replaced"] == 1
+
+
+def test_a_satellite_that_missed_a_station_twice_does_not_convince_another_station() -> None:
+    """The other station has passes of its own with the first, and the next is due at 2,100 s."""
+    lost = [("east", "sat", at, at + 60) for at in (500, 1000)]
+    true = [("west", "sat", 2000, 2060), ("west", "east", 0, 1990), ("west", "east", 2100, 9000)]
+    world = world_with([*lost, *true], true)
+    world.run_until(2050 * SECOND)
+    assert verdict(world, "west", "east") == "suspect"
+    world.run_until(2110 * SECOND)
+    assert verdict(world, "west", "east") is None
