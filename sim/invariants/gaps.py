@@ -21,6 +21,7 @@ from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from meshd.scheduler.jobs.replicator import GUARD_PORT
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.placement.messenger import JOB_PORT
+from protocols.forward import Packet
 from protocols.link import Hello
 from protocols.types import MINUTE, SECOND, Instant, JobId, LinkId, NodeId, PacketId
 from sim.engine.host import Host
@@ -84,6 +85,8 @@ class QuietGaps(Invariant):
         """Whether a node has crashed. One that is back by its next pass excuses no suspicion."""
         self._offences: dict[tuple[str, NodeId | None], tuple[Instant, str]] = {}
         """The time and the details of the first offence, by property and by suspect, if any."""
+        self._has_met_drain = False
+        """Whether a drained node has refused to relay a packet, which may then expire."""
         self._passes = PassLog()
         self._former: dict[tuple[NodeId, JobId, int], Host] = {}
         """The coordinator of each shard that a node still holds, although its lease has expired."""
@@ -99,6 +102,8 @@ class QuietGaps(Invariant):
             return
         if self._fault_at is None and self._shows_fault(host, node, step):
             self._fault_at = local_time
+        if node.is_drained and isinstance(step.message, Packet):
+            self._has_met_drain |= step.message.destination != host.id
         if type(step.message) is Hello or _ended_links(step):
             self._passes.on_links_changed(host, local_time)
         for effect in step.effects:
@@ -164,8 +169,9 @@ class QuietGaps(Invariant):
                 if not self._has_crashed:
                     self._offend(RERUN, host, effect, now)
                 self._note_former_holder(host, effect)
-            case ReportJob(what="replaced", code="expired") if not self._has_crashed:
-                self._offend(EXPIRY, host, effect, now)
+            case ReportJob(what="replaced", code="expired"):
+                if not self._has_crashed and not self._has_met_drain:
+                    self._offend(EXPIRY, host, effect, now)
             case ReportJob(what="replaced", code="overtaken"):
                 self.reached["a second copy was overtaken by the first"] += 1
             case ReportJob(what="adopted" | "held"):
