@@ -177,7 +177,8 @@ class QuietGaps(Invariant):
             case ReportJob(what="adopted" | "held"):
                 self._note_next_holder(effect)
             case PayloadLost(packet=packet, port=port) if port in SCHEDULER_PORTS:
-                self._count(host, effect.destination, packet, now)
+                if not host.running.router.directory.is_gone(effect.destination):
+                    self._count(host, effect.destination, packet, now)
 
     def _note_former_holder(self, host: Host, report: ReportJob) -> None:
         holder = report.node and self._hosts.get(report.node)
