@@ -85,8 +85,8 @@ class QuietGaps(Invariant):
         """Whether a node has crashed. One that is back by its next pass excuses no suspicion."""
         self._offences: dict[tuple[str, NodeId | None], tuple[Instant, str]] = {}
         """The time and the details of the first offence, by property and by suspect, if any."""
-        self._has_met_drain = False
-        """Whether a drained node has refused to relay a packet, which may then expire."""
+        self._may_lose_offers = False
+        """Whether a node has crashed, or a drained one has refused to relay a packet."""
         self._passes = PassLog()
         self._former: dict[tuple[NodeId, JobId, int], Host] = {}
         """The coordinator of each shard that a node still holds, although its lease has expired."""
@@ -103,7 +103,7 @@ class QuietGaps(Invariant):
         if self._fault_at is None and self._shows_fault(host, node, step):
             self._fault_at = local_time
         if node.is_drained and isinstance(step.message, Packet):
-            self._has_met_drain |= step.message.destination != host.id
+            self._may_lose_offers |= step.message.destination != host.id
         if type(step.message) is Hello or _ended_links(step):
             self._passes.on_links_changed(host, local_time)
         for effect in step.effects:
@@ -119,7 +119,7 @@ class QuietGaps(Invariant):
                     self._count(host, held.packet.destination, held.packet.id, local_time)
 
     def on_killed(self, host: Host) -> None:
-        self._has_crashed = True
+        self._has_crashed = self._may_lose_offers = True
 
     def on_settled(self) -> None:
         if not self._gap_until:
@@ -169,9 +169,8 @@ class QuietGaps(Invariant):
                 if not self._has_crashed:
                     self._offend(RERUN, host, effect, now)
                 self._note_former_holder(host, effect)
-            case ReportJob(what="replaced", code="expired"):
-                if not self._has_crashed and not self._has_met_drain:
-                    self._offend(EXPIRY, host, effect, now)
+            case ReportJob(what="replaced", code="expired") if not self._may_lose_offers:
+                self._offend(EXPIRY, host, effect, now)
             case ReportJob(what="replaced", code="overtaken"):
                 self.reached["a second copy was overtaken by the first"] += 1
             case ReportJob(what="adopted" | "held"):
