@@ -210,7 +210,10 @@ Slots: TypeAlias = Annotated[int, Meta(ge=0, le=SLOTS_MAX)]
 WorkNanoseconds: TypeAlias = Annotated[int, Meta(ge=0, le=WORK_NS_MAX)]
 """A duration related to running a shard, in nanoseconds; at most one day."""
 
-Nanoseconds: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 62)]
+NANOSECONDS_MAX = 1 << 62
+"""The latest time, and the longest duration, that the protocols can express."""
+
+Nanoseconds: TypeAlias = Annotated[int, Meta(ge=0, le=NANOSECONDS_MAX)]
 """A point in time or a duration, in nanoseconds."""
 
 EPOCH_LIMIT = 1 << 41

@@ -8,6 +8,7 @@ node that has sent it a packet. No clock is ever adjusted.
 from __future__ import annotations
 
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
+from protocols.bounds import NANOSECONDS_MAX
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
 AGREEMENT_NS = 50 * MILLISECOND
@@ -46,7 +47,7 @@ class ClockOffsets:
 
     def local_time(self, node: NodeId, at: Instant) -> Instant:
         """Return what this node's clock shows when that of `node` shows `at`. 0 stays 0."""
-        return at and max(1, at + self.ahead_ns(node))
+        return at and min(max(1, at + self.ahead_ns(node)), NANOSECONDS_MAX)
 
     def learn(self, node: NodeId, ahead_ns: Duration) -> None:
         """Replace the offset of a node's clock with a newer measurement."""

@@ -16,6 +16,7 @@ import protocols
 from meshd.core import ClockMeasured, Effect, SendFrame
 from meshd.routing.clocks import AGREEMENT_NS, correction_ns
 from meshd.routing.router import Router
+from protocols.bounds import NANOSECONDS_MAX
 from protocols.forward import Hop, Packet
 from protocols.link import Heartbeat, Hello
 from protocols.types import SECOND, Duration, Instant, LinkId, NodeId
@@ -26,16 +27,13 @@ FRESH_NS = SECOND
 HELD_NS = 5 * SECOND
 """Time that a packet may seem to have spent at a neighbour before their offset is measured anew."""
 
-_INSTANT_MAX = 1 << 62
-"""The latest time that the protocol can express."""
-
 
 @dataclass(slots=True)
 class _Estimate:
     """How far this node's clock is ahead of the clock at the other end of one link."""
 
     ahead_ns: Duration = 0
-    delay_ns: Duration = _INSTANT_MAX
+    delay_ns: Duration = NANOSECONDS_MAX
     """Half of the shortest round trip so far."""
     measured_at: Instant = 0
     probed_at: Instant = 0
@@ -115,7 +113,8 @@ def translated(packet: Packet, ahead_ns: Duration) -> Packet:
     if not ahead_ns:
         return packet
     hops = (
-        Hop(hop.node, min(max(0, hop.arrived_at + ahead_ns), _INSTANT_MAX)) for hop in packet.hops
+        Hop(hop.node, min(max(0, hop.arrived_at + ahead_ns), NANOSECONDS_MAX))
+        for hop in packet.hops
     )
     return msgspec.structs.replace(packet, hops=tuple(hops))
 

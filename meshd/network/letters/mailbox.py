@@ -12,6 +12,7 @@ import msgspec
 from meshd.core import Effect, LetterArrived, Persist
 from meshd.network.letters.quotas import LetterQuotas
 from meshd.routing.clocks import CORRECTION_MAX_NS
+from protocols.bounds import NANOSECONDS_MAX
 from protocols.letter import Letter
 from protocols.types import Duration, Instant, NodeId, PacketId
 
@@ -151,7 +152,8 @@ class Mailbox:
         if letter.expires_at + ahead_ns <= now:
             return "", []
         if letter.gap_until:
-            letter = msgspec.structs.replace(letter, gap_until=max(0, letter.gap_until + ahead_ns))
+            gap_until = min(max(0, letter.gap_until + ahead_ns), NANOSECONDS_MAX)
+            letter = msgspec.structs.replace(letter, gap_until=gap_until)
         stored = StoredLetter(source, letter, now)
         known = self._known_row(stored)
         if known is not None:
@@ -185,7 +187,8 @@ class Mailbox:
         del self._by_port[port][number]
         if not self._by_port[port]:
             del self._by_port[port]
-        until = stored.letter.expires_at + CORRECTION_MAX_NS  # whatever the clocks show by then
+        # The tombstone outlasts the letter, whatever the clocks show by then.
+        until = min(stored.letter.expires_at + CORRECTION_MAX_NS, NANOSECONDS_MAX)
         self._remember(key, until)
         row = Persist(_taken_key(key), str(until).encode())
         return [Persist(_mail_key(number), None), row, *self._forget_oldest()]
