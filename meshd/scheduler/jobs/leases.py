@@ -191,7 +191,8 @@ class Leases:
         assert row.holder is not None
         watch = job.watches[shard]
         lease_ns = max(LEASE_NS, watch.lease_ns) if row.phase is Phase.FINISHED else watch.lease_ns
-        lease_ns = max(OVERDUE_NS, lease_ns) if watch.overdue_count else lease_ns
+        if watch.overdue_count and self._router.pace.stretch(lease_ns) < OVERDUE_NS:
+            lease_ns = OVERDUE_NS
         due_at = self._deadlines.renewal_due_at(row.holder, lease_ns, now)
         if row.holder == self._me and row.phase is Phase.FINISHED:  # It renews at the next pass.
             due_at += (self._loads.gaps.arrival(job.sink, now) or now) - now
