@@ -95,6 +95,13 @@ def living_hosts(simulator: Simulator) -> list[Host]:
 # --- links, members, routes -------------------------------------------------------------------
 
 
+def _is_pass(host: Host, other: Host, now: Instant) -> bool:
+    """Return whether the link between two nodes may outlast its contact by either one's rules."""
+    has_wrong_clock = host.clock is not None or other.clock is not None
+    is_tolerated = has_wrong_clock and not host.config.lattice
+    return is_tolerated or host.running.router.is_intermittent(other.id, now)
+
+
 def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
     """Return the graph of links that are ready at both ends, with the delay of each direction.
 
@@ -112,7 +119,9 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
                 and other.running.neighbours.ready_link(host.id)
             ):
                 contact = _contact(simulator, host, other)
-                if contact is None and not neighbour.standing and not host.config.lattice:
+                is_planned = contact is not None or neighbour.standing
+                now = host.local_time(simulator.now)
+                if not is_planned and _is_pass(host, other, now):
                     continue  # Its pass is over, and the two ends are still probing it.
                 delay = _delay(simulator, host, other, contact)
                 # The contact ends before a packet from a distant node could use it.
