@@ -60,16 +60,16 @@ def test_a_seed_draws_and_runs_the_same_again():
 @pytest.mark.long
 def test_a_planted_bug_is_found_and_shrunk():
     with MUTANTS["acknowledge-before-commit"].plant():
-        drawn = generate_scenario(20)
-        invariant = run_seed(20).violated
+        drawn = generate_scenario(19)
+        invariant = run_seed(19).violated
         assert invariant == "an accepted job is on disk"
-        smallest = Shrinker(drawn.scenario, 20, invariant).run()
-        assert run_scenario(smallest, 20).violated == invariant
+        smallest = Shrinker(drawn.scenario, 19, invariant).run()
+        assert run_scenario(smallest, 19).violated == invariant
         assert len(smallest.jobs) == 1
         assert smallest.timeline == smallest.packets == smallest.letters == ()
         assert len(smallest.members) <= 3  # two ends and the middle of a star
         assert parse_scenario(to_toml(smallest)) == smallest
-    assert run_scenario(smallest, 20).violated != invariant
+    assert run_scenario(smallest, 19).violated != invariant
     assert JobCoordinator.submit.__qualname__ == "JobCoordinator.submit"
 
 
@@ -158,13 +158,13 @@ def test_a_seed_alone_says_what_it_drew():
 def test_a_failing_seed_is_named_before_the_campaign_ends(monkeypatch):
     def run_one_and_stop(seeds, jobs):
         with MUTANTS["acknowledge-before-commit"].plant():
-            yield run_seed(20)
+            yield run_seed(19)
         raise KeyboardInterrupt
 
     monkeypatch.setattr("sim.fuzz.campaign._run_all", run_one_and_stop)
     result = CliRunner().invoke(app, ["swarm"])
     assert result.exit_code == 130
-    assert "seed 20 failed: an accepted job is on disk" in result.stderr
+    assert "seed 19 failed: an accepted job is on disk" in result.stderr
 
 
 def test_a_clock_set_back_runs_at_half_speed_until_it_is_there_again():
