@@ -8,6 +8,7 @@ from protocols.tag import tag_of
 from protocols.types import Instant, NodeId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
+from sim.invariants.waivers import Waiver, waive
 
 
 class OutagePlanning(Invariant):
@@ -36,6 +37,7 @@ class OutagePlanning(Invariant):
         elif note.code in ("node-suspected", "node-gone", "node-left") and node not in suspected:
             suspected.add(node)
             is_fair = note.code == "node-left" or not _meets_outage(host, node, local_time)
+            is_fair = is_fair or waive(self.reached, Waiver.WRONG_CLOCK, "clock" in host.waived)
             require(is_fair, "no node is suspected during its announced outage", host.name, node)
 
     def on_killed(self, host: Host) -> None:
