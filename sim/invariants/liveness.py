@@ -12,6 +12,7 @@ import networkx as nx
 from msgspec.structs import replace
 
 from meshd.core import Started
+from meshd.network.forwarding.dialing import DIAL_TIMEOUT_NS
 from meshd.network.forwarding.neighbours import HANDSHAKE_NS
 from meshd.node.node import Node
 from meshd.orbits.contacts.plan import Contact
@@ -126,6 +127,9 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
                 delay = _delay(simulator, host, other, contact)
                 # The contact ends before a packet from a distant node could use it.
                 ending = contact is not None and contact.finish < simulator.now + SLACK_NS
+                # The report that a pass was missing may not have been withdrawn everywhere yet.
+                is_young = contact is not None and contact.begin > simulator.now - SLACK_NS
+                ending = ending or (is_young and _is_pass(host, other, now))
                 graph.add_edge(host.name, other.name, delay=delay, ending=ending)
     for host in living:
         for wanted in sorted(host.running.neighbours.standing_links()):
@@ -143,6 +147,7 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
             # A handshake whose frames are dropped is repeated only after its timeout.
             is_greeting = any(each.node == other.id for each in one.running.neighbours.view())
             setup_ns = SLACK_NS + (HANDSHAKE_NS if is_greeting else 0)
+            setup_ns += 2 * DIAL_TIMEOUT_NS if one.clock or other.clock else 0
             young = contact is None or now - contact.begin < setup_ns
             there = young or graph.has_edge(one.name, other.name)
             require(there, "a planned link is up", one.name, other.name)
