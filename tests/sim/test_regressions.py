@@ -374,3 +374,7 @@ def test_a_simulated_shard_may_run_for_hours():
 def test_a_packet_for_a_destroyed_node_may_expire_as_the_run_ends():
     """Guard against taking the report of that loss for a packet that stays in custody."""
     assert violation_in("expiry-at-the-end") == ""
+
+
+def test_a_shard_that_is_stopped_as_it_is_started_does_not_run():
+    assert violation_in("shard-that-ends-after-its-job") == ""
