@@ -731,7 +731,7 @@ class Neighbours:
         earlier contact does not count, which a node still has if it stalled during the gap.
         """
         if link.link in self._probed_at:
-            return now < self._probe_due(link)
+            return now < self._probe_due(link) and not self._planned(link.node, now)
         if self._router.outages.is_closing(link.node, now):
             return True
         if (contact := self._router.contact(link.node, now)) is not None:

@@ -74,6 +74,16 @@ def test_a_pass_on_time_is_not_delayed_and_is_not_dialled_after_its_end(seed):
     assert deadlines == [(4000 - 180) * SECOND] * 2
 
 
+@either_dials
+def test_a_probe_does_not_keep_a_dead_link_into_the_next_contact(seed):
+    passes = [PREDICTED[0], ("g", "sat", 1061.25, 1200)]
+    world = world_with(passes, passes, seed=seed)
+    world.run_until(1060 * SECOND + 100 * MILLISECOND)
+    packet = world.send("g", "sat")
+    world.run_until(1070 * SECOND)
+    assert 1061.25 < arrival_s(world, packet) < 1062
+
+
 def test_links_of_a_connected_mesh_keep_to_their_contacts():
     always = [("g", "sat", 0, 8 * 3600), ("h", "sat", 0, 8 * 3600)]
     world = world_with([always[0], ("h", "sat", 1000, 1060)], always, cables=[("g", "h")])
