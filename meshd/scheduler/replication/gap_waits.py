@@ -75,10 +75,12 @@ class GapWaits:
     def recent_gap_end(self, node: NodeId, window_ns: Duration, now: Instant) -> Instant:
         """Return the end of the latest planned gap towards a node in the past `window_ns`, or 0.
 
-        The gap may still last. The window is sampled at `WINDOW_SAMPLES` even steps.
+        The gap may still last. The window is sampled at `WINDOW_SAMPLES` even steps. Only a long
+        gap renews the node's grace, because frequent short ones would do so for ever.
         """
         for at in range(now, now - window_ns, -window_ns // WINDOW_SAMPLES):
             if (gap_ns := self._gap_ns(node, at)) and self._is_planned(node, at):
-                self._overdue_at.pop(node, None)
+                if gap_ns > RECHECK_NS:
+                    self._overdue_at.pop(node, None)
                 return at + gap_ns
         return 0

@@ -11,7 +11,7 @@ import pytest
 from meshd.scheduler.replication.gap_waits import GapWaits
 from meshd.scheduler.replication.state import StateVersion
 from protocols.guard import AppendReply, RequestVote, VoteReply
-from protocols.types import MINUTE
+from protocols.types import MINUTE, SECOND
 from tests.scheduler.replication.raft_member import (
     HELD,
     JOB,
@@ -252,6 +252,16 @@ def test_a_predicted_gap_causes_no_election() -> None:
     a = Member()
     a.raft.gaps = GapWaits(lambda node, at: 10 * MINUTE - at)
     assert a.time_out().messages == [] and not a.raft.is_candidate
+
+
+@pytest.mark.parametrize(("gap_s", "grace_end_s"), [(15, 160), (600, 760)])
+def test_only_a_long_gap_renews_a_silent_leaders_grace(gap_s: int, grace_end_s: int) -> None:
+    """The leader is overdue at 100 s, and a gap begins just as its minute of grace ends."""
+    (node,) = nodes("b")
+    gaps = GapWaits(lambda node, at: gap_s * SECOND, grace_ns=lambda node, at: MINUTE)
+    assert gaps.grace_end(node, 100 * SECOND) == 160 * SECOND
+    gaps.recent_gap_end(node, 6 * SECOND, 160 * SECOND)
+    assert gaps.grace_end(node, 700 * SECOND) == grace_end_s * SECOND
 
 
 def test_a_predicted_gap_causes_no_retransmission() -> None:
