@@ -32,19 +32,3 @@ def worker_orders_first(effects: list[E]) -> list[E]:
     return sorted(
         effects, key=lambda effect: not isinstance(effect, RunShard | StopShard | ReadBlob)
     )
-
-
-def without_stopped_runs(effects: list[E]) -> list[E]:
-    """Return the effects without any `RunShard` that comes after the `StopShard` of its run.
-
-    The report of a finished shard can end the next shard's lease at once, if this node coordinates
-    its job. That happens before the order to start the next shard has been emitted.
-    """
-    stopped = set()
-    kept = []
-    for effect in effects:
-        if isinstance(effect, StopShard):
-            stopped.add(effect.run)
-        if not (isinstance(effect, RunShard) and effect.run in stopped):
-            kept.append(effect)
-    return kept

@@ -32,12 +32,11 @@ from meshd.core import (
     Persist,
     Publish,
     ReportJob,
-    ShardFinished,
     SkyRulesChanged,
     Started,
     TimerFired,
 )
-from meshd.core.commits import without_stopped_runs, worker_orders_first
+from meshd.core.commits import worker_orders_first
 from meshd.core.refusals import Refusals
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.trust import Trust
@@ -312,8 +311,6 @@ class Node:
             effects = self._deliver(event, now)
         if type(event) in _CHANGE_PRESENCE:
             effects += self._publish_presence(cast(_PresenceChange, event), now)
-        if type(event) is ShardFinished:
-            effects = without_stopped_runs(effects)
         return worker_orders_first(effects) if self._commits else effects
 
     def _publish_presence(self, event: _PresenceChange, now: Instant) -> list[Effect]:

@@ -388,7 +388,9 @@ class ShardRunner:
         lease = self._running(event.run)
         if lease is None:
             return [BlobUnwanted(cid) for cid in (event.output, *(event.out_files or ())) if cid]
-        return [*self._finish(lease, event, now), *self._start(now)]
+        reports = self._finish(lease, event, now)
+        # If this node coordinates the job, a report may stop the next run, so that starts first.
+        return [*self._start(now), *reports]
 
     def on_log(self, event: ShardLogged, now: Instant) -> list[Effect]:
         """Forward a running shard's log output to its coordinator."""
