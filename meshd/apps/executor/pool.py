@@ -43,6 +43,9 @@ from protocols.types import MILLISECOND, SECOND, Duration, Instant, JobId, NodeI
 REVIEW_NS = 100 * MILLISECOND
 """Interval at which the workers' jobs are checked."""
 
+IDLE_REVIEW_NS = SECOND
+"""Interval at which an executor without running workers looks for a node, if none qualifies."""
+
 SEARCH_NS_PER_NODE = MILLISECOND // 5
 """Time, for each known node, between two searches for free slots, which keeps their cost low."""
 
@@ -407,6 +410,8 @@ class ExecutorPool:
         nodes = self._assess(now)
         self._search_at = now.real + len(nodes) * SEARCH_NS_PER_NODE
         able = self._usable(nodes, now)
+        if not able and len(starting) == len(live) and now.real > self._qualified_at + WAITING_NS:
+            self._review_at = self._search_at = max(self._search_at, now.real + IDLE_REVIEW_NS)
         holders = [self._holder_of(worker) for worker in live]
         slots = _free_slots(able, Counter([*holders, *self._other_holders()]))
         is_starved = self._demand.calls == "waiting" and not slots and len(live) < self._size
