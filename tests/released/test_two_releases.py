@@ -159,6 +159,27 @@ def test_jobs_finish_or_are_cancelled_on_the_other_release(mesh: MixedMesh, rele
 
 @since_0_4_0
 @pytest.mark.extended
+@pytest.mark.parametrize("released", ["station", "satellite"])
+def test_a_job_crosses_a_gap_that_only_one_release_would_shorten(
+    mesh: MixedMesh, released: str
+) -> None:
+    """The newer daemon dials early, lingers and reports its passes. The other keeps to its plan."""
+    epoch = f"2026-01-01T00:30:00Z@{format_time(time.time_ns())}"
+    sky = "--constellation=D:2000:0:1/1/0", "--stations=Quito", "--speed=200", f"--epoch={epoch}"
+    mesh.start("station", *sky, "--city=Quito", released=released == "station")
+    on_board = "--satellite=s-1-1", "--allow-command", f"--bootstrap={mesh.address('station')}"
+    mesh.start("satellite", *sky, *on_board, released=released == "satellite")
+    until(partial(reaches_all, mesh, "station"), 120)
+    runs = mesh.folder / "runs"
+    command = ("sh", "-c", f"echo begun >> {runs}; sleep 15; echo done")
+    there = Placement(nodes=("satellite",))
+    job = Job(command=command, placement=there, estimate_s=3_000, deadline_s=80_000)
+    assert mesh["station"].wait(mesh["station"].submit(job, "j"))["status"] == "completed"
+    assert (mesh["station"].result("j"), runs.read_text()) == ([b"done\n"], "begun\n")
+
+
+@since_0_4_0
+@pytest.mark.extended
 @pytest.mark.parametrize("releases", [[False, True, True], [False, False, True]], ids=str)
 def test_a_job_completes_under_a_fast_clock(mesh: MixedMesh, releases: list[bool]) -> None:
     """Guardians of 0.4.0 do not stretch Raft's timeouts, so they may depose a newer leader."""
