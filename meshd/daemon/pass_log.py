@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshd.daemon.api.schema.passes import PassOutcome
+from meshd.network.forwarding.passes import EVIDENCE_NS
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols.bounds import Count, Nanoseconds
 from protocols.types import SECOND, Duration, Instant
@@ -27,9 +28,6 @@ As many passes of sites without a node are kept apart, so that they cannot displ
 
 SLACK_NS = 3 * SECOND
 """Time that a link may lack at either end of a pass, for its handshake, and still be on time."""
-
-MISSED_SLACKS = 10
-"""Multiple of the slack for which a link must be due, in a partly excused pass, to be missed."""
 
 STALL_NS = 10 * SECOND
 """Time without an update after which the daemon is taken not to have been running."""
@@ -274,7 +272,7 @@ class PassLog:
     def _outcome(self, each: RecordedPass) -> PassOutcome:
         """Judge a pass that is over. A link that covers the predicted time is as predicted."""
         if each.linked is None:
-            was_due = each.due_ns > MISSED_SLACKS * self.slack_ns
+            was_due = each.due_ns * SLACK_NS > EVIDENCE_NS * self.slack_ns  # Both are stretched.
             return "no-node" if not each.node else "missed" if was_due else each.excuse or "missed"
         start_ns, end_ns = each.offsets_ns
         if each.interruptions:

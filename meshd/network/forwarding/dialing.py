@@ -29,6 +29,9 @@ UNTRUSTED_RETRY_NS = 60 * SECOND
 Such a node has no links over which to announce a renewed certificate, so it has to be polled.
 """
 
+SETUP_LIGHT_TIMES = 20
+"""Upper bound of the number of one-way light times from a dial until its link is ready."""
+
 
 def dial_timeout_ns(pace: Pace) -> Duration:
     """Return the dial timeout in mission time."""
@@ -44,7 +47,7 @@ def light_allowance_ns(light_ns: Duration) -> Duration:
     Args:
         light_ns: The one-way light time of the link.
     """
-    return 20 * max(0, light_ns - 200 * MILLISECOND)
+    return SETUP_LIGHT_TIMES * max(0, light_ns - 200 * MILLISECOND)
 
 
 class DialRoles:

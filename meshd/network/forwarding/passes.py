@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from meshd.core import Effect, PassMissed, Publish, StatementAccepted
-from meshd.network.forwarding.dialing import DIAL_TIMEOUT_NS, light_allowance_ns
+from meshd.network.forwarding.dialing import DIAL_TIMEOUT_NS, SETUP_LIGHT_TIMES, light_allowance_ns
 from meshd.routing.router import Router
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, PASS_TOLERANCE_NS, PROMPT
 from protocols.bounds import STANDING_MAX
@@ -25,9 +25,6 @@ REPORT_TTL_NS = 24 * HOUR
 
 LATE_NS = SECOND
 """Time after its predicted start, on top of the light times of a handshake, that a pass is late."""
-
-HANDSHAKE_LIGHT_TIMES = 20
-"""Upper bound of the number of one-way light times from a dial until its link is ready."""
 
 EVIDENCE_NS = 30 * SECOND
 """Predicted length below which a pass that does not happen is no evidence against the peer.
@@ -256,7 +253,7 @@ class Passes:
         return [Publish(report, REPORT_TTL_NS)]
 
     def _grace_ns(self, node: NodeId, now: Instant) -> Duration:
-        handshake_ns = HANDSHAKE_LIGHT_TIMES * self._light_ns(node, now)
+        handshake_ns = SETUP_LIGHT_TIMES * self._light_ns(node, now)
         return self._router.pace.stretch(LATE_NS) + handshake_ns
 
     def _light_ns(self, node: NodeId, now: Instant) -> Duration:
