@@ -89,7 +89,7 @@ from sim.engine.identity import (
     verifier_of,
 )
 from sim.engine.links import LinkLayer
-from sim.engine.medium import Medium
+from sim.engine.medium import CABLE_RATES_BPS, Medium
 from sim.engine.modelled_shards import HostWorkers
 from sim.engine.random_streams import random_bits, random_stream
 from sim.engine.simulator import Simulator
@@ -466,13 +466,22 @@ class World(Simulator):
 
     # --- links ----------------------------------------------------------------------------------
 
-    def connect(self, a: str, b: str, delay_ns: Duration = 5 * MILLISECOND) -> None:
-        """Join two nodes with a cable of one-way delay `delay_ns`, and make `a` keep a
-        link to `b`.
+    def connect(
+        self,
+        a: str,
+        b: str,
+        delay_ns: Duration = 5 * MILLISECOND,
+        rates_bps: tuple[float, float] = CABLE_RATES_BPS,
+    ) -> None:
+        """Join two nodes with a cable, and make `a` keep a link to `b`.
+
+        Args:
+            delay_ns: The one-way delay of the cable.
+            rates_bps: Its data rates from `a` to `b` and from `b` to `a`.
         """
         near = self.hosts[a]
         far = self.hosts[b]
-        self.medium.add_cable(near.index, far.index, delay_ns)
+        self.medium.add_cable(near.index, far.index, delay_ns, rates_bps)
         request = StandingLinkRequested(far.id, far.address)
         self._standing_links.setdefault(a, []).append(request)
         self.schedule(self.now, self._request_link, (near, request))

@@ -441,7 +441,7 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
         for name in sorted(asleep):  # To other nodes, these are as dead as crashed ones.
             world.checker.on_killed(world.hosts[name])
     for a, b, light in setting.cables:
-        world.connect(a, b, light)
+        world.connect(a, b, light, setting.cable_rates_bps[a, b])
     if isinstance(world, PlannedWorld):
         steps = ((step.at, step.action) for step in schedule_of(scenario, setting, seed))
         world.foresee([(at, each) for at, each in steps if isinstance(each, TRAFFIC)], scenario.end)

@@ -38,7 +38,7 @@ from sim.drivers.simulated_transport import SimulatedNetwork, SimulatedTransport
 from sim.engine.host import SkewedClock
 from sim.engine.identity import key_seed, node_id
 from sim.engine.links import SILENCE_NS
-from sim.engine.medium import Impairment, Medium
+from sim.engine.medium import CABLE_RATES_BPS, Impairment, Medium
 from sim.engine.modelled_shards import ModelledWorkers
 from sim.engine.random_streams import random_bits, random_stream
 from sim.scenario.dishes import dishes_of
@@ -93,13 +93,21 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
         return node_id(self.run_seed, name)
 
     def add_hosts(
-        self, names: tuple[str, ...], cables: tuple[tuple[str, str, Duration], ...]
+        self,
+        names: tuple[str, ...],
+        cables: tuple[tuple[str, str, Duration], ...],
+        rates_bps: Mapping[tuple[str, str], tuple[float, float]] | None = None,
     ) -> None:
-        """Register the named daemons in the medium, and add cables given as (a, b, light time)."""
+        """Register the named daemons in the medium, and add cables given as (a, b, light time).
+
+        Args:
+            rates_bps: The rates of each cable from a to b and back, if they are not the default.
+        """
         for name in names:
             self.endpoint_of(name)
         for a, b, light_ns in cables:
-            self.medium.add_cable(self.endpoint_of(a), self.endpoint_of(b), light_ns)
+            rates = rates_bps[a, b] if rates_bps else CABLE_RATES_BPS
+            self.medium.add_cable(self.endpoint_of(a), self.endpoint_of(b), light_ns, rates)
 
     def set_partitions(self, command: SetPartitions) -> None:
         """Replace all network partitions between daemons with those in the command."""

@@ -46,7 +46,7 @@ class SimulatedMesh(DaemonMesh):
         super().__init__(scenario, setting, environment.run_seed, fleet.nursery)
         self.environment = environment
         self.fleet = fleet
-        environment.add_hosts(setting.names, setting.cables)
+        environment.add_hosts(setting.names, setting.cables, setting.cable_rates_bps)
         self.trace = Trace()
         group = LocalDaemonGroup(scenario, setting, environment, fleet, self.recorder.record)
         group.on_started = self._trace_events

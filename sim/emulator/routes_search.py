@@ -11,7 +11,7 @@ from typing import TypeAlias
 import numpy as np
 
 from meshd.orbits.contacts import ContactPlan, build_plan, plan_from_contacts
-from meshd.orbits.contacts.plan import FixedLightTimes, plan_with_rows
+from meshd.orbits.contacts.plan import GIVEN_RATE_BPS, FixedLightTimes, plan_with_rows
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from meshd.orbits.kernels.graph import FAR, ContactMultigraph, Snapshot, snapshot_at
 from meshd.orbits.kernels.shortest_path import bucket_search
@@ -27,7 +27,7 @@ from protocols.types import MILLISECOND, MINUTE, SECOND, Instant
 from sim.emulator.routes_faults import LinkFaults
 from sim.research.network import light_times_at
 from sim.research.path_trace import serving_sites
-from sim.scenario.schema import Scenario
+from sim.scenario.schema import Cable, ContactWindow, Scenario, rates_of
 from sim.scenario.topology import Topology
 
 PLAN_NS = 2 * MINUTE
@@ -87,12 +87,25 @@ def _plan_of_members(scenario: Scenario, topology: Topology) -> ContactPlan:
     index = {name: site for site, name in enumerate(topology.names)}
     cables = {_ordered((index[a], index[b])): light_ns for a, b, light_ns in topology.cables}
     given = topology.plan
-    rows = [row[:4] for row in given.all_contacts() if row[:2] not in cables] if given else []
-    rows += [(a, b, scenario.start, FOREVER) for a, b in cables]
+    default_bps = scenario.link.isl_rate_bps or GIVEN_RATE_BPS
+    start = scenario.start
+    links: dict[tuple[Pair, Instant, Instant], tuple[float, float]] = {}
+    described: list[ContactWindow | Cable] = [*scenario.contacts, *scenario.cables]
+    for link in described:
+        ends = index[link.between[0]], index[link.between[1]]
+        there_bps, back_bps = rates_of(link, default_bps)
+        rates = (there_bps, back_bps) if ends == _ordered(ends) else (back_bps, there_bps)
+        if isinstance(link, Cable):
+            links[_ordered(ends), start, FOREVER] = rates
+        elif _ordered(ends) not in cables:
+            begin = start + parse_duration(link.begin)
+            links[_ordered(ends), begin, start + parse_duration(link.finish)] = rates
+    rows = [(a, b, begin, finish) for (a, b), begin, finish in links]
     light = FixedLightTimes(parse_duration(scenario.contact_light), cables)
-    plan = plan_from_contacts(topology.kinds, rows, light, (0, FOREVER), topology.names)
-    rates = np.full(plan.n_contacts, scenario.link.isl_rate_bps or plan.rate_bps)
-    return replace(plan, rate_bps=rates, routing=given.routing if given else None)
+    plan = plan_from_contacts(
+        topology.kinds, rows, light, (0, FOREVER), topology.names, [*links.values()]
+    )
+    return replace(plan, routing=given.routing if given else None)
 
 
 class PlanSearch(PathSearch):

@@ -17,7 +17,7 @@ from math import inf, log
 from typing import Literal, NamedTuple, TypeAlias
 
 from meshd.orbits.contacts.access_profile import AccessLink, AccessState
-from meshd.orbits.contacts.plan import Contact, ContactPlan
+from meshd.orbits.contacts.plan import GIVEN_RATE_BPS, Contact, ContactPlan
 from protocols.frame import LENGTH_BYTES
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, LinkId
 from sim.engine.random_streams import random_bits, random_fraction
@@ -25,8 +25,11 @@ from sim.engine.random_streams import random_bits, random_fraction
 OUTBOX_BYTES_MAX = 20_971_520
 """Capacity of the send queue in each direction of a link, the same as in meshd/host/adapters."""
 
-CABLE_RATE_BPS = 10e9
-"""Data rate of a simulated cable, in bits per second."""
+CABLE_RATE_BPS = GIVEN_RATE_BPS
+"""Default data rate of a simulated cable, in bits per second."""
+
+CABLE_RATES_BPS = (CABLE_RATE_BPS, CABLE_RATE_BPS)
+"""Default data rates of a simulated cable in its two directions."""
 
 RATE_SHARE_MIN = 1e-6
 """Smallest fraction of its data rate that an impaired link keeps, so that it never stalls."""
@@ -88,9 +91,16 @@ class Medium:
         """Place a host at a site (satellite or ground station) of the contact plan."""
         self._sites[end] = site
 
-    def add_cable(self, a: int, b: int, delay_ns: Duration) -> None:
-        """Connect two hosts by a cable, which is used whenever they have no planned contact."""
-        self._cables[min(a, b), max(a, b)] = LinkChannel(lambda at: delay_ns, CABLE_RATE_BPS)
+    def add_cable(
+        self, a: int, b: int, delay_ns: Duration, rates_bps: tuple[float, float] = CABLE_RATES_BPS
+    ) -> None:
+        """Connect two hosts by a cable, which is used whenever they have no planned contact.
+
+        Args:
+            rates_bps: The data rates from `a` to `b` and from `b` to `a`.
+        """
+        for ends, (there_bps, back_bps) in (((a, b), rates_bps), ((b, a), rates_bps[::-1])):
+            self._cables[ends] = LinkChannel(lambda at: delay_ns, there_bps, back_bps=back_bps)
 
     def is_connected(self, a: int, b: int) -> bool:
         """Return whether partitions allow traffic in both directions between two hosts."""
@@ -115,7 +125,7 @@ class Medium:
             contact = plan.open_contact(site_a, site_b, at)
             if contact is not None:
                 return self._as_expected(_channel_of(plan, site_a, contact), site_a, site_b, at)
-        return self._cables.get((min(a, b), max(a, b)))
+        return self._cables.get((a, b))
 
     def _as_expected(self, channel: LinkChannel, site: int, peer: int, at: Instant) -> LinkChannel:
         """Return a true channel with the end that the nodes' plan gives a link that opens `at`."""
@@ -213,15 +223,21 @@ class Medium:
 def _channel_of(plan: ContactPlan, site: int, contact: Contact) -> LinkChannel:
     """Return the channel of a contact, which lasts through those that only change its rate."""
     last = contact
+    first = rates = _rates_of(plan, site, contact)
     later_rates = []
     for each in plan.contacts_between(site, contact.peer):
-        if each.begin == last.finish and each.rate_bps != last.rate_bps:
-            later_rates.append((each.begin, each.rate_bps))
+        if each.begin == last.finish and _rates_of(plan, site, each) != rates:
+            rates = _rates_of(plan, site, each)
+            later_rates.append((each.begin, rates))
             last = each
     light_time = _light_time(plan, site, contact.peer)
+    return LinkChannel(light_time, first[0], last.finish, tuple(later_rates), first[1])
+
+
+def _rates_of(plan: ContactPlan, site: int, contact: Contact) -> tuple[float, float]:
+    """Return the data rates of a site's contact: to its peer, and back."""
     back = None if plan.is_symmetric else plan.open_contact(contact.peer, site, contact.begin)
-    back_bps = back.rate_bps if back and back.rate_bps != contact.rate_bps else None
-    return LinkChannel(light_time, contact.rate_bps, last.finish, tuple(later_rates), back_bps)
+    return contact.rate_bps, (back or contact).rate_bps
 
 
 def _light_time(plan: ContactPlan, a: int, b: int) -> LightTime:
@@ -241,8 +257,8 @@ class LinkChannel:
     rate_bps: float
     finish: Instant | None = None
     """The time at which the contact ends, or None for a cable."""
-    later_rates: tuple[tuple[Instant, float], ...] = ()
-    """The times at which the rate changes from `rate_bps`, in order, each with the new rate."""
+    later_rates: tuple[tuple[Instant, tuple[float, float]], ...] = ()
+    """The times at which the rates change, in order, each with the new rate of each side."""
     back_bps: float | None = None
     """The rate from the listener to the dialler, or None if both directions have the same."""
     expected_finish: Instant | None = None
@@ -250,10 +266,9 @@ class LinkChannel:
 
     def rate_at(self, at: Instant, side: int = 0) -> float:
         """Return the rate at which the dialler (side 0) or the listener sends, in bit/s."""
-        if side and self.back_bps:
-            return self.back_bps
-        changes = self.later_rates and bisect_right(self.later_rates, (at, inf))
-        return self.later_rates[changes - 1][1] if changes else self.rate_bps
+        if changes := self.later_rates and bisect_right(self.later_rates, (at, (inf, inf))):
+            return self.later_rates[changes - 1][1][side]
+        return self.back_bps if side and self.back_bps else self.rate_bps
 
     def open_at(self, at: Instant) -> bool:
         return self.finish is None or at < self.finish

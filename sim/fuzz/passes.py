@@ -121,7 +121,10 @@ class PassScenario:
         ]
         starts = range(0, until_s, HANDOVER_EVERY_S) if "g2" in self._stations else ()
         windows += [(("g1", "g2"), at, at + HANDOVER_EVERY_S - HANDOVER_S) for at in starts]
-        return tuple(ContactWindow(ends, *map(format_seconds, span)) for ends, *span in windows)
+        return tuple(
+            ContactWindow(ends, format_seconds(begin), format_seconds(finish))
+            for ends, begin, finish in windows
+        )
 
     def _draw_passes(self, until_s: int) -> list[tuple[str, float, float]]:
         """Return one pass in each orbit. One that is very short is followed by another."""

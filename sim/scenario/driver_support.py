@@ -122,6 +122,13 @@ def check_supported(scenario: Scenario, driver: str) -> None:
         message = f"the links of the {driver} driver always follow the prediction"
         advice = "remove [truth]" if driver == "emulator" else "use the heap or the full driver"
         raise ScenarioError(f"{message}: {advice}", "truth")
+    for key in ("cables", "contacts") if driver == "real" else ():
+        for index, link in enumerate(getattr(scenario, key)):
+            if link.rate_bps or link.back_rate_bps:
+                message = "the real driver cannot limit the rate of loopback TCP"
+                raise ScenarioError(
+                    f"{message}: use the heap or the full driver", f"{key}[{index}]"
+                )
     for key in ("jobs", "timeline"):
         for index, action in enumerate(getattr(scenario, key)):
             if reason := unsupported_reason(action, driver):

@@ -9,6 +9,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from meshd.orbits.contacts.access_profile import AccessProfile
 from meshd.orbits.contacts.link_policy import Ground, Lasers
+from meshd.orbits.contacts.plan import GIVEN_RATE_BPS
 from meshd.orbits.sky import parse_duration, parse_time
 from meshd.scheduler.power.spacecraft_table import SpacecraftTable
 from protocols.types import Duration, Instant
@@ -24,6 +25,7 @@ LaserPolicy: TypeAlias = Annotated[
 `check_names` rejects other values, because msgspec has no union of literals and free text.
 """
 NodePair: TypeAlias = tuple[str, str]
+LinkRate: TypeAlias = Annotated[float, Meta(ge=1, le=1e15)]
 Mode: TypeAlias = Literal["full", "flows", "packets", "paths"]
 """The simulation mode, which sets how much of each node the heap driver runs (see modes.py)."""
 WHOLE_MODES = ("full", "flows")
@@ -169,6 +171,10 @@ class Cable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     between: NodePair
     light: str = "5ms"
     """One-way propagation delay of the cable."""
+    rate_bps: LinkRate | UnsetType = UNSET
+    """Data rate from the first node to the second, in bits per second. Default: 10 Gb/s."""
+    back_rate_bps: LinkRate | UnsetType = UNSET
+    """Data rate from the second node to the first. Default: `rate_bps`."""
 
 
 class ContactWindow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -177,6 +183,18 @@ class ContactWindow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     between: NodePair
     begin: str = msgspec.field(name="from", default="0s")
     finish: str = msgspec.field(name="to", default="1h")
+    rate_bps: LinkRate | UnsetType = UNSET
+    """Data rate from the first node to the second, in bits per second. Default: 10 Gb/s."""
+    back_rate_bps: LinkRate | UnsetType = UNSET
+    """Data rate from the second node to the first. Default: `rate_bps`."""
+
+
+def rates_of(
+    link: Cable | ContactWindow, default_bps: float = GIVEN_RATE_BPS
+) -> tuple[float, float]:
+    """Return the data rates of a cable or a contact: from its first node, and back to it."""
+    rate_bps = link.rate_bps or default_bps
+    return rate_bps, link.back_rate_bps or rate_bps
 
 
 class PacketFlow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -31,7 +31,7 @@ from sim.scenario.errors import ScenarioError, at_key
 from sim.scenario.lattice_plan import has_lattice, is_lazy, plan_of_lattice
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.own_functions import KEYS, function_rules, placement_of
-from sim.scenario.schema import LinkRules, RosterKind, Scenario, Subset
+from sim.scenario.schema import LinkRules, RosterKind, Scenario, Subset, rates_of
 from sim.scenario.truth import clock_errors, true_plan, with_ground_contacts_of
 
 PLAN_MARGIN_NS = 10 * MINUTE
@@ -89,6 +89,8 @@ class Topology:
     """The prediction from which `truth` differs. It is `plan`, unless the nodes know the truth."""
     clock_errors_ns: Mapping[str, Duration] = field(default_factory=dict)
     """The time by which each node's clock is ahead of the true time, by node name."""
+    cable_rates_bps: Mapping[tuple[str, str], tuple[float, float]] = field(default_factory=dict)
+    """The data rates of each cable from its first node and back, by the names of its two nodes."""
 
     @property
     def is_lazy(self) -> bool:
@@ -302,8 +304,32 @@ def _topology_of_members(scenario: Scenario) -> Topology:
     if rows:
         light = parse_duration(scenario.contact_light)
         window_ns = scenario.end + PLAN_MARGIN_NS
-        plan = plan_from_contacts(kinds, rows, light, (start, window_ns), names)
-    return Topology(names, kinds, plan, cables=tuple(cables))
+        rates = [rates_of(window) for window in scenario.contacts]
+        plan = plan_from_contacts(kinds, rows, light, (start, window_ns), names, rates)
+    _check_rates(scenario)
+    cable_rates = {cable.between: rates_of(cable) for cable in scenario.cables}
+    return Topology(names, kinds, plan, cables=tuple(cables), cable_rates_bps=cable_rates)
+
+
+def _check_rates(scenario: Scenario) -> None:
+    """Check that no two cables, and no two contacts, give a link different rates at one time."""
+    spans: dict[str, Sequence[tuple[float, float]]] = {
+        "cables": [(0, inf)] * len(scenario.cables),
+        "contacts": [
+            (parse_duration(c.begin), parse_duration(c.finish)) for c in scenario.contacts
+        ],
+    }
+    for key, times in spans.items():
+        latest: dict[frozenset[str], tuple[float, int, dict[str, float]]] = {}
+        for (begin, finish), number in sorted(zip(times, range(len(times)), strict=True)):
+            link = getattr(scenario, key)[number]
+            rates = dict(zip(link.between, rates_of(link), strict=True))
+            until, other, its_rates = latest.get(frozenset(rates), (0, number, rates))
+            if begin < until and its_rates != rates:
+                message = f"{key}[{other}] joins the same members at the same time at other rates"
+                raise ScenarioError(f"{message}: keep one of the two", f"{key}[{number}]")
+            if finish > until:
+                latest[frozenset(rates)] = finish, number, rates
 
 
 def _with_routing(topology: Topology, link: LinkRules, folder: Path) -> Topology:

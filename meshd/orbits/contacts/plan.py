@@ -28,6 +28,9 @@ from protocols.types import Duration, Instant
 CONTACTS_MAX = 5_000_000
 """Maximum number of contacts in a plan that is predicted or read from a file."""
 
+GIVEN_RATE_BPS = 10e9
+"""Data rate of a link without orbits, such as a simulated cable, unless it is given another."""
+
 SPAN_MAX_NS = 31 * DAY
 """Maximum time span that a single query about contacts or routes may cover.
 
@@ -407,8 +410,9 @@ def plan_from_contacts(
     light_time_ns: Duration | LightTime,
     window: tuple[Instant, Instant] | None = None,
     names: Sequence[str] = (),
+    rates_bps: Sequence[tuple[float, float]] = (),
 ) -> ContactPlan:
-    """Build a plan without orbits from an explicit list of contacts, each with a rate of 10 Gb/s.
+    """Build a plan without orbits from an explicit list of contacts.
 
     Args:
         kinds: Whether each site is a satellite or a ground station.
@@ -416,12 +420,21 @@ def plan_from_contacts(
         light_time_ns: One light time for all pairs, or a function of (a, b, instant).
         window: The plan's (start, end). By default, the time that the contacts span.
         names: The names of the sites. By default `n0`, `n1` and so on.
+        rates_bps: Each contact's rates from a to b and from b to a. By default all are 10 Gb/s.
     """
-    rows = sorted((min(a, b), max(a, b), begin, finish) for a, b, begin, finish in contacts)
+    given = list(contacts)
+    rates_bps = rates_bps or [(GIVEN_RATE_BPS, GIVEN_RATE_BPS)] * len(given)
+    ordered = sorted(
+        ((min(a, b), max(a, b), begin, finish), rates if a < b else rates[::-1])
+        for (a, b, begin, finish), rates in zip(given, rates_bps, strict=True)
+    )
+    rows = [row for row, _ in ordered]
+    rates = np.array([each for _, each in ordered], dtype=np.float64).reshape(-1, 2)
+    own_rates = b"" if (rates == GIVEN_RATE_BPS).all() else rates.tobytes()
     table = np.array(rows, dtype=np.int64).reshape(-1, 4)
     if window is None:
         window = (int(table[:, 2].min()), int(table[:, 3].max())) if rows else (0, 0)
-    digest = hashlib.sha256(repr((rows, tuple(kinds), window)).encode()).hexdigest()
+    digest = hashlib.sha256(repr((rows, tuple(kinds), window)).encode() + own_rates).hexdigest()
     light = FixedLightTimes(light_time_ns) if isinstance(light_time_ns, int) else light_time_ns
     header = PlanHeader(
         sky_digest="given",
@@ -433,5 +446,5 @@ def plan_from_contacts(
         end=window[1],
     )
     a, b, begin_at, finish_at = table.T
-    columns = ContactColumns(a, b, begin_at, finish_at, np.full(len(rows), 10e9))
-    return assemble(header, columns, None, light)
+    columns = ContactColumns(a, b, begin_at, finish_at, rates[:, 0])
+    return assemble(header, columns, None, light, back_bps=rates[:, 1])
