@@ -20,7 +20,7 @@ from pathlib import Path
 from protocols.types import MILLISECOND, SECOND, Duration
 from sim.emulator.measurements import LatenessHistogram, LoopTotals, Samples
 from sim.emulator.network import IpNetwork, LoopSettings, PairCallback
-from sim.emulator.packets import MTU_BYTES
+from sim.emulator.packets import PACKET_BYTES_MAX
 from sim.emulator.pcap import PcapWriter
 from sim.emulator.schedule import Route
 
@@ -72,8 +72,7 @@ class PacketLoop:
         self._callbacks: dict[int, Callable[[], object]] = {}
         self._timers: list[tuple[Duration, int, Callable[[], object]]] = []
         self._timer_ids = count()
-        self._buffer = bytearray(MTU_BYTES + 1)
-        """A longer packet is cut short when it is read, and the extra byte shows that."""
+        self._buffer = bytearray(PACKET_BYTES_MAX)
         self._is_stopped = False
         self._looked_at = 0
         """The last time before this turn at which the loop looked for packets or was due to."""

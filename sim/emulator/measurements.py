@@ -12,7 +12,7 @@ from msgspec import Struct, field
 
 from protocols.types import MICROSECOND, MILLISECOND, Duration
 
-DropCause = Literal["queue", "loss", "no-route", "ttl", "invalid", "refused", "overload"]
+DropCause = Literal["queue", "loss", "no-route", "ttl", "too-big", "invalid", "refused", "overload"]
 """The reasons for which a packet is dropped. docs/reference/emulator.md explains each."""
 
 LATE_NS = 5 * MILLISECOND

@@ -19,11 +19,13 @@ from sim.emulator.addresses import GATEWAY_SITE, site_of
 from sim.emulator.links import Itinerary, LinkModel, Meter
 from sim.emulator.measurements import FlowSample, PathChange
 from sim.emulator.packets import (
+    MTU_BYTES,
     TTL_MAX,
     IcmpError,
     Packet,
     bursts_of,
     echo_reply,
+    fragments_of,
     icmp_error,
     is_multicast,
     lower_ttl,
@@ -95,9 +97,15 @@ class IpNetwork:
             pair = self._by_addresses.get(addresses)
             if pair is None or pair.source != site:
                 pair = self._admit(site, burst, addresses, now)
-            if pair is not None:
-                pair.under_way += len(burst)
-                self._forward(pair, burst, now)
+            if pair is None:
+                continue
+            fitting = burst if len(burst[0]) <= MTU_BYTES else fragments_of(burst[0])
+            pair.under_way += len(fitting or burst)
+            if fitting:
+                self._forward(pair, fitting, now)
+            else:
+                self.links.drop(pair, "too-big")
+                self._report(site, burst[0], "too-big", GATEWAY_SITE, now)
 
     def advance(self, now: Duration) -> list[Delivery]:
         """Return the packets that are due at devices by `now`."""

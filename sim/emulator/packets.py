@@ -15,11 +15,15 @@ from sim.emulator.addresses import packed_address
 Packet: TypeAlias = bytes | bytearray
 """An IP packet, from the first byte of its header."""
 
-IcmpError: TypeAlias = Literal["no-route", "ttl", "port"]
-"""The errors that the emulator reports: network unreachable, time exceeded, port unreachable."""
+IcmpError: TypeAlias = Literal["no-route", "ttl", "port", "too-big"]
+"""The errors that the emulator reports: network unreachable, time exceeded, port unreachable, and
+fragmentation needed (RFC 1191) or packet too big (RFC 8201)."""
 
 MTU_BYTES = 1500
 """Size of the largest packet that a link carries."""
+
+PACKET_BYTES_MAX = 65_535
+"""Size of the largest packet that a site can send, once a program has raised its device's MTU."""
 
 TTL_MAX = 255
 """The largest TTL or hop limit. It never expires here, because a path can have even more hops."""
@@ -31,8 +35,8 @@ _ECHO = {4: (8, 0), 6: (128, 129)}
 """The ICMP types of an echo request and its reply for each IP version."""
 
 _ERRORS: dict[int, dict[IcmpError, tuple[int, int]]] = {
-    4: {"no-route": (3, 0), "ttl": (11, 0), "port": (3, 3)},
-    6: {"no-route": (1, 0), "ttl": (3, 0), "port": (1, 4)},
+    4: {"no-route": (3, 0), "ttl": (11, 0), "port": (3, 3), "too-big": (3, 4)},
+    6: {"no-route": (1, 0), "ttl": (3, 0), "port": (1, 4), "too-big": (2, 0)},
 }
 """The ICMP type and code of each error for each IP version."""
 
@@ -48,24 +52,30 @@ _IPV6_OPTIONS = (0, 43, 60)
 _IPV6_FRAGMENT = 44
 """The protocol number of the IPv6 fragment header."""
 
+_DONT_FRAGMENT = 0x4000
+"""The flag DF in the IPv4 header's word of flags and fragment offset."""
+
+_MORE_FRAGMENTS = 0x2000
+"""The flag MF in that word. The bits below it hold the offset, in units of 8 bytes."""
+
 
 def bursts_of(packets: list[bytearray]) -> Iterator[tuple[bytes, list[bytearray]]]:
     """Split packets into bursts: consecutive packets with the same addresses and TTL.
 
     Yields:
         The source address followed by the target address, and the packets. An invalid packet is a
-        burst of its own, with empty addresses.
+        burst of its own, with empty addresses. A packet that exceeds the MTU is alone too.
     """
     begin = 0
     while begin < len(packets):
         first = packets[begin]
         end = begin + 1
         addresses = b""
-        is_ipv4 = 20 <= len(first) <= MTU_BYTES and 0x45 <= first[0] <= 0x4F
-        if is_ipv4 or (40 <= len(first) <= MTU_BYTES and first[0] >> 4 == 6):
+        is_ipv4 = len(first) >= 20 and 0x45 <= first[0] <= 0x4F
+        if is_ipv4 or (len(first) >= 40 and first[0] >> 4 == 6):
             ttl_at, addresses_at, addresses_end = (8, 12, 20) if is_ipv4 else (7, 8, 40)
             addresses = bytes(first[addresses_at:addresses_end])
-            for packet in packets[end:]:
+            for packet in packets[end:] if len(first) <= MTU_BYTES else ():
                 if not (
                     packet.startswith(addresses, addresses_at)
                     and packet[0] == first[0]
@@ -103,6 +113,38 @@ def lower_ttl(burst: list[bytearray], routers: int) -> None:
             packet[10], packet[11] = divmod(((high_byte << 8) + packet[11]) % 0xFFFF, 256)
 
 
+def fragments_of(packet: Packet) -> list[bytearray]:
+    """Split a packet into fragments that fit the MTU (RFC 791), or return none if no router may."""
+    (word,) = struct.unpack_from("!H", packet, 6)
+    offset = word % _MORE_FRAGMENTS
+    if packet[0] >= 0x60 or word & _DONT_FRAGMENT or 8 * offset + len(packet) > PACKET_BYTES_MAX:
+        return []
+    header = bytearray(packet[: (packet[0] & 0x0F) * 4])
+    step = (MTU_BYTES - len(header)) // 8 * 8
+    fragments = []
+    for begin in range(len(header), len(packet), step):
+        payload = packet[begin : begin + step]
+        more = _MORE_FRAGMENTS if begin + step < len(packet) else word & _MORE_FRAGMENTS
+        struct.pack_into("!H", header, 2, len(header) + len(payload))
+        struct.pack_into("!H", header, 6, more | offset)
+        header[10:12] = bytes(2)
+        header[10:12] = _checksum(header)
+        fragments.append(header + payload)
+        offset += step // 8
+        _blank_uncopied_options(header)
+    return fragments
+
+
+def _blank_uncopied_options(header: bytearray) -> None:
+    """Overwrite the options that belong only in the first fragment with "no operation" (1)."""
+    at = 20
+    while at + 1 < len(header) and header[at]:
+        end = min(at + (1 if header[at] == 1 else max(header[at + 1], 2)), len(header))
+        if header[at] < 0x80:
+            header[at:end] = b"\1" * (end - at)
+        at = end
+
+
 def icmp_error(packet: Packet, error: IcmpError, site: int) -> bytes | None:
     """Return the error that `site` sends to a packet's source.
 
@@ -118,7 +160,8 @@ def icmp_error(packet: Packet, error: IcmpError, site: int) -> bytes | None:
     ):
         return None
     quoted = packet[: _QUOTED_BYTES_MAX[version]]
-    message = bytearray(struct.pack("!BB6x", *_ERRORS[version][error]) + quoted)
+    mtu = MTU_BYTES if error == "too-big" else 0
+    message = bytearray(struct.pack("!BB4xH", *_ERRORS[version][error], mtu) + quoted)
     if version == 4:
         message[2:4] = _checksum(message)
         header = bytearray(struct.pack("!BxH4xBB2x", 0x45, 20 + len(message), TTL_MAX, _ICMP[4]))

@@ -67,6 +67,16 @@ def test_ping_and_traceroute_use_names_over_both_versions_of_ip() -> None:
         assert re.findall(r"^ \d  (\S+)", output, re.MULTILINE) == ["relay-1-a", "sydney"]
 
 
+def test_a_site_with_a_larger_mtu_learns_that_of_the_path_or_has_its_packets_fragmented() -> None:
+    require("ping", "ip")
+    pings = ["-4 -M dont -s 20000", "-4 -M do -s 2000", "-6 -M do -s 2000"]
+    script = "".join(f"; ping -c 1 -W 600 {each} sydney" for each in pings)
+    raised = Program(LONDON, f"ip link set sky mtu 9000{script}")
+    _, (output, _) = run(raised, Program(SYDNEY, ":"))
+    assert "20008 bytes from sydney" in output
+    assert len(re.findall(r"From _gateway .*mtu ?= ?1500", output)) == 2, output
+
+
 def test_a_client_starts_once_its_slow_server_listens_and_the_run_ends_with_it() -> None:
     server = (
         "import socket, time; time.sleep(0.3); server = socket.create_server(('', 80));"

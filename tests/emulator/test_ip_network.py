@@ -162,6 +162,44 @@ def test_packets_that_are_read_together_fare_as_if_each_were_read_alone(version)
     assert together.network.links.drops == alone.network.links.drops
 
 
+def with_ipv4_header(packet: bytes, flags_and_offset: int, options: bytes = b"") -> bytes:
+    header = bytearray(packet[:20] + options)
+    header[0] += len(options) // 4
+    header[2:8] = struct.pack("!3H", len(packet) + len(options), 77, flags_and_offset)
+    header[10:12] = bytes(2)
+    header[10:12] = struct.pack("!H", 0xFFFF - word_sum(header))
+    return bytes(header + packet[20:])
+
+
+@pytest.mark.parametrize(("version", "header_bytes", "error"), [(4, 20, (3, 4)), (6, 40, (2, 0))])
+def test_packet_one_byte_above_the_mtu_gets_an_error_with_the_mtu(version, header_bytes, error):
+    bench = Bench(route(0, 7, 1))
+    fits, large = (ping(version, 0, 1, body=bytes(n - header_bytes - 8)) for n in (1500, 1501))
+    if version == 4:
+        fits, large = (with_ipv4_header(packet, 0x4000) for packet in (fits, large))
+    [(_, site, message)] = bench.send(large)
+    assert (site, *parse(message)) == (0, GATEWAY_SITE, 255, *error)
+    assert message[header_bytes + 4 :].startswith(struct.pack("!I", 1500) + large[:100])
+    assert [(site, len(packet)) for _, site, packet in bench.send(fits)] == [(1, 1500)]
+    assert bench.network.links.drops == {"too-big": 1}
+
+
+@pytest.mark.parametrize(
+    ("word", "words"), [(0, [0x2000, 0x2000 + 184, 368]), (0x2009, [0x2009, 0x20C1, 0x2179])]
+)
+def test_ipv4_packet_or_fragment_that_may_be_fragmented_arrives_in_fragments(word, words):
+    router_alert, timestamp = b"\x94\4\0\0", b"\x44\4\5\0"
+    whole = ping(4, 0, 1, body=Random(1).randbytes(2992))
+    sent = with_ipv4_header(whole, word, router_alert + timestamp)
+    fragments = [bytes(packet) for _, _, packet in Bench(route(0, 7, 1)).send(sent)]
+    assert [struct.unpack_from("!3H", each, 2) for each in fragments] == [
+        (size, 77, word) for size, word in zip((1500, 1500, 84), words, strict=True)
+    ]
+    assert [word_sum(each[:28]) for each in fragments] == [0xFFFF] * 3
+    assert [each[20:28] for each in fragments] == [sent[20:28], *[router_alert + b"\1" * 4] * 2]
+    assert b"".join(each[28:] for each in fragments) == whole[20:]
+
+
 def test_header_checksum_stays_right_for_any_number_of_routers():
     for routers in range(255):
         packet = bytearray(ping(4, 0, routers * 40_507, 255))
@@ -186,7 +224,7 @@ def test_no_bytes_raise_an_exception():
             position = rng.choice((0, 6, 7, 8, 9, rng.randrange(min(len(packet), 50))))
             packet[position] = rng.choice((0, 1, 43, 44, 58, 0x4F, 0x60, rng.randrange(256)))
         bench.send(bytes(packet[: rng.choice((None, rng.randrange(60)))]), now)
-    assert set(bench.network.links.drops) == {"invalid", "no-route", "ttl"}
+    assert set(bench.network.links.drops) == {"invalid", "no-route", "ttl", "too-big"}
 
 
 def test_first_packet_waits_for_its_route_and_later_ones_count_an_outdated_route():
