@@ -17,7 +17,10 @@ SITES_MAX = IPV4_NETWORK.num_addresses - 2
 """Maximum number of sites. The network's own address and its broadcast address are not used."""
 
 GATEWAY_SITE = SITES_MAX - 1
-"""The index whose addresses send "network unreachable". Linux ignores errors from its own."""
+"""The index whose addresses send the network's own errors, and whose IPv4 address resolves names.
+
+A site's own address would not do: Linux ignores errors from it, and its port 53 is for programs.
+"""
 
 _FIRST = {4: int(IPV4_NETWORK[1]), 16: int(IPV6_NETWORK[1])}
 """The address of site 0 as a number, for each length of an address in bytes."""

@@ -8,8 +8,10 @@ from __future__ import annotations
 import gc
 import os
 import select
+import socket
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from heapq import heappop, heappush
@@ -18,8 +20,9 @@ from itertools import count
 from pathlib import Path
 
 from protocols.types import MILLISECOND, SECOND, Duration
+from sim.emulator.addresses import site_of
 from sim.emulator.measurements import LatenessHistogram, LoopTotals, Samples
-from sim.emulator.network import IpNetwork, LoopSettings, PairCallback
+from sim.emulator.network import Delivery, IpNetwork, LoopSettings, PairCallback
 from sim.emulator.packets import PACKET_BYTES_MAX
 from sim.emulator.pcap import PcapWriter
 from sim.emulator.schedule import Route
@@ -69,6 +72,7 @@ class PacketLoop:
         self._sample_at = settings.sample_ns
         self._poller = select.epoll()
         self._devices: dict[int, _Device] = {}
+        self._name_server: socket.socket | None = None
         self._callbacks: dict[int, Callable[[], object]] = {}
         self._timers: list[tuple[Duration, int, Callable[[], object]]] = []
         self._timer_ids = count()
@@ -108,6 +112,21 @@ class PacketLoop:
         self._devices[site] = device
         self._network.hosts.add(site)
         self.watch(tun_fd, partial(self._read, device))
+
+    def attach_name_server(self, link: socket.socket) -> None:
+        """Connect a non-blocking datagram socket that takes queries and returns responses.
+
+        Both are whole IP packets.
+        """
+
+        def pass_response() -> None:
+            with suppress(OSError):  # The other end has closed.
+                packet = link.recv(PACKET_BYTES_MAX)
+                if (site := site_of(packet[16:20])) is not None:
+                    self._deliver([(self.now(), site, packet)])
+
+        self._name_server = link
+        self.watch(link.fileno(), pass_response)
 
     def add_routes(self, routes: Iterable[Route]) -> None:
         """Store routes. Those of each pair must come in order of time."""
@@ -220,24 +239,34 @@ class PacketLoop:
         if packets:
             self._count_late(self._read_late, now - waiting_since, len(packets))
             self._network.send(device.site, packets, now)
+        if self._name_server and (queries := self._network.name_queries):
+            for query in queries:
+                try:
+                    self._name_server.send(query)
+                except OSError:
+                    self._network.links.drops["queue"] += 1
+            queries.clear()
 
     def _write(self, now: Duration) -> bool:
         """Write the packets that are due, and return whether there were any."""
         deliveries = self._network.advance(now)
         for first in range(0, len(deliveries), _BATCH_PACKETS_MAX):
             batch = deliveries[first : first + _BATCH_PACKETS_MAX]
-            for _, site, packet in batch:
-                device = self._devices[site]
-                try:
-                    os.write(device.fd, packet)
-                except OSError:
-                    self._network.links.drops["refused"] += 1
-                if device.capture:
-                    device.capture.write(packet, self._wall_origin_ns + self.now())
+            self._deliver(batch)
             # Reading the clock once for a batch can only overstate how late its packets were.
             due_at = min([delivery[0] for delivery in batch])
             self._count_late(self._written_late, self.now() - due_at, len(batch))
         return bool(deliveries)
+
+    def _deliver(self, deliveries: list[Delivery]) -> None:
+        for _, site, packet in deliveries:
+            device = self._devices[site]
+            try:
+                os.write(device.fd, packet)
+            except OSError:
+                self._network.links.drops["refused"] += 1
+            if device.capture:
+                device.capture.write(packet, self._wall_origin_ns + self.now())
 
     def _count_late(self, histogram: LatenessHistogram, late_ns: Duration, packets: int) -> None:
         histogram.add(late_ns, packets)

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from meshd.host.workers.sandbox.mounts import enter_namespace
 from meshd.host.workers.sandbox.syscalls import call
+from sim.emulator.addresses import GATEWAY_SITE, ipv4_of
 
 NETWORK = 0x40000000
 """The `unshare` flag for a new network namespace (linux/sched.h)."""
@@ -45,8 +46,8 @@ _NETWORK_CAPABILITIES = (10, 12, 13)
 """CAP_NET_BIND_SERVICE, CAP_NET_ADMIN and CAP_NET_RAW, for low ports, any congestion control
 algorithm and raw sockets. They apply only to the emulator's network namespaces."""
 
-_RESOLVER_SOCKETS = ("/var/run/nscd/socket", "/run/systemd/resolve/io.systemd.Resolve")
-"""Sockets through which the C library would ask the host's daemons to resolve names."""
+_RESOLVER_FOLDERS = ("/var/run/nscd", "/run/systemd/resolve")
+"""Folders with the sockets through which the C library would ask the host's daemons for names."""
 
 
 def leave_host() -> None:
@@ -101,27 +102,46 @@ def become_init(hosts: str) -> None:
 
 
 def _replace_resolver_files(hosts: str) -> None:
-    """Make programs resolve names through /etc/hosts and the DNS server on their own loopback."""
+    """Make programs resolve names through /etc/hosts and the emulator's name server.
+
+    /etc becomes a tmpfs with our files, and with the host's other entries bound into it. A mount on
+    each of the host's own files would not do: a file may be missing, and Linux removes the mount
+    when the host replaces the file. An overlay cannot be made without root if /etc has mounts.
+    """
     switch = ""
     with suppress(OSError):
         switch = Path("/etc/nsswitch.conf").read_text("latin-1")
     contents = {
-        "/etc/hosts": hosts,
-        "/etc/host.conf": "multi on\n",
-        "/etc/resolv.conf": "nameserver 127.0.0.1\n",
-        "/etc/nsswitch.conf": re.sub(r"(?m)^\s*hosts:.*", "", switch) + "\nhosts: files dns\n",
-        "/etc/gai.conf": "precedence ::ffff:0:0/96 100\n",  # Many servers listen only on IPv4.
-        **dict.fromkeys(_RESOLVER_SOCKETS, ""),
+        "hosts": hosts,
+        "host.conf": "multi on\n",
+        "resolv.conf": f"nameserver {ipv4_of(GATEWAY_SITE)}\n",
+        "nsswitch.conf": re.sub(r"(?m)^\s*hosts\s*:.*", "", switch) + "\nhosts: files dns\n",
+        "gai.conf": "precedence ::ffff:0:0/96 100\n",  # Many servers listen only on IPv4.
     }
-    # The files live in a tmpfs that is mounted only briefly, so nothing is left on the disk.
-    call("mount", b"meshsim", b"/sys", b"tmpfs", 0, None)
-    for target, content in contents.items():
-        if os.access(target, os.F_OK):
-            file = Path("/sys", Path(target).name)
-            file.write_text(content, "latin-1")
-            file.chmod(0o644)
-            call("mount", bytes(file), target.encode(), None, _BIND, None)
-    call("umount2", b"/sys", 0)
+    covered = os.open("/etc", os.O_PATH)
+    for folder in ("/etc", *filter(os.path.isdir, _RESOLVER_FOLDERS)):
+        call("mount", b"meshsim", folder.encode(), b"tmpfs", 0, b"mode=755")
+    for entry in Path(f"/proc/self/fd/{covered}").iterdir():
+        if entry.name not in contents:
+            with suppress(FileNotFoundError):  # The host has removed it meanwhile.
+                _mirror(entry, Path("/etc", entry.name))
+    os.close(covered)
+    for name, content in contents.items():
+        file = Path("/etc", name)
+        file.write_text(content, "latin-1")
+        file.chmod(0o644)
+
+
+def _mirror(source: Path, target: Path) -> None:
+    """Make a file, a folder or a symbolic link appear at a path that does not exist yet."""
+    if source.is_symlink():
+        target.symlink_to(source.readlink())
+        return
+    if source.is_dir():
+        target.mkdir()
+    else:
+        target.touch()
+    call("mount", bytes(source), bytes(target), None, _BIND, None)
 
 
 def enter_site(network: int, name: str) -> None:

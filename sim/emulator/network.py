@@ -29,6 +29,7 @@ from sim.emulator.packets import (
     icmp_error,
     is_multicast,
     lower_ttl,
+    name_query_in,
     ttl_of,
 )
 from sim.emulator.schedule import LinkTrace, Route
@@ -80,6 +81,8 @@ class IpNetwork:
         self.links = LinkModel(settings.queue_packets, Random(settings.seed), settings.traces)
         self.hosts: set[int] = set()
         """The sites that have a device. The network answers for all others."""
+        self.name_queries: list[Packet] = []
+        """The packets that sites have sent to the name server. The caller removes them."""
         self.late_routes = 0
         self.held_max_ns = 0
         self._sites = settings.sites
@@ -175,9 +178,12 @@ class IpNetwork:
             self.links.drops["invalid"] += len(burst)
             return None
         if target is None or target >= self._sites:
-            self.links.drops["no-route"] += len(burst)
             for packet in burst:
-                self._report(site, packet, "no-route", GATEWAY_SITE, now)
+                if name_query_in(packet) is not None:
+                    self.name_queries.append(packet)
+                else:
+                    self.links.drops["no-route"] += 1
+                    self._report(site, packet, "no-route", GATEWAY_SITE, now)
             return None
         if (site, target) not in self._pairs and len(self._pairs) + 2 > PAIRS_MAX:
             self.links.drops["overload"] += len(burst)

@@ -1,4 +1,4 @@
-"""IPv4 and IPv6 headers, and the ICMP messages that the emulator sends (RFC 792 and RFC 4443).
+"""IP headers, and the emulator's own ICMP messages (RFC 792 and RFC 4443) and UDP datagrams.
 
 Programs can write any bytes. `bursts_of` accepts them all; the other functions accept every packet
 for which it returns addresses.
@@ -10,7 +10,7 @@ import struct
 from collections.abc import Iterator
 from typing import Literal, TypeAlias
 
-from sim.emulator.addresses import packed_address
+from sim.emulator.addresses import GATEWAY_SITE, packed_address
 
 Packet: TypeAlias = bytes | bytearray
 """An IP packet, from the first byte of its header."""
@@ -27,6 +27,12 @@ PACKET_BYTES_MAX = 65_535
 
 TTL_MAX = 255
 """The largest TTL or hop limit. It never expires here, because a path can have even more hops."""
+
+_UDP = 17
+"""The protocol number of UDP."""
+
+_NAME_SERVER = packed_address(GATEWAY_SITE, 4) + (53).to_bytes(2, "big")
+"""The IPv4 address of the name server, followed by its UDP port."""
 
 _ICMP = {4: 1, 6: 58}
 """The protocol number of ICMP for each IP version."""
@@ -164,10 +170,7 @@ def icmp_error(packet: Packet, error: IcmpError, site: int) -> bytes | None:
     message = bytearray(struct.pack("!BB4xH", *_ERRORS[version][error], mtu) + quoted)
     if version == 4:
         message[2:4] = _checksum(message)
-        header = bytearray(struct.pack("!BxH4xBB2x", 0x45, 20 + len(message), TTL_MAX, _ICMP[4]))
-        header += packed_address(site, 4) + packet[12:16]
-        header[10:12] = _checksum(header)
-        return bytes(header + message)
+        return _ipv4_answer(packet, site, _ICMP[4], message)
     addresses = packed_address(site, 16) + packet[8:24]
     message[2:4] = _checksum(addresses + struct.pack("!II", len(message), _ICMP[6]) + message)
     return struct.pack("!B3xHBB", 0x60, len(message), _ICMP[6], TTL_MAX) + addresses + message
@@ -198,6 +201,27 @@ def echo_reply(packet: Packet) -> bytes | None:
         reply[7] = TTL_MAX
         reply[8:40] = packet[24:40] + packet[8:24]
     return bytes(reply)
+
+
+def name_query_in(packet: Packet) -> bytes | None:
+    """Return the payload of a UDP datagram to the name server, or None for any other packet."""
+    is_query = packet[0] == 0x45 and _payload_of(packet) == (_UDP, 20, True)
+    is_query = is_query and packet[16:20] + packet[22:24] == _NAME_SERVER
+    return bytes(packet[28:]) if is_query else None
+
+
+def name_response(query: Packet, payload: bytes) -> bytes:
+    """Return the name server's datagram to the sender of a query. IPv4 needs no UDP checksum."""
+    header = struct.pack("!2s2sH2x", query[22:24], query[20:22], 8 + len(payload))
+    return _ipv4_answer(query, GATEWAY_SITE, _UDP, header + payload)
+
+
+def _ipv4_answer(packet: Packet, site: int, protocol: int, payload: Packet) -> bytes:
+    """Return an IPv4 packet from `site` to the source of another packet."""
+    header = bytearray(struct.pack("!BxH4xBB2x", 0x45, 20 + len(payload), TTL_MAX, protocol))
+    header += packed_address(site, 4) + packet[12:16]
+    header[10:12] = _checksum(header)
+    return bytes(header + payload)
 
 
 def _payload_of(packet: Packet) -> tuple[int, int, bool]:

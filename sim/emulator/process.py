@@ -58,6 +58,9 @@ def main() -> None:
         os.sched_setscheduler(0, os.SCHED_FIFO | os.SCHED_RESET_ON_FORK, os.sched_param(1))
     try:
         leave_host()
+        # The pair comes before the sites, so closing an end frees a descriptor below 1024, as the
+        # loop's `select` needs.
+        queries, relay = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         sites = {
             site: open_site(packed_address(site, 4), packed_address(site, 16))
             for site in plan.names
@@ -68,25 +71,26 @@ def main() -> None:
         return
     if not supervisor:
         packets.socket.close()
-        _become_supervisor(plan, sites, programs)
+        _become_supervisor(plan, sites, programs, relay)
     programs.socket.close()
-    for site in sites.values():
-        site.resolver.close()  # This also frees a descriptor below 1024, as `select` needs.
+    relay.close()
     try:
         if isinstance(start := packets.next_message(), BeginEmulation):
-            _move_packets(plan, sites, packets, start.origin_ns)
+            _move_packets(plan, sites, packets, queries, start.origin_ns)
     finally:
         _reap(supervisor)
 
 
-def _become_supervisor(plan: SetUp, sites: dict[int, OpenSite], channel: MessageChannel) -> None:
+def _become_supervisor(
+    plan: SetUp, sites: dict[int, OpenSite], channel: MessageChannel, relay: socket.socket
+) -> None:
     """Run the programs in this forked child, and exit, which kills whatever they left running."""
     try:
         os.nice(_PROGRAM_NICENESS)
         become_init(hosts_file(plan.names))
         channel.send(SitesReady())
         if isinstance(start := channel.next_message(), BeginEmulation):
-            ProgramSupervisor(plan, sites, channel, start.origin_ns).run()
+            ProgramSupervisor(plan, sites, channel, relay, start.origin_ns).run()
     except OSError as error:
         channel.send(SetUpFailed(explain(error)))
     finally:
@@ -96,7 +100,11 @@ def _become_supervisor(plan: SetUp, sites: dict[int, OpenSite], channel: Message
 
 
 def _move_packets(
-    plan: SetUp, sites: dict[int, OpenSite], channel: MessageChannel, origin_ns: int
+    plan: SetUp,
+    sites: dict[int, OpenSite],
+    channel: MessageChannel,
+    queries: socket.socket,
+    origin_ns: int,
 ) -> None:
     loop: PacketLoop = PacketLoop(
         plan.settings,
@@ -119,6 +127,7 @@ def _move_packets(
     for index, site in sites.items():
         pcap = Path(os.fsdecode(plan.pcaps[index])) if index in plan.pcaps else None
         loop.attach(index, site.device, site.statistics, pcap)
+    loop.attach_name_server(queries)
     loop.watch(channel.socket.fileno(), on_messages)
     loop.run()
     channel.send(LoopEnded(loop.close()))

@@ -88,11 +88,9 @@ class ProgramOutput(_Message, frozen=True):
 
 
 class NameDatagram(_Message, frozen=True):
-    """A DNS query from a UDP port at a site, or the command's response to it."""
+    """An IP packet with a site's DNS query, or with the command's response to it."""
 
-    site: int
-    client: tuple[str, int]
-    data: bytes
+    packet: bytes
 
 
 class ProgramsEnded(_Message, frozen=True):

@@ -1,6 +1,6 @@
 """Starts, watches and stops the programs of an emulation, as process 1 of their PID namespace.
 
-The supervisor also relays their output and their DNS queries to the command.
+The supervisor also relays their output to the command, and their DNS queries from the packet loop.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import select
 import signal
+import socket
 import subprocess
 import time
 import tty
@@ -19,6 +20,7 @@ from msgspec.structs import replace
 
 from protocols.types import SECOND
 from sim.emulator.namespaces import enter_site
+from sim.emulator.packets import MTU_BYTES
 from sim.emulator.process_messages import (
     MessageChannel,
     NameDatagram,
@@ -49,11 +51,17 @@ class ProgramSupervisor:
     """Runs the programs of one emulation."""
 
     def __init__(
-        self, plan: SetUp, sites: dict[int, OpenSite], channel: MessageChannel, origin_ns: int
+        self,
+        plan: SetUp,
+        sites: dict[int, OpenSite],
+        channel: MessageChannel,
+        queries: socket.socket,
+        origin_ns: int,
     ) -> None:
         self._plan = plan
         self._sites = sites
         self._channel = channel
+        self._queries = queries
         self._origin_ns = origin_ns
         self._exits = [ProgramExit()] * len(plan.programs)
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
@@ -68,8 +76,7 @@ class ProgramSupervisor:
         """Run until the emulation is over, stop what still runs, and report the exits."""
         assert os.getpid() == 1, "the supervisor signals every process that it can see"
         self._watch(self._channel.socket.fileno(), self._read_messages)
-        for index, site in self._sites.items():
-            self._watch(site.resolver.fileno(), partial(self._read_query, index))
+        self._watch(self._queries.fileno(), self._read_query)
         with self._cleanup:
             while self._channel.is_open and not self._is_over():
                 self._start_due()
@@ -165,16 +172,15 @@ class ProgramSupervisor:
     def _read_messages(self) -> bool:
         for message in self._channel.receive():
             match message:
-                case NameDatagram(site, client, data):
-                    with suppress(OSError):  # A program may have taken its loopback down.
-                        self._sites[site].resolver.sendto(data, client)
+                case NameDatagram(packet):
+                    with suppress(OSError):  # The client retries if the loop's socket is full.
+                        self._queries.send(packet)
                 case StopEmulation():
                     self._is_stopping = True
         return self._channel.is_open
 
-    def _read_query(self, site: int) -> bool:
-        data, client = self._sites[site].resolver.recvfrom(4096)
-        self._channel.send(NameDatagram(site, client, data))
+    def _read_query(self) -> bool:
+        self._channel.send(NameDatagram(self._queries.recv(MTU_BYTES)))
         return True
 
     def _read_output(self, index: int, terminal: int) -> bool:

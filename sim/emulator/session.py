@@ -28,6 +28,7 @@ from protocols.types import SECOND
 from sim.emulator.loop import LoopSettings
 from sim.emulator.measurements import LoopTotals, Samples
 from sim.emulator.names import HostNames
+from sim.emulator.packets import name_query_in, name_response
 from sim.emulator.process_messages import (
     BeginEmulation,
     LoopEnded,
@@ -220,9 +221,9 @@ class _ProgramWatch:
                 match message:
                     case ProgramOutput(program, data):
                         self._on_output(program, data)
-                    case NameDatagram(site, client, query):
-                        if response := self._hosts.respond(query):
-                            self._channel.send(NameDatagram(site, client, response))
+                    case NameDatagram(packet):
+                        if response := self._hosts.respond(name_query_in(packet) or b""):
+                            self._channel.send(NameDatagram(name_response(packet, response)))
                     case ProgramsEnded(exits):
                         self._exits = exits
                     case SetUpFailed():

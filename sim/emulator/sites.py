@@ -24,7 +24,7 @@ TUN_PATH = "/dev/net/tun"
 DEVICE = "sky"
 """The name of the network interface at every site."""
 
-FILES_PER_SITE = 6
+FILES_PER_SITE = 5
 """Number of descriptors for a site: those of `OpenSite`, a program's output and a capture."""
 
 _TUNSETIFF = 0x400454CA
@@ -75,8 +75,6 @@ class OpenSite(NamedTuple):
     """The non-blocking TUN device, from which the site's outgoing packets are read."""
     statistics: int
     """The site's /proc/net/dev, which counts the packets that the kernel dropped."""
-    resolver: socket.socket
-    """The UDP socket at which the site's DNS queries arrive."""
 
 
 def open_site(ipv4: bytes, ipv6: bytes) -> OpenSite:
@@ -101,9 +99,7 @@ def open_site(ipv4: bytes, ipv6: bytes) -> OpenSite:
     except OSError as error:
         if error.errno != errno.EOPNOTSUPP:
             raise
-    resolver = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-    resolver.bind(("127.0.0.1", 53))
-    return OpenSite(network, device, os.open("/proc/thread-self/net/dev", os.O_RDONLY), resolver)
+    return OpenSite(network, device, os.open("/proc/thread-self/net/dev", os.O_RDONLY))
 
 
 def _bring_up(interface: int) -> None:

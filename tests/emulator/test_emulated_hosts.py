@@ -77,6 +77,73 @@ def test_a_site_with_a_larger_mtu_learns_that_of_the_path_or_has_its_packets_fra
     assert len(re.findall(r"From _gateway .*mtu ?= ?1500", output)) == 2, output
 
 
+NAME_SERVER = """
+import socket
+udp = socket.socket(socket.{family}, socket.SOCK_DGRAM)
+udp.bind(("", 53))
+tcp = socket.create_server(("", 53), family=socket.{family})
+print(socket.gethostbyname("sao-paulo"), socket.gethostbyaddr("10.0.0.1")[0])
+udp.sendto(*udp.recvfrom(99))
+"""
+"""Takes port 53 on all addresses, resolves names that /etc/hosts lacks, and echoes a datagram."""
+
+
+@pytest.mark.parametrize("family", ["AF_INET", "AF_INET6"])
+def test_a_program_serves_port_53_and_names_still_resolve_at_its_site(family: str) -> None:
+    client = (
+        "import socket; udp = socket.socket(type=socket.SOCK_DGRAM);"
+        "udp.sendto(b'echo', ('sydney', 53)); print(udp.recv(99))"
+    )
+    server = python(NAME_SERVER.format(family=family))
+    result, outputs = run(
+        Program(SYDNEY, server), Program(LONDON, python(client)), duration_ns=60 * SECOND
+    )
+    assert outputs == ["10.0.0.4 relay-1-a\n", "b'echo'\n"]
+    assert result.totals.drops == {}
+
+
+RESOLVER_FILES = "resolv.conf hosts nsswitch.conf host.conf gai.conf"
+
+
+@pytest.mark.parametrize(
+    ("before", "during"),
+    [
+        (":", "echo junk >new; mv new $file"),
+        ("rm -f $file", "echo junk >$file"),
+        ("ln -sf /absent $file", "rm $file"),
+    ],
+    ids=["replaced", "missing", "dangling"],
+)
+def test_names_resolve_whatever_happens_to_the_files_of_the_host(
+    before: str, during: str, tmp_path: Path
+) -> None:
+    """The "host" is a mount namespace of the test's own, with a copy of /etc."""
+    require("unshare", "getent")
+    program = (
+        f"echo >{tmp_path}/started; cat {tmp_path}/changed;"
+        "getent ahosts sao-paulo | head -n 1; getent ahosts localhost | head -n 1;"
+        "cat /etc/folder/file /etc/link"
+    )
+    host = f"""
+        cd {tmp_path}; mkfifo started changed; mkdir -p etc/folder; cp -L /etc/ld.so.cache etc
+        mount --bind etc /etc || exit 77
+        cd /etc; echo shared >folder/file; ln -s folder/file link
+        for file in {RESOLVER_FILES}; do echo junk >$file; {before}; done
+        (cat {tmp_path}/started; for file in {RESOLVER_FILES}; do {during}; done
+         echo >{tmp_path}/changed) >/dev/null &
+        cd {ROOT}; {shlex.join([*COMMAND, program])}; kill $! 2>/dev/null
+    """
+    command = subprocess.Popen(["unshare", "-rm", "sh", "-c", host], stdout=subprocess.PIPE)
+    output, _ = patience.communicate(command, 60)
+    if command.returncode == 77:
+        pytest.skip("this user cannot mount a copy of /etc")
+    assert output.split() == [
+        *(b"10.0.0.4", b"STREAM", b"sao-paulo"),
+        *(b"127.0.0.1", b"STREAM", b"localhost"),
+        *(b"shared", b"shared"),
+    ]
+
+
 def test_a_client_starts_once_its_slow_server_listens_and_the_run_ends_with_it() -> None:
     server = (
         "import socket, time; time.sleep(0.3); server = socket.create_server(('', 80));"
