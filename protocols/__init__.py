@@ -18,7 +18,7 @@ docs/reference/protocol.md.
 | packet port "lattice.zone" | RollCall, RollReport, PagesWanted, Pages, TalliesWanted, Tallies|
 | port "lattice.child"       | StartChild, PollChild, EndChild, ChildReport                    |
 | ports "standing.*"         | StandingOrder, StandingStop, StandingReport, ResultsCollected   |
-| packet port "report"       | Undelivered                                                     |
+| packet port "report"       | Undelivered, Backlog                                            |
 | packet port "parcel"       | Parcel, which batches payloads for several ports                |
 | packet port "ping"         | Any payload, which is echoed unchanged on port "pong"           |
 | packet port "stream"       | Segment, Datagram, Reset; streams carry the `serve` messages    |

@@ -15,6 +15,7 @@ from protocols.errors import MALFORMED, BrokenProtocol, ProtocolError
 from protocols.files import FileMessage
 from protocols.forward import (
     Accepted,
+    Backlog,
     ExtendedPacket,
     Packet,
     Parcel,
@@ -163,7 +164,7 @@ CHILD: Codec[ChildMessage] = Codec(ChildMessage)
 STANDING: Codec[StandingMessage] = Codec(StandingMessage)
 """The codec for payloads on the packet ports "standing.order" and "standing.outcome"."""
 
-REPORT: Codec[Undelivered] = Codec(Undelivered)
+REPORT: Codec[Undelivered | Backlog] = Codec(Undelivered | Backlog)
 """The codec for payloads on packet port "report", which report undeliverable packets."""
 
 PARCEL: Codec[Parcel] = Codec(Parcel)

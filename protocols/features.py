@@ -72,6 +72,9 @@ It stands for everything that all such nodes support, because each name lengthen
 V4_FEATURES = frozenset({"job.held_by", "job.image", "job.input_bytes"})
 """The features of the job fields that release 0.4.0 added, for which `V4` stands."""
 
+V5 = "v5"
+"""Feature of a node of release 0.5.0 or later, which understands `Backlog` notices."""
+
 FILES = "files"
 """Feature of a node that has published files, and so is asked for their list."""
 
@@ -130,6 +133,7 @@ NODE_FEATURES = (
     *sorted(_JOB_FEATURES - JOBS_3_FEATURES - V4_FEATURES),
     JOBS_3,
     V4,
+    V5,
 )
 """The features that the node code of this release supports, regardless of hardware."""
 

@@ -53,6 +53,9 @@ TAG_BYTES = 16
 REPORT_PORT = "report"
 """Port on which the source of a packet receives `Undelivered` reports from other nodes."""
 
+CONGESTED = "congested"
+"""Error code of a packet that could not arrive in time, or had no room, behind a link's queue."""
+
 Authenticator: TypeAlias = Callable[[NodeId, bytes], bytes]
 """A function that computes a message's MAC with the key shared with another node.
 
@@ -212,6 +215,14 @@ def with_dead_links(packet: Packet, links: Iterable[tuple[NodeId, NodeId]]) -> P
     return msgspec.structs.replace(packet, dead=(*packet.dead, *links)[-count_max:])
 
 
+def is_detour(packet: Packet) -> bool:
+    """Return whether a packet's source has sent it around full links.
+
+    Its `dead` list then begins with a link from a node to itself, which no router can use.
+    """
+    return bool(packet.dead) and packet.dead[0][0] == packet.dead[0][1]
+
+
 def path_of(packet: Packet) -> tuple[int, ...]:
     """Return the path that a user's routing rule has stored in a packet (source routing).
 
@@ -320,3 +331,20 @@ class Undelivered(msgspec.Struct, frozen=True, array_like=True, tag="undelivered
     port: Name
     destination: Node_
     code: Code
+
+
+class Backlog(msgspec.Struct, frozen=True, array_like=True, tag="backlog"):
+    """A relay's notice to a source that its packets wait for one of the relay's links.
+
+    It is sent only to a source that has the feature `v5`.
+    """
+
+    peer: Node_
+    """The far end of the link: its id, or in a lattice its site address."""
+    priority: Priority
+    is_detour: bool
+    """Whether the notice is about the source's detours, which have a queue of their own."""
+    wait_ns: Nanoseconds
+    """Time that the link needs for the source's packets that wait now."""
+    kilobyte_ns: Nanoseconds
+    """Time that it needs for each further 1,000 bytes of them."""

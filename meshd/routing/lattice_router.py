@@ -55,6 +55,7 @@ from meshd.routing.peer_lookups import PeerLookups
 from meshd.routing.route_cache import NOWHERE, TREE_TICK_NS, TREES_MAX, DeadLinks, Delays
 from meshd.routing.router import (
     NextHop,
+    OpenPath,
     PlannedPeers,
     PredictedHop,
     Prediction,
@@ -65,6 +66,7 @@ from meshd.routing.router import (
 from meshd.routing.tolerances import Tolerance
 from protocols.bounds import ROUTED_HOP_LIMIT_MAX
 from protocols.errors import InputError, ProtocolError
+from protocols.features import V5
 from protocols.forward import (
     Authenticator,
     Packet,
@@ -93,6 +95,10 @@ STATION_LINKS = 4
 
 SNAPSHOTS_MAX = 6
 """Number of ticks whose neighbourhood is cached. Leases are timed by the routes of later ticks."""
+
+
+_ENCODED_V5 = msgspec.msgpack.encode(V5)
+"""The bytes by which a presence shows that feature, without being decoded and verified."""
 
 
 class SourceKeys(NamedTuple):
@@ -241,16 +247,20 @@ class LatticeRouter(Router):
         """Whether this node is no ground station, which would join hundreds of neighbourhoods."""
         return self._site is None or not self.lattice.is_station(self._site)
 
-    def _address_of(self, node: NodeId) -> NodeId:
+    def address_of(self, node: NodeId) -> NodeId:
         site = self.directory.site(node)
         return node if site is None else site_address(site)
 
-    def _node_of(self, address: NodeId) -> NodeId:
-        """Return the id of the known node that has an address, or else the address itself."""
+    def node_of(self, address: NodeId) -> NodeId:
         if address == self._address:
             return self._me
         site = addressed_site(address)
         return address if site is None else self.directory.node_at(site) or address
+
+    def takes_notices(self, packet: Packet) -> bool:
+        """Look at the presence in the packet, because its source is usually unknown here."""
+        carried = packet.presence if isinstance(packet, RoutedPacket) else None
+        return carried is not None and _ENCODED_V5 in carried.statement
 
     def contact(self, node: NodeId, now: Instant) -> Contact | None:
         peer = None if self._is_interrupted(node, now) else self.directory.site(node)
@@ -304,7 +314,7 @@ class LatticeRouter(Router):
         return RoutedPacket(
             **msgspec.structs.asdict(packet) | {"hop_limit": ROUTED_HOP_LIMIT_MAX},
             route=(self._address,),
-            target=self._address_of(packet.destination),
+            target=self.address_of(packet.destination),
             presence=next(presence, None),
             glue=() if is_data else self.node_sites.glue_for(packet.payload, ends),
         )
@@ -327,9 +337,9 @@ class LatticeRouter(Router):
             raise InputError("no-route", "a packet without a path cannot cross a lattice")
         if self.is_mine(packet.target):
             raise InputError("unknown-node", f"{packet.destination} is not at this site any more")
-        dead = tuple((self._address_of(a), self._address_of(b)) for a, b in packet.dead)
+        dead = tuple((self.address_of(a), self.address_of(b)) for a, b in packet.dead)
         for address in packet.route[here + 1 : here + 2]:
-            if self._node_of(address) in self._ready and (self._address, address) not in dead:
+            if self.node_of(address) in self._ready and (self._address, address) not in dead:
                 if dead != packet.dead:
                     packet = msgspec.structs.replace(packet, dead=dead)
                 return Routing(packet, self._hop_to(address, len(packet.payload), now))
@@ -339,16 +349,33 @@ class LatticeRouter(Router):
             return routing._replace(effects=[*routing.effects, *writes])
         return routing
 
+    def open_path(
+        self, destination: NodeId, now: Instant, dead: DeadLinks, size_bytes: int
+    ) -> OpenPath:
+        addresses, searches = self._path_to(self.address_of(destination), dead, now)
+        if not addresses:
+            return OpenPath(searches=searches or ())
+        return OpenPath(addresses, self._delays_along(addresses, now)[-1])
+
+    def _path_to(
+        self, target: NodeId, dead: DeadLinks, now: Instant
+    ) -> tuple[Sequence[NodeId], list[Effect] | None]:
+        """Return the path to an address, or () and the effects of the search that may find it.
+
+        The effects are None if no search is under way.
+        """
+        if near := self._near_path(self._me, target, now, dead):
+            return [self.address_of(node) for node in near], None
+        addresses = self.paths.get((target, dead), now)
+        if addresses is None or (addresses and self.node_of(addresses[1]) not in self._ready):
+            return (), self._search(target, dead, now)
+        return addresses, None
+
     def _repair(self, packet: RoutedPacket, now: Instant) -> Routing:
         """Replace the rest of a packet's path, or request the search that this needs."""
-        path = self._near_path(self._me, packet.target, now, packet.dead)
-        addresses: Sequence[NodeId] | None = [self._address_of(node) for node in path]
-        if not addresses:
-            addresses = self.paths.get((packet.target, packet.dead), now)
-        if addresses is None or (addresses and self._node_of(addresses[1]) not in self._ready):
-            if (searches := self._search(packet, now)) is not None:
-                return Routing(packet, None, searches, is_searching=True)
-            addresses = ()
+        addresses, searches = self._path_to(packet.target, packet.dead, now)
+        if searches is not None:
+            return Routing(packet, None, searches, is_searching=True)
         if not addresses:
             if addressed_site(packet.destination) is not None:  # probably nobody is there
                 name = self.directory.name_of(packet.target)
@@ -374,20 +401,20 @@ class LatticeRouter(Router):
         target = [packet.target] if addressed_site(packet.target) in sites else []
         here = len(packet.hops) - 1
         addresses = dict.fromkeys((*peers, *target, *packet.route[here + 1 : here + 2]))
-        links = ((self._address, a) for a in addresses if self._node_of(a) not in self._ready)
+        links = ((self._address, a) for a in addresses if self.node_of(a) not in self._ready)
         return tuple(link for link in links if link not in packet.dead)
 
-    def _search(self, packet: RoutedPacket, now: Instant) -> list[Effect] | None:
-        """Request a packet's path unless that is done already. Return None if none can exist."""
-        target = self.directory.site(packet.target)
+    def _search(self, address: NodeId, dead: DeadLinks, now: Instant) -> list[Effect] | None:
+        """Request a path unless that is done already. Return None if none can exist."""
+        target = self.directory.site(address)
         exits = self._sites_of(node for node in self._ready if node in self.directory.members)
         if self._site is None or target is None or target == self._site or not exits:
             return None
-        number = self.paths.begin_search((packet.target, packet.dead))
+        number = self.paths.begin_search((address, dead))
         if number is None:
             return []
-        pairs = map(self._sites_of, (*packet.dead, *self._down_links()))
-        links = sorted({(min(pair), max(pair)) for pair in pairs if len(pair) == 2})
+        pairs = map(self._sites_of, (*dead, *self._down_links()))
+        links = sorted({(min(pair), max(pair)) for pair in pairs if len(set(pair)) == 2})
         gone = self._sites_of(self._gone())
         return [FindPath(number, self._site, target, now, tuple(links), gone, exits, self.liveness)]
 
@@ -396,7 +423,7 @@ class LatticeRouter(Router):
 
     def _hop_to(self, address: NodeId, size_bytes: int, now: Instant) -> NextHop:
         """Return the hop to a neighbour that has a ready link. It arrives at that neighbour."""
-        node = self._node_of(address)
+        node = self.node_of(address)
         contact = None if node in self._standing else self.contact(node, now)
         hop_ns = self._ready[node]
         if contact is not None:
@@ -485,7 +512,7 @@ class LatticeRouter(Router):
         snapshot = self._snapshot_at(at)
         tree = snapshot.trees.get((root, dead))
         if tree is None:
-            avoided = {(self._node_of(a), self._node_of(b)) for a, b in dead}
+            avoided = {(self.node_of(a), self.node_of(b)) for a, b in dead}
             tree = shortest_paths(snapshot.links, root, snapshot.stations, avoided)
             if len(snapshot.trees) < TREES_MAX:
                 snapshot.trees[root, dead] = tree
@@ -495,7 +522,7 @@ class LatticeRouter(Router):
         self, source: NodeId, target: NodeId, at: Instant, dead: DeadLinks
     ) -> list[NodeId]:
         """Return the best path that crosses only known nodes, or [] if there is none."""
-        node = self._node_of(target)
+        node = self.node_of(target)
         if node not in self.directory.members and node not in self._ready and node != self._me:
             return []
         return path_in(self._tree(source, at, dead), node)
@@ -533,7 +560,7 @@ class LatticeRouter(Router):
         if dead:
             return None
         if known := self._known_path(source, destination, at):
-            nodes = [source, *map(self._node_of, known[1:-1]), destination]
+            nodes = [source, *map(self.node_of, known[1:-1]), destination]
             return _prediction(nodes, self._delays_along(known, at), at)
         delay_ns = self._estimate_ns(source, at, destination)
         if delay_ns is None:
@@ -546,7 +573,7 @@ class LatticeRouter(Router):
         other = destination if source == self._me else source
         if self._me not in (source, destination) or self.directory.is_gone(other):
             return ()
-        path = self.paths.get((self._address_of(other), ()), at) or ()
+        path = self.paths.get((self.address_of(other), ()), at) or ()
         return path if source == self._me else path[::-1]
 
     def _delays_along(self, path: Sequence[NodeId], at: Instant) -> list[Duration]:
@@ -585,7 +612,7 @@ class LatticeRouter(Router):
 
     def first_hop_to(self, node: NodeId, now: Instant) -> NodeId | None:
         path = self._near_path(self._me, node, now, ()) or self._known_path(self._me, node, now)
-        return self._node_of(path[1]) if len(path) > 1 else None
+        return self.node_of(path[1]) if len(path) > 1 else None
 
     def delays_from(self, node: NodeId, now: Instant) -> Delays:
         if self.directory.is_gone(node):

@@ -28,6 +28,7 @@ from meshd.routing.route_cache import NOWHERE, DeadLinks, Delays, RouteStart
 from meshd.routing.router import (
     ExchangeWindow,
     NextHop,
+    OpenPath,
     PlannedPeers,
     PredictedHop,
     Prediction,
@@ -35,7 +36,14 @@ from meshd.routing.router import (
     Router,
     Routing,
 )
-from meshd.routing.tolerances import NO_WAIT, PASS_HORIZON_NS, PROMPT, TRANSFER, Tolerance
+from meshd.routing.tolerances import (
+    MULTIPATH,
+    NO_WAIT,
+    PASS_HORIZON_NS,
+    PROMPT,
+    TRANSFER,
+    Tolerance,
+)
 from meshd.routing.volume import contacts_along, transfer_legs
 from protocols.errors import InputError
 from protocols.forward import Packet, RoutedPacket, path_of
@@ -226,6 +234,16 @@ class PlanRouter(Router):
         nodes = self.node_index.node
         hops = tuple(PredictedHop(nodes[hop.node], hop.depart, hop.arrive) for hop in path)
         return Prediction(at, source, hops)
+
+    def open_path(
+        self, destination: NodeId, now: Instant, dead: DeadLinks, size_bytes: int
+    ) -> OpenPath:
+        if self.is_ruled(self._me, destination):
+            return OpenPath()
+        route = self.predict(self._me, destination, now, size_bytes, dead)
+        if route is None or MULTIPATH.is_gap(route.wait_ns):
+            return OpenPath()
+        return OpenPath(route.path, route.arrive - now)
 
     def _path(
         self,

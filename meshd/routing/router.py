@@ -52,10 +52,11 @@ from meshd.routing.route_cache import DeadLinks, Delays, RouteCache
 from meshd.routing.table import TableRequest
 from meshd.routing.tolerances import Tolerance
 from protocols.bounds import STANDING_MAX
+from protocols.features import V5
 from protocols.forward import Authenticator, Packet, authentic, is_authentic
 from protocols.record import LinkState, PassReport, Presence, StandingLink
 from protocols.tag import tag_of
-from protocols.types import HOUR, Duration, Instant, NodeId
+from protocols.types import HOUR, SECOND, Duration, Instant, NodeId
 
 LINK_STATE_TTL_NS = 24 * HOUR
 """Lifetime of the gossiped statement that lists a node's standing and failed links."""
@@ -127,6 +128,16 @@ class Routing(NamedTuple):
     effects: Sequence[Effect] = ()
     is_searching: bool = False
     """Whether the packet waits for a search, after which `PathFound` has it routed again."""
+
+
+class OpenPath(NamedTuple):
+    """A path from this node on which a packet waits for no contact."""
+
+    addresses: Sequence[NodeId] = ()
+    """The address of each node, including both ends, or () if no such path is known."""
+    delay_ns: Duration = 0
+    searches: Sequence[Effect] = ()
+    """The searches to start, after which the path may be known."""
 
 
 class PlannedPeers(NamedTuple):
@@ -415,6 +426,19 @@ class Router(ABC):
         """Return whether packets with this destination are delivered at this node."""
         return destination == self._me
 
+    def address_of(self, node: NodeId) -> NodeId:
+        """Return the name of a node in paths and in a packet's dead links."""
+        return node
+
+    def node_of(self, address: NodeId) -> NodeId:
+        """Return the id of the known node that has an address, or else the address itself."""
+        return address
+
+    def takes_notices(self, packet: Packet) -> bool:
+        """Return whether a packet's source is known to understand `Backlog` notices."""
+        member = self.directory.members.get(packet.source)
+        return member is not None and V5 in member.presence.features
+
     @property
     def is_transit(self) -> bool:
         """Whether this node passes on the gossip of other nodes over its planned links."""
@@ -459,6 +483,15 @@ class Router(ABC):
     def contacts_with(self, node: NodeId) -> Sequence[Contact]:
         """Return those of `own_contacts` that lead to one node."""
         return ()
+
+    def byte_times_ns(self, node: NodeId, now: Instant) -> tuple[float, float]:
+        """Return the time of one byte to a neighbour and from it, or 0 without a contact."""
+        contact = self.contact(node, now)
+        site = self.directory.site(self._me)
+        if contact is None or site is None:
+            return 0.0, 0.0
+        back_bps = self.geometry.rate_bps(contact.peer, site, now)
+        return 8 * SECOND / contact.rate_bps, 8 * SECOND / back_bps
 
     def contact_end(self, node: NodeId, now: Instant) -> Instant | None:
         """Return when the current contact with a neighbour ends, or None if none is open."""
@@ -538,6 +571,12 @@ class Router(ABC):
         Returns:
             None if either node is unknown or no path exists.
         """
+
+    @abstractmethod
+    def open_path(
+        self, destination: NodeId, now: Instant, dead: DeadLinks, size_bytes: int
+    ) -> OpenPath:
+        """Return the path of a new packet that avoids some links, unless a user's rule applies."""
 
     def transfer_arrival(
         self, source: NodeId, destination: NodeId, at: Instant, size_bytes: int

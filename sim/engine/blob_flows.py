@@ -18,7 +18,7 @@ from meshd.core import BlobRejected, BlobStored, Effect, Event, PieceWritten
 from meshd.network.blobs.blobs import MULTIPATH_BYTES_MIN, PATHS_NS, Blobs
 from meshd.network.blobs.fetch import BlobFetch
 from meshd.network.blobs.paths import RTT_MAX_NS, WINDOW_FIRST, WINDOW_MAX, disjoint_paths
-from meshd.network.forwarding.custody import BULK_FLIGHT_BYTES_MAX
+from meshd.network.forwarding.lanes import LINK_FLIGHT_BYTES_MAX
 from meshd.node.node import Node
 from meshd.routing.route_cache import DeadLinks
 from protocols.bounds import CHUNK_BYTES_MAX
@@ -385,7 +385,7 @@ def _link_rate(arc: Arc, now: Instant) -> float:
 
 def _capacity(arc: Arc, now: Instant) -> float:
     """Return the rate of an arc's link, or the lower one that the forwarder's window allows."""
-    return min(_link_rate(arc, now), BULK_FLIGHT_BYTES_MAX / max(1, 2 * arc.light_ns))
+    return min(_link_rate(arc, now), LINK_FLIGHT_BYTES_MAX / max(1, 2 * arc.light_ns))
 
 
 def share_fairly(subflows: Iterable[Subflow], capacities: dict[Arc, float]) -> None:

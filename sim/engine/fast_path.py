@@ -23,7 +23,8 @@ from meshd.network.forwarding.batching import PayloadBatcher
 from meshd.network.forwarding.custody import Key
 from meshd.network.forwarding.echo import PING_PORT, PONG_PORT, Echo
 from meshd.network.forwarding.encryption import Protection
-from meshd.network.forwarding.forwarder import ACK_MARGIN_NS
+from meshd.network.forwarding.flow_control import ACK_MARGIN_NS
+from meshd.network.forwarding.lanes import frame_bytes
 from meshd.node.node import RESERVED_PORTS
 from meshd.routing.router import NextHop
 from protocols.bounds import HOP_LIMIT_MAX, PAYLOAD_BYTES_MAX
@@ -70,7 +71,7 @@ class FastHops:
     host: Host
     by_key: dict[Key, FastHop]
     size_bytes: int = 0
-    """The total payload size of these hops."""
+    """The total size of their frames."""
 
 
 class FastPath(LinkLayer):
@@ -186,11 +187,10 @@ class FastPath(LinkLayer):
         if hop is None or link is None or self._medium.impairment_on(link, 0) is not None:
             return None
         sent = self._unsettled.get(host.index)
-        size = len(packet.payload)
-        if sent and not node.forwarder.has_room(len(sent.by_key) + 1, sent.size_bytes + size):
+        if sent and not node.forwarder.has_room(hop, packet, len(sent.by_key), sent.size_bytes):
             self.settle(host)  # frees the window: most of these hops are acknowledged by now
             sent = None
-        return (hop, link) if sent or node.forwarder.has_room(1, size) else None
+        return (hop, link) if sent or node.forwarder.has_room(hop, packet, 0, 0) else None
 
     def _forward(self, host: Host, packet: Packet, hop: NextHop, link: Link) -> None:
         simulator = self._simulator
@@ -244,7 +244,7 @@ class FastPath(LinkLayer):
         if sent is None:
             sent = self._unsettled[host.index] = FastHops(host, {})
         sent.by_key[packet.id, len(packet.hops)] = hop
-        sent.size_bytes += len(packet.payload)
+        sent.size_bytes += frame_bytes(packet)
         if not self._is_review_due:
             self._is_review_due = True
             self._simulator.call_after(REVIEW_NS, self._review)
@@ -257,7 +257,7 @@ class FastPath(LinkLayer):
             sent.by_key = {
                 key: hop for key, hop in sent.by_key.items() if _is_unacknowledged(hop, now)
             }
-            sent.size_bytes = sum(len(hop.packet.payload) for hop in sent.by_key.values())
+            sent.size_bytes = sum(frame_bytes(hop.packet) for hop in sent.by_key.values())
             if not sent.by_key:
                 del unsettled[index]
             elif next(iter(sent.by_key.values())).sent_at <= now - REVIEW_NS:

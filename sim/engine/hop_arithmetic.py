@@ -22,8 +22,9 @@ import msgspec
 import numpy as np
 
 import protocols
-from meshd.network.forwarding.custody import FLIGHT_BYTES_MAX, HELD_MAX
+from meshd.network.forwarding.custody import HELD_MAX
 from meshd.network.forwarding.echo import PING_PORT, PONG_LIFETIME_NS, PONG_PORT
+from meshd.network.forwarding.lanes import FLIGHT_BYTES_MAX
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.contacts.trajectory import IntArray
 from meshd.routing.route_cache import TREE_TICK_NS
@@ -158,7 +159,7 @@ def compute_packets(
         if last is not None and is_in_time and number not in contending:
             sending_ns = first.sending_ns + last.sending_ns * (last is not first)
             computed[number] = last._replace(predicted_path=first.path, sending_ns=sending_ns)
-    if len(packets) - len(computed) >= HELD_MAX and routes.has_seen_waits:
+    if len(packets) - len(computed) >= HELD_MAX // 2 and routes.has_seen_waits:
         return {}, NO_HOPS  # waiting packets could fill a custody store, which would refuse others
     hops = hops.where(np.isin(hops.number, list(computed)))
     by_id: dict[str, ComputedPacket] = {packets[n].id: each for n, each in computed.items()}

@@ -12,11 +12,11 @@ same delay, and has the same rate of false positives under frame loss.
 
 from __future__ import annotations
 
-import heapq
 from dataclasses import dataclass
 from math import log, log1p
 
 import protocols
+from meshd.base.send_queue import SendQueue
 from meshd.core import CloseLink, FrameReceived, LinkDown, LinkFailed, LinkUp, OpenLink, SendFrame
 from meshd.network.forwarding.dialing import light_allowance_ns
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS, HEARTBEATS
@@ -181,20 +181,18 @@ class LinkLayer:
         overtake it.
         """
         if transmitter.waiting is None:
-            transmitter.waiting = []
+            transmitter.waiting = SendQueue()
         if not transmitter.waiting:
             self._simulator.schedule(
                 transmitter.free_at, self._on_transmitter_free, (host, host.incarnation, link)
             )
-        heapq.heappush(
-            transmitter.waiting,
-            QueuedFrame(effect.priority, transmitter.frames, effect.frame, self._simulator.now),
-        )
+        queued = QueuedFrame(effect.priority, effect.frame, self._simulator.now)
+        transmitter.waiting.put(queued, len(effect.frame), effect.priority)
         transmitter.frames += 1
         transmitter.waiting_bytes += len(effect.frame)
 
     def _on_transmitter_free(self, host: Host, incarnation: int, link: Link) -> None:
-        """Transmit the most urgent queued frame, unless the transmitter has become busy again."""
+        """Transmit the next queued frame, unless the transmitter has become busy again."""
         transmitter = link.transmitters[link.side(host.index)]
         if host.incarnation != incarnation or link.id not in host.links or not transmitter.waiting:
             return
@@ -206,11 +204,11 @@ class LinkLayer:
             )
 
     def _dequeue(
-        self, host: Host, link: Link, waiting: list[QueuedFrame], transmitter: Transmitter
+        self, host: Host, link: Link, waiting: SendQueue[QueuedFrame], transmitter: Transmitter
     ) -> None:
-        first = heapq.heappop(waiting)
+        first = waiting.take()
         transmitter.waiting_bytes -= len(first.frame)
-        overtook = any(other.number < first.number for other in waiting)
+        overtook = first.priority == Priority.INTERACTIVE and waiting.has_waiting(Priority.BULK)
         self._simulator.sometimes("a frame was overtaken by a more urgent one", overtook)
         self._transmit(link, link.side(host.index), first.frame, first.priority, first.since)
 

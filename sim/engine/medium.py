@@ -16,6 +16,7 @@ from functools import partial
 from math import inf, log
 from typing import Literal, NamedTuple, TypeAlias
 
+from meshd.base.send_queue import SendQueue
 from meshd.orbits.contacts.access_profile import AccessLink, AccessState
 from meshd.orbits.contacts.plan import GIVEN_RATE_BPS, Contact, ContactPlan
 from protocols.frame import LENGTH_BYTES
@@ -279,12 +280,9 @@ class LinkChannel:
 
 
 class QueuedFrame(NamedTuple):
-    """A frame that waits for a busy transmitter. Frames sort by priority, then by
-    queueing order.
-    """
+    """A frame that waits for a busy transmitter."""
 
     priority: int
-    number: int
     frame: bytes
     since: Instant
 
@@ -299,10 +297,10 @@ class Transmitter:
     frames: int = 0
     taken_bytes: int = 0
     """Total bytes accepted for transmission, including lost frames and those not yet sent."""
-    waiting: list[QueuedFrame] | None = None
-    """A priority heap of the non-control frames that were sent while the transmitter was busy.
+    waiting: SendQueue[QueuedFrame] | None = None
+    """The non-control frames that were sent while the transmitter was busy.
 
-    More urgent frames can overtake the frames in this heap. Once the transmitter has accepted a
+    More urgent frames can overtake the frames in this queue. Once the transmitter has accepted a
     frame, it is sent in order. None until the first frame is queued.
     """
     waiting_bytes: int = 0

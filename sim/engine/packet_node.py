@@ -20,8 +20,10 @@ from meshd.core import (
     MessageReceived,
 )
 from meshd.network.forwarding.clock_offsets import expiry
-from meshd.network.forwarding.custody import FLIGHT_BYTES_MAX, HELD_MAX, Custody
-from meshd.network.forwarding.forwarder import ACK_MARGIN_NS, LATENESS_FACTOR, Forwarder
+from meshd.network.forwarding.custody import HELD_MAX, Custody
+from meshd.network.forwarding.flow_control import ACK_MARGIN_NS, LATENESS_FACTOR
+from meshd.network.forwarding.forwarder import Forwarder
+from meshd.network.forwarding.lanes import FLIGHT_BYTES_MAX, frame_bytes
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.node.node import Node
 from meshd.node.subscribers import Part
@@ -46,13 +48,15 @@ class PlainForwarder(Forwarder):
         recently been slow to acknowledge.
         """
         hop = self._router.next_hop(packet.destination, now, (), len(packet.payload))
-        if hop is None or hop.depart > now:
+        if hop is None or hop.depart > now or hop.node in self._refusers:
+            return None
+        if packet.source == self._me and self.full_links.are_known(now):
             return None
         return None if self.is_late(hop.node) else hop
 
     def is_late(self, node: NodeId) -> bool:
         """Return whether a neighbour has recently been so slow that its timeout is extended."""
-        return LATENESS_FACTOR * self._late.get(node, 0) > ACK_MARGIN_NS
+        return LATENESS_FACTOR * self._custody.link(node).late_ns > ACK_MARGIN_NS
 
     def is_news(self, packet: Packet, now: Instant) -> bool:
         """Return whether an arriving packet is unexpired, within its hop limit and new to this
@@ -66,19 +70,29 @@ class PlainForwarder(Forwarder):
             return False
         return me not in [hop.node for hop in hops]
 
-    def has_room(self, count: int, size_bytes: int) -> bool:
-        """Return whether `count` more packets, `size_bytes` in total, fit in custody and the
-        window.
+    def has_room(self, hop: NextHop, packet: Packet, count: int, size_bytes: int) -> bool:
+        """Return whether a packet would be sent at once, without any wait that could matter.
+
+        Args:
+            count: The number of the node's packets that are in flight on the fast path.
+            size_bytes: The sum of their frames.
         """
         custody = self._custody
-        return (
-            len(custody.packets) + count < HELD_MAX
-            and custody.bytes + size_bytes <= FLIGHT_BYTES_MAX
-        )
+        if len(custody.packets) + count >= HELD_MAX // 2 or custody.bytes > FLIGHT_BYTES_MAX:
+            return False
+        lane = custody.lane(hop.node, packet.priority)
+        if not (count or lane.flight_count):
+            return True
+        self._flow.review_link(hop, packet, hop.depart)
+        ahead_bytes = lane.flight_bytes + size_bytes
+        if lane.queue or ahead_bytes * lane.byte_ns > expiry(packet) - hop.arrive:
+            return False
+        return ahead_bytes + frame_bytes(packet) <= min(lane.window_bytes, FLIGHT_BYTES_MAX)
 
     def note_received(self, packet: Packet) -> None:
         """Record an arriving packet so that later duplicates of it are recognised."""
         self._remember(self._seen, (packet.id, len(packet.hops)))
+        self._custody.link(packet.hops[-1].node).on_received(len(packet.payload))
         if packet.destination == self._me:
             self._remember(self._delivered, packet.id)
 
@@ -92,8 +106,9 @@ class PlainForwarder(Forwarder):
             hop_ns: The expected one-way delay, from which the retransmission timeout is derived.
         """
         due_at = sent_at + 2 * hop_ns
+        wake_at = due_at + ACK_MARGIN_NS
         self._custody.add(packet, sent_at)
-        self._custody.update(Custody(packet, to, due_at + ACK_MARGIN_NS, tries=1, due_at=due_at))
+        self._custody.update(Custody(packet, to, wake_at, tries=1, due_at=due_at, sent_at=sent_at))
 
 
 class PacketNode(Node):

@@ -17,13 +17,17 @@ from meshd.network.blobs.fetch import BlobFetch
 from meshd.network.blobs.paths import WINDOW_FIRST, WINDOW_MAX
 from meshd.network.blobs.pins import KEPT_MAX
 from meshd.network.forwarding.custody import (
-    BULK_FLIGHT_BYTES_MAX,
-    FLIGHT_BYTES_MAX,
     HELD_BYTES_MAX,
     HELD_MAX,
     TIMERS_MAX,
 )
 from meshd.network.forwarding.forwarder import SEEN_MAX
+from meshd.network.forwarding.lanes import (
+    FLIGHT_BYTES_MAX,
+    FLIGHT_PACKETS_MIN,
+    LINK_FLIGHT_BYTES_MAX,
+    frame_bytes,
+)
 from meshd.network.gossip.gossip import TABLE_MAX
 from meshd.network.gossip.peer import GossipPeer
 from meshd.network.gossip.pending_statements import REFUSED_MAX, WAITING_MAX
@@ -32,7 +36,7 @@ from meshd.network.letters import mailbox, quotas
 from meshd.node.node import Node
 from meshd.scheduler.jobs import coordinator, replicator, services, shard_runner, sink, store
 from meshd.scheduler.placement import auction, broker, slots
-from protocols.bounds import CHUNK_BYTES_MAX, PAYLOAD_BYTES_MAX, SUSPICIONS_MAX
+from protocols.bounds import CHUNK_BYTES_MAX, SUSPICIONS_MAX
 from protocols.priority import Priority
 from protocols.types import MINUTE
 from sim.engine.host import Host
@@ -76,32 +80,42 @@ def check_running_sums(host: Host) -> None:
     flight: Counter[tuple[str, int]] = Counter()
     for custody in store.packets.values():
         if custody.sent_to is not None:
-            packet = custody.packet
-            flight[custody.sent_to, packet.priority] += len(packet.payload)
+            flight[custody.sent_to, custody.packet.priority] += frame_bytes(custody.packet)
+    lanes = {
+        (node, priority): link.lanes[priority]
+        for node, link in store.links.items()
+        for priority in Priority
+    }
     require(
-        +store.flight == +flight,
+        {name: lane.flight_bytes for name, lane in lanes.items() if lane.flight_bytes} == flight,
         "the count of bytes in flight matches the unacknowledged packets",
         host.name,
         flight,
+    )
+    queued = {key for key, custody in store.packets.items() if custody.queued_for is not None}
+    require(
+        queued == {key for lane in lanes.values() for key in lane.queue},
+        "the queues hold exactly the packets that wait for a send window",
+        host.name,
     )
 
 
 def _forwarding(node: Node) -> tuple[Usage, ...]:
     custody, seen, _ = node.forwarder.tables()
-    flight_bytes = max(
-        (size for (_, p), size in custody.flight.items() if p is not Priority.BULK), default=0
-    )
+    flight_bytes = idle_queues = 0
+    for link in custody.links.values() if custody.packets else ():
+        flight_bytes = max(flight_bytes, link.flight_bytes)
+        if link.has_queue:
+            idle_queues += sum(
+                bool(lane.queue) and lane.flight_count < FLIGHT_PACKETS_MIN for lane in link.lanes
+            )
     return (
         ("packets held", len(custody.packets), HELD_MAX),
         ("bytes held", custody.bytes, HELD_BYTES_MAX),
         ("packets remembered", len(seen), SEEN_MAX),
         ("timers", len(custody.timers), TIMERS_MAX),
-        ("bytes in flight", flight_bytes, FLIGHT_BYTES_MAX + PAYLOAD_BYTES_MAX),
-        (
-            "bulk in flight",
-            max(custody.flight.values(), default=0),
-            BULK_FLIGHT_BYTES_MAX,
-        ),
+        ("bytes in flight", flight_bytes, LINK_FLIGHT_BYTES_MAX + 2 * FLIGHT_BYTES_MAX),
+        ("queues that wait for an open window", idle_queues, 0),
     )
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from meshd.core import LinkReady, SendFrame
-from meshd.network.forwarding import clock_offsets
-from meshd.network.forwarding import forwarder as forwarding
+from meshd.network.forwarding import clock_offsets, flow_control
 from meshd.network.forwarding.custody import CustodyStore
 from meshd.network.forwarding.dialing import DialBackoff
 from meshd.network.forwarding.forwarder import Forwarder
+from meshd.network.forwarding.lanes import Lane
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.routing import router as routing
 from meshd.routing.plan_router import PlanRouter
@@ -54,7 +54,7 @@ def clock_offset_ignored(original):
     return lambda packet, ahead_ns: packet
 
 
-@mutant("an unacknowledged packet is never retransmitted", forwarding, "ACK_MARGIN_NS")
+@mutant("an unacknowledged packet is never retransmitted", flow_control, "ACK_MARGIN_NS")
 def retry_never(original):
     return HOUR
 
@@ -90,16 +90,14 @@ def custody_not_restored(original):
     return lambda self, rows, now: []
 
 
-@mutant("bytes in flight are never counted down", CustodyStore, "_uncount")
+@mutant("bytes in flight are never counted down", CustodyStore, "_leave")
 def flight_never_counted_down(original):
-    def unsend(self, key):
-        custody = self.packets[key]
-        original(self, key)
+    def leave(self, custody, *, is_served):
+        original(self, custody, is_served=is_served)
         if custody.sent_to is not None:
-            lane = custody.sent_to, custody.packet.priority
-            self.flight[lane] += len(custody.packet.payload)
+            self.lane(custody.sent_to, custody.packet.priority).flight_bytes += 1
 
-    return unsend
+    return leave
 
 
 @mutant("a relay gives every packet the highest priority", Forwarder, "_stamp")
@@ -118,9 +116,9 @@ def no_priorities(original):
     return frame
 
 
-@mutant("the send window to a neighbour is unlimited", CustodyStore, "is_window_full")
+@mutant("the send window to a neighbour is unlimited", Lane, "is_full")
 def no_flight_bound(original):
-    return lambda self, node, packet: False
+    return lambda self, size_bytes: False
 
 
 @mutant("a link is used until two seconds after its contact", PlanRouter, "contact")

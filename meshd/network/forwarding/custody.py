@@ -1,4 +1,4 @@
-"""The store of packets in custody, with the send window of each neighbour.
+"""The store of packets in custody, with the lanes of each neighbour.
 
 As in the custody transfer of delay-tolerant networking (DTN), a node is responsible for a packet
 from the time it accepts it until the next hop acknowledges it. This module also builds the rows
@@ -13,10 +13,14 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 import protocols
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import Persist
+from meshd.network.forwarding.fair_queue import Flow
+from meshd.network.forwarding.fair_queue import Key as Key
+from meshd.network.forwarding.lanes import Lane, LinkLanes, frame_bytes
 from protocols.forward import Packet
 from protocols.priority import Priority
-from protocols.types import MILLISECOND, Duration, Instant, NodeId, PacketId
+from protocols.types import Instant, NodeId
 
 HELD_MAX = 4_096
 """Maximum number of packets that a node holds in custody."""
@@ -33,30 +37,18 @@ This leaves room for control and interactive packets.
 TIMERS_MAX = 8 * HELD_MAX
 """Size of the packet timer heap at which it is rebuilt to discard stale entries."""
 
-BULK_FLIGHT_FACTOR = 4
-"""Factor by which the send window for bulk packets exceeds that of the other priorities.
+CONTROL_SHARE = 8
+"""Divisor of the custody limits that gives the part of the store reserved for control packets."""
 
-The resulting window sustains 200 Mb/s at a round-trip time of 150 ms.
+QUEUE_FACTOR = 4
+"""Multiple of the free room that a lane and one source's packets in it may fill, added together.
+
+This dynamic threshold (Choudhury and Hahne, 1998) stops one source in one lane at two thirds of the
+store, and any number of sources at four fifths. Light sources and other lanes always find room.
 """
 
-BULK_FLIGHT_BYTES_MAX = 16 << 20
-"""Size to which the send window for bulk packets grows on a link that is long and fast."""
-
-PUNCTUAL_NS = 10 * MILLISECOND
-"""Delay of an acknowledgement, beyond light time, below which its link has no queue."""
-
-FLIGHT_BYTES_MAX = 1 << 20
-"""The send window: maximum unacknowledged payload bytes per neighbour and priority.
-
-Bulk gets at least `BULK_FLIGHT_FACTOR` times as much. The three windows together must stay below
-the size of a link's send queue, because the link is closed if that queue overflows.
-"""
-
-Key = tuple[PacketId, int]
-"""The identity of a packet at one point of its path: its id and the length of its hop list."""
-
-Lane = tuple[NodeId, Priority]
-"""A (neighbour, priority) pair. Each has its own send window, so bulk delays only other bulk."""
+PARKED_FACTOR = 8
+"""Multiple of the free room that a source's packets may fill while they wait for a contact."""
 
 CUSTODY_ROW = "custody/"
 """Key prefix of the stored rows in which a relay keeps durable packets."""
@@ -111,8 +103,12 @@ class Custody:
     """Number of consecutive times that the next hop has refused the packet as "busy"."""
     due_at: Instant = 0
     """Time at which the first transmission would be acknowledged if light time were the
-    only delay.
+    only delay, besides the packets that were in flight before it.
     """
+    sent_at: Instant = 0
+    """Time of the first transmission to the current next hop."""
+    ahead_bytes: int = 0
+    """The bytes that were in flight in the packet's lane at that time."""
 
     @property
     def key(self) -> Key:
@@ -120,67 +116,81 @@ class Custody:
 
 
 class CustodyStore:
-    """All packets in this node's custody, with their timers and per-neighbour send windows."""
+    """All packets in this node's custody, with their timers and the lanes that they are in."""
 
-    def __init__(self) -> None:
+    def __init__(self, pace: Pace = REAL_TIME) -> None:
+        self._pace = pace
         self.packets: dict[Key, Custody] = {}
         """The held packets in arrival order. Only `add`, `update` and `drop` may modify this."""
         self.bytes = 0
         self.bulk_count = self.bulk_bytes = 0
-        self.flight: Counter[Lane] = Counter()
-        """Payload bytes in flight (sent but not acknowledged), per neighbour and priority."""
-        self._bulk_growth: Counter[NodeId] = Counter()
-        """Bytes by which the bulk window of each neighbour exceeds its initial size."""
+        self.links: dict[NodeId, LinkLanes] = {}
+        self.unblocked: dict[NodeId, None] = {}
+        """The neighbours whose windows have gained room while packets wait for them."""
+        self._parked: Counter[NodeId] = Counter()
+        """The room that each source's packets take while they are in no lane."""
         self.timers: list[tuple[Instant, Key]] = []
-        self._queues: dict[Lane, dict[Key, None]] = {}
 
     # --- queries ----------------------------------------------------------------------------------
+
+    def link(self, node: NodeId) -> LinkLanes:
+        if node not in self.links:
+            self.links[node] = LinkLanes(self._pace)
+        return self.links[node]
+
+    def lane(self, node: NodeId, priority: Priority) -> Lane:
+        return self.link(node).lanes[priority]
 
     def waiting(self) -> list[Key]:
         """Return the keys of the held packets that are not in flight to any neighbour."""
         return [key for key, custody in self.packets.items() if custody.sent_to is None]
 
-    def sent_to(self, node: NodeId) -> list[Key]:
-        """Return the keys of the packets that were sent to `node` and are not acknowledged yet."""
-        return [key for key, custody in self.packets.items() if custody.sent_to == node]
-
-    def queued_for(self, lane: Lane) -> list[Key]:
-        """Return the keys of the packets that wait for room in one send window, in queue order."""
-        return list(self._queues.get(lane, ()))
+    def bound_for(self, node: NodeId) -> list[Key]:
+        """Return the keys of the packets that are in flight to `node`, or in one of its queues."""
+        held = self.packets.items()
+        return [key for key, custody in held if node in (custody.sent_to, custody.queued_for)]
 
     def queued_bytes(self) -> Counter[NodeId]:
         """Return, per neighbour, the payload bytes in flight or waiting for its send window."""
         queued: Counter[NodeId] = Counter()
-        for (node, _), size in self.flight.items():
-            queued[node] += size
-        for (node, _), keys in self._queues.items():
-            queued[node] += sum(len(self.packets[key].packet.payload) for key in keys)
-        return queued
+        for node, link in self.links.items():
+            for lane in link.lanes:
+                queued[node] += lane.payload_bytes
+        return +queued
 
     def has_room(self, packet: Packet, tag_bytes: int = 0) -> bool:
-        """Return whether a packet fits within the store's limits on packet count and bytes.
+        """Return whether a packet fits within its class's limits on packet count and bytes.
 
         Args:
             tag_bytes: The number of bytes by which encryption is going to lengthen the payload.
         """
-        size = len(packet.payload) + tag_bytes
-        if packet.priority is Priority.BULK and (
-            self.bulk_count >= HELD_MAX // BULK_SHARE
-            or self.bulk_bytes + size > HELD_BYTES_MAX // BULK_SHARE
-        ):
-            return False
-        return len(self.packets) < HELD_MAX and self.bytes + size <= HELD_BYTES_MAX
+        count, size = self._free(packet.priority)
+        return count > 0 and len(packet.payload) + tag_bytes <= size
 
-    def is_window_full(self, node: NodeId, packet: Packet) -> bool:
-        """Return whether `packet` must wait until `node` has acknowledged earlier packets.
+    def _free(self, priority: Priority) -> tuple[int, int]:
+        """Return the number of packets and of bytes for which a class still has room."""
+        count = HELD_MAX - len(self.packets)
+        size = HELD_BYTES_MAX - self.bytes
+        if priority is not Priority.CONTROL:
+            count -= HELD_MAX // CONTROL_SHARE
+            size -= HELD_BYTES_MAX // CONTROL_SHARE
+        if priority is Priority.BULK:
+            count = min(count, HELD_MAX // BULK_SHARE - self.bulk_count)
+            size = min(size, HELD_BYTES_MAX // BULK_SHARE - self.bulk_bytes)
+        return count, size
 
-        An empty window admits a packet of any size.
-        """
-        flight = self.flight[node, packet.priority]
-        window = FLIGHT_BYTES_MAX
-        if packet.priority is Priority.BULK:
-            window = BULK_FLIGHT_FACTOR * FLIGHT_BYTES_MAX + self._bulk_growth[node]
-        return flight > 0 and flight + len(packet.payload) > window
+    def exceeds_share(self, custody: Custody) -> bool:
+        """Return whether a waiting packet has taken its source or lane beyond a fair share."""
+        packet = custody.packet
+        own = _room(1, len(packet.payload))
+        count, size = self._free(packet.priority)
+        free = min(count * HELD_BYTES_MAX // HELD_MAX, size) + own
+        if custody.queued_for is None:
+            return self._parked[packet.source] - own > PARKED_FACTOR * free
+        lane = self.lane(custody.queued_for, packet.priority)
+        taken = _room(lane.flight_count + len(lane.queue), lane.payload_bytes)
+        taken += _room(*lane.queue.usage(Flow.of(packet)))
+        return taken - 2 * own > QUEUE_FACTOR * free
 
     def next_deadline(self) -> Instant | None:
         """Return the time of the earliest packet timer, or None if no timer is set.
@@ -206,47 +216,31 @@ class CustodyStore:
         assert custody.key not in self.packets, f"{custody.key} is held already"
         self.packets[custody.key] = custody
         self._count(packet, 1)
+        self._enter(custody)
         return custody
 
     def update(self, custody: Custody) -> None:
-        """Replace the state of a held packet, and update its window accounting and its timer."""
+        """Replace the state of a held packet, and update its lane and its timer."""
         key = custody.key
-        self._uncount(key)
+        self._leave(self.packets[key], is_served=custody.sent_to is not None)
         self.packets[key] = custody
-        if custody.sent_to is not None:
-            lane = custody.sent_to, custody.packet.priority
-            self.flight[lane] += len(custody.packet.payload)
-        if custody.queued_for is not None:
-            lane = custody.queued_for, custody.packet.priority
-            self._queues.setdefault(lane, {})[key] = None
+        self._enter(custody)
         heapq.heappush(self.timers, (custody.wake_at, key))
         if len(self.timers) > TIMERS_MAX:
             self.timers = [(custody.wake_at, key) for key, custody in self.packets.items()]
             heapq.heapify(self.timers)
 
-    def adapt_bulk_window(self, node: NodeId, size_bytes: int, late_ns: Duration) -> None:
-        """Follow a link's bandwidth-delay product, given the acknowledgement of a bulk packet.
-
-        The window grows while packets wait for it although the link has no queue, and shrinks when
-        acknowledgements are late.
-        """
-        growth = self._bulk_growth.pop(node, 0)
-        if late_ns >= PUNCTUAL_NS:
-            growth -= size_bytes
-        elif (node, Priority.BULK) in self._queues:
-            growth += size_bytes
-        if growth > 0:
-            growth_max = BULK_FLIGHT_BYTES_MAX - BULK_FLIGHT_FACTOR * FLIGHT_BYTES_MAX
-            self._bulk_growth[node] = min(growth, growth_max)
-
-    def reset_bulk_window(self, node: NodeId) -> None:
-        """Return the bulk window of a neighbour whose link has closed to its initial size."""
-        self._bulk_growth.pop(node, None)
+    def forget_link(self, node: NodeId) -> None:
+        """Forget what was measured on a link that has closed, unless packets still use it."""
+        link = self.links.get(node)
+        if link is not None and not any(lane.flight_count or lane.queue for lane in link.lanes):
+            del self.links[node]
 
     def drop(self, key: Key) -> Packet:
         """Remove a packet from custody and return it."""
-        self._uncount(key)
-        packet = self.packets.pop(key).packet
+        custody = self.packets.pop(key)
+        self._leave(custody, is_served=False)
+        packet = custody.packet
         self._count(packet, -1)
         return packet
 
@@ -258,19 +252,40 @@ class CustodyStore:
             if custody is not None and custody.wake_at <= at:
                 yield custody
 
-    def _uncount(self, key: Key) -> None:
-        """Remove a packet from the in-flight byte count or the send queue that includes it."""
-        custody = self.packets[key]
-        if custody.sent_to is not None:
-            lane = custody.sent_to, custody.packet.priority
-            self.flight[lane] -= len(custody.packet.payload)
-            if not self.flight[lane]:
-                del self.flight[lane]
-        if custody.queued_for is not None:
-            lane = custody.queued_for, custody.packet.priority
-            del self._queues[lane][key]
-            if not self._queues[lane]:
-                del self._queues[lane]
+    def _enter(self, custody: Custody) -> None:
+        """Add a packet to the window, to the queue or to the parked packets, as its state says."""
+        packet = custody.packet
+        node = custody.sent_to or custody.queued_for
+        if node is None:
+            self._parked[packet.source] += _room(1, len(packet.payload))
+            return
+        lane = self.lane(node, packet.priority)
+        lane.payload_bytes += len(packet.payload)
+        if custody.sent_to is None:
+            lane.queue.add(Flow.of(packet), custody.key, frame_bytes(packet))
+        else:
+            lane.flight_count += 1
+            lane.flight_bytes += frame_bytes(packet)
+
+    def _leave(self, custody: Custody, *, is_served: bool) -> None:
+        """Undo `_enter`. A queued packet `is_served` if it leaves in order to be sent."""
+        packet = custody.packet
+        node = custody.sent_to or custody.queued_for
+        if node is None:
+            self._parked[packet.source] -= _room(1, len(packet.payload))
+            if not self._parked[packet.source]:
+                del self._parked[packet.source]
+            return
+        link = self.links[node]
+        lane = link.lanes[packet.priority]
+        lane.payload_bytes -= len(packet.payload)
+        if custody.sent_to is None:
+            lane.queue.remove(Flow.of(packet), custody.key, is_served=is_served)
+        else:
+            lane.flight_count -= 1
+            lane.flight_bytes -= frame_bytes(packet)
+        if link.has_queue:
+            self.unblocked[node] = None
 
     def _count(self, packet: Packet, sign: int) -> None:
         size = sign * len(packet.payload)
@@ -278,3 +293,8 @@ class CustodyStore:
         if packet.priority is Priority.BULK:
             self.bulk_count += sign
             self.bulk_bytes += size
+
+
+def _room(count: int, size_bytes: int) -> int:
+    """Return the part of the store that packets take by number or by size, expressed in bytes."""
+    return max(count * HELD_BYTES_MAX // HELD_MAX, size_bytes, 1)

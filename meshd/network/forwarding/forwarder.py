@@ -47,17 +47,23 @@ from meshd.network.forwarding.custody import (
     is_durable_relay,
     restore_packets,
 )
+from meshd.network.forwarding.detours import Detours
 from meshd.network.forwarding.encryption import Encryption, Protection
+from meshd.network.forwarding.flow_control import FlowControl, LaneVerdict, is_datagram
+from meshd.network.forwarding.full_links import FullLinks
+from meshd.network.forwarding.lanes import frame_bytes
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.network.forwarding.presence_lookups import PresenceLookups
-from meshd.routing.router import NextHop, Router
+from meshd.routing.router import NextHop, Router, Routing
 from protocols.bounds import DEAD_LINKS_MAX, HOP_LIMIT_MAX, PAYLOAD_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.errors import InputError, ProtocolError
-from protocols.forward import REPORT_PORT as REPORT_PORT
+from protocols.features import DRAINED
 from protocols.forward import (
+    CONGESTED,
     TAG_BYTES,
     Accepted,
+    Backlog,
     Hop,
     Packet,
     Refused,
@@ -69,27 +75,15 @@ from protocols.forward import (
     with_dead_links,
     with_path,
 )
+from protocols.forward import REPORT_PORT as REPORT_PORT
 from protocols.priority import Priority
-from protocols.types import SECOND, Duration, Instant, NodeId, PacketId
+from protocols.types import MINUTE, SECOND, Instant, NodeId, PacketId
 
 REPORT_LIFETIME_NS = 60 * SECOND
 """Time to live of a packet that reports a delivery failure to the source."""
 
 SEEN_MAX = 16_384
 """Number of recent packets remembered for duplicate detection, both per hop and on delivery."""
-
-ACK_MARGIN_NS = 2 * SECOND
-"""Minimum time, beyond the round-trip light time, to wait for a packet's acknowledgement.
-
-The margin is multiplied by the number of the transmission attempt.
-"""
-
-LATENESS_FACTOR = 2
-"""Factor applied to a neighbour's recent acknowledgement delay in the retransmission timeout.
-
-Without this adaptation, an overloaded neighbour would receive every packet twice and fall further
-behind.
-"""
 
 TRIES_MAX = 3
 """Number of unacknowledged transmissions to one neighbour after which a packet is rerouted."""
@@ -105,6 +99,9 @@ HANDOVER_NS = 5 * SECOND
 
 RETRY_NS = SECOND
 """Interval at which routing is retried for a packet that has no usable route or link."""
+
+DRAINED_RETRY_NS = MINUTE
+"""The same for a packet whose only route leads through a drained neighbour."""
 
 LINK_NEWS_NS = 2 * SECOND
 """Time within which gossip is expected to tell every node that a link is down.
@@ -154,17 +151,16 @@ class Forwarder:
         self._neighbours = neighbours
         self.encryption = encryption
         self._lookups = PresenceLookups(me, router)
-        self._custody = CustodyStore()
+        self._custody = CustodyStore(router.pace)
+        self._flow = FlowControl(router, self._custody)
+        self.full_links = FullLinks(me, router, self._custody)
+        self._detours = Detours(me, router, self.full_links)
         self._batcher = PayloadBatcher(me, router.local_health, router.pace)
         self._seen: OrderedDict[Key, None] = OrderedDict()
         self._delivered: OrderedDict[PacketId, None] = OrderedDict()
         self._draining = False
-        self._late: dict[NodeId, Duration] = {}
-        """Decaying maximum of each neighbour's acknowledgement delay beyond light time."""
-        self._last_bulk: dict[NodeId, tuple[Instant, Instant]] = {}
-        """The due time and the arrival time of the latest bulk acknowledgement from each
-        neighbour.
-        """
+        self._refusers: dict[NodeId, None] = {}
+        """The neighbours that have refused to relay a packet because they were draining."""
 
     def view(self) -> tuple[Custody, ...]:
         """Return the packets in custody, sorted by packet id and hop count."""
@@ -177,7 +173,17 @@ class Forwarder:
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         if type(event) is MessageReceived:
-            return self._on_message(event, now)
+            effects = self._on_message(event, now)
+        else:
+            effects = self._on_event(event, now)
+        unblocked = self._custody.unblocked
+        while unblocked:
+            node = next(iter(unblocked))
+            effects += self._serve_queues(node, now)
+            del unblocked[node]
+        return effects
+
+    def _on_event(self, event: Event, now: Instant) -> list[Effect]:
         match event:
             case Started(rows=rows):
                 return self._restore(rows, now)
@@ -186,6 +192,7 @@ class Forwarder:
                 leaving = [event] if self._draining else self._batcher.add(event, held_count, now)
                 return self._offer_all(leaving, now)
             case LinkReady() | RoutesChanged() | PathFound():
+                self._detours.on_routes_changed()
                 effects = self._route_all(self._custody.waiting(), now)
                 return effects + self._offer_all(self._lookups.release(now), now)
             case Draining():
@@ -194,12 +201,12 @@ class Forwarder:
                 self._draining = drained
                 return []
             case LinkLost(node=node):
-                self._late.pop(node, None)
-                self._last_bulk.pop(node, None)
-                self._custody.reset_bulk_window(node)
-                return self._route_all(self._custody.sent_to(node), now)
+                self._refusers.pop(node, None)
+                effects = self._route_all(self._custody.bound_for(node), now)
+                self._custody.forget_link(node)
+                return effects
             case PayloadArrived():
-                return self._on_report(event)
+                return self._on_report(event, now)
             case _:
                 assert isinstance(event, TimerFired)
                 return self._wake(now)
@@ -285,7 +292,22 @@ class Forwarder:
             return self._give_up(packet, "unknown-node", now)
         if protection is Protection.ENCRYPTED_BLINDLY:
             self._lookups.expect(packet.destination, now)
-        return self._route(self._custody.add(sealed, now), now)
+        sealed, effects = self._detours.choose(sealed, now)
+        effects += self._route(self._custody.add(sealed, now), now)
+        code = self._turn_away(sealed)
+        return effects + self._give_up(packet, code, now) if code else effects
+
+    def _turn_away(self, packet: Packet) -> str:
+        """Drop a packet that has just entered custody, if it waits and exceeds its share of room.
+
+        Returns:
+            The reason, or "" if the packet may stay.
+        """
+        custody = self._custody.packets.get((packet.id, len(packet.hops)))
+        if custody is None or custody.sent_to or not self._custody.exceeds_share(custody):
+            return ""
+        self._custody.drop(custody.key)
+        return "store-full" if custody.queued_for is None else CONGESTED
 
     def _on_packet(self, received: MessageReceived, packet: Packet, now: Instant) -> list[Effect]:
         """Translate a neighbour's packet into this node's clock, and receive it.
@@ -298,6 +320,7 @@ class Forwarder:
         hops = len(packet.hops)
         if not hops or packet.hops[-1].node != node:
             return self._neighbours.send(node, Refused(packet.id, hops, "bad-hops"))
+        self._custody.link(node).on_received(len(packet.payload))
         packet, is_in_doubt = self._neighbours.clocks.on_packet(received.link, packet, now)
         if not is_in_doubt:
             return self._receive(node, packet, now)
@@ -330,16 +353,25 @@ class Forwarder:
         if is_transit and self._draining:
             return self._neighbours.send(node, Refused(packet.id, hops, "draining"))
         if is_transit and not self._custody.has_room(packet):
-            full = "busy" if packet.priority is Priority.BULK else "store-full"
-            return self._neighbours.send(node, Refused(packet.id, hops, full))
-        self._remember(self._seen, key)
+            return self._refuse_for_room(node, packet)
         if packet.source != self._me:
             self._router.clocks.learn(packet.source, ahead_of_source_ns(packet))
-        onward = self._carry(self._stamp(verified, now), now)
+        stamped = self._stamp(verified, now)
+        onward = self._carry(stamped, now)
+        if is_transit and (code := self._turn_away(stamped)):
+            if code != CONGESTED or not is_datagram(packet):
+                return onward + self._refuse_for_room(node, packet)
+            onward += self._give_up(stamped, code, now)  # A refusal would only send it astray.
+        self._remember(self._seen, key)
         if not packet.durable:
             return accepted + onward
         # The packet is forwarded immediately. Only the acknowledgement waits for the disk write.
         return [*onward, *self._on_disk(packet, hops + 1), *accepted]
+
+    def _refuse_for_room(self, node: NodeId, packet: Packet) -> list[Effect]:
+        """Tell a neighbour to try again later if the packet can wait, or else to look elsewhere."""
+        code = "busy" if packet.priority is Priority.BULK or packet.durable else "store-full"
+        return self._neighbours.send(node, Refused(packet.id, len(packet.hops), code))
 
     def _verified(self, packet: Packet) -> Packet | None:
         """Return a received packet, decrypted if it is for this node, or None if it is forged.
@@ -382,29 +414,29 @@ class Forwarder:
         ]
 
     def _on_accepted(self, node: NodeId, key: Key, now: Instant) -> list[Effect]:
-        """End custody of an acknowledged packet, and send packets that were waiting for
-        the window.
-        """
+        """End custody of an acknowledged packet, and learn from its round trip."""
         custody = self._custody.packets.get(key)
         if custody is None or custody.sent_to != node:
             return []
-        late_ns = now - custody.due_at
-        self._late[node] = max(late_ns, self._late.get(node, 0) * 7 // 8)
-        if custody.packet.priority is not Priority.BULK:
-            self._router.local_health.on_late_answer(late_ns)
-        else:
-            self._last_bulk[node] = custody.due_at, now
-            self._custody.adapt_bulk_window(node, len(custody.packet.payload), late_ns)
         dropped = self._drop(key)
-        effects: list[Effect] = []
+        self._flow.on_accepted(node, custody, now)
         if custody.packet.priority is Priority.BULK and key[1] == 1:
-            effects += self._batcher.on_accepted(key[0])
-        for waiting in self._custody.queued_for((node, custody.packet.priority)):
-            custody = self._custody.packets[waiting]
-            if self._custody.is_window_full(node, custody.packet):
-                break
-            effects += self._route(custody, now)
-        return effects + dropped
+            return self._batcher.on_accepted(key[0]) + dropped
+        return dropped
+
+    def _serve_queues(self, node: NodeId, now: Instant) -> list[Effect]:
+        """Route the packets whose turn has come in a neighbour's lanes, until those are full."""
+        effects: list[Effect] = []
+        link = self._custody.links.get(node)
+        for lane in link.lanes if link else ():
+            while lane.queue:
+                custody = self._custody.packets[lane.queue.head()]
+                if lane.is_full(frame_bytes(custody.packet)):
+                    break
+                effects += self._route(custody, now)
+                if self._custody.packets.get(custody.key) is custody:
+                    break  # A repair has lengthened its header, so it must wait after all.
+        return effects
 
     def _drop(self, key: Key) -> list[Effect]:
         packet = self._custody.drop(key)
@@ -433,6 +465,8 @@ class Forwarder:
         custody = self._custody.packets.get(key)
         if custody is None or custody.sent_to != node:
             return []
+        if refused.code == "draining":
+            self._refusers[node] = None
         if refused.code == "busy" and custody.busy_count < BUSY_MAX:
             return self._requeue(replace(custody, busy_count=custody.busy_count + 1), now + BUSY_NS)
         return self._avoid(custody, node, now)
@@ -447,28 +481,13 @@ class Forwarder:
             lost = PayloadLost(offer.packet, offer.port, offer.destination, "no-route", self._me)
             effects += self._batcher.on_lost(lost)
         for custody in self._custody.due(now):
-            if (until := self._behind_bulk_until(custody)) > now:
+            if (until := self._flow.behind_earlier_until(custody)) > now:
                 self._custody.update(replace(custody, wake_at=until))
             elif custody.sent_to is not None and custody.tries >= TRIES_MAX:
                 effects += self._avoid(custody, custody.sent_to, now)
             else:
                 effects += self._route(custody, now)
         return effects
-
-    def _behind_bulk_until(self, custody: Custody) -> Instant:
-        """Return the time until which to postpone retransmitting a bulk packet, or 0 not to
-        postpone.
-
-        While a slow link is still acknowledging packets that were sent earlier, this packet is
-        presumed to be queued behind them rather than lost.
-        """
-        if custody.packet.priority is not Priority.BULK or custody.sent_to not in self._last_bulk:
-            return 0
-        due_at, accepted_at = self._last_bulk[custody.sent_to]
-        byte_ns = self._router.link_load.byte_time_ns(custody.sent_to, accepted_at)
-        next_at = accepted_at + round(len(custody.packet.payload) * byte_ns)
-        until = min(next_at + self._router.pace.stretch(ACK_MARGIN_NS), expiry(custody.packet))
-        return until if due_at <= custody.due_at else 0
 
     def _hand_over(self, now: Instant) -> list[Effect]:
         """Start draining for shutdown: refuse further transit packets and pass on the waiting ones.
@@ -482,9 +501,13 @@ class Forwarder:
         for key in self._custody.waiting():
             custody = self._custody.packets[key]
             node = self._router.best_relay(ready, custody.packet.destination, now)
-            if node is not None and not self._custody.is_window_full(node, custody.packet):
+            if node is None:
+                continue
+            lane = self._custody.lane(node, custody.packet.priority)
+            if not lane.is_full(frame_bytes(custody.packet)):
+                wake_at = now + HANDOVER_NS
                 self._custody.update(
-                    Custody(custody.packet, node, now + HANDOVER_NS, 1, due_at=now)
+                    Custody(custody.packet, node, wake_at, 1, due_at=now, sent_at=now)
                 )
                 effects += self._neighbours.send(node, custody.packet)
         return effects
@@ -497,23 +520,56 @@ class Forwarder:
         """
         packet = custody.packet
         if expiry(packet) <= now:
-            dropped = self._drop(custody.key)
-            return self._give_up(packet, "expired", now) + dropped
+            return self._lose(custody, CONGESTED if custody.queued_for else "expired", now)
         if (until := self._circling_until(packet)) > now:
             packet = msgspec.structs.replace(packet, dead=())  # most marks came from loops only
             return self._requeue(replace(custody, packet=packet), until)
         try:
             routing = self._router.route(packet, now, self._custody.queued_bytes)
+            if self._refusers and routing.hop and routing.hop.node in self._drained(packet):
+                routing = self._route_around_drained(packet, now)
+                if routing.hop is None or routing.hop.depart > now:
+                    return self._wait_for_relay(custody, routing, now)
         except InputError as error:
-            dropped = self._drop(custody.key)
             note = Note(error.code, {"message": error.message})
-            return [note, *self._give_up(packet, error.code, now), *dropped]
+            return [note, *self._lose(custody, error.code, now)]
         if routing.packet is not packet:
             custody = replace(custody, packet=routing.packet)
         if routing.is_searching:
             retry_at = now + self._router.pace.stretch(RETRY_NS)
             return [*self._requeue(custody, retry_at), *routing.effects]
         return [*self._send(custody, routing.hop, now), *routing.effects]
+
+    def _lose(self, custody: Custody, code: str, now: Instant) -> list[Effect]:
+        dropped = self._drop(custody.key)
+        return self._give_up(custody.packet, code, now) + dropped
+
+    def _drained(self, packet: Packet) -> list[NodeId]:
+        """Return the neighbours that would refuse a packet, because they are still drained."""
+        members = self._router.directory.members
+        self._refusers = {
+            node: None
+            for node in self._refusers
+            if node in members and DRAINED in members[node].presence.features
+        }
+        address_of = self._router.address_of
+        return [
+            node for node in self._refusers if packet.destination not in (node, address_of(node))
+        ]
+
+    def _route_around_drained(self, packet: Packet, now: Instant) -> Routing:
+        marked = with_dead_links(packet, [(self._me, node) for node in self._drained(packet)])
+        return self._router.route(marked, now, self._custody.queued_bytes)
+
+    def _wait_for_relay(self, custody: Custody, routing: Routing, now: Instant) -> list[Effect]:
+        """Hold a packet that only a drained neighbour could take now, until routes change."""
+        has_doubts = routing.is_searching or custody.packet.dead
+        until = now + self._router.pace.stretch(RETRY_NS if has_doubts else DRAINED_RETRY_NS)
+        if routing.hop is not None:
+            until = min(until, routing.hop.depart)
+        if not routing.is_searching:  # Some of the marked links may have recovered.
+            custody = replace(custody, packet=msgspec.structs.replace(custody.packet, dead=()))
+        return [*self._requeue(custody, until), *routing.effects]
 
     def _circling_until(self, packet: Packet) -> Instant:
         """Return the time until which a packet caught in a routing loop must pause, or 0 for no
@@ -552,38 +608,23 @@ class Forwarder:
             return self._hold_for_contact(custody, hop.depart, now)
         if self._neighbours.ready_link(hop.node) is None:
             return self._requeue(custody, retry_at)
-        if custody.sent_to != hop.node and self._custody.is_window_full(hop.node, packet):
-            return self._requeue(custody, retry_at, hop.node)
-        tries = 1
-        due_at = now + 2 * hop.hop_ns
-        if custody.sent_to == hop.node:
-            tries = custody.tries + 1
-            due_at = custody.due_at
-        self._custody.update(
-            Custody(
-                packet=packet,
-                sent_to=hop.node,
-                wake_at=self._retransmit_at(packet, hop, tries, now),
-                tries=tries,
-                busy_count=custody.busy_count,
-                due_at=due_at,
-            )
-        )
-        if packet.haul is not None and tries == 1:
+        verdict = self._flow.offer(custody, hop, now)
+        if verdict is not LaneVerdict.SENT:
+            return self._on_overflow(custody, hop.node, verdict, now)
+        if packet.haul is not None and custody.sent_to != hop.node:
             haul = self._router.link_load.announce(packet.haul, hop.node, now)
             packet = msgspec.structs.replace(packet, haul=haul)
         return self._neighbours.send(hop.node, with_path(packet, hop.path) if hop.path else packet)
 
-    def _retransmit_at(self, packet: Packet, hop: NextHop, tries: int, now: Instant) -> Instant:
-        """Return the time until which to wait for the acknowledgement of a transmission.
-
-        The wait is longer for a neighbour that has been late, but not beyond the packet's expiry,
-        when its source must learn of the loss.
-        """
-        due_at = now + 2 * hop.hop_ns
-        patient_until = due_at + LATENESS_FACTOR * self._late.get(hop.node, 0) * tries
-        patient_until = min(patient_until, expiry(packet))
-        return max(due_at + self._router.pace.stretch(ACK_MARGIN_NS) * tries, patient_until)
+    def _on_overflow(
+        self, custody: Custody, node: NodeId, verdict: LaneVerdict, now: Instant
+    ) -> list[Effect]:
+        """Tell the source of a packet that had to wait for its link, or that could not wait."""
+        effects = self._lose(custody, CONGESTED, now) if verdict is LaneVerdict.TOO_LATE else []
+        if custody.queued_for != node:
+            for notice in self.full_links.on_overflow(custody.packet, node, now):
+                effects += self._answer(custody.packet, notice, now)
+        return effects
 
     def _hold_for_contact(self, custody: Custody, contact: Instant, now: Instant) -> list[Effect]:
         """Hold a packet until its next contact begins at time `contact`.
@@ -600,19 +641,10 @@ class Forwarder:
         packet = msgspec.structs.replace(packet, dead=())
         return self._requeue(replace(custody, packet=packet), news_at)
 
-    def _requeue(
-        self, custody: Custody, until: Instant, queued_for: NodeId | None = None
-    ) -> list[Effect]:
+    def _requeue(self, custody: Custody, until: Instant) -> list[Effect]:
+        """Park a packet outside the lanes, to be routed again at `until` or if routes change."""
         wake_at = min(until, expiry(custody.packet))
-        self._custody.update(
-            Custody(
-                packet=custody.packet,
-                sent_to=None,
-                wake_at=wake_at,
-                queued_for=queued_for,
-                busy_count=custody.busy_count,
-            )
-        )
+        self._custody.update(Custody(custody.packet, None, wake_at, busy_count=custody.busy_count))
         return []
 
     def _avoid(self, custody: Custody, node: NodeId, now: Instant) -> list[Effect]:
@@ -649,22 +681,34 @@ class Forwarder:
             lifetime_ns=REPORT_LIFETIME_NS,
             priority=Priority.CONTROL,
         )
-        news, writes = self._router.learn_from(packet, now)
-        return [note, *news, *self._offer(offer, now), *writes]
+        return [note, *self._answer(packet, offer, now, may_wait=code == CONGESTED)]
 
-    def _on_report(self, arrived: PayloadArrived) -> list[Effect]:
+    def _answer(
+        self, packet: Packet, offer: PayloadOffered, now: Instant, *, may_wait: bool = False
+    ) -> list[Effect]:
+        """Send a report to a packet's source. One that `may_wait` can share a parcel."""
+        news, writes = self._router.learn_from(packet, now)
+        offers = [offer]
+        if may_wait and not self._draining:
+            offers = self._batcher.add(offer, len(self._custody.packets), now)
+        return [*news, *self._offer_all(offers, now), *writes]
+
+    def _on_report(self, arrived: PayloadArrived, now: Instant) -> list[Effect]:
         if arrived.port != REPORT_PORT:
             return []
         try:
-            lost = protocols.REPORT.decode(arrived.payload)
+            report = protocols.REPORT.decode(arrived.payload)
         except ProtocolError as error:
             return [refusal(arrived.source, error)]
+        if isinstance(report, Backlog):
+            self.full_links.on_notice(arrived.source, report, now)
+            return []
         return self._batcher.on_lost(
             PayloadLost(
-                packet=lost.packet,
-                port=lost.port,
-                destination=lost.destination,
-                code=lost.code,
+                packet=report.packet,
+                port=report.port,
+                destination=report.destination,
+                code=report.code,
                 node=arrived.source,
             )
         )

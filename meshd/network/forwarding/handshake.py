@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from meshd.core import Effect, SendFrame
-from meshd.network.forwarding.custody import FLIGHT_BYTES_MAX
+from meshd.network.forwarding.lanes import FLIGHT_BYTES_MAX
 from meshd.orbits.contacts.link_policy import function_digests
 from meshd.routing.router import Router
 from protocols import LINK
 from protocols.bounds import TEXT_MAX
 from protocols.errors import ProtocolError
 from protocols.link import VERSION, Bye, Hello
-from protocols.types import SECOND, Duration, Instant, LinkId, NodeId
+from protocols.types import Duration, Instant, LinkId, NodeId
 
 REFUSALS_MAX = 64
 """Maximum number of nodes whose latest refusal of a link is remembered."""
@@ -104,14 +104,9 @@ class LinkRefusals:
         self._refusals.pop(node, None)
 
 
-def full_queue_ns(router: Router, me: NodeId, peer: NodeId, now: Instant) -> Duration:
+def full_queue_ns(router: Router, peer: NodeId, now: Instant) -> Duration:
     """Return the time to drain a full send window in each direction of a link, at its own rate.
 
     The result is 0 if no contact is open, because the rate of an unplanned link is unknown.
     """
-    contact = router.contact(peer, now)
-    site = router.directory.site(me)
-    if contact is None or site is None:
-        return 0
-    rates_bps = contact.rate_bps, router.geometry.rate_bps(contact.peer, site, now)
-    return round(sum(FLIGHT_BYTES_MAX * 8 * SECOND / rate_bps for rate_bps in rates_bps))
+    return round(FLIGHT_BYTES_MAX * sum(router.byte_times_ns(peer, now)))

@@ -476,7 +476,7 @@ class Neighbours:
         measured = self._measure_clock(ready.link, hello, now)
         if contact_end := self._router.contact_end(ready.node, now):
             self._contact_ends[ready.link] = contact_end
-        queue_ns = full_queue_ns(self._router, self._me, ready.node, now)
+        queue_ns = full_queue_ns(self._router, ready.node, now)
         self._detector.begin(ready.link, now, HandshakeResult(ready.dialled, delay, queue_ns))
         self._backoff.forget(ready.node)
         self.refusals.forget(ready.node)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -28,14 +29,29 @@ def drain(outbox: Outbox, count: int) -> list[bytes]:
 
 
 @given(FRAMES, st.integers(1, 50))
-def test_frames_leave_by_priority_and_in_order_within_one(
+def test_control_frames_leave_first_and_each_class_keeps_its_order(
     frames: list[tuple[bytes, Priority]], count: int
 ) -> None:
     outbox = Outbox(1_000, 100_000)
-    assert all(outbox.put(frame, priority) for frame, priority in frames)
-    expected = [frame for frame, _ in sorted(frames, key=lambda sent: sent[1])]
-    assert drain(outbox, count) == expected
+    assert all(outbox.put(bytes([priority]) + frame, priority) for frame, priority in frames)
+    expected = [bytes([p]) + frame for frame, p in sorted(frames, key=lambda sent: sent[1])]
+    sent = drain(outbox, count)
+    assert sorted(sent, key=lambda frame: frame[0]) == expected
+    assert sent == sorted(sent, key=lambda frame: frame[0] != Priority.CONTROL)
     assert outbox.bytes == 0 and outbox.take(count) == (b"", 0)
+
+
+@pytest.mark.parametrize(("interactive", "bulk"), [(996, 996), (96, 9_996), (9_996, 96)])
+def test_bulk_gets_a_fifth_of_a_link_that_interactive_frames_would_fill(
+    interactive: int, bulk: int
+) -> None:
+    """With its length prefix, each frame has a round size. Each class offers a megabyte."""
+    outbox = Outbox(20_000, 1 << 21)
+    for size, priority in ((interactive, Priority.INTERACTIVE), (bulk, Priority.BULK)):
+        for _ in range(1_000_000 // (size + 4)):
+            outbox.put(bytes([priority]) * size, priority)
+    data, _ = outbox.take(1_000_000)
+    assert data.count(Priority.BULK) / bulk * (bulk + 4) == pytest.approx(200_000, abs=10_000)
 
 
 def test_an_urgent_frame_waits_only_for_the_frame_being_written() -> None:

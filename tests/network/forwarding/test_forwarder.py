@@ -77,8 +77,11 @@ def light(a: int, b: int, at: int) -> int:
 class ForwarderHarness:
     """One node's `Forwarder`, together with the `Router` and `Neighbours` that it depends on."""
 
-    def __init__(self, me: NodeId, contacts: list[tuple[int, int, int, int]]) -> None:
-        plan = plan_from_contacts(("satellite",) * 4, contacts, light, (T0, END))
+    def __init__(
+        self, me: NodeId, contacts: list[tuple[int, int, int, int]], rate_bps: float = 10e9
+    ) -> None:
+        rates = [(rate_bps, rate_bps)] * len(contacts)
+        plan = plan_from_contacts(("satellite",) * 4, contacts, light, (T0, END), rates_bps=rates)
         self.me = me
         self.router = PlanRouter(me)
         self.neighbours = Neighbours(me, "", self.router, open_trust(me))
@@ -362,12 +365,11 @@ def test_full_store_counts_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     assert harness.offer(C) == [PayloadLost(P, "app", C, "store-full", A)]
 
 
-def test_flight_to_a_neighbour_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "FLIGHT_BYTES_MAX", 5)
-    harness = ForwarderHarness(A, LINE)
+def test_flight_to_a_neighbour_is_bounded() -> None:
+    harness = ForwarderHarness(A, LINE, rate_bps=2_400)
     harness.link(B)
     sent = [len(harness.offer(C, id=f"q{i}")) for i in range(4)]
-    assert sent == [1, 1, 0, 0]  # two 2-byte packets fill the window, and the other two wait
+    assert sent == [1, 1, 0, 0]  # two frames of 272 bytes fill the 600 that take 2 s
     (third,) = harness.get(B, Accepted(PacketId("q0"), 1))
     assert isinstance(third, SendFrame)
     assert harness.held == ["q1", "q2", "q3"]

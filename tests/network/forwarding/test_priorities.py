@@ -24,37 +24,20 @@ from meshd.network.forwarding import custody as limits
 from meshd.network.forwarding.forwarder import BUSY_MAX
 from protocols.forward import Accepted, Refused
 from protocols.priority import Priority
-from protocols.types import LinkId, PacketId
+from protocols.types import SECOND, LinkId, PacketId
 
 
-def test_bulk_crowds_out_nothing_but_bulk(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "FLIGHT_BYTES_MAX", 5)
-    monkeypatch.setattr(limits, "BULK_FLIGHT_BYTES_MAX", 20)  # the window has no room to grow
-    harness = ForwarderHarness(A, LINE)
+def test_bulk_crowds_out_nothing_but_bulk() -> None:
+    harness = ForwarderHarness(A, LINE, rate_bps=11_200)
     harness.link(B)
     bulk = [len(harness.offer(C, id=f"q{i}", priority=Priority.BULK)) for i in range(12)]
-    assert bulk == [1] * 10 + [0, 0]  # 2 bytes each, and the bulk window is four times as large
+    assert bulk == [1] * 10 + [0, 0]  # frames of 272 bytes, in a window of 2,800
     (sent,) = harness.offer(C)
     assert sent == to(B, packet())
     assert harness.get(B, Accepted(P, 1)) == []  # does not free the bulk window
-    accepted, next_bulk = harness.get(B, Accepted(PacketId("q0"), 1))
+    accepted, next_bulk = harness.get(B, Accepted(PacketId("q0"), 1), T0 + SECOND // 4)
     assert accepted == PayloadAccepted(PacketId("q0"))  # the bulk sender may now offer more
     assert isinstance(next_bulk, SendFrame) and next_bulk.priority is Priority.BULK
-
-
-@pytest.mark.parametrize(("punctual_ns", "sent"), [(1 << 40, [2, 2, 1, 1]), (-1 << 40, [1] * 4)])
-def test_a_full_bulk_window_grows_to_its_limit_while_acknowledgements_are_punctual(
-    monkeypatch: pytest.MonkeyPatch, punctual_ns: int, sent: list[int]
-) -> None:
-    monkeypatch.setattr(limits, "FLIGHT_BYTES_MAX", 5)
-    monkeypatch.setattr(limits, "BULK_FLIGHT_BYTES_MAX", 24)
-    monkeypatch.setattr(limits, "PUNCTUAL_NS", punctual_ns)
-    harness = ForwarderHarness(A, LINE)
-    harness.link(B)
-    for number in range(20):
-        harness.offer(C, id=f"q{number}", priority=Priority.BULK)
-    answers = [harness.get(B, Accepted(PacketId(f"q{number}"), 1)) for number in range(4)]
-    assert [sum(isinstance(each, SendFrame) for each in effects) for effects in answers] == sent
 
 
 def test_bulk_fills_half_of_the_store_and_has_to_wait_then(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections import deque
-
+from meshd.base.send_queue import SendQueue
 from protocols.frame import LENGTH_BYTES, encode_frame
 from protocols.priority import Priority
 
 
 class Outbox:
-    """A priority queue of outgoing frames, limited in total frames and total bytes.
+    """A `SendQueue` of outgoing frames, limited in total frames and total bytes.
 
     A partly sent frame is always finished first. An urgent frame therefore waits for at most one
     other frame, plus whatever the stream has already buffered.
@@ -18,7 +17,7 @@ class Outbox:
     def __init__(self, frames_max: int, bytes_max: int) -> None:
         self._frames_max = frames_max
         self._bytes_max = bytes_max
-        self._queues: tuple[deque[bytes], ...] = tuple(deque() for _ in Priority)
+        self._queue: SendQueue[bytes] = SendQueue()
         self._current = memoryview(b"")
         """The unsent remainder of the frame that is being sent."""
         self.frames = 0
@@ -33,7 +32,7 @@ class Outbox:
         size = len(frame) + LENGTH_BYTES
         if self.frames >= self._frames_max or self.bytes + size > self._bytes_max:
             return False
-        self._queues[priority].append(encode_frame(frame))
+        self._queue.put(encode_frame(frame), size, priority)
         self.frames += 1
         self.bytes += size
         return True
@@ -59,12 +58,10 @@ class Outbox:
         """Discard all unsent data."""
         self.frames = self.bytes = 0
         self._current = memoryview(b"")
-        for queue in self._queues:
-            queue.clear()
+        self._queue = SendQueue()
 
     def _take_next_frame(self) -> bool:
-        for queue in self._queues:
-            if queue:
-                self._current = memoryview(queue.popleft())
-                return True
-        return False
+        if not self._queue:
+            return False
+        self._current = memoryview(self._queue.take())
+        return True

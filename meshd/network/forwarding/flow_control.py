@@ -1,0 +1,163 @@
+"""Decides when a packet may cross its next link, and how long to wait for the acknowledgement."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from enum import Enum, auto
+
+from meshd.network.forwarding.clock_offsets import expiry
+from meshd.network.forwarding.custody import Custody, CustodyStore
+from meshd.network.forwarding.fair_queue import Flow
+from meshd.network.forwarding.lanes import Lane, frame_bytes
+from meshd.routing.router import NextHop, Router
+from meshd.routing.tolerances import TRANSFER
+from protocols.forward import Packet
+from protocols.priority import Priority
+from protocols.types import SECOND, Duration, Instant, NodeId
+
+ACK_MARGIN_NS = 2 * SECOND
+"""Minimum time, beyond the round-trip light time, to wait for a packet's acknowledgement.
+
+The margin is multiplied by the number of the transmission attempt.
+"""
+
+LATENESS_FACTOR = 2
+"""Factor applied to a neighbour's recent acknowledgement delay in the retransmission timeout.
+
+Without this adaptation, an overloaded neighbour would receive every packet twice and fall further
+behind.
+"""
+
+RATE_REVIEW_NS = SECOND
+"""Time for which the planned rates and the light time of a link are reused."""
+
+
+class LaneVerdict(Enum):
+    """The outcome of offering a packet to its next link."""
+
+    SENT = auto()
+    """The packet counts as in flight, and the caller must transmit it."""
+    QUEUED = auto()
+    TOO_LATE = auto()
+    """The packet would expire behind others, and the caller must drop it."""
+
+
+def is_datagram(packet: Packet) -> bool:
+    """Return whether a packet is of the kind that a full link refuses at once."""
+    return packet.priority is Priority.INTERACTIVE and not packet.durable
+
+
+class FlowControl:
+    """Moves the packets of a `CustodyStore` through the queues and windows of their lanes."""
+
+    def __init__(self, router: Router, custody: CustodyStore) -> None:
+        self._router = router
+        self._custody = custody
+
+    def offer(self, custody: Custody, hop: NextHop, now: Instant) -> LaneVerdict:
+        """Send or queue a packet whose next link is ready. A retransmission never waits."""
+        packet = custody.packet
+        lane = self._custody.lane(hop.node, packet.priority)
+        if lane.flight_count:
+            self.review_link(hop, packet, now)
+        if custody.sent_to != hop.node:
+            is_next = not lane.queue or lane.queue.head() == custody.key
+            if not is_next or lane.is_full(frame_bytes(packet)):
+                return self._enqueue(custody, lane, hop, now)
+            wait_ns = lane.link_wait_ns()
+            is_delayed = (wait_ns or custody.queued_for) and not packet.durable
+            if is_delayed and wait_ns > _slack_ns(packet, hop, now):
+                lane.on_overflow(now)
+                return LaneVerdict.TOO_LATE
+        self._start_flight(custody, lane, hop, now)
+        return LaneVerdict.SENT
+
+    def review_link(self, hop: NextHop, packet: Packet, now: Instant) -> None:
+        """Bring the planned rates and the light time of a packet's next link up to date."""
+        link = self._custody.link(hop.node)
+        if now >= link.planned_until:
+            byte_ns = self._router.byte_times_ns(hop.node, now)
+            light_ns = max(0, hop.hop_ns - round(len(packet.payload) * byte_ns[0]))
+            link.set_plan(byte_ns, light_ns, now + RATE_REVIEW_NS)
+
+    def _enqueue(self, custody: Custody, lane: Lane, hop: NextHop, now: Instant) -> LaneVerdict:
+        """Let a packet wait for its turn, unless it is a datagram that would arrive too late.
+
+        A queue may take half of a packet's slack if further hops follow, and nearly all otherwise.
+        """
+        packet = custody.packet
+        if custody.queued_for == hop.node:
+            return LaneVerdict.QUEUED
+        lane.on_overflow(now)
+        if is_datagram(packet):
+            slack_ns = _slack_ns(packet, hop, now)
+            allowed_ns = slack_ns * 9 // 10 if hop.node == packet.destination else slack_ns // 2
+            wait_ns = lane.queue_wait_ns(Flow.of(packet), frame_bytes(packet))
+            if wait_ns + lane.link_wait_ns() > allowed_ns:
+                return LaneVerdict.TOO_LATE
+        queued = Custody(packet, None, expiry(packet), 0, hop.node, custody.busy_count)
+        self._custody.update(queued)
+        return LaneVerdict.QUEUED
+
+    def _start_flight(self, custody: Custody, lane: Lane, hop: NextHop, now: Instant) -> None:
+        """Count a first or further transmission, and set the timer for the next one.
+
+        The wait is longer for a neighbour that has been late, but not beyond the packet's expiry,
+        when its source must learn of the loss.
+        """
+        packet = custody.packet
+        tries = custody.tries + 1 if custody.sent_to == hop.node else 1
+        due_at = now + lane.link_wait_ns() + 2 * hop.hop_ns
+        patient_until = due_at + LATENESS_FACTOR * self._custody.link(hop.node).late_ns * tries
+        usual_until = due_at + self._router.pace.stretch(ACK_MARGIN_NS) * tries
+        wake_at = max(usual_until, min(patient_until, expiry(packet)))
+        if tries > 1:
+            self._custody.update(replace(custody, wake_at=wake_at, tries=tries))
+            return
+        self._custody.update(
+            Custody(
+                packet=packet,
+                sent_to=hop.node,
+                wake_at=wake_at,
+                tries=1,
+                busy_count=custody.busy_count,
+                due_at=due_at,
+                sent_at=now,
+                ahead_bytes=lane.flight_bytes,
+            )
+        )
+
+    def on_accepted(self, node: NodeId, custody: Custody, now: Instant) -> None:
+        """Learn from the round trip of a packet that has just left custody."""
+        packet = custody.packet
+        link = self._custody.link(node)
+        late_ns = now - custody.due_at
+        link.late_ns = max(late_ns, link.late_ns * 7 // 8)
+        lane = link.lanes[packet.priority]
+        lane.answered = custody.sent_at, now
+        if custody.tries == 1:
+            lane.on_answer(custody.sent_at, custody.ahead_bytes, frame_bytes(packet), now)
+        if packet.priority is not Priority.BULK:
+            self._router.local_health.on_late_answer(late_ns)
+
+    def behind_earlier_until(self, custody: Custody) -> Instant:
+        """Return the time until which to postpone the retransmission of a packet, or 0 not to.
+
+        While a slow link is still acknowledging packets that were sent earlier, this packet is
+        presumed to be queued behind them rather than lost.
+        """
+        if custody.sent_to is None:
+            return 0
+        lane = self._custody.lane(custody.sent_to, custody.packet.priority)
+        if lane.answered is None or lane.answered[0] > custody.sent_at:
+            return 0
+        next_at = lane.answered[1] + round(frame_bytes(custody.packet) * lane.byte_ns)
+        return min(next_at + self._router.pace.stretch(ACK_MARGIN_NS), expiry(custody.packet))
+
+
+def _slack_ns(packet: Packet, hop: NextHop, now: Instant) -> Duration:
+    """Return how long a packet may wait for its next hop and still arrive before it expires."""
+    arrives_at = now + hop.hop_ns
+    if not TRANSFER.is_gap(hop.arrive - arrives_at):  # A later gap would absorb the wait.
+        arrives_at = hop.arrive
+    return expiry(packet) - arrives_at
