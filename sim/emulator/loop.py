@@ -132,6 +132,10 @@ class PacketLoop:
         """Store routes. Those of each pair must come in order of time."""
         self._network.add_routes(routes, self.now())
 
+    def former_paths(self, now: Duration) -> list[tuple[int, ...]]:
+        """Return the paths that pairs have left but that carry packets, and forget the others."""
+        return self._network.former_paths(now)
+
     def watch(self, fd: int, callback: Callable[[], object]) -> None:
         """Call `callback` whenever a file descriptor is readable."""
         self._poller.register(fd, select.EPOLLIN)

@@ -32,7 +32,7 @@ from sim.emulator.packets import (
     name_query_in,
     ttl_of,
 )
-from sim.emulator.schedule import LinkTrace, Route
+from sim.emulator.schedule import LinkId, LinkTrace, Route
 
 PAIRS_MAX = 20_000
 """Maximum number of ordered pairs of sites that exchange packets at one time."""
@@ -143,13 +143,42 @@ class IpNetwork:
         return deadline
 
     def add_routes(self, routes: Iterable[Route], now: Duration) -> None:
-        """Store routes, each of which replaces those of its pair that begin no earlier."""
+        """Store routes, each of which replaces those of its pair that begin no earlier.
+
+        A former route only tells the packets that are still on its path what their links do.
+        """
         for route in routes:
             pair = self._pair(route.source, route.target, now)
-            while pair.upcoming and pair.upcoming[-1].begin >= route.begin:
+            key = tuple([(hop.link, hop.node) for hop in route.hops])
+            if route.is_former:
+                if course := pair.courses.get(key):
+                    self.links.extend(course.itinerary, route, now)
+                continue
+            course = pair.courses.get(key) or _Course(route.sites, Itinerary(route.hops, pair))
+            pair.courses[key] = course
+            course.chosen_until = route.finish
+            self.links.extend(course.itinerary, route, now)
+            while pair.upcoming and pair.upcoming[-1][0].begin >= route.begin:
                 pair.upcoming.pop()
-            pair.upcoming.append(route)
+            pair.upcoming.append((route, course))
             self._follow_routes(pair, now)
+
+    def former_paths(self, now: Duration) -> list[tuple[int, ...]]:
+        """Return the paths that no known route takes any more, but that still carry packets.
+
+        The other paths that pairs have left are forgotten.
+        """
+        paths = []
+        for pair in self._pairs.values():
+            self._follow_routes(pair, now)
+            for key, course in list(pair.courses.items()):
+                if course.chosen_until > now:
+                    continue
+                if course.itinerary.timeline.packets or course.itinerary is pair.itinerary:
+                    paths.append(course.path)
+                else:
+                    del pair.courses[key]
+        return paths
 
     def sample(self, now: Duration) -> tuple[list[FlowSample], list[PathChange]]:
         """Return what was measured since the last call, and forget pairs that have been idle."""
@@ -214,7 +243,7 @@ class IpNetwork:
             self._forget_routes(pair.source, pair.target)
 
     def _forward(self, pair: _Pair, burst: list[bytearray], now: Duration) -> None:
-        if pair.upcoming and pair.upcoming[0].begin <= now:
+        if pair.upcoming and pair.upcoming[0][0].begin <= now:
             self._follow_routes(pair, now)
         itinerary = pair.itinerary
         if itinerary is None:
@@ -233,7 +262,7 @@ class IpNetwork:
         if ttl <= routers:
             if ttl < TTL_MAX:
                 last = [hop.node for hop in itinerary.hops].index(pair.path[ttl])
-                itinerary = _Expiring(itinerary.hops[: last + 1], pair)
+                itinerary = _Expiring(itinerary.hops[: last + 1], pair, itinerary.timeline)
             routers = ttl - 1
         lower_ttl(burst, routers)
         self.links.send(itinerary, burst, now)
@@ -247,18 +276,19 @@ class IpNetwork:
 
     def _follow_routes(self, pair: _Pair, now: Duration) -> None:
         """Move a pair on to its present route, and send the packets that waited for one."""
-        while pair.upcoming and pair.upcoming[0].begin <= now:
-            route = pair.upcoming.popleft()
+        while pair.upcoming and pair.upcoming[0][0].begin <= now:
+            route, course = pair.upcoming.popleft()
             if pair.itinerary is None and route.finish <= now:
                 continue
-            path = route.sites
+            path = course.path
             if pair.itinerary is None or path != pair.path:
                 delay_ns = self.links.propagation_ns(route.hops, route.begin)
                 change = PathChange(route.begin, pair.source, pair.target, path, delay_ns)
                 self._path_changes.append(change)
             pair.path = path
             pair.finish = route.finish
-            pair.itinerary = Itinerary(route.hops, pair)
+            pair.itinerary = course.itinerary
+            pair.itinerary.hops = route.hops
         if pair.held and pair.itinerary is not None:
             held = pair.held
             pair.held = []
@@ -289,6 +319,16 @@ class _Expiring(Itinerary):
     __slots__ = ()
 
 
+@dataclass(slots=True, eq=False)
+class _Course:
+    """One path of a pair, which all the routes along it share."""
+
+    path: tuple[int, ...]
+    itinerary: Itinerary
+    chosen_until: Duration = 0
+    """End of the latest route that sends new packets along the path."""
+
+
 @dataclass(slots=True, eq=False, kw_only=True)
 class _Pair(Meter):
     """The routes and counters of the packets from one site to another."""
@@ -308,7 +348,9 @@ class _Pair(Meter):
     path: tuple[int, ...] = ()
     finish: Duration = 0
     """End of the present route."""
-    upcoming: deque[Route] = field(default_factory=deque)
+    upcoming: deque[tuple[Route, _Course]] = field(default_factory=deque)
+    courses: dict[tuple[tuple[LinkId, int], ...], _Course] = field(default_factory=dict)
+    """The present, upcoming and former paths, by the link and the node of each hop."""
     held: list[tuple[Duration, bytearray]] = field(default_factory=list)
     """The packets that wait for the first route, each with the time at which it was sent."""
 

@@ -17,12 +17,14 @@ import traceback
 from contextlib import suppress
 from pathlib import Path
 
+from protocols.types import SECOND
 from sim.emulator.addresses import packed_address
 from sim.emulator.loop import PacketLoop
 from sim.emulator.names import hosts_file
 from sim.emulator.namespaces import become_init, leave_host
 from sim.emulator.process_messages import (
     BeginEmulation,
+    FormerPaths,
     LoopEnded,
     LoopSampled,
     MessageChannel,
@@ -124,11 +126,17 @@ def _move_packets(
         if not channel.is_open:
             loop.stop()
 
+    def report_former_paths() -> None:
+        now = loop.now()
+        channel.send(FormerPaths(now, loop.former_paths(now)))
+        loop.call_at(now + SECOND, report_former_paths)
+
     for index, site in sites.items():
         pcap = Path(os.fsdecode(plan.pcaps[index])) if index in plan.pcaps else None
         loop.attach(index, site.device, site.statistics, pcap)
     loop.attach_name_server(queries)
     loop.watch(channel.socket.fileno(), on_messages)
+    loop.call_at(SECOND, report_former_paths)
     loop.run()
     channel.send(LoopEnded(loop.close()))
     channel.drain()

@@ -62,6 +62,13 @@ class RoutesWanted(_Message, frozen=True):
     since_ns: int | None
 
 
+class FormerPaths(_Message, frozen=True):
+    """The paths that pairs have left by `at_ns`, and for which the loop still needs routes."""
+
+    at_ns: int
+    paths: list[tuple[int, ...]]
+
+
 class RoutesAhead(_Message, frozen=True):
     """Routes for the packet loop, each pair's in order of time."""
 
@@ -106,6 +113,7 @@ EmulatorMessage: TypeAlias = (
     | BeginEmulation
     | StopEmulation
     | RoutesWanted
+    | FormerPaths
     | RoutesAhead
     | LoopSampled
     | LoopEnded

@@ -9,9 +9,10 @@ from __future__ import annotations
 import math
 from bisect import bisect_right
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from itertools import pairwise
+from typing import TypeAlias
 
 import numpy as np
 from msgspec.structs import replace
@@ -30,7 +31,7 @@ from protocols.types import MILLISECOND, SECOND, Duration, Instant
 from sim.emulator.measured import read_link_trace
 from sim.emulator.routes_faults import CALM, LinkFaults, faults_over_time
 from sim.emulator.routes_search import Histories, Pair, PathSearch, search_of
-from sim.emulator.schedule import ANY_SITE, NO_TRACE, Hop, LinkId, LinkTrace, Route
+from sim.emulator.schedule import ANY_SITE, NO_TRACE, FollowedPaths, Hop, LinkId, LinkTrace, Route
 from sim.research.inputs import parse_rate
 from sim.research.network import rain_shares_under
 from sim.research.path_trace import PathModel, switch_outages
@@ -42,6 +43,12 @@ from sim.scenario.topology import Topology
 
 LOOK_BACK_NS = 15 * SECOND
 """Longest time before a pair's first packet in which a handover is looked for."""
+
+_Outages: TypeAlias = tuple[Sequence[Span], Sequence[Span]]
+"""The handover outages of a path's source, and those of its target."""
+
+_Piece: TypeAlias = tuple[Instant, Instant, tuple[Hop, ...]]
+"""The begin and the end of a time in which the hops of a path are constant, and those hops."""
 
 
 class SiteNames:
@@ -74,6 +81,11 @@ class _LinkSettings:
     dishes: Mapping[int, AccessLink]
     replays: Mapping[LinkId, int]
     """The index of the measured trace of each endpoint's link that replays one."""
+    least_shares: Mapping[int, float]
+    """The smallest fraction of their rate that `disturb` ever leaves to the links of a site."""
+    is_merged: dict[LinkId, bool] = field(default_factory=dict)
+    """Whether a station's link shares the queue of its endpoint. It is decided only once for each
+    link, because a packet keeps its hops."""
 
 
 class RoutePlanner:
@@ -118,17 +130,28 @@ class RoutePlanner:
             sites.index_of(name): AccessLink(profile, seed, name)
             for name, profile in dishes_of(scenario, topology).items()
         }
-        settings = _LinkSettings(model, scenario.link.loss, topology.sky, dishes, replays)
         faults = faults_over_time(scenario, topology, seed, sites.index_of)
+        shares = _least_shares(faults.values())
+        settings = _LinkSettings(model, scenario.link.loss, topology.sky, dishes, replays, shares)
         search = search_of(scenario, topology, times_handovers=model.switch_ns > 0)
-        _check_rates(faults.values(), replays, sites)
+        _check_rates(shares, replays, sites)
         return cls(sites, search, settings, faults, traces)
 
-    def routes(self, pairs: Iterable[Pair], begin: Duration, finish: Duration) -> list[Route]:
+    def routes(
+        self,
+        pairs: Iterable[Pair],
+        begin: Duration,
+        finish: Duration,
+        followed: FollowedPaths | None = None,
+    ) -> list[Route]:
         """Return consecutive routes that cover [begin, finish) for each ordered pair of sites.
 
         Times count from the start of the scenario. Pairs that are asked for together share their
         searches, and windows that follow each other without a gap cost least.
+
+        Args:
+            followed: If it is given, the paths that the pairs take are added to it, and each path
+                in it also gets former routes for the times in which its pair takes another.
 
         Raises:
             InputError: "bad-function" if the user's routing rule fails.
@@ -140,13 +163,24 @@ class RoutePlanner:
         for span in self._spans(start + begin, start + finish):
             histories = self._histories(routes, span)
             links = _Links(self._search, self._settings, self._faults_at(span[0]), span)
-            links.add(each.path for found in histories.values() for each in found)
+            paths = [each.path for found in histories.values() for each in found]
+            links.add([*paths, *(path for p in routes for path in (followed or {}).get(p, ()))])
             for pair, intervals in histories.items():
                 outages = self._outages(pair, intervals)
+                taken = {} if followed is None else followed.setdefault(pair, {})
                 for interval in intervals:
-                    for first, last, hops in links.pieces(interval, outages):
-                        routes[pair].append(Route(*pair, first - start, last - start, hops))
+                    pieces = list(links.pieces(interval, outages))
+                    routes[pair] += self._routes_of(pair, pieces, is_former=False)
+                    if followed is not None and interval.path:
+                        taken[interval.path] = interval.finish - start
+                    for path in sorted(taken.keys() - {interval.path}):
+                        former = links.former_pieces(path, pieces, outages)
+                        routes[pair] += self._routes_of(pair, former, is_former=True)
         return [route for found in routes.values() for route in found]
+
+    def _routes_of(self, pair: Pair, pieces: Iterable[_Piece], *, is_former: bool) -> list[Route]:
+        start = self._start
+        return [Route(*pair, a - start, b - start, hops, is_former) for a, b, hops in pieces]
 
     def _histories(self, pairs: Collection[Pair], span: Span) -> Histories:
         """Return the paths of some pairs during one span. A site has no path to itself."""
@@ -168,22 +202,26 @@ class RoutePlanner:
                     self._outages(pair, intervals)
 
     def _spans(self, begin: Instant, finish: Instant) -> Iterator[Span]:
-        """Divide a window at each whole second and at each change of the faults."""
+        """Divide a window at whole seconds, at changes of the faults and where the search asks."""
         seconds = range(begin - begin % SECOND, finish, SECOND)
-        return _divided((begin, finish), [*seconds, *self._fault_times])
+        span = begin, finish
+        return _divided(span, [*seconds, *self._fault_times, *self._search.edges(span)])
 
-    def _outages(self, pair: Pair, intervals: list[PathInterval]) -> list[Span]:
+    def _outages(self, pair: Pair, intervals: list[PathInterval]) -> _Outages:
         """Return a pair's handover outages, including one that began in an earlier window."""
         switch_ns = self._settings.model.switch_ns
         if not switch_ns:
-            return []
+            return (), ()
         end, recent = self._recent.get(pair, (None, []))
         paths = recent if end == intervals[0].begin else []
         paths = paths + [each for each in intervals if each.path]
         end = intervals[-1].finish
         settled = sum(each.begin + switch_ns <= end for each in paths)
         self._recent[pair] = end, paths[max(0, settled - 1) :]
-        return list(switch_outages(paths, switch_ns))
+        # Each end is given a path of its own: to its satellite and back.
+        sending = [PathInterval(p.begin, p.finish, (pair[0], p.path[1], pair[0])) for p in paths]
+        receiving = [PathInterval(p.begin, p.finish, (pair[1], p.path[-2], pair[1])) for p in paths]
+        return list(switch_outages(sending, switch_ns)), list(switch_outages(receiving, switch_ns))
 
 
 class _Links:
@@ -197,6 +235,9 @@ class _Links:
         self._faults = faults
         self._span = span
         self._hops: dict[LinkId, Hop] = {}
+        self._contact_ends: dict[LinkId, Instant] = {}
+        self._clear_bps: dict[LinkId, float] = {}
+        """The rate of each link without rain and faults."""
         self._rain_shares: dict[LinkId, float] = {}
         self._ends: dict[tuple[LinkId, LinkId], tuple[Hop, ...]] = {}
         self._access_edges = _access_edges(settings.dishes.values(), span)
@@ -208,21 +249,22 @@ class _Links:
         if not links:
             return
         senders, receivers = np.array(links).T
-        light_ns, rates_bps = self._search.links(senders, receivers, self._span)
-        self._rain_shares = self._shares_in_rain(links)
-        for link, delay_ns, rate_bps in zip(
-            links, light_ns.tolist(), rates_bps.tolist(), strict=True
-        ):
-            hop = Hop(link, link[1], delay_ns, rate_bps, self._settings.link_loss)
+        light_ns, rates_bps, ends = self._search.links(senders, receivers, self._span)
+        self._contact_ends = dict(zip(links, ends.tolist(), strict=True))
+        self._clear_bps = dict(zip(links, rates_bps.tolist(), strict=True))
+        existing = [link for link in links if self._contact_ends[link] > self._span[0]]
+        self._rain_shares = self._shares_in_rain(existing)
+        for link, delay_ns in zip(links, light_ns.tolist(), strict=True):
+            hop = Hop(link, link[1], delay_ns, self._clear_bps[link], self._settings.link_loss)
             disturbance = self._faults.disturbance_of(*link)
             if disturbance is not CALM or link in self._rain_shares:
-                hop = _impaired(hop, disturbance.delay_ns, disturbance.loss)
-                hop = _slowed(hop, disturbance.rate_share * self._rain_shares.get(link, 1))
+                rain = self._rain_shares.get(link, 1)
+                # As in `meshsim path`, rain that leaves no rate loses the packets.
+                hop = _impaired(hop, disturbance.delay_ns, disturbance.loss if rain else 1.0)
+                hop = _slowed(hop, disturbance.rate_share * (rain or 1))
             self._hops[link] = hop
 
-    def pieces(
-        self, interval: PathInterval, outages: Sequence[Span]
-    ) -> Iterator[tuple[Instant, Instant, tuple[Hop, ...]]]:
+    def pieces(self, interval: PathInterval, outages: _Outages) -> Iterator[_Piece]:
         """Divide an interval into the times in which its hops are constant, and yield them."""
         path = interval.path
         if not path:
@@ -230,19 +272,61 @@ class _Links:
             return
         steady = self._steady_hops(path)
         dishes = [end for end in (0, -1) if path[end] in self._settings.dishes]
-        if not (dishes or outages):
+        if not (dishes or any(outages)):
             yield interval.begin, interval.finish, tuple(steady)
             return
-        edges = [edge for outage in outages for edge in outage]
+        # An end loses packets after its last queue, so that no queue behind it hides an outage.
+        last_hops = (1 if steady[0].node == path[0] else 0, -1)
+        edges = [edge for end in outages for outage in end for edge in outage]
         edges += self._access_edges if dishes else ()
         for begin, finish in _divided((interval.begin, interval.finish), edges):
             hops = steady.copy()
             for end in dishes:
                 delay_ns, loss, share = self._access_at(path[end], begin)
-                hops[end] = _slowed(_impaired(hops[end], delay_ns, loss), share)
-            if any(first <= begin < last for first, last in outages):
-                hops[0] = _impaired(hops[0], 0, 1.0)
+                hops[end] = _slowed(hops[end], share)
+                hops[last_hops[end]] = _impaired(hops[last_hops[end]], delay_ns, loss)
+            for hop, spans in zip(last_hops, outages, strict=True):
+                if any(first <= begin < last for first, last in spans):
+                    hops[hop] = _impaired(hops[hop], 0, 1.0)
             yield begin, finish, tuple(hops)
+
+    def former_pieces(
+        self, path: Path, present: Sequence[_Piece], outages: _Outages
+    ) -> Iterator[_Piece]:
+        """Yield the pieces of a path that its pair has left, for the time of the `present` ones.
+
+        Unlike a present path, it may have links that are down or have ended.
+        """
+        ends = [self._contact_ends[link] for link in pairwise(path)]
+        interval = PathInterval(present[0][0], present[-1][1], path)
+        for number, (begin, finish, hops) in enumerate(self.pieces(interval, outages)):
+            taken = present[number][2] if present[0][2] else ()
+            served = {hop.link: hop.rate_bps for hop in taken if ANY_SITE in hop.link}
+            senders = (path[0], *(hop.node for hop in hops[:-1]))
+            for first, last in _divided((begin, finish), ends):
+                states = zip(hops, senders, strict=True)
+                yield first, last, tuple(self._former_hop(*each, first, served) for each in states)
+
+    def _former_hop(
+        self, hop: Hop, sender: int, at: Instant, served: Mapping[LinkId, float]
+    ) -> Hop:
+        """Return a hop of a former path, stopped by a fault or discarding its packets for good.
+
+        Args:
+            served: The rates of the endpoints' own links on the path that the pair takes now.
+        """
+        if hop.link in served:
+            return replace(hop, rate_bps=served[hop.link])
+        link = sender, hop.node
+        is_gone = self._contact_ends.get(link, math.inf) <= at
+        is_gone = is_gone or not self._faults.absent.isdisjoint(link)
+        if not (is_gone or self._faults.stops(*link)):
+            return hop
+        # A station that works must not let these packets block those for its other satellites.
+        site = max(hop.link)
+        if is_gone or (ANY_SITE in hop.link and not self._faults.stops(site, site)):
+            return replace(hop, rate_bps=math.inf, loss=1.0)
+        return replace(hop, rate_bps=0.0)
 
     def _steady_hops(self, path: Path) -> list[Hop]:
         """Return the hops of a path with everything but handovers and access profiles."""
@@ -266,18 +350,26 @@ class _Links:
         is_private = ANY_SITE not in hop.link and not self._search.relays(site)
         share = self._faults.disturbed.get(site, CALM).rate_share
         if is_private:
-            share *= self._rain_shares.get(hop.link, 1)
+            share *= self._rain_shares.get(hop.link) or 1
         trace = self._settings.replays.get(own, NO_TRACE)
         limit = _slowed(Hop(own, site, 0, self._settings.model.rate_bps, trace=trace), share)
         hops: tuple[Hop, ...] = (limit, hop) if own[0] == site else (hop, limit)
         if is_private and trace != NO_TRACE:  # the measured delay includes the light time
-            delay_ns = self._faults.disturbance_of(*hop.link).delay_ns
-            hops = (replace(hop, link=own, delay_ns=delay_ns, trace=trace),)
-        elif is_private and hop.rate_bps >= limit.rate_bps:
-            hops = (replace(hop, link=own, rate_bps=limit.rate_bps),)
+            _, delay_ns, share = self._faults.disturbance_of(*hop.link)
+            rate_bps = self._settings.model.rate_bps * share
+            hops = (Hop(own, hop.node, delay_ns, rate_bps, hop.loss, trace),)
+        elif is_private and self._is_merged(hop.link, site):
+            hops = (replace(hop, link=own, rate_bps=min(hop.rate_bps, limit.rate_bps)),)
         if ANY_SITE not in hop.link:
             self._ends[hop.link, own] = hops
         return hops
+
+    def _is_merged(self, link: LinkId, station: int) -> bool:
+        """Return whether a station's link is never slower than its endpoint, and needs no queue."""
+        settings = self._settings
+        share = settings.least_shares.get(sum(link) - station, 1)
+        is_faster = self._clear_bps[link] * share >= settings.model.rate_bps
+        return settings.is_merged.setdefault(link, is_faster)
 
     def _shares_in_rain(self, links: list[LinkId]) -> dict[LinkId, float]:
         """Return the fraction of its rate that each link between ground and space keeps in rain."""
@@ -312,8 +404,8 @@ def _impaired(hop: Hop, delay_ns: Duration, loss: float) -> Hop:
 
 
 def _slowed(hop: Hop, share: float) -> Hop:
-    """Return a hop with a fraction of its rate. With none of it, the hop loses every packet."""
-    return replace(hop, rate_bps=hop.rate_bps * share) if share > 0 else replace(hop, loss=1.0)
+    """Return a hop with a fraction of its rate."""
+    return replace(hop, rate_bps=hop.rate_bps * share)
 
 
 def _divided(span: Span, edges: Iterable[Instant]) -> Iterator[Span]:
@@ -365,10 +457,18 @@ def _measured_links(
     return tuple(traces), replays
 
 
-def _check_rates(faults: Iterable[LinkFaults], replays: Iterable[LinkId], sites: SiteNames) -> None:
-    """Refuse a `disturb` that lowers the rate of a site whose rate a measured trace sets."""
+def _least_shares(faults: Iterable[LinkFaults]) -> dict[int, float]:
+    """Return the smallest fraction of its rate that each disturbed site ever keeps."""
+    shares: dict[int, float] = {}
     for each in faults:
-        for site in map(max, replays):
-            if each.disturbed.get(site, CALM).rate_share < 1:
-                message = f"a trace sets the rate of {sites.names[site]}, so disturb cannot"
-                raise ScenarioError(f"{message}: remove its rate", "timeline")
+        for site, disturbance in each.disturbed.items():
+            shares[site] = min(shares.get(site, 1), disturbance.rate_share)
+    return shares
+
+
+def _check_rates(shares: Mapping[int, float], replays: Iterable[LinkId], sites: SiteNames) -> None:
+    """Refuse a `disturb` that lowers the rate of a site whose rate a measured trace sets."""
+    for site in map(max, replays):
+        if shares.get(site, 1) < 1:
+            message = f"a trace sets the rate of {sites.names[site]}, so disturb cannot"
+            raise ScenarioError(f"{message}: remove its rate", "timeline")

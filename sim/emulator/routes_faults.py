@@ -74,6 +74,15 @@ class LinkFaults:
         """The sites that have no links at all."""
         return self.absent | self.killed | self.isolated
 
+    def stops(self, sender: int, receiver: int) -> bool:
+        """Return whether a fault has taken a link down. With one site twice, it is its own link."""
+        if any(
+            sender in each or receiver in each for each in (self.absent, self.killed, self.isolated)
+        ):
+            return True
+        is_cut = (min(sender, receiver), max(sender, receiver)) in self.cuts
+        return is_cut or (sender in self.apart) != (receiver in self.apart)
+
     def disturbance_of(self, sender: int, receiver: int) -> Disturbance:
         """Return the impairment of a link: the sender's, or else the receiver's."""
         return self.disturbed.get(sender) or self.disturbed.get(receiver, CALM)

@@ -42,8 +42,8 @@ FOREVER = 2**62
 Pair: TypeAlias = tuple[int, int]
 Histories: TypeAlias = dict[Pair, list[PathInterval]]
 """The consecutive paths of each ordered pair of sites during some span of time."""
-LinkColumns: TypeAlias = tuple[IntArray, FloatArray]
-"""The delays of some links in nanoseconds, and their rates in bit/s."""
+LinkColumns: TypeAlias = tuple[IntArray, FloatArray, IntArray]
+"""The delays of some links in nanoseconds, their rates in bit/s, and the instants when they end."""
 
 
 class PathSearch(ABC):
@@ -53,12 +53,19 @@ class PathSearch(ABC):
     def histories(self, pairs: Sequence[Pair], span: Span, faults: LinkFaults) -> Histories:
         """Return the paths of some pairs during a span that lies within one whole second.
 
-        The other methods answer for the links of these paths, until the next call.
+        The other methods answer for this span, until the next call.
         """
 
     @abstractmethod
     def links(self, senders: IntArray, receivers: IntArray, span: Span) -> LinkColumns:
-        """Return the light times of some links in the middle of a span, and their rates."""
+        """Return the light times of some links in the middle of a span, their rates and ends.
+
+        A link that does not exist in the span ends at its begin, and its rate has no meaning.
+        """
+
+    def edges(self, span: Span) -> list[Instant]:
+        """Return the instants at which a span must be divided, besides whole seconds."""
+        return []
 
     @abstractmethod
     def relays(self, site: int) -> bool:
@@ -139,9 +146,22 @@ class PlanSearch(PathSearch):
         rows = np.flatnonzero(span[0] < plan.finish)  # sorted by begin, so the first is current
         keys = plan.a[rows].astype(np.int64) * plan.n_sites + plan.b[rows]
         known, first = np.unique(keys, return_index=True)
-        rows = rows[first[np.searchsorted(known, low * plan.n_sites + high)]]
-        rates_bps = np.where(senders == low, plan.rate_bps[rows], plan.back_bps[rows])
-        return light_times_at(plan, senders, receivers, sum(span) // 2), rates_bps
+        wanted = low * plan.n_sites + high
+        found = np.isin(wanted, known)
+        rows = rows[first[np.searchsorted(known, wanted[found])]]
+        rates_bps = np.zeros(len(wanted))
+        is_forward = (senders == low)[found]
+        rates_bps[found] = np.where(is_forward, plan.rate_bps[rows], plan.back_bps[rows])
+        ends = np.full(len(wanted), span[0])
+        ends[found] = np.where(plan.begin[rows] < span[1], plan.finish[rows], span[0])
+        return light_times_at(plan, senders, receivers, sum(span) // 2), rates_bps, ends
+
+    def edges(self, span: Span) -> list[Instant]:
+        """Return the ends of all contacts between members, since each may have its own rate."""
+        if self._topology.sky is not None:
+            return []
+        instants = np.concatenate([self._plan.begin, self._plan.finish])
+        return list(instants[(span[0] < instants) & (instants < span[1])].tolist())
 
     def relays(self, site: int) -> bool:
         return self._plan.relays[site]
@@ -269,7 +289,14 @@ class LatticeSearch(PathSearch):
         at = sum(span) // 2
         away_km = lattice.positions(senders, at) - lattice.positions(receivers, at)
         rates_bps = np.array(list(map(lattice.rate_bps, senders.tolist(), receivers.tolist())))
-        return light_times_ns(np.linalg.norm(away_km, axis=1)), rates_bps
+        ends = np.empty(len(senders), np.int64)
+        in_space = np.maximum(senders, receivers) < lattice.n_satellites
+        peers = lattice.laser_peers(senders[in_space], at)
+        is_linked = (peers == receivers[in_space, None]).any(axis=1)
+        ends[in_space] = np.where(is_linked, span[1], span[0])
+        for row in np.flatnonzero(~in_space):
+            ends[row] = lattice.path_until((senders[row], receivers[row]), *span)
+        return light_times_ns(np.linalg.norm(away_km, axis=1)), rates_bps, ends
 
     def relays(self, site: int) -> bool:
         return not self._lattice.is_station(site)

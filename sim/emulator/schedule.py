@@ -6,6 +6,7 @@ start of the scenario. The packet loop imports this module, so it must not impor
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import TypeAlias
 
 import msgspec
@@ -18,6 +19,9 @@ NO_TRACE = -1
 
 LinkId: TypeAlias = tuple[int, int]
 """One direction of a link, as (sender, receiver). Hops with the same id share one queue."""
+
+FollowedPaths: TypeAlias = dict[tuple[int, int], dict[tuple[int, ...], int]]
+"""The paths of each pair that may still carry packets, each with the time when the pair left it."""
 
 
 class Hop(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -32,18 +36,23 @@ class Hop(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
     delay_ns: int
     rate_bps: float
-    """The rate at which the queue drains, which is always positive."""
+    """The rate at which the queue drains.
+
+    It is 0 while a fault stops the link. A link that has ended has an infinite rate and a loss of
+    1, so that its queue is discarded at once.
+    """
     loss: float = 0.0
     """Probability that the packet is lost. It is 1 during a handover or an access outage."""
     trace: int = NO_TRACE
     """Index of the `LinkTrace` that this link replays.
 
-    The trace's rate replaces `rate_bps`, and its delay and loss are added to those of the hop.
+    The trace's rate replaces `rate_bps` unless that is 0 or infinite, and its delay and loss are
+    added to those of the hop.
     """
 
 
 class Route(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The links that packets cross if `source` sends them to `target` in [begin, finish)."""
+    """A path from `source` to `target`, and what its links do to packets in [begin, finish)."""
 
     source: int
     target: int
@@ -51,6 +60,8 @@ class Route(msgspec.Struct, frozen=True, array_like=True, gc=False):
     finish: int
     hops: tuple[Hop, ...]
     """The hops in order. There are none if there is no path."""
+    is_former: bool = False
+    """Whether the pair has left this path. It takes no new packets, but some may be under way."""
 
     @property
     def sites(self) -> tuple[int, ...]:
@@ -82,3 +93,11 @@ class LinkTrace(msgspec.Struct, frozen=True):
     """The one-way delay in each step."""
     losses: tuple[float, ...] = (0.0,)
     """The probability of losing a packet, in steps of `delay_step_ns`."""
+
+
+def unfollow(followed: FollowedPaths, at: int, needed: Container[tuple[int, ...]]) -> None:
+    """Remove the paths that their pairs had left by some time, except those still needed."""
+    for paths in followed.values():
+        for path, left_at in list(paths.items()):
+            if left_at <= at and path not in needed:
+                del paths[path]

@@ -31,6 +31,7 @@ from sim.emulator.names import HostNames
 from sim.emulator.packets import name_query_in, name_response
 from sim.emulator.process_messages import (
     BeginEmulation,
+    FormerPaths,
     LoopEnded,
     LoopSampled,
     MessageChannel,
@@ -45,6 +46,7 @@ from sim.emulator.process_messages import (
     StopEmulation,
 )
 from sim.emulator.programs import Program, ProgramExit
+from sim.emulator.schedule import FollowedPaths, unfollow
 from sim.emulator.support import require_support
 
 if TYPE_CHECKING:
@@ -241,6 +243,7 @@ class _RouteFeeder:
         self._origin_ns = origin_ns
         self._sent_until: dict[_Pair, int] = {}
         """The end of the routes that have been sent, for each pair that the loop wants."""
+        self._followed: FollowedPaths = {}
         self.samples: list[Samples] = []
         self.is_stopping = False
         """Set by another thread to make `run` stop the loop."""
@@ -259,8 +262,11 @@ class _RouteFeeder:
                 match message:
                     case RoutesWanted(pair, None):
                         self._sent_until.pop(pair, None)
+                        self._followed.pop(pair, None)
                     case RoutesWanted(pair, int(since_ns)):
                         self._sent_until[pair] = since_ns - since_ns % _WINDOW_NS
+                    case FormerPaths(at_ns, paths):
+                        unfollow(self._followed, at_ns, set(paths))
                     case LoopSampled(samples):
                         self.samples.append(samples)
                     case LoopEnded(totals):
@@ -275,7 +281,7 @@ class _RouteFeeder:
             waiting[until].append(pair)
         if not waiting or (begin := min(waiting)) >= self.now() + AHEAD_NS:
             return False
-        routes = self._planner.routes(waiting[begin], begin, begin + _WINDOW_NS)
+        routes = self._planner.routes(waiting[begin], begin, begin + _WINDOW_NS, self._followed)
         for first in range(0, len(routes), _ROUTES_PER_MESSAGE):
             self._channel.send(RoutesAhead(routes[first : first + _ROUTES_PER_MESSAGE]))
         self._sent_until |= dict.fromkeys(waiting[begin], begin + _WINDOW_NS)

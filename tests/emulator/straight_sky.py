@@ -31,7 +31,9 @@ class StraightSky:
     def index_of(self, name: str) -> int:
         raise NotFound("unknown-site", name)
 
-    def routes(self, pairs: Iterable[tuple[int, int]], begin: int, finish: int) -> list[Route]:
+    def routes(
+        self, pairs: Iterable[tuple[int, int]], begin: int, finish: int, followed: object = None
+    ) -> list[Route]:
         return [Route(a, b, begin, finish, self._hops(a, b)) for a, b in pairs]
 
     def _hops(self, a: int, b: int) -> tuple[Hop, ...]:

@@ -104,7 +104,7 @@ def test_output_is_shown_by_site_and_a_failed_program_fails_the_command(tmp_path
 
 @pytest.mark.long
 def test_a_slow_dns_query_does_not_start_the_next_program(tmp_path: Path) -> None:
-    query = "bash -c 'exec 3<>/dev/udp/127.0.0.1/53; sleep 1; echo resolved >state'"
+    query = "bash -c 'exec 3<>/dev/udp/_gateway/53; sleep 1; echo resolved >state'"
     words = ["--on", "Mumbai", query, "--on", "Rome", "cat state"]
     command = start_emulation(words, tmp_path)
     _, shown = patience.communicate(command, 120)

@@ -189,7 +189,9 @@ def test_all_output_arrives_from_a_program_that_writes_faster_than_it_is_read() 
 
 def test_an_error_of_the_planner_ends_the_run() -> None:
     class Failing(StraightSky):
-        def routes(self, pairs: Iterable[tuple[int, int]], begin: int, finish: int) -> list[Route]:
+        def routes(
+            self, pairs: Iterable[tuple[int, int]], begin: int, finish: int, followed: object = None
+        ) -> list[Route]:
             if begin:
                 raise InputError("bad-function", "the rule failed")
             return super().routes(pairs, begin, finish)
@@ -197,6 +199,28 @@ def test_an_error_of_the_planner_ends_the_run() -> None:
     code = "import socket; socket.socket().connect_ex(('sydney', 1))"
     with pytest.raises(InputError, match="the rule failed"):
         run(Program(LONDON, f"{python(code)}; sleep 6000"), planner=Failing())
+
+
+def test_routes_are_no_longer_computed_for_a_path_without_packets(tmp_path: Path) -> None:
+    left = (LONDON, SYDNEY)
+
+    class Following(StraightSky):
+        is_first = True
+
+        def routes(
+            self, pairs: Iterable[tuple[int, int]], begin: int, finish: int, followed: Any = None
+        ) -> list[Route]:
+            if followed is not None and self.is_first:
+                self.is_first = False
+                followed[left] = {left: 0}
+            if followed == {left: {}}:
+                (tmp_path / "unfollowed").touch()
+            return super().routes(pairs, begin, finish)
+
+    code = "import socket; socket.socket().connect_ex(('sydney', 1))"
+    script = f"{python(code)}; until [ -e {tmp_path}/unfollowed ]; do sleep 0.1; done"
+    result, _ = run(Program(LONDON, script), planner=Following(), duration_ns=60 * SECOND)
+    assert not result.exits[0].stopped
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])

@@ -8,10 +8,11 @@ from itertools import pairwise
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from protocols.types import MICROSECOND, MILLISECOND, SECOND
 from sim.emulator.links import PATH_IDLE_NS, Itinerary, LinkModel, Meter
-from sim.emulator.schedule import Hop, LinkTrace
+from sim.emulator.schedule import Hop, LinkTrace, Route
 
 Traffic = list[tuple[int, tuple[Hop, ...], int]]
 """The time, hops and size of each packet, in order of time."""
@@ -100,6 +101,101 @@ def test_mixed_sizes_differ_by_less_than_a_full_packet_takes_to_be_sent_on_every
     for number, at in expected.items():
         tolerance_ns = sum(1500 * 8 * SECOND / hop.rate_bps for hop in traffic[number][1])
         assert abs(arrivals[number] - at) <= tolerance_ns
+
+
+def naive_with_steps(traffic: Traffic, rates, step_ns: int, queue_packets: int) -> dict[int, int]:
+    """Return what `naive` does if link `k` has the rate `rates[k][t // step_ns]` at time `t`."""
+    events = [(at, number, 0) for number, (at, _, _) in enumerate(traffic)]
+    queues = defaultdict(list)
+    arrivals = {}
+    while events:
+        now, number, index = heappop(events)
+        _, hops, size = traffic[number]
+        if index == len(hops):
+            arrivals[number] = now
+            continue
+        link = hops[index].link
+        queue = queues[link] = [done for done in queues[link] if done > now]
+        if len(queue) <= queue_packets:
+            at = max([now, *queue])
+            rest = size * 8 * SECOND
+            while rest > (sent := (step_ns - at % step_ns) * rates[link][at // step_ns]):
+                rest -= sent
+                at += step_ns - at % step_ns
+            queue.append(at + rest // rates[link][at // step_ns])
+            heappush(events, (queue[-1] + hops[index].delay_ns, number, index + 1))
+    return arrivals
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_rates_that_change_on_any_link_act_exactly_as_with_an_event_per_hop(seed):
+    """The model learns each step of 20 ms only one step ahead, when packets are under way."""
+    rng = Random(seed)
+    step_ns = 20 * MILLISECOND
+    traffic = random_traffic(seed, (1500,), 5 * MILLISECOND)
+    flows = {id(hops): hops for _, hops, _ in traffic}
+    rates = {hop.link: [int(hop.rate_bps)] * 100 for hops in flows.values() for hop in hops}
+    for link in rng.choices(sorted(rates), k=25):
+        first = rng.randrange(2, 12)
+        rates[link][first : first + 3] = rng.choices((0, 0, 1_000_000, 100_000_000), k=3)
+    model = model_of(30)
+    itineraries = {key: Itinerary(hops, Meter()) for key, hops in flows.items()}
+    flights = []
+    for step in range(100):
+        now = max(step - 2, 0) * step_ns
+        for key, hops in flows.items():
+            state = tuple(replace(hop, rate_bps=rates[hop.link][step]) for hop in hops)
+            model.extend(
+                itineraries[key], Route(0, 0, step * step_ns, (step + 1) * step_ns, state), now
+            )
+        for number, (at, hops, size) in enumerate(traffic):
+            if at // step_ns == step - 2:
+                model.send(itineraries[id(hops)], [bytearray(number.to_bytes(size, "little"))], at)
+        flights += model.advance(max(step - 1, 0) * step_ns)
+    arrivals = {int.from_bytes(flight[3], "little"): flight[0] for flight in flights}
+    assert arrivals == naive_with_steps(traffic, rates, step_ns, 30) != naive(traffic, 30)
+    assert [each.timeline.packets for each in itineraries.values()] == [0] * len(flows)
+
+
+def test_change_of_every_link_costs_events_only_around_its_time():
+    hops = hops_of(range(21))
+    later = tuple(replace(hop, delay_ns=2 * MILLISECOND) for hop in hops)
+    model = model_of()
+    itinerary = Itinerary(hops, Meter())
+    model.extend(itinerary, Route(0, 20, 0, 3 * SECOND, hops), 0)
+    model.send(itinerary, [bytearray(1500)], 0)
+    model.extend(itinerary, Route(0, 20, 3 * SECOND, 9 * SECOND, later), 0)
+    flights = []
+    for at in range(10 * MILLISECOND, 6 * SECOND, 10 * MILLISECOND):
+        flights += model.advance(at)
+        model.send(itinerary, [bytearray(1500)], at)
+    delays_ms = {
+        flight[4] // MILLISECOND: (flight[0] - flight[4]) / MILLISECOND for flight in flights
+    }
+    # A hop takes 1.12 ms or 2.12 ms. The packet of 2,990 ms leaves nine links before the change.
+    assert [delays_ms[at] for at in (2970, 2990, 3000, 5000)] == [22.4, 33.4, 42.4, 42.4]
+    assert model.events < 600 + 20 * 15
+
+
+def test_packets_keep_moving_at_the_last_rate_while_the_next_step_is_overdue():
+    hops = hops_of((0, 1), lambda link: 12e3, lambda link: 0)
+    model = model_of()
+    itinerary = Itinerary(hops, Meter())
+    model.extend(itinerary, Route(0, 1, 0, SECOND, hops), 0)
+    model.send(itinerary, [bytearray(1500)] * 4, 0)
+    flights = [each for at in range(0, 5 * SECOND, SECOND // 2) for each in model.advance(at)]
+    assert [flight[0] / SECOND for flight in flights] == [1, 2, 3, 4]
+
+
+def test_packets_that_are_called_back_to_a_link_risk_each_loss_once():
+    hops = hops_of(range(4), delay_ns=lambda link: SECOND, loss=0.2)
+    model = model_of(5000)
+    itinerary = Itinerary(hops, Meter())
+    model.extend(itinerary, Route(0, 3, 0, SECOND, hops), 0)
+    model.send(itinerary, [bytearray(100)] * 4000, 0)
+    slower = (hops[0], replace(hops[1], rate_bps=10e6), hops[2])
+    model.extend(itinerary, Route(0, 3, SECOND, 9 * SECOND, slower), 0)
+    assert len(model.advance(8 * SECOND)) == pytest.approx(4000 * 0.8**3, abs=100)
 
 
 def test_new_flow_competes_with_packets_that_were_already_under_way():
