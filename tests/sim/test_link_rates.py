@@ -17,6 +17,7 @@ from sim.scenario.errors import ScenarioError
 from sim.scenario.files import ScenarioFile, parse_scenario, to_toml
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
+from sim.scenario.unused_keys import unused_key_warnings
 from tests.sim.modes.drawn_traffic import scenario_with
 
 UNEQUAL = {"between": ["b", "a"], "rate_bps": 400e3, "back_rate_bps": 800e3}
@@ -103,6 +104,12 @@ def test_a_rate_is_a_finite_number_of_at_least_one_bit_per_second(rate: object) 
 def test_one_link_cannot_have_two_rates_at_once(table: str) -> None:
     with pytest.raises(ScenarioError, match="at other rates"):
         build_topology(pair_with(**{table: [UNEQUAL, UNEQUAL | {"between": ["a", "b"]}]}), Path())
+
+
+@pytest.mark.parametrize(("table", "count"), [("cables", 1), ("contacts", 0)])
+def test_a_thin_link_that_nodes_do_not_know_gets_a_warning(table: str, count: int) -> None:
+    scenario = pair_with(mode="full", **{table: [UNEQUAL]})
+    assert len(list(unused_key_warnings(scenario, Path(), "heap"))) == count
 
 
 def test_the_real_driver_refuses_rates() -> None:

@@ -44,6 +44,7 @@ from meshd.network.blobs.paths import (
 from meshd.network.blobs.pins import PinSet
 from meshd.network.blobs.server import PIECE_LIFETIME_NS, BlobServer, piece_lifetime_ns
 from meshd.network.blobs.sources import BlobSource
+from meshd.routing.route_rates import PIECE_BYTES_MIN, RouteRates
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, STEADY, TRANSFER
 from protocols.blob import Chunk, Missing, Want
@@ -51,6 +52,7 @@ from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.errors import ProtocolError
 from protocols.forward import PacketIds
+from protocols.priority import Priority
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
 FETCHES_MAX = 65_536
@@ -102,6 +104,7 @@ class Blobs:
         self._router = router
         self._ids = PacketIds(me, "b")
         self._server = BlobServer(me, router)
+        self._rates = RouteRates(me, router)
         self.pins = PinSet()
         self._fetches: dict[Cid, BlobFetch] = {}
         self._running: dict[Cid, BlobFetch] = {}
@@ -274,7 +277,8 @@ class Blobs:
         """Add a fetch to the queue of its source, and return the source."""
         source = self._sources.get(fetch.source)
         if source is None:
-            source = self._sources[fetch.source] = BlobSource(fetch.source, self._router, now)
+            source = BlobSource(fetch.source, self._router, self._rates, now)
+            self._sources[fetch.source] = source
             self._note_review(source)
         source.add(fetch, is_first=is_first)
         fetch.queued_at = now
@@ -411,9 +415,10 @@ class Blobs:
         if is_large and now >= fetch.paths_until:
             fetch.use_paths(disjoint_paths(self._router, fetch.source, self._me, now))
             fetch.paths_until = now + PATHS_NS
+        piece_bytes = self._sources[fetch.source].piece_bytes
         effects: list[Effect] = []
         for path in sorted(fetch.paths, key=fetch.asked_on):
-            while (asked := fetch.next_request(path, share)) is not None:
+            while (asked := fetch.next_request(path, share, piece_bytes)) is not None:
                 effects += self._send_request(fetch, asked, path, now)
         for offset in fetch.stragglers():
             effects += self._request_again(fetch, offset, now)
@@ -454,7 +459,12 @@ class Blobs:
             Want(fetch.cid, asked[0], asked[1] - asked[0], path.avoid or None)
         )
         lifetime_ns = piece_lifetime_ns(wait_ns, fetch.pace)
-        return [PayloadOffered(packet, fetch.source, BLOB_PORT, want, lifetime_ns)]
+        # Control messages can share a parcel, which spares a thin route a header for each blob.
+        may_share = fetch.size is None and source.request_ns
+        priority = Priority.CONTROL if may_share else Priority.INTERACTIVE
+        return [
+            PayloadOffered(packet, fetch.source, BLOB_PORT, want, lifetime_ns, priority=priority)
+        ]
 
     def _wake(self, now: Instant) -> list[Effect]:
         effects = self.pins.wake(now)
@@ -544,7 +554,7 @@ class Blobs:
             return self._fail(chunk.cid, "size-changed")
         length = min(fetch.asked[chunk.offset].length, chunk.size - chunk.offset)
         if len(chunk.data) != length:
-            return self._fail(chunk.cid, "piece-length")
+            return [] if _is_whole_piece(chunk) else self._fail(chunk.cid, "piece-length")
         source = self._sources[fetch.source]
         piece = fetch.asked[chunk.offset]
         for other in source.running.values():
@@ -554,7 +564,7 @@ class Blobs:
         fetch.on_piece(chunk.offset, length, self._share(fetch), now)
         fetch.byte_hops += length * (len(event.hops) - 1)
         if fetch.size is None:
-            fetch.on_size(chunk.size)
+            fetch.on_size(chunk.size, length)
             self._changed[fetch.source] = None
         written = WriteBlob(chunk.cid, chunk.offset, chunk.data, chunk.size)
         return [written, *self._request_more(fetch, now)]
@@ -590,3 +600,10 @@ class Blobs:
         if self._remove(cid) is None:
             return []
         return [CloseBlob(cid, keep=code not in UNTRUSTED), BlobFailed(cid, code)]
+
+
+def _is_whole_piece(chunk: Chunk) -> bool:
+    """Return whether a chunk may be a pushed blob, or answer a request made at another rate."""
+    length = len(chunk.data)
+    end = chunk.offset + length
+    return length > 0 and (end == chunk.size or (end < chunk.size and not length % PIECE_BYTES_MIN))

@@ -1,7 +1,8 @@
 """The state of one blob download: missing ranges, outstanding requests and their timeouts.
 
 `BlobFetch` only keeps the state, and `Blobs` sends the requests. Request windows (`paths.py`) are
-counted in pieces of `CHUNK_BYTES_MAX` bytes, and are halved when a request times out.
+counted in pieces, and are halved when a request times out. A piece has `CHUNK_BYTES_MAX` bytes, or
+fewer on a thin route.
 """
 
 from __future__ import annotations
@@ -173,12 +174,12 @@ class BlobFetch:
         """
         return self.pushed or (self.resumed > 0 and code == "hash-mismatch")
 
-    def on_size(self, size: int) -> None:
-        """Record the blob size learned from the first piece, and mark the rest of the blob as
+    def on_size(self, size: int, length: int) -> None:
+        """Record the blob size that the first piece told, and mark all after its `length` as
         missing.
         """
         self.size = size
-        self.gaps = MissingRanges(size, ((0, min(size, CHUNK_BYTES_MAX)),))
+        self.gaps = MissingRanges(size, ((0, length),))
 
     def use_paths(self, avoided: list[DeadLinks]) -> None:
         """Replace the fetch's paths, each given as the links it avoids. Retained paths keep their
@@ -191,7 +192,9 @@ class BlobFetch:
         """Return the number of outstanding pieces that were requested over `path`."""
         return sum(piece.path is path for piece in self.asked.values())
 
-    def next_request(self, path: FetchPath, share: int) -> Interval | None:
+    def next_request(
+        self, path: FetchPath, share: int, piece_bytes: int = CHUNK_BYTES_MAX
+    ) -> Interval | None:
         """Take the next byte range to request over `path`, or return None if none should be
         requested.
 
@@ -200,13 +203,19 @@ class BlobFetch:
 
         Args:
             share: This fetch's share of the node's budget of outstanding pieces.
+            piece_bytes: The size of a piece. Small ones are requested singly, because a source
+                splits a range only into pieces of the full size.
         """
+        if self.size is None and self.asked:
+            return None
         asked = self.asked_on(path)
         earned = WINDOW_FIRST + self.received_bytes // CHUNK_BYTES_MAX - len(self.asked)
         room = min(path.window - asked, share - self.busy, earned)
         batch = max(1, min(path.window // 4, WINDOW_BASE // 4, asked))
         if not self.gaps or room < batch or len(self.writing) >= WRITING_MAX:
             return None
+        if piece_bytes < CHUNK_BYTES_MAX:
+            return self.gaps.take(piece_bytes)
         return self.gaps.take(min(room * CHUNK_BYTES_MAX, WANT_BYTES_MAX))
 
     def on_requested(

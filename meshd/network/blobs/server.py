@@ -11,6 +11,7 @@ from msgspec import UNSET
 from meshd.base.waits import Pace
 from meshd.core import Effect, ReadBlob
 from meshd.routing.route_cache import DeadLinks
+from meshd.routing.route_rates import THIN_BPS, RouteRates, bytes_within
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, TRANSFER
 from protocols.blob import Want
@@ -21,7 +22,8 @@ from protocols.types import SECOND, Cid, Duration, Instant, NodeId, PacketId
 PIECE_LIFETIME_NS: Duration = 120 * SECOND
 """Time to live of the packets that carry blob pieces and requests for them.
 
-The time for which a packet may have to wait in gaps is added to it.
+The time for which a packet may have to wait in gaps is added to it, and so is the time that a thin
+route needs to transmit a piece and those ahead of it.
 """
 
 SENDING_MAX = 192
@@ -55,6 +57,12 @@ They leave before everything that is requested, so more of them would delay urge
 PUSH_AGAIN_NS = 600 * SECOND
 """Time after which a blob may be pushed to the same node again, which may have released it."""
 
+PUSH_NS = SECOND
+"""Longest transmission time of a pushed blob, which holds up the control messages behind it."""
+
+PUSHED_BYTES_MIN = 256
+"""Size up to which a blob is pushed at any rate, because a request for it would be larger."""
+
 PieceRequest = tuple[Cid, int, int, DeadLinks]
 """A request for one piece: (CID, offset, length, links that the response must avoid)."""
 
@@ -69,6 +77,7 @@ class BlobServer:
     def __init__(self, me: NodeId, router: Router) -> None:
         self._me = me
         self._router = router
+        self._rates = RouteRates(me, router)
         self._ids = PacketIds(me, "d")
         self._queues: dict[NodeId, dict[PieceRequest, Duration]] = {}
         """The queued piece requests of each peer, each with the lifetime of its response.
@@ -76,6 +85,8 @@ class BlobServer:
         A peer moves to the end when it has been served.
         """
         self._sending: dict[PacketId, NodeId] = {}
+        self._slow: dict[PacketId, tuple[NodeId, PieceRequest]] = {}
+        """The unacknowledged pieces on thin routes, for which a repeated request is ignored."""
         self._sending_to: Counter[NodeId] = Counter()
         self._pushed: OrderedDict[tuple[Cid, NodeId], Instant] = OrderedDict()
         """The time at which each recent push left, or will leave when its gap ends."""
@@ -101,8 +112,13 @@ class BlobServer:
         for offset in range(want.offset, want.offset + want.length, CHUNK_BYTES_MAX):
             length = min(CHUNK_BYTES_MAX, want.offset + want.length - offset)
             request = (want.cid, offset, length, want.avoid or ())
-            if len(queue) < QUEUED_MAX and request not in queue:
-                queue[request] = lifetime_ns
+            is_served = request in queue or (peer, request) in self._slow.values()
+            if len(queue) < QUEUED_MAX and not is_served:
+                pieces = len(queue) + self._sending_to[peer] + 1
+                sending_ns = self._rates.sending_ns(peer, pieces * length, now, pieces)
+                queue[request] = lifetime_ns + sending_ns
+        if not queue:
+            del self._queues[peer]
         return self._serve(now)
 
     def push(self, cid: Cid, node: NodeId, now: Instant) -> list[Effect]:
@@ -128,7 +144,8 @@ class BlobServer:
             self._pushed.popitem(last=False)
         packet = self._ids.next(now)
         lifetime_ns = piece_lifetime_ns(gap_ns, self._router.pace)
-        return [ReadBlob(packet, cid, 0, PUSHED_BYTES_MAX, node, lifetime_ns, whole=True)]
+        bytes_max = pushed_bytes_max(self._rates.to_bps(node, now))
+        return [ReadBlob(packet, cid, 0, bytes_max, node, lifetime_ns, whole=True)]
 
     def _gap_ns(self, node: NodeId, now: Instant) -> Duration:
         """Return how long a packet to a node has to wait in predicted gaps, or 0 if in none."""
@@ -142,6 +159,7 @@ class BlobServer:
         peer = self._sending.pop(packet, None)
         if peer is None:
             return []
+        self._slow.pop(packet, None)
         self._sending_to[peer] -= 1
         if not self._sending_to[peer]:
             del self._sending_to[peer]
@@ -162,10 +180,17 @@ class BlobServer:
             packet = self._ids.next(now)
             self._sending[packet] = peer
             self._sending_to[peer] += 1
+            if self._rates.to_bps(peer, now) < THIN_BPS:
+                self._slow[packet] = peer, request
             effects.append(
                 ReadBlob(packet, cid, offset, length, peer, lifetime_ns, avoid=avoid or UNSET)
             )
         return effects
+
+
+def pushed_bytes_max(rate_bps: float) -> int:
+    """Return the size of the largest blob that is pushed over a route with this rate."""
+    return bytes_within(PUSH_NS, rate_bps, PUSHED_BYTES_MIN, PUSHED_BYTES_MAX)
 
 
 def piece_lifetime_ns(gap_ns: Duration, pace: Pace) -> Duration:

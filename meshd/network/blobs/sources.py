@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from itertools import accumulate, islice
+from math import inf
 
 from meshd.network.blobs.fetch import BlobFetch
 from meshd.network.blobs.paths import DeliveryRate
 from meshd.routing.earliest_arrival import transmission_ns
+from meshd.routing.route_rates import THIN_BPS, RouteRates, piece_bytes_at
 from meshd.routing.router import Router
-from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.features import V4
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
@@ -23,6 +24,12 @@ SHARED_NS = SECOND
 
 FIRST_PIECES_NS = 4 * SECOND
 """Transmission time of the first pieces of all running fetches, which limits their number."""
+
+THIN_SLOWDOWN = 3
+"""Factor by which other traffic may slow a transfer on a thin route before it counts as late."""
+
+WANT_BYTES = 120
+"""Typical payload of a request for pieces, plus the acknowledgement of one piece."""
 
 BEGUN_MAX = 16
 """Number of the oldest fetches of a priority that are searched for blobs of known size."""
@@ -34,9 +41,10 @@ REVIEW_GAP_NS = SECOND
 class BlobSource:
     """The queue of fetches from one node, and the predicted contact with that node."""
 
-    def __init__(self, node: NodeId, router: Router, now: Instant) -> None:
+    def __init__(self, node: NodeId, router: Router, rates: RouteRates, now: Instant) -> None:
         self.node = node
         self._router = router
+        self._rates = rates
         self._queues: dict[int, OrderedDict[Cid, BlobFetch]] = {}
         """All fetches from the node, whether they run or not, by priority and then by age."""
         self.running: dict[Cid, BlobFetch] = {}
@@ -79,6 +87,17 @@ class BlobSource:
         """Time at which the prediction has to be repeated, or None if it never has to."""
         self._reviewed_at = now
         self._ends_in_gap: bool | None = None
+        self._rate_bps = self.window.rate_bps
+        """The rate of the slowest planned link on the path of the pieces."""
+        self.request_ns = 0
+        """The transmission time of one request, or 0 unless its route is thin."""
+        if not self.is_in_gap:
+            if (from_bps := self._rates.from_bps(self.node, now)) < THIN_BPS:
+                self._rate_bps = from_bps
+            self.request_ns = self._rates.sending_ns(self.node, WANT_BYTES, now)
+        # Where relays carry the pieces, each round trip moves one window, so they remain large.
+        self.piece_bytes = piece_bytes_at(inf if self.window.wait_ns else self._rate_bps)
+        """The size of the pieces to request."""
 
     def on_routes_changed(self, now: Instant) -> None:
         """Bring the next review forward."""
@@ -116,12 +135,14 @@ class BlobSource:
     @property
     def _piece_ns(self) -> Duration:
         """The transmission time of one piece on the slowest planned link, or 0 if unknown."""
-        return transmission_ns(CHUNK_BYTES_MAX, self.window.rate_bps)
+        return transmission_ns(self.piece_bytes, self._rate_bps)
 
     def sending_ns(self, size_bytes: int) -> Duration:
-        """Return the transmission time of a new request's pieces and of all outstanding ones."""
+        """Return the time to allow for a new request's pieces and for all outstanding ones."""
         pieces = sum(len(fetch.asked) for fetch in self.opened.values())
-        return pieces * self._piece_ns + transmission_ns(size_bytes, self.window.rate_bps)
+        pieces_ns = pieces * self._piece_ns + transmission_ns(size_bytes, self._rate_bps)
+        slowdown = THIN_SLOWDOWN if self._rate_bps < THIN_BPS else 1
+        return slowdown * pieces_ns + THIN_SLOWDOWN * len(self.opened) * self.request_ns
 
     def carry_ns(self, now: Instant) -> Duration:
         """Return for how long relays have to carry a request that is sent now, and its response."""
@@ -148,9 +169,10 @@ class BlobSource:
         """
         if self.is_in_gap or not self._queues:
             return []
-        count_max = max(1, min(count_max, FIRST_PIECES_NS // max(1, self._piece_ns)))
+        first_ns = max(1, self._piece_ns, self.request_ns)
+        count_max = max(1, min(count_max, FIRST_PIECES_NS // first_ns))
         fetches = list(islice(self._queues[max(self._queues)].values(), count_max))
-        shared_bytes = self.window.rate_bps / 8 * SHARED_NS / SECOND
+        shared_bytes = self._rate_bps / 8 * SHARED_NS / SECOND
         for count, size in enumerate(accumulate(fetch.size or 0 for fetch in fetches[:-1]), 1):
             if size >= shared_bytes and self._is_before_gap():
                 return fetches[:count]

@@ -3,7 +3,7 @@
 A packet costs each hop about the same CPU time however little it carries. A node that is overloaded
 (see `LocalHealth`) or holds many packets therefore sends each destination one packet per batching
 interval, containing all small payloads offered since the previous one. Interactive payloads are
-never delayed.
+never delayed. The same happens on a thin route, where headers and acknowledgements are costly.
 
 Bursts of control messages, such as the offers for a batch of shards, are combined even without
 overload. Such a parcel is sent as soon as the node's event queue is empty.
@@ -13,12 +13,15 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from dataclasses import dataclass, field, replace
+from math import inf
 
 import protocols
 from meshd.base.waits import Pace
 from meshd.core import Effect, PayloadAccepted, PayloadArrived, PayloadLost, PayloadOffered
 from meshd.core.refusals import refusal
+from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.local_health import LocalHealth
+from meshd.routing.route_rates import RouteRates, bytes_within
 from protocols.bounds import PARCEL_PARTS_MAX
 from protocols.errors import ProtocolError
 from protocols.forward import Packet, PacketIds, Parcel, Part
@@ -39,6 +42,15 @@ SMALL_BYTES = 4_096
 
 FULL_BYTES = 64 * 1_024
 """Total payload size at which a batch is sent without waiting for its deadline."""
+
+FULL_NS = 4 * SECOND
+"""Transmission time at which a batch for a thin route is full, as it holds up other packets."""
+
+INTERVAL_BYTES = 1_200
+"""Bytes whose transmission time is the batching interval of a thin route: four packet headers."""
+
+INTERVAL_BACK_BYTES = 180
+"""The same for the opposite direction, which has to carry the acknowledgements: four of them."""
 
 SLACK_SHARE = 4
 """Divisor that turns the current overload delay (`LocalHealth.slack_ns`) into the batching
@@ -89,7 +101,10 @@ class _Batch:
 class PayloadBatcher:
     """Combines small outgoing payloads into parcels, and splits incoming parcels into payloads."""
 
-    def __init__(self, me: NodeId, local_health: LocalHealth, pace: Pace) -> None:
+    def __init__(
+        self, me: NodeId, local_health: LocalHealth, pace: Pace, rates: RouteRates | None = None
+    ) -> None:
+        self._rates = rates
         self._burst: Counter[NodeId] = Counter()
         self._burst_until: Instant = 0
         self._me = me
@@ -120,10 +135,12 @@ class PayloadBatcher:
                 the payload waits in a batch.
         """
         lane = offer.destination, offer.priority
-        wait_ns = self._wait_ns(held_count)
+        thin_ns = self._thin_wait_ns(offer.destination, now)
+        wait_ns = max(self._wait_ns(held_count), thin_ns)
         is_burst = self._continues_burst(offer, now)
         if not (wait_ns or is_burst or lane in self._batches) or not self._may_wait(offer):
-            return [offer]
+            # A report must not overtake the blobs that were pushed for it.
+            return [self._pack(lane, now), offer] if thin_ns and lane in self._batches else [offer]
         if self._expires_apart(offer, lane, now):
             return [self._pack(lane, now), *self.add(offer, held_count, now)]
         if lane not in self._batches:
@@ -136,7 +153,9 @@ class PayloadBatcher:
         batch.offers.append(offer)
         batch.bytes += len(offer.payload)
         batch.expires_at = min(batch.expires_at, now + offer.lifetime_ns)
-        full = batch.bytes >= FULL_BYTES or len(batch.offers) == PARCEL_PARTS_MAX
+        rate_bps = self._rates.to_bps(offer.destination, now) if self._rates else inf
+        full_bytes = bytes_within(FULL_NS, rate_bps, 0, FULL_BYTES)
+        full = batch.bytes >= full_bytes or len(batch.offers) == PARCEL_PARTS_MAX
         return [self._pack(lane, now)] if full else []
 
     def _expires_apart(self, offer: PayloadOffered, lane: Lane, now: Instant) -> bool:
@@ -171,6 +190,15 @@ class PayloadBatcher:
         wait_ns = min(self._local_health.slack_ns // SLACK_SHARE, self._pace.stretch(WAIT_MAX_NS))
         return wait_ns if wait_ns >= WAIT_MIN_NS else WAIT_MIN_NS * (held_count >= HELD_MANY)
 
+    def _thin_wait_ns(self, node: NodeId, now: Instant) -> Duration:
+        """Return the batching interval that the rates of the route to a node call for, or 0."""
+        if self._rates is None:
+            return 0
+        there_ns = transmission_ns(INTERVAL_BYTES, self._rates.to_bps(node, now))
+        back_ns = transmission_ns(INTERVAL_BACK_BYTES, self._rates.from_bps(node, now))
+        wait_ns = min(max(there_ns, back_ns), WAIT_MAX_NS)
+        return wait_ns if wait_ns >= WAIT_MIN_NS else 0
+
     def _may_wait(self, offer: PayloadOffered) -> bool:
         return (
             offer.priority is not Priority.INTERACTIVE
@@ -182,7 +210,7 @@ class PayloadBatcher:
 
     def _pack(self, lane: Lane, now: Instant) -> PayloadOffered:
         batch = self._batches.pop(lane)
-        self._free_at[lane] = now + self._wait_ns(0)
+        self._free_at[lane] = now + max(self._wait_ns(0), self._thin_wait_ns(lane[0], now))
         first, *others = batch.offers
         lifetime_ns = batch.expires_at - now
         if not others:

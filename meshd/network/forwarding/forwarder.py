@@ -54,6 +54,7 @@ from meshd.network.forwarding.full_links import FullLinks
 from meshd.network.forwarding.lanes import frame_bytes
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.network.forwarding.presence_lookups import PresenceLookups
+from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import NextHop, Router, Routing
 from protocols.bounds import DEAD_LINKS_MAX, HOP_LIMIT_MAX, PAYLOAD_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
@@ -155,7 +156,7 @@ class Forwarder:
         self._flow = FlowControl(router, self._custody)
         self.full_links = FullLinks(me, router, self._custody)
         self._detours = Detours(me, router, self.full_links)
-        self._batcher = PayloadBatcher(me, router.local_health, router.pace)
+        self._batcher = PayloadBatcher(me, router.local_health, router.pace, RouteRates(me, router))
         self._seen: OrderedDict[Key, None] = OrderedDict()
         self._delivered: OrderedDict[PacketId, None] = OrderedDict()
         self._draining = False

@@ -21,13 +21,15 @@ from meshd.core import (
     Persist,
 )
 from meshd.network.letters.quotas import LetterQuotas
+from meshd.routing.earliest_arrival import transmission_ns
+from meshd.routing.route_rates import PACKET_OVERHEAD_BYTES, THIN_BPS, RouteRates
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, PROMPT, TRANSFER
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.forward import PacketIds
 from protocols.letter import Letter, Receipt
-from protocols.types import MILLISECOND, SECOND, Instant, NodeId, PacketId
+from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId, PacketId
 
 LETTER_PORT = "letter"
 """Packet port that carries letters and their receipts."""
@@ -54,6 +56,9 @@ ROUTE_BACK_NS = SECOND // 4
 
 It gives gossip time to tell the receiver about the return route for the receipt.
 """
+
+LETTER_OVERHEAD_BYTES = PACKET_OVERHEAD_BYTES + 120
+"""Typical size of an empty letter or of a receipt on a link, with its acknowledgement."""
 
 LETTER_ROW = "letter/"
 """Key prefix of the stored rows that hold outgoing letters until they are delivered or expire."""
@@ -105,6 +110,8 @@ class LetterInTransit:
 
     It is set when a copy is predicted to arrive before the expiry but the round trip is slow.
     """
+    sending_ns: Duration = 0
+    """Time that a thin route needs for the latest copy and those ahead of it, or else 0."""
 
 
 class LetterOutbox:
@@ -118,6 +125,7 @@ class LetterOutbox:
         self._me = me
         self._router = router
         self._pace = router.pace
+        self._rates = RouteRates(me, router)
         self._ids = PacketIds(me, "l")
         self._sending: dict[PacketId, LetterInTransit] = {}
         self._quotas = LetterQuotas()
@@ -223,7 +231,10 @@ class LetterOutbox:
         effects: list[Effect] = []
         for sending in [other for other in self._sending.values() if other.wake_at <= now]:
             posted = sending.posted
-            if sending.receipt_due > now and self._waits_for_contact(posted.destination, now):
+            if sending.receipt_due > now and (
+                (sending.sending_ns and self._is_thin(posted.destination, now))
+                or self._waits_for_contact(posted.destination, now)
+            ):
                 wake_at = min(sending.receipt_due, now + self._pace.stretch(REVIEW_NS))
                 self._sending[posted.letter.id] = replace(sending, wake_at=wake_at)
             else:
@@ -236,6 +247,9 @@ class LetterOutbox:
         """
         trip_ns = self._router.delays_from(self._me, now).get(destination)
         return trip_ns is None or TRANSFER.is_gap(trip_ns)
+
+    def _is_thin(self, node: NodeId, now: Instant) -> bool:
+        return self._rates.slowest_bps(node, now) < THIN_BPS
 
     # --- one letter -------------------------------------------------------------------------------
 
@@ -252,6 +266,8 @@ class LetterOutbox:
         tries = sending.tries + 1
         round_trip = self._router.round_trip(destination, now)
         there, back = (way.arrive for way in round_trip) if round_trip else (now, now)
+        sending_ns = self._sending_ns(sending.posted, now)
+        back += sending_ns
         late_at = back + self._pace.stretch(RECEIPT_BACKOFF.delay_ns(sending.tries))
         receipt_due = min(late_at, letter.expires_at)
         awaited_until = sending.awaited_until
@@ -259,7 +275,13 @@ class LetterOutbox:
             awaited_until = max(awaited_until, late_at + PASS_TOLERANCE_NS)
         wake_at = min(receipt_due, now + self._pace.stretch(REVIEW_NS))
         self._sending[letter.id] = LetterInTransit(
-            sending.posted, packet, wake_at, tries, receipt_due, awaited_until=awaited_until
+            sending.posted,
+            packet,
+            wake_at,
+            tries,
+            receipt_due,
+            awaited_until=awaited_until,
+            sending_ns=sending_ns,
         )
         self._letter_of_packet[packet] = letter.id
         payload = protocols.LETTER.encode(self._with_order(sending.posted))
@@ -267,6 +289,20 @@ class LetterOutbox:
         return [
             PayloadOffered(packet, destination, LETTER_PORT, payload, lifetime_ns, durable=True)
         ]
+
+    def _sending_ns(self, posted: PostedLetter, now: Instant) -> Duration:
+        """Return the time that thin links need for all letters to a node, and for their receipts.
+
+        The result is 0 if the route is fast in both directions.
+        """
+        node = posted.destination
+        if not self._is_thin(node, now):
+            return 0
+        letters = (each.posted for each in self._sending.values())
+        sizes = [len(each.letter.body) for each in letters if each.destination == node]
+        headers_bytes = len(sizes) * LETTER_OVERHEAD_BYTES
+        there_ns = transmission_ns(sum(sizes) + headers_bytes, self._rates.to_bps(node, now))
+        return there_ns + transmission_ns(headers_bytes, self._rates.from_bps(node, now))
 
     def _with_order(self, posted: PostedLetter) -> Letter:
         """Return a letter with the fields filled in that let the receiver restore stream order.

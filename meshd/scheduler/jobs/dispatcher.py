@@ -69,6 +69,10 @@ class ShardDispatcher:
     def place(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Start placing the job's shards that are ready to run, by auction or in batches."""
         job.on_attempt()
+        backlogged = self._leases.backlogged(now)
+        if times := [at for node, at in backlogged.items() if job.unfinished[node]]:
+            job.place_by(min(times))
+            return []
         if self._batcher and is_tiny(job) and any(job.unfinished[n] for n in job.batch_sizes):
             if job.waiting:
                 job.place_by(now + NEXT_OFFERS_NS)
@@ -197,6 +201,9 @@ class ShardDispatcher:
         node = placement.node
         job.on_decided(shard)
         if node is None or not stages.may_start(job, shard):
+            return []
+        if shard not in job.gangs and (room_at := self._leases.backlogged(now).get(node)):
+            job.place_by(room_at)
             return []
         job.watches[shard].on_auctioned(placement.begins_at)
         pushed = stages.pushed(job, shard, node)

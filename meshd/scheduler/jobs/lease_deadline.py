@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from meshd.routing.earliest_arrival import transmission_ns
+from meshd.routing.route_rates import THIN_BPS, RouteRates
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PROMPT
 from meshd.scheduler.placement.node_loads import LoadTable
+from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 LEASE_NS = 6 * SECOND
@@ -44,6 +47,12 @@ During a contact they outlast the tolerated clock error. A missed pass uses up t
 that no neighbour watches, such as one behind a relay, keeps its lease for two missed passes.
 """
 
+SHARD_TRAFFIC_BYTES = 800
+"""Typical bytes of one shard's messages in each direction, with a small input or output."""
+
+BACKLOG_MAX_NS = 5 * SECOND
+"""Backlog of a thin route at which offers pause. They overtake the files that their shards need."""
+
 
 def lease_length_ns(work_ns: Duration) -> Duration:
     """Return the lease duration for a shard: three times its expected run time, within limits.
@@ -65,6 +74,41 @@ class LeaseDeadlines:
         self._loads = loads
         self._known: tuple[Instant, dict[tuple[NodeId, Duration], Instant]] = (0, {})
         self._intermittent: tuple[Instant, dict[NodeId, bool]] = (0, {})
+        self._rates = RouteRates(me, router)
+        self._backlogs: dict[NodeId, tuple[Instant, Instant]] = {}
+        """The start and the end of the period in which offers occupy each holder's thin route."""
+
+    def on_offer(self, node: NodeId, now: Instant) -> None:
+        """Add an offer to the backlog of the route to a node, if that route is thin."""
+        rate_bps = self._rates.slowest_bps(node, now)
+        if rate_bps < THIN_BPS:
+            self._backlogs = {each: span for each, span in self._backlogs.items() if span[1] > now}
+            begin = self._loads.gaps.arrival(node, now) or now
+            backlog_ns = self.backlog_ns(node, now) + transmission_ns(SHARD_TRAFFIC_BYTES, rate_bps)
+            self._backlogs[node] = begin, begin + backlog_ns
+
+    def backlog_ns(self, node: NodeId, now: Instant) -> Duration:
+        """Return the time that a thin route to a node still needs for offers and their answers."""
+        begin, end = self._backlogs.get(node, (now, now))
+        return max(0, end - max(now, begin))
+
+    def backlogged(self, now: Instant) -> dict[NodeId, Instant]:
+        """Return the nodes in contact that get no offer for now, each with the time of the next."""
+        return {
+            node: end - BACKLOG_MAX_NS // 2
+            for node, (begin, end) in self._backlogs.items()
+            if begin <= now < end - BACKLOG_MAX_NS
+        }
+
+    def thin_allowance_ns(self, node: NodeId, now: Instant) -> Duration:
+        """Return the time by which a thin route lengthens the leases of a node, or 0 if it is fast.
+
+        A renewal may wait behind pieces of blobs, and frequent renewals would fill the route.
+        """
+        rate_bps = self._rates.slowest_bps(node, now)
+        if rate_bps >= THIN_BPS:
+            return 0
+        return min(LONG_LEASE_NS, transmission_ns(2 * CHUNK_BYTES_MAX, rate_bps))
 
     def lease_ns(self, usual_ns: Duration) -> Duration:
         """Return the lease duration to put in an offer, given the normal duration `usual_ns`.
@@ -89,12 +133,13 @@ class LeaseDeadlines:
             trip_ns = self._loads.trip_ns(node, now)
             slack_ns = self._router.local_health.slack_ns
             wait_ns = self._router.pace.stretch(patience_ns) + 2 * slack_ns
+            wait_ns += self.thin_allowance_ns(node, now)
             leaves_at = now + trip_ns + wait_ns
             route = self._router.predict(node, self._me, leaves_at)
             arrives_at = leaves_at + trip_ns if route is None else route.arrive
             has_gap = PROMPT.is_gap(arrives_at - leaves_at - trip_ns)
             deadlines[node, patience_ns] = arrives_at + (wait_ns if has_gap else 0)
-        return deadlines[node, patience_ns]
+        return deadlines[node, patience_ns] + self.backlog_ns(node, now)
 
     def is_intermittent(self, node: NodeId, now: Instant) -> bool:
         """Return whether passes connect a holder and this node."""

@@ -11,6 +11,7 @@ next holder has finished, it gets the shard back under a further epoch.
 
 from __future__ import annotations
 
+import dataclasses
 from typing import assert_never
 
 from msgspec.structs import replace
@@ -132,9 +133,10 @@ class Leases:
         job.watches[shard].on_offered(lot.work_ns, lease_ns, booking, awaits_input=awaits_input)
         is_ahead = bool(self._loads.gaps.arrival(node, now))
         job.lease(shard, node, is_ahead=is_ahead, resumed_ns=job.shards[shard].saved_ns)
+        self._deadlines.on_offer(node, now)
         self._extend(job, shard, now)
         self._loads.on_sent(node, (job.name, shard), lot.work_ns, now, booking)
-        lease_ns = self._deadlines.lease_ns(lease_ns)
+        lease_ns = self._deadlines.lease_ns(lease_ns) + self._deadlines.thin_allowance_ns(node, now)
         leaders = self._leaders(job.name)
         offer = stages.offer_of(job, shard, self._me, lease_ns, leaders, now)
         options = stages.options_of(
@@ -162,6 +164,10 @@ class Leases:
         epoch = job.shards[shard].epoch
         adopt = Adopt(job.name, shard, epoch, claim.epoch, self._leaders(job.name))
         return self._send_lease(job, adopt, now)
+
+    def backlogged(self, now: Instant) -> dict[NodeId, Instant]:
+        """Return the nodes whose thin routes are full of offers, and when each has room again."""
+        return self._deadlines.backlogged(now)
 
     def _is_long(self, job: ActiveJob, shard: int) -> bool:
         """Return whether a shard gets the long lease, which every possible leader must expect."""
@@ -205,6 +211,8 @@ class Leases:
         holder = job.shards[lease.shard].holder
         assert holder is not None
         sent = self._messenger.send(holder, lease, now, haul_bytes or None)
+        if backlog_ns := self._deadlines.backlog_ns(holder, now):
+            sent = dataclasses.replace(sent, lifetime_ns=sent.lifetime_ns + backlog_ns)
         job.on_sent(sent.packet, lease.shard)
         event = "offered" if isinstance(lease, Offer) else "adopted"
         report = ReportJob(job.name, event, lease.shard, holder)

@@ -20,6 +20,7 @@ import msgspec
 import protocols
 from meshd.core import BlobPushed, Effect, PayloadArrived, Persist, ReportJob
 from meshd.core.refusals import refusal
+from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, NO_WAIT, PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.acceptance import Durability
@@ -179,6 +180,7 @@ class JobReplicator:
         self._coordinated = coordinated
         self._me = me
         self._router = router
+        self._rates = RouteRates(me, router)
         self.runs_earlier_release = router.directory.runs_earlier_release
         self._loads = loads
         self._pace = router.pace
@@ -514,7 +516,8 @@ class JobReplicator:
         Without a known route, only the allowance for processing delays is returned.
         """
         route = self._router.predict(self._me, node, at)
-        return self._router.local_health.slack_ns + (0 if route is None else route.travel_ns)
+        allowance_ns = self._router.local_health.slack_ns + self._rates.blocking_ns(node, at)
+        return allowance_ns + (0 if route is None else route.travel_ns)
 
     def _gap_ns(self, node: NodeId, at: Instant) -> Duration:
         """Return how long a message sent to `node` at `at` and its reply wait for contacts, or 0.

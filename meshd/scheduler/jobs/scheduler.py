@@ -47,6 +47,7 @@ from meshd.core import (
 )
 from meshd.core.refusals import refusal
 from meshd.core.trust.trust import Trust
+from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.acceptance import Durability
 from meshd.scheduler.jobs.attempts import attempt_ids, first_id
@@ -180,6 +181,7 @@ class Scheduler:
             lambda: advertised_by(router, self._me),
             router.outages,
             self.gaps,
+            RouteRates(self._me, router),
         )
 
     def _message_handlers(self) -> dict[type, Callable[[NodeId, Any, Instant], list[Effect]]]:

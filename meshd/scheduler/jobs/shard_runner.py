@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from math import inf
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -26,8 +27,10 @@ from meshd.core import (
     StopShard,
 )
 from meshd.core.trust.trust import Trust
+from meshd.network.blobs.server import pushed_bytes_max
 from meshd.routing.local_health import LocalHealth
 from meshd.routing.outages import Outages
+from meshd.routing.route_rates import RouteRates
 from meshd.scheduler.jobs.batches import BATCH_NS
 from meshd.scheduler.jobs.held_shard import HeldShard as HeldShard
 from meshd.scheduler.jobs.held_shard import Lease as Lease
@@ -133,6 +136,7 @@ class ShardRunner:
         features: Callable[[], Sequence[str]] = tuple,
         outages: Outages | None = None,
         gaps: Gaps | None = None,
+        rates: RouteRates | None = None,
     ) -> None:
         self._features = features
         """Returns the features that this node advertises, which name its platforms."""
@@ -154,6 +158,7 @@ class ShardRunner:
         self.held: dict[Lease, HeldShard] = {}
         self.schedule: SlotSchedule[Lease] = SlotSchedule(policy.slots)
         self._gaps = gaps
+        self._rates = rates
         self.renewals = Renewals(me, gaps)
         self._draining = False
         self._replica_slots = 0.0
@@ -649,7 +654,9 @@ class ShardRunner:
             output = shard.finished.output
             sink = shard.offer.sink
             if output is not None and data is not None and sink not in (None, self._me):
-                effects.append(self._messenger.push(sink, output, data, now))
+                rate_bps = self._rates.to_bps(sink, now) if self._rates else inf
+                if len(data) <= pushed_bytes_max(rate_bps):
+                    effects.append(self._messenger.push(sink, output, data, now))
             effects.append(sent)
         return effects
 

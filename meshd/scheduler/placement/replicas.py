@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection
 
+from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
 from meshd.routing.tolerances import STEADY
 from meshd.scheduler.placement.constraints import plane_of
@@ -23,6 +24,9 @@ AHEAD_MAX_NS = 20 * MINUTE
 RANK_STEP_NS = SECOND
 """Granularity for comparing worst-case delays: any node always within it ranks like a neighbour."""
 
+REPLICA_RATE_MIN_BPS = 32e3
+"""Lowest rate of the route to a replica. Each job's heartbeats alone take about 2 kb/s."""
+
 
 def choose_replicas(
     router: Router,
@@ -34,8 +38,8 @@ def choose_replicas(
 ) -> list[NodeId]:
     """Return the nodes that could replicate a job's state, best first.
 
-    Only nodes that accept remote work and are in `STEADY` contact at every sampled time qualify.
-    They are ranked by these criteria, in order:
+    Only nodes that accept remote work and are in `STEADY` contact at every sampled time qualify,
+    and none behind a link below `REPLICA_RATE_MIN_BPS`. These criteria rank them, in order:
 
     1. Continuously connected nodes come before nodes with short gaps, such as handovers.
     2. Satellites come before ground stations. A ground station depends on the satellite above it,
@@ -48,12 +52,14 @@ def choose_replicas(
         ends_at: The job's deadline.
     """
     delays = router.delays_from(me, now)
+    rates = RouteRates(me, router)
     near = [
         node
         for node, (beacon, _) in loads.view(now).items()
         if node not in taken and node != me and beacon.kinds
         if node in delays and not STEADY.is_gap(delays[node])
         if node not in router.directory.suspects
+        if rates.slowest_bps(node, now) >= REPLICA_RATE_MIN_BPS
     ]
     if not near:
         return []

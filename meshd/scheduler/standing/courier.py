@@ -4,16 +4,23 @@ from __future__ import annotations
 
 import protocols
 from meshd.base.waits import Backoff
-from meshd.core import PayloadOffered
+from meshd.core import PayloadOffered, ReadBlob
+from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols.forward import PacketIds
 from protocols.priority import Priority
 from protocols.standing import StandingMessage
-from protocols.types import SECOND, Instant, NodeId
+from protocols.types import SECOND, Cid, Instant, NodeId
 
 ANSWER_BACKOFF = Backoff(10 * SECOND, 320 * SECOND)
 """Time, beyond the predicted round trip, to wait for an answer before retransmitting."""
+
+PIECES_AWAITED = 16
+"""Number of pieces of blobs that a thin route may send before a message is retransmitted.
+
+A report is answered only when its results have been fetched, and its repetition would delay them.
+"""
 
 LINGER_NS = PASS_TOLERANCE_NS
 """Time for which a message outlives its timeout, as its pass may be late or busy with blobs."""
@@ -30,6 +37,7 @@ class Courier:
         self._me = me
         self._port = port
         self._router = router
+        self.rates = RouteRates(me, router)
         self._ids = PacketIds(me, use)
 
     def departure(self, node: NodeId, now: Instant) -> Instant:
@@ -48,11 +56,18 @@ class Courier:
         trip_ns = trip[1].arrive - now if trip else 0
         margin_ns = self._router.pace.stretch(ANSWER_BACKOFF.delay_ns(tries))
         payload = protocols.STANDING.encode(message)
-        lifetime_ns = trip_ns + margin_ns + LINGER_NS
+        sending_ns = self.rates.sending_ns(node, len(payload), now)
+        sending_ns += PIECES_AWAITED * self.rates.blocking_ns(node, now)
+        lifetime_ns = trip_ns + sending_ns + margin_ns + LINGER_NS
         packet = self._ids.next(now)
         return PayloadOffered(
             packet, node, self._port, payload, lifetime_ns, priority=Priority.CONTROL
         )
+
+    def push(self, node: NodeId, cid: Cid, bytes_max: int, now: Instant) -> ReadBlob:
+        """Return the effect that sends a stored blob unrequested, unless it is too large."""
+        lifetime_ns = self._router.pace.stretch(LINGER_NS)
+        return ReadBlob(self._ids.next(now), cid, 0, bytes_max, node, lifetime_ns, whole=True)
 
 
 def answer_due(sent: PayloadOffered, now: Instant) -> Instant:

@@ -39,16 +39,20 @@ from meshd.core import (
 )
 from meshd.core.refusals import refusal
 from meshd.core.trust.trust import Trust
+from meshd.network.blobs.server import PUSHED_BYTES_MIN
 from meshd.network.files.names import matches
 from meshd.network.files.published import PublishedFiles
+from meshd.routing.route_rates import THIN_BPS
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PROMPT
+from meshd.scheduler.jobs.child_host import PUSH_LEAD_NS
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.sink import FETCH_NS
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.jobs.store import persist_first
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.standing.courier import Courier, answer_due
+from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.errors import ProtocolError
 from protocols.files import PublishedFile
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
@@ -90,6 +94,12 @@ ORPHANED_NS = 30 * 24 * HOUR
 START_RETRY_NS = MINUTE
 """Interval at which a node that cannot start a standing job's runs tries again."""
 
+CONFIRMATION_BYTES = 64
+"""Bytes with which the origin confirms one result in a batch.
+
+A result is pushed only if it takes no longer than its confirmation, which then still sets the pace.
+"""
+
 TASK_DEADLINE_S = 604_800.0
 """Deadline of the job for one file, which is the longest possible, since it may wait for power."""
 
@@ -126,6 +136,10 @@ class Duty:
     """The other results that the origin has not collected, oldest first."""
     announced: set[JobId] = field(default_factory=set)
     """The results that have been announced since the last timeout or new link."""
+    pushed: set[JobId] = field(default_factory=set)
+    """The uncollected results that have been offered to the origin unrequested."""
+    announce_at: Instant | None = None
+    """Time at which the report follows the results that have been pushed ahead of it."""
     missing: set[Cid] = field(default_factory=set)
     """The blobs of the program that have not arrived."""
     unfetched: set[Cid] = field(default_factory=set)
@@ -140,6 +154,10 @@ class Duty:
     @property
     def key(self) -> tuple[NodeId, JobId]:
         return self.row.origin, self.row.order.job
+
+    @property
+    def priority(self) -> int:
+        return self.row.order.spec.priority
 
     @property
     def program(self) -> tuple[Cid, ...]:
@@ -211,7 +229,7 @@ class StandingMember:
         times = (
             at
             for duty in self._duties.values()
-            for at in (duty.report_at, duty.start_at, duty.heard_at + ORPHANED_NS)
+            for at in (duty.report_at, duty.announce_at, duty.start_at, duty.heard_at + ORPHANED_NS)
         )
         return min((at for at in times if at is not None), default=None)
 
@@ -253,7 +271,9 @@ class StandingMember:
         if duty.heard_at + ORPHANED_NS <= now:
             return self._discard(duty, "orphaned")
         effects = self._start(duty, now) if duty.start_at and duty.start_at <= now else []
-        if duty.report_at is not None and duty.report_at <= now:
+        if duty.announce_at is not None and duty.announce_at <= now:
+            effects += self._announce(duty, now)
+        elif duty.report_at is not None and duty.report_at <= now:
             duty.announced.clear()
             effects += self._report(duty, now)
             duty.tries += 1
@@ -372,6 +392,7 @@ class StandingMember:
             result = duty.urgent.pop(task, None) or duty.routine.pop(task, None)
             if result is not None:
                 duty.announced.discard(task)
+                duty.pushed.discard(task)
                 duty.tries = 0
                 effects += [Persist(TASK_ROW + task, None), *map(BlobUnwanted, result.cids)]
         if effects and (duty.unannounced() or duty.is_over):
@@ -472,12 +493,44 @@ class StandingMember:
 
         A report is built only when it can leave, so it lists the urgent results of the whole gap.
         """
-        row = duty.row
-        departure = self._courier.departure(row.origin, now)
+        departure = self._courier.departure(duty.row.origin, now)
         if PROMPT.stretched(self._pace).is_gap(departure - now):
             duty.report_at = departure
             duty.tries = 0
             return []
+        pushes = self._push(duty, now)
+        if not pushes and duty.announce_at is None:
+            return self._announce(duty, now)
+        duty.report_at = None
+        duty.announce_at = duty.announce_at or now + self._pace.stretch(PUSH_LEAD_NS)
+        return pushes
+
+    def _push(self, duty: Duty, now: Instant) -> list[Effect]:
+        """Send the next small results unrequested, if requests would cross a thin link.
+
+        Pushed blobs overtake requested ones, so none is pushed while a more important result waits.
+        """
+        origin = duty.row.origin
+        rates = self._courier.rates
+        request_bps = rates.from_bps(origin, now)
+        if request_bps >= THIN_BPS:
+            return []
+        size = CONFIRMATION_BYTES * rates.to_bps(origin, now) / request_bps
+        bytes_max = max(PUSHED_BYTES_MIN, int(min(size, PUSHED_BYTES_MAX)))
+        waiting = [each for each in self._duties.values() if each.uncollected]
+        is_outranked = any(each.urgent or each.priority > duty.priority for each in waiting)
+        outcomes = [
+            each
+            for each in duty.unannounced()
+            if each.task not in duty.pushed and (each.urgent or not is_outranked)
+        ]
+        duty.pushed.update(each.task for each in outcomes)
+        cids = dict.fromkeys(cid for each in outcomes for cid in each.cids)
+        return [self._courier.push(origin, cid, bytes_max, now) for cid in cids]
+
+    def _announce(self, duty: Duty, now: Instant) -> list[Effect]:
+        row = duty.row
+        duty.announce_at = None
         outcomes = duty.unannounced()
         duty.announced.update(outcome.task for outcome in outcomes)
         counts = (duty.waiting, duty.uncollected, row.skipped)

@@ -35,6 +35,7 @@ from meshd.core import (
 )
 from meshd.core.refusals import refusal
 from meshd.core.trust.trust import Trust
+from meshd.routing.route_rates import THIN_BPS
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.identity import identity_of, untagged
 from meshd.scheduler.jobs.sink import FETCH_NS
@@ -54,7 +55,7 @@ from protocols.standing import (
     StandingReport,
     StandingStop,
 )
-from protocols.types import HOUR, Cid, Instant, JobId, NodeId
+from protocols.types import HOUR, SECOND, Cid, Instant, JobId, NodeId
 
 STANDING_JOB_ROW = "standing-job/"
 """Prefix of the storage key of a `StandingRow`. The job's name follows it."""
@@ -76,6 +77,12 @@ The oldest is then forgotten if it has been released. Otherwise new results wait
 
 FETCH_WINDOW = 4
 """Number of urgent results, or else of routine results, that are fetched from a member at once."""
+
+CONFIRMED_TOGETHER = OUTCOMES_MAX // 4
+"""Number of results that are confirmed in one message over a thin route: half a member's window."""
+
+CONFIRM_DELAY_NS = 5 * SECOND
+"""Longest time for which a confirmation waits for others. A member's timeout is longer."""
 
 REFRESH_NS = 6 * HOUR
 """Interval at which an order that has been answered is repeated, to show that its origin lives."""
@@ -131,6 +138,8 @@ class MemberProgress:
     """The results that the node has announced and that are not collected yet, oldest first."""
     fetching: dict[JobId, set[Cid]] = field(default_factory=dict)
     """The blobs that each result which is being fetched still lacks."""
+    unconfirmed: list[JobId] = field(default_factory=list)
+    """The stored results whose confirmation waits for further ones."""
 
     @property
     def state(self) -> str:
@@ -189,11 +198,14 @@ class StandingOrigin:
         self.jobs: dict[str, StandingJob] = {}
         self._fetching: dict[MemberProgress, None] = {}
         """The members from which results are being fetched."""
+        self._confirm_at: dict[MemberProgress, Instant] = {}
+        """The time at which each member's unconfirmed results are confirmed at the latest."""
         self._order_at: Instant | None = None
         """A time at or before which the next order is due."""
 
     def next_deadline(self) -> Instant | None:
-        return self._order_at
+        times = (self._order_at, *self._confirm_at.values())
+        return min((at for at in times if at is not None), default=None)
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
@@ -219,7 +231,9 @@ class StandingOrigin:
             case Started(rows=rows):
                 return self._restore(rows, now)
             case TimerFired():
-                return self._send_orders(now)
+                due = [member for member, at in self._confirm_at.items() if at <= now]
+                confirmations = [e for member in due for e in self._confirm(member, now)]
+                return [*self._send_orders(now), *confirmations]
         return []
 
     # --- commands -------------------------------------------------------------------------------
@@ -257,6 +271,7 @@ class StandingOrigin:
         effects: list[Effect] = [Persist(key, None) for key in keys]
         for node, member in job.members.items():
             self._fetching.pop(member, None)
+            self._confirm_at.pop(member, None)
             cids = (cid for task in member.fetching for cid in member.announced[task].cids)
             effects += [Persist(_member_key(member), None), *map(BlobUnwanted, cids)]
             effects.append(self._courier.send(node, StandingStop(job.row.order.job, True), now))
@@ -377,6 +392,28 @@ class StandingOrigin:
             self._fetching[member] = None
         else:
             self._fetching.pop(member, None)
+        if not member.unconfirmed:
+            return effects
+        expects_more = member.fetching or member.uncollected or member.waiting
+        may_wait = expects_more and len(member.unconfirmed) < CONFIRMED_TOGETHER
+        if may_wait and self._courier.rates.to_bps(member.row.node, now) < THIN_BPS:
+            self._confirm_at.setdefault(member, now + self._pace.stretch(CONFIRM_DELAY_NS))
+            return effects
+        return [*effects, *self._confirm(member, now)]
+
+    def _confirm(self, member: MemberProgress, now: Instant) -> list[Effect]:
+        """Confirm a member's stored results, so that it deletes them and announces further ones."""
+        tasks = member.unconfirmed
+        member.unconfirmed = []
+        job = self.jobs[member.row.job]
+        effects: list[Effect] = []
+        if self._confirm_at.pop(member, None) is not None:  # This waits for the earlier writes.
+            effects.append(_persist_member(member))
+        for first in range(0, len(tasks), OUTCOMES_MAX):
+            collected = ResultsCollected(
+                job.row.order.job, tuple(tasks[first : first + OUTCOMES_MAX])
+            )
+            effects.append(self._courier.send(member.row.node, collected, now))
         return effects
 
     def _on_blob(
@@ -404,7 +441,7 @@ class StandingOrigin:
     def _collect(
         self, job: StandingJob, member: MemberProgress, outcome: FileOutcome, now: Instant
     ) -> list[Effect]:
-        """Store a result whose blobs have all arrived, and then confirm it to its member."""
+        """Store a result whose blobs have all arrived, and queue its confirmation."""
         del member.announced[outcome.task]
         if job.is_full:
             member.code = "sink-full"
@@ -425,12 +462,8 @@ class StandingOrigin:
             "code": outcome.code,
             "urgent": int(outcome.urgent),
         }
-        collected = ResultsCollected(job.row.order.job, (outcome.task,))
-        return [
-            *effects,
-            Note("standing-result", fields),
-            self._courier.send(result.node, collected, now),
-        ]
+        member.unconfirmed.append(outcome.task)
+        return [*effects, Note("standing-result", fields)]
 
 
 def _persist(job: StandingJob) -> Persist:

@@ -197,6 +197,13 @@ def test_a_source_of_inconsistent_pieces_fails_the_fetch(chunk: Chunk, code: str
     assert blobs.view() == ()
 
 
+def test_a_piece_that_was_requested_at_another_rate_is_ignored() -> None:
+    blobs = new_blobs()
+    begin(blobs)
+    assert deliver(blobs, Chunk(CID, 0, SIZE, bytes(2_048))) == []
+    assert WriteBlob(CID, 0, bytes(CHUNK_BYTES_MAX), SIZE) in deliver(blobs, piece(0))
+
+
 def test_missing_blob_fails_when_its_source_says_so() -> None:
     blobs = new_blobs()
     begin(blobs)

@@ -1,0 +1,122 @@
+"""The planned data rates of the routes to and from other nodes, for links of a few kilobits.
+
+Sizes and timeouts are constants that suit fast links. On a *thin* route they are derived from its
+rate instead. The rate of a link outside the plan is not known, so such a link is never thin.
+"""
+
+from __future__ import annotations
+
+import math
+from itertools import pairwise
+
+from meshd.orbits.geometry import LatticeGeometry
+from meshd.routing.earliest_arrival import transmission_ns
+from meshd.routing.router import Router
+from protocols.bounds import CHUNK_BYTES_MAX
+from protocols.types import SECOND, Duration, Instant, NodeId
+
+THIN_BPS = 1e6
+"""Rate below which a route is thin. The largest piece of a blob takes about a second at it."""
+
+PACKET_OVERHEAD_BYTES = 300
+"""Typical size of a packet without its payload."""
+
+PIECE_NS = 6 * SECOND
+"""Transmission time of a blob's piece on a thin route, before its size is rounded up.
+
+A piece holds up every other packet, and is lost if its pass ends, but each costs a header.
+"""
+
+PIECE_BYTES_MIN = 1_024
+"""Size of the smallest piece. Every piece but the last of a blob is a multiple of it."""
+
+REUSE_NS = SECOND
+"""Time for which the predicted rate of a route is reused."""
+
+
+def bytes_within(duration_ns: Duration, rate_bps: float, least: int, most: int) -> int:
+    """Return the bytes that a rate sends in some time, limited to the range `least` to `most`."""
+    return max(least, int(min(most, rate_bps / 8 * duration_ns / SECOND)))
+
+
+def piece_bytes_at(rate_bps: float) -> int:
+    """Return the size of the pieces of a blob on a route with this rate, a power of two."""
+    size_bytes = bytes_within(PIECE_NS, rate_bps, PIECE_BYTES_MIN, CHUNK_BYTES_MAX)
+    return 1 << (size_bytes - 1).bit_length()
+
+
+class RouteRates:
+    """Predicts the rate of the slowest planned link on the route between this node and another.
+
+    A rate is infinite if it is unknown, or if the whole mesh has no thin link, which spares the
+    search. Call the methods only while handling an event, because they fill a cache.
+    """
+
+    def __init__(self, me: NodeId, router: Router) -> None:
+        self._me = me
+        self._router = router
+        self._rates_bps: dict[tuple[NodeId, NodeId], float] = {}
+        self._until: Instant = 0
+
+    def to_bps(self, node: NodeId, now: Instant) -> float:
+        """Return the rate from this node to another."""
+        return self._rate_bps(self._me, node, now)
+
+    def from_bps(self, node: NodeId, now: Instant) -> float:
+        """Return the rate from another node to this one."""
+        return self._rate_bps(node, self._me, now)
+
+    def slowest_bps(self, node: NodeId, now: Instant) -> float:
+        """Return the lower of the rates to and from another node."""
+        return min(self.to_bps(node, now), self.from_bps(node, now))
+
+    def sending_ns(self, node: NodeId, size_bytes: int, now: Instant, packets: int = 1) -> Duration:
+        """Return the transmission time of payloads to a node, or 0 unless the route is thin."""
+        rate_bps = self.to_bps(node, now)
+        size_bytes += packets * PACKET_OVERHEAD_BYTES
+        return transmission_ns(size_bytes, rate_bps) if rate_bps < THIN_BPS else 0
+
+    def blocking_ns(self, node: NodeId, now: Instant) -> Duration:
+        """Return how long a message to or from a node may wait behind a piece on a thin route."""
+        rate_bps = self.slowest_bps(node, now)
+        return transmission_ns(piece_bytes_at(rate_bps), rate_bps) if rate_bps < THIN_BPS else 0
+
+    def _rate_bps(self, source: NodeId, destination: NodeId, now: Instant) -> float:
+        if not self._has_thin_links():
+            return math.inf
+        if not self._until - REUSE_NS <= now < self._until:
+            self._rates_bps = {}
+            self._until = now + REUSE_NS
+        if (source, destination) not in self._rates_bps:
+            self._rates_bps[source, destination] = self._predict_bps(source, destination, now)
+        return self._rates_bps[source, destination]
+
+    def _has_thin_links(self) -> bool:
+        plan = self._router.plan
+        if plan is None:
+            geometry = self._router.geometry
+            if not isinstance(geometry, LatticeGeometry):
+                return False
+            policy = geometry.lattice.policy
+            return min(policy.up_bps, policy.down_bps, policy.isl_rate_bps) < THIN_BPS
+        if "has_thin_links" not in plan.cache:
+            is_thin = ((each > 0) & (each < THIN_BPS) for each in (plan.rate_bps, plan.back_bps))
+            plan.cache["has_thin_links"] = any(each.any() for each in is_thin)
+        return bool(plan.cache["has_thin_links"])
+
+    def _predict_bps(self, source: NodeId, destination: NodeId, now: Instant) -> float:
+        router = self._router
+        route = router.predict(source, destination, now)
+        if route is None:
+            return math.inf
+        plan = router.corrected_plan
+        rates_bps = [math.inf]
+        sites = map(router.directory.site, route.path)
+        for (a, b), hop in zip(pairwise(sites), route.hops, strict=True):
+            if a is None or b is None:
+                continue
+            if plan is None:
+                rates_bps.append(router.geometry.rate_bps(a, b, hop.depart))
+            elif (contact := plan.open_contact(a, b, hop.depart)) is not None:
+                rates_bps.append(contact.rate_bps)
+        return min(rates_bps)
