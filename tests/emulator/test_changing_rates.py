@@ -269,14 +269,20 @@ def test_the_queue_of_a_station_outlives_its_satellite_but_not_its_own_outage() 
 
 
 @pytest.mark.parametrize("sky", [IRIDIUM, pytest.param(LATTICE, marks=pytest.mark.long)])
-def test_a_former_path_loses_its_packets_once_its_satellite_has_set(sky: dict[str, Any]) -> None:
+def test_the_links_of_a_former_path_last_until_their_satellite_sets(sky: dict[str, Any]) -> None:
     keys = sky | {"link": sky.get("link", {}) | {"ground_rate_bps": 1e6}}
     planner = planner_of(keys)
     route = route_at(planner, *CITIES)
+    cut = {"do": "cut", "between": [planner.names[site] for site in route.sites[2:4]]}
+    planner = planner_of(keys, timeline=[cut])
     pair = route.source, route.target
-    for at_s, rate_bps in ((0, 1e6), (20 * 60, np.inf)):
-        followed = {pair: {route.sites: 0}}
-        routes = planner.routes([pair], at_s * SECOND, at_s * SECOND + 1, followed)
-        [hops] = [each.hops for each in routes if each.sites == route.sites]
-        assert [hop.rate_bps for hop in (*hops[:2], hops[-2])] == [100e6, rate_bps, rate_bps]
-        assert at_s or hops == route.hops
+
+    def rates_at(at: int) -> list[float]:
+        routes = planner.routes([pair], at, at + 1, {pair: {route.sites: 0}})
+        [former] = [each for each in routes if each.is_former]
+        return [hop.rate_bps for hop in former.hops]
+
+    usual = [hop.rate_bps for hop in route.hops]
+    assert rates_at(0) == [*usual[:3], 0, *usual[4:]]
+    later = rates_at(20 * 60 * SECOND)
+    assert [*later[:2], *later[-2:]] == [100e6, np.inf, np.inf, 100e6]
