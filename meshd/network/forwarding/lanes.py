@@ -157,8 +157,9 @@ class Lane:
     def on_answer(self, sent_at: Instant, ahead_bytes: int, size_bytes: int, now: Instant) -> None:
         """Correct the rate by the acknowledgement of a packet that was transmitted only once.
 
-        All bytes that were in flight with the packet have crossed within its round trip, which
-        gives a lower bound of the rate. If the answer is late, the bound is the rate itself.
+        The bytes that were in flight with the packet have crossed within its round trip, except
+        for the packet that was being transmitted already. This gives a lower bound of the rate. If
+        the answer is late, the bound is the rate itself.
 
         Args:
             ahead_bytes: The bytes of this lane that were in flight when the packet was sent.
@@ -170,8 +171,9 @@ class Lane:
         window_ns = self._window_ns()
         assumed_ns = self._link.byte_ns or window_ns / self._first_window_bytes()
         byte_ns = self.measured_byte_ns or assumed_ns
-        if delay_ns < byte_ns * crossed_bytes and (self.queue or self.measured_byte_ns):
-            byte_ns = self.measured_byte_ns = delay_ns / crossed_bytes
+        least_bytes = max(ahead_bytes, size_bytes)
+        if delay_ns < byte_ns * least_bytes and (self.queue or self.measured_byte_ns):
+            byte_ns = self.measured_byte_ns = delay_ns / least_bytes
         elif delay_ns > window_ns and ahead_bytes:
             # A few small packets that were held up say little about how long large ones take.
             slower_ns = delay_ns / max(crossed_bytes, WINDOW_BYTES_MIN // 2) - byte_ns

@@ -149,6 +149,16 @@ def test_the_rate_of_an_unplanned_link_is_measured(rate_bps, round_trip_ms):
     )
 
 
+def test_a_packet_that_was_half_sent_does_not_make_its_link_seem_faster():
+    """The second packet follows after 50 ms, so its answer takes 50 + 100 + 10 ms at 1 Mb/s."""
+    link = LinkLanes(REAL_TIME)
+    link.set_plan((8_000.0, 8_000.0), 5 * MILLISECOND, 0)
+    lane = link.lanes[Priority.INTERACTIVE]
+    lane.queue.add(Flow(A, False), (PacketId("waiting"), 1), FRAME)
+    lane.on_answer(50 * MILLISECOND, FRAME, FRAME, 210 * MILLISECOND)
+    assert lane.byte_ns == 8_000
+
+
 def test_a_stall_is_forgotten_once_its_packets_are_acknowledged():
     harness = linked(A, rate_bps=100e6)
     for name in "pqr":
