@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
 from typing import Generic, TypeVar
 
 from protocols.priority import Priority
@@ -26,6 +27,10 @@ class SendQueue(Generic[Frame]):
 
     def __bool__(self) -> bool:
         return any(self._queues)
+
+    def __iter__(self) -> Iterator[Frame]:
+        """Yield the waiting frames class by class, without removing them."""
+        return (frame for queue in self._queues for frame, _ in queue)
 
     def put(self, frame: Frame, size_bytes: int, priority: int) -> None:
         self._queues[priority].append((frame, size_bytes))

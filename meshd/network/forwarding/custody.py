@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
 import protocols
@@ -130,6 +130,11 @@ class CustodyStore:
         self._parked: Counter[NodeId] = Counter()
         """The room that each source's packets take while they are in no lane."""
         self.timers: list[tuple[Instant, Key]] = []
+        self.observer: Callable[[Custody, Custody | None], None] | None = None
+        """A callback that gets a packet's old and new state, which is None if it was dropped.
+
+        The simulator measures queueing delay with it. It must not change the store.
+        """
 
     # --- queries ----------------------------------------------------------------------------------
 
@@ -222,6 +227,8 @@ class CustodyStore:
     def update(self, custody: Custody) -> None:
         """Replace the state of a held packet, and update its lane and its timer."""
         key = custody.key
+        if self.observer:
+            self.observer(self.packets[key], custody)
         self._leave(self.packets[key], is_served=custody.sent_to is not None)
         self.packets[key] = custody
         self._enter(custody)
@@ -239,6 +246,8 @@ class CustodyStore:
     def drop(self, key: Key) -> Packet:
         """Remove a packet from custody and return it."""
         custody = self.packets.pop(key)
+        if self.observer:
+            self.observer(custody, None)
         self._leave(custody, is_served=False)
         packet = custody.packet
         self._count(packet, -1)
