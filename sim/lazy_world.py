@@ -238,6 +238,7 @@ class LazyWorld(World):
         self.links.release(host)
         host.is_dormant = False
         node = host.node = self._new_node(host)
+        self._observe_queues(host, node)
         host.incarnation += 1
         self._count_whole(host)
         started = Started(tuple(sorted(host.rows.items())), host.blobs.cids(), (host.address,))

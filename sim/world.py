@@ -49,6 +49,7 @@ from meshd.core import (
     StopShard,
 )
 from meshd.core.roster import Roster, roster_of
+from meshd.network.forwarding.custody import Custody
 from meshd.node.node import Node, NodeConfig
 from meshd.orbits.contacts.access_profile import AccessLink, AccessProfile
 from meshd.orbits.contacts.plan import ContactPlan
@@ -271,6 +272,14 @@ class World(Simulator):
         self.flows.attach(host, node)
         return node
 
+    def _observe_queues(self, host: Host, node: Node) -> None:
+        """Let the recorder measure how long packets queue in the custody of a host's new node."""
+
+        def observe(before: Custody, after: Custody | None) -> None:
+            self.recorder.on_custody_changed(host.name, before, after, self.now)
+
+        node.forwarder.tables().custody.observer = observe
+
     def _find_path(self, host: Host, request: FindPath) -> None:
         assert self._finder is not None
         self.post(host, search_path(self._finder, request), self.now + SEARCH_NS)
@@ -377,6 +386,7 @@ class World(Simulator):
         if host.clock is not None:
             host.clock = host.clock.restarted(self.now, self._began_at)
         host.node = node = self._new_node(host)
+        self._observe_queues(host, node)
         host.incarnation += 1
         if host.incarnation > 1:
             self.recorder.lives.append((self.now, "restart", host.name))
@@ -436,6 +446,8 @@ class World(Simulator):
         self.recorder.lives.append((self.now, "kill", host.name))
         self.power.on_node_ended(host.node, self.now)
         custody = packets_held_by(host.node)
+        for held in host.node.forwarder.view():
+            self.recorder.on_custody_changed(name, held, None, self.now)
         for event in host.backlog.waiting if host.backlog else ():
             if isinstance(event, PayloadOffered):
                 self.recorder.on_node_killed([event.packet], self.now)

@@ -198,6 +198,7 @@ class NodeMesh:
         world = self.world
         recorder = self.world.recorder
         packets = packets_so_far(recorder, world.packets_held())
+        recorder.add_open_waits(packets, world.hosts_by_index, world.now)
         runs = world.shard_runs
         outcome = Outcome(
             driver=self.driver,

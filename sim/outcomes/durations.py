@@ -111,13 +111,14 @@ def packet_timing(
     """Return a packet's latency, or another of its durations, as it is known at the time `now`.
 
     The result is None if the packet has arrived without such a duration. For example, one that was
-    sent without a prediction has no latency beyond the prediction.
+    sent without a prediction has no latency beyond the prediction. The endless delay of a packet
+    that was lost to congestion is queueing, so it has no serialisation delay and no other wait.
     """
     if packet.arrived_at is not None:
         time_ns = getattr(packet, part)
         return None if time_ns is None else Timing("finished", time_ns)
     if packet.lost:
-        return FAILED
+        return None if packet.is_congested and part in ("sending_ns", "waited_ns") else FAILED
     sending_ns = packet.sending_ns or 0
     queued_ns = packet.queued_ns or 0
     overdue_ns = 0 if packet.predicted_at is None else now - packet.predicted_at

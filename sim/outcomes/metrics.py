@@ -21,6 +21,7 @@ from sim.outcomes.durations import (
     request_timing,
 )
 from sim.outcomes.flows import emulator_metric_names
+from sim.outcomes.load import goodput_mbps, offered_mbps, queued_ms_mean
 from sim.outcomes.outcome import (
     FLOW_BYTES_COUNTER,
     LATENESS_COUNTER,
@@ -64,7 +65,7 @@ TIMES = {
     "latency_ms": _of_packets("latency of all packets", "latency_ns", MILLISECOND),
     "excess_us": _of_packets("latency beyond the router's prediction", "excess_ns"),
     "sending_us": _of_packets("serialisation delay over all hops", "sending_ns"),
-    "queued_us": _of_packets("queueing delay over all hops", "queued_ns"),
+    "queued_us": _of_packets("queueing delay over all hops, in custody and in links", "queued_ns"),
     "waited_us": _of_packets("delay from waits for links and detours", "waited_ns"),
     "letter_ms": TimedQuantity(
         "time from posting a letter to its receipt",
@@ -175,6 +176,22 @@ METRICS: dict[str, tuple[str, _Measure]] = {
     "packets_repeated": (
         "duplicate deliveries of packets",
         lambda f: f.outcome.counters.get("packets_repeated", 0.0),
+    ),
+    "packets_congested": (
+        "lost packets that were dropped because a queue was too long",
+        lambda f: sum(packet.is_congested for packet in f.outcome.packets),
+    ),
+    "offered_mbps": (
+        "offered load: payload of the packets sent, over the period of sending",
+        lambda f: offered_mbps(f.outcome.packets),
+    ),
+    "goodput_mbps": (
+        "goodput: payload of the packets that arrived, from the first sending to the last arrival",
+        lambda f: goodput_mbps(f.outcome.packets),
+    ),
+    "queued_ms_mean": (
+        "mean queueing delay of the packets that arrived (heap driver)",
+        lambda f: queued_ms_mean(f.outcome.packets),
     ),
     **_percentiles("latency_ms"),
     **_percentiles("excess_us"),

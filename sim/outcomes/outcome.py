@@ -6,6 +6,7 @@ from typing import Literal
 
 import msgspec
 
+from protocols.forward import CONGESTED
 from protocols.types import Duration, Instant
 from sim.history.entries import Entry
 
@@ -17,6 +18,9 @@ FLOW_BYTES_COUNTER = "flow_bytes"
 
 WHOLE_PEAK_COUNTER = "nodes_whole_peak"
 """Name of the counter for the most nodes that were whole at one time, if some were dormant."""
+
+DIRECTION_UTILISATION = "link_utilisation"
+"""Name of the sampled metric that holds the utilisation of one direction of a link, as "a>b"."""
 
 
 class PacketOutcome(msgspec.Struct):
@@ -42,7 +46,15 @@ class PacketOutcome(msgspec.Struct):
     sending_ns: Duration | None = None
     """Serialisation delay, summed over all hops; None if the driver cannot measure it."""
     queued_ns: Duration | None = None
-    """Time spent queued behind other frames, summed over all hops; None if not measured."""
+    """Time spent behind other packets, summed over all hops; None if not measured.
+
+    A packet queues in custody while its send window or its next hop is full, and then in the link.
+    """
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether the packet was dropped because the queue for its next hop was too long."""
+        return self.lost == CONGESTED and self.arrived_at is None
 
     @property
     def latency_ns(self) -> Duration | None:
@@ -256,7 +268,7 @@ class Sample(msgspec.Struct, frozen=True, array_like=True):
     at: Instant
     metric: str
     subject: str
-    """The thing measured: a node name, a link as "a|b", or "" for the whole mesh."""
+    """The thing measured: a node, a link as "a|b", its direction as "a>b", or "" for the mesh."""
     value: float
 
 

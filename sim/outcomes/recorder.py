@@ -7,7 +7,7 @@ functions read the state of nodes and hosts to complete those outcomes.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
@@ -28,11 +28,12 @@ from meshd.core import (
     PayloadLost,
     ReportJob,
 )
-from meshd.network.forwarding.custody import restore_packets
+from meshd.network.forwarding.custody import Custody, Key, restore_packets
 from meshd.node.node import Node
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.forward import Packet
+from protocols.priority import Priority
 from protocols.receipt import SignedReceipt, read_receipt
 from protocols.types import Cid, Duration, Instant, JobId, NodeId, PacketId
 from sim.engine.host import Host
@@ -102,6 +103,8 @@ class OutcomeRecorder:
         """Number of duplicate deliveries, which is 0 unless a destination has forgotten a
         packet.
         """
+        self._queued_since: dict[tuple[str, Key], Instant] = {}
+        """The start of each wait in custody that has not ended yet, by node name and packet."""
 
     def record(self, effect: Effect | Event, now: Instant) -> None:
         """Update the outcomes from one effect that a node produced at time `now`."""
@@ -142,6 +145,34 @@ class OutcomeRecorder:
         if sent is not None and sent.arrived_at is None:
             sent.queued_ns = (sent.queued_ns or 0) + queued
             sent.sending_ns = (sent.sending_ns or 0) + sending
+
+    def on_custody_changed(
+        self, node: str, before: Custody, after: Custody | None, now: Instant
+    ) -> None:
+        """Count a packet's wait for a send window, or for room at its next hop, as queueing.
+
+        Args:
+            after: The packet's new state, or None if it has left the custody of `node`.
+        """
+        since = self._queued_since.pop((node, before.key), None) if self._queued_since else None
+        if since is not None:
+            self.on_packet_left(before.packet.id, now - since, 0)
+        if after is None or not (after.queued_for or after.busy_count > before.busy_count):
+            return
+        if after.packet.id.removesuffix(PONG) in self.sent:
+            self._queued_since[node, after.key] = now
+
+    def add_open_waits(
+        self, packets: Iterable[PacketOutcome], hosts: Iterable[Host], now: Instant
+    ) -> None:
+        """Add the waits in queues that have not ended yet to copies of the packets' outcomes."""
+        under_way = {each.packet: each for each in packets if each.arrived_at is None}
+        waits = [(key[0], since) for (_, key), since in self._queued_since.items()]
+        for host in hosts if under_way else ():
+            waits += _waits_in_links(host)
+        for packet, since in waits:
+            if sent := under_way.get(packet.removesuffix(PONG)):
+                sent.queued_ns = (sent.queued_ns or 0) + now - since
 
     def _arrived(self, arrived: PayloadArrived, now: Instant) -> None:
         packet = arrived.packet
@@ -266,6 +297,16 @@ class JobLog:
     """Name of the node to which the job's results were to go when it was submitted."""
     expected: dict[int, Instant] = field(default_factory=dict)
     """The predicted arrival of the result, for each offer, by the offer's index in `steps`."""
+
+
+def _waits_in_links(host: Host) -> Iterator[tuple[PacketId, Instant]]:
+    """Yield each interactive packet in the send queues of a host, with the start of its wait."""
+    for link in host.links.values():
+        for queued in link.transmitters[link.side(host.index)].waiting or ():
+            if queued.priority == Priority.INTERACTIVE:
+                packet = protocols.LINK.decode(queued.frame)
+                assert isinstance(packet, Packet)
+                yield packet.id, queued.since
 
 
 def letter_payload(node: Node, arrived: LetterArrived) -> PayloadArrived | None:

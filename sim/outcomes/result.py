@@ -9,6 +9,7 @@ import msgspec
 
 from protocols.types import SECOND
 from sim.outcomes.flows import BEHIND_COUNTER, behind_warning, lateness_text
+from sim.outcomes.load import Congestion
 from sim.outcomes.metrics import RANKS, RunMetrics
 from sim.outcomes.outcome import FLOW_BYTES_COUNTER, LATENESS_COUNTER, WHOLE_PEAK_COUNTER, Outcome
 from sim.scenario.schema import WHOLE_MODES, Expectation, Scenario
@@ -152,6 +153,7 @@ def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
         ("packets lost", lost),
         ("latency", _spread(result, "latency_ms", "ms")),
         ("beyond prediction", _spread(result, "excess_us", "us")),
+        *_congestion_rows(result, outcome),
         *_job_rows(result, outcome),
     ]
     if outcome.results or any(what == "standing" for _, what, _ in result.timeline):
@@ -166,6 +168,24 @@ def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
     rows += _timeline_rows(result)
     hashed = "trace" if result.mode in WHOLE_MODES else "fates"
     return [*rows, (hashed, result.trace_hash)] if result.trace_hash else rows
+
+
+def _congestion_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
+    """Format the rows that name congestion and the fullest links, if the run had either."""
+    congestion = Congestion.of(outcome)
+    rows = []
+    if congestion.effect:
+        got = result.true_metrics
+        figures = {
+            "offered {} Mb/s": got["offered_mbps"],
+            "goodput {} Mb/s": got["goodput_mbps"],
+            "mean queueing delay {} ms": got["queued_ms_mean"],
+        }
+        load = (text.format(_three_digits(v)) for text, v in figures.items() if not math.isnan(v))
+        rows += [("congestion", congestion.effect), ("load", ", ".join(load))]
+    if congestion.bottlenecks:
+        rows.append(("fullest links", congestion.bottlenecks))
+    return rows
 
 
 def _timeline_rows(result: RunResult) -> list[tuple[str, str]]:

@@ -9,12 +9,18 @@ from typing import NamedTuple
 from protocols.types import SECOND, Duration, Instant, LinkId
 from sim.engine.host import Host
 from sim.engine.medium import Link
-from sim.outcomes.outcome import Sample
+from sim.outcomes.outcome import DIRECTION_UTILISATION, Sample
 
 WINDOW_MIN_NS = SECOND
 """Shortest time over which utilisation is measured, unless the sampling interval is shorter.
 
 A link that opens just before a sample would otherwise seem saturated by its handshake.
+"""
+
+RECORDED_SHARE_MIN = 0.1
+"""Utilisation from which one direction of a link gets a sample of its own.
+
+The links of a mesh without load stay below it, so that they add nothing to a run's results.
 """
 
 
@@ -47,6 +53,8 @@ class TrafficSampler:
         link's utilisation is the fraction of the time for which its busier direction has
         transmitted while the link existed. The mean is over the links that are up or have sent
         something. Frames still in a send buffer do not count as sent.
+
+        Each direction that reaches `RECORDED_SHARE_MIN` also gets a `link_utilisation` sample.
         """
         since = self._at
         self._at = now
@@ -54,16 +62,23 @@ class TrafficSampler:
             return
         bytes_sent = 0.0
         shares = []
+        busy: dict[str, float] = {}
         for link in links:
             added = self._added_since(link, since, now)
             if added != _IDLE:
                 bytes_sent += added.sent
-                shares.append(self._utilisation(link, added, since, now))
+                both = self._utilisation(link, added, since, now)
+                shares.append(max(both))
+                for side in (side for side in (0, 1) if both[side] >= RECORDED_SHARE_MIN):
+                    # A pair of nodes has several links in one interval if it has reconnected.
+                    name = f"{hosts[link.ends[side]].name}>{hosts[link.ends[1 - side]].name}"
+                    busy[name] = max(both[side], busy.get(name, 0.0))
             elif link.id in hosts[link.ends[0]].links and link.channel.open_at(now):
                 shares.append(0.0)
         yield Sample(now, "traffic_bytes_s", "", bytes_sent * SECOND / (now - since))
         yield Sample(now, "link_utilisation_mean", "", sum(shares) / max(1, len(shares)))
         yield Sample(now, "link_utilisation_worst", "", max(shares, default=0.0))
+        yield from (Sample(now, DIRECTION_UTILISATION, name, busy[name]) for name in sorted(busy))
 
     def _added_since(self, link: Link, since: Instant, now: Instant) -> _Totals:
         """Return how much a link's totals have grown since the previous sample."""
@@ -76,7 +91,10 @@ class TrafficSampler:
         self._totals[link.id] = totals
         return _Totals(*(new - old for new, old in zip(totals, before, strict=True)))
 
-    def _utilisation(self, link: Link, added: _Totals, since: Instant, now: Instant) -> float:
+    def _utilisation(
+        self, link: Link, added: _Totals, since: Instant, now: Instant
+    ) -> tuple[float, float]:
+        """Return the utilisation of each side of a link, from 0 to 1."""
         channel = link.channel
         finish = now if channel.finish is None else min(now, channel.finish)
         begin = min(max(since, link.up_at), finish - self._window_min_ns)
@@ -86,7 +104,7 @@ class TrafficSampler:
             for side in (0, 1)
         )
         # The last frame of a contact may end a little after it.
-        return min(1.0, 8 * max(added.busy_out / out_bits, added.busy_back / back_bits))
+        return min(1.0, 8 * added.busy_out / out_bits), min(1.0, 8 * added.busy_back / back_bits)
 
 
 def link_totals(

@@ -13,9 +13,11 @@ from meshd.base.names import did_you_mean
 from meshd.dashboard.page import page_html
 from meshd.orbits.sky import format_time
 from protocols.errors import NotFound
+from protocols.forward import CONGESTED
 from protocols.types import SECOND, Duration, Instant
 from sim.outcomes.durations import job_timing
 from sim.outcomes.flows import meaning_of
+from sim.outcomes.load import Congestion
 from sim.outcomes.metrics import METRICS, RANKS
 from sim.outcomes.outcome import WHOLE_PEAK_COUNTER, JobOutcome, Outcome
 from sim.outcomes.result import flow_share, measurement_table, whole_share
@@ -26,6 +28,7 @@ from sim.report.flow_report import flow_plots, programs_html
 from sim.report.flow_scene import scene_of
 from sim.report.html import Markup
 from sim.report.job_plots import job_label, job_plots
+from sim.report.load_plots import congestion_html, has_load, load_plots
 from sim.report.map_data import MapData
 from sim.report.map_plot import map_plot
 from sim.report.packet_plots import packet_plots
@@ -52,10 +55,18 @@ TIMELINE_MAX = 500
 NODES_MAX = 12
 """Maximum number of nodes that one row of the timeline table lists by name."""
 
+LOAD_METRICS = {
+    "offered_mbps": "Offered load",
+    "goodput_mbps": "Goodput",
+    "queued_ms_mean": "Queueing delay, mean",
+}
+"""The headline metrics that are shown only for a run with load, with their headings."""
+
 KEY_METRICS = {
     "packets_delivered": "Packets delivered",
     "packets_lost": "Packets lost",
     "packets_held": "Packets held at the end",
+    **LOAD_METRICS,
     "latency_ms_p50": "Latency, median",
     "excess_us_p50": "Beyond prediction, median",
     "path_changes": "Path changes",
@@ -94,11 +105,26 @@ TOTALS = {
 
 EXCESS_PARTS = {
     "sending_us": "transmission time on all links of the path",
-    "queued_us": "queueing on links",
+    "queued_us": "queueing behind other packets, in custody and in links",
     "waited_us": "waiting for a link handshake, or taking an unpredicted path",
     "excess_us": "total",
 }
 """Row labels for the components of excess latency, which is measured minus predicted."""
+
+LOSS_MEANINGS = {
+    CONGESTED: "More was offered than a link carries. The packet could not have arrived in "
+    "time behind the queue, or its source had filled its share of that queue.",
+    "store-full": "A node had no room to take the packet into custody.",
+    "expired": "The packet's lifetime ended on the way.",
+    "expires-before-arrival": "Even the earliest route would have outlasted the packet's lifetime.",
+    "no-route": "The source had no route to the destination.",
+    "unknown-node": "The source had not heard of the destination.",
+    "hop-limit": "The packet made more hops than allowed.",
+    "source-down": "The source was not running.",
+    "node-killed": "A node crashed while it had the only copy of the packet.",
+    "black-hole": "A faulty node accepted the packet and dropped it.",
+}
+"""The explanation of each common loss code, for the report's table of lost packets."""
 
 
 def report_of(run: SavedRun) -> str:
@@ -106,15 +132,17 @@ def report_of(run: SavedRun) -> str:
     record = recomputed(run)
     outcome = run.outcome
     scenario = record.asked
-    lost = html.table(("code", "packets"), record.lost.items())
+    congestion = Congestion.of(outcome)
+    lost = ((code, count, LOSS_MEANINGS.get(code, "")) for code, count in record.lost.items())
     marks = "Orange dashed lines, or ticks if there are many, mark the actions of the timeline."
     marks = html.paragraph(marks) if actions_of(outcome) else ""
     return html.page(
         f"{verdict_text(record)}: {record.scenario}, {record.driver}, seed {record.seed}",
         _header(record, outcome),
         verdict_html(run.record, record),
+        congestion_html(congestion, record.true_metrics),
         html.question_block(scenario.question, scenario.method, scenario.expectation),
-        html.key_figures(_key_metrics(record)),
+        html.key_figures(_key_metrics(record, is_loaded=has_load(outcome, congestion))),
         html.section("Expectations", expectations_html(record)),
         html.section("Corrected figures", corrections_html(run.record, record)),
         html.section("Measurements", html.table(*measurement_table(outcome.measured))),
@@ -122,10 +150,10 @@ def report_of(run: SavedRun) -> str:
         html.section("The run", _player(run)),
         html.section("Figures", marks, html.figures(run_plots(outcome, run.chart))),
         html.section("Contacts", contacts_html(outcome, record.true_metrics)),
-        html.section("Beyond prediction", _excess(record)),
+        html.section("Beyond prediction", _excess(run.record, record)),
         html.section("Timeline", _timeline(outcome)),
         html.section("Jobs", _jobs(outcome)),
-        html.section("Packets lost", lost),
+        html.section("Packets lost", html.table(("code", "packets", "meaning"), lost)),
         html.section("All metrics", _metrics(record)),
         html.section("Run it again", _repeat(record)),
         f"<footer>meshsim {escape(record.versions.get('meshd', ''))}. Times are UTC.</footer>",
@@ -141,6 +169,7 @@ def run_plots(outcome: Outcome, chart: MapData) -> list[Plot]:
     return [
         *map_plot(chart, outcome),
         *contact_plots(outcome, clock),
+        *load_plots(outcome, series, clock),
         *packet_plots(outcome, clock),
         *distribution_plots(outcome),
         *mesh_plots(outcome, series, clock),
@@ -185,7 +214,7 @@ def _header(record: RunRecord, outcome: Outcome) -> str:
     )
 
 
-def _key_metrics(record: RunRecord) -> list[tuple[str, str, str]]:
+def _key_metrics(record: RunRecord, *, is_loaded: bool) -> list[tuple[str, str, str]]:
     """Return the heading, true value and unit of each headline metric that the run has."""
     rows: list[tuple[str, str, str]] = []
     metrics = record.true_metrics
@@ -199,12 +228,12 @@ def _key_metrics(record: RunRecord) -> list[tuple[str, str, str]]:
         elif unit == SHARE:
             value = 100 * value
             unit = "%"
-        if not isnan(value):
+        if not isnan(value) and (is_loaded or name not in LOAD_METRICS):
             rows.append((heading, value_text(record, name, value), "" if isinf(value) else unit))
     return rows
 
 
-def _excess(record: RunRecord) -> str:
+def _excess(stored: RunRecord, record: RunRecord) -> str:
     """Return an HTML table of the components of excess latency, or "" if not measured."""
     metrics = record.true_metrics
     if isnan(metrics.get("waited_us_p50", nan)):
@@ -213,7 +242,18 @@ def _excess(record: RunRecord) -> str:
     for time, part in EXCESS_PARTS.items():
         names = (f"{time}_{rank}" for rank in RANKS)
         rows.append((part, *(value_text(record, name, metrics[name]) for name in names)))
-    return html.table(("µs", *RANKS), rows)
+    note = ""
+    if "packets_congested" not in stored.metrics:
+        note = (
+            "The release that made this run measured queueing only in links. It counted a wait "
+            "for a send window among the handshakes, so repeat the run if it had much load."
+        )
+    elif metrics["packets_congested"]:
+        note = (
+            "A packet that was lost to congestion counts as queueing for ever, and is left out of "
+            "the transmission times and the other waits."
+        )
+    return (note and html.paragraph(note)) + html.table(("µs", *RANKS), rows)
 
 
 def _timeline(outcome: Outcome) -> str:

@@ -19,7 +19,7 @@ from matplotlib.ticker import MaxNLocator
 
 from meshd.orbits.sky import format_time
 from protocols.types import SECOND, Instant
-from sim.outcomes.outcome import Outcome, Sample, TimelineEvent
+from sim.outcomes.outcome import DIRECTION_UTILISATION, Outcome, Sample, TimelineEvent
 from sim.report.plotting import (
     BLUE,
     GREEN,
@@ -52,9 +52,9 @@ These metrics have no sample for a node while its value is 0.
 
 PLOTTED_ELSEWHERE = (
     *("held_max", "known_share", "alive", "links_planned", "links_up", "link_bytes"),
-    *("link_utilisation_mean", "link_utilisation_worst", "traffic_bytes_s"),
+    *(DIRECTION_UTILISATION, "link_utilisation_mean", "link_utilisation_worst", "traffic_bytes_s"),
 )
-"""Metrics for which `metric_plots` draws no generic plot, since `mesh_plots` covers them."""
+"""Metrics for which `metric_plots` draws no generic plot, since other plots cover them."""
 
 LINES_MAX = 6
 """Maximum number of subjects drawn as separate lines. More are drawn as percentile bands."""
@@ -66,7 +66,7 @@ EVENTS_MAX = 12
 """Maximum number of instants of actions that get a dashed line. With more, all get ticks."""
 
 LINKS_MAX = 12
-"""Maximum number of links in the chart of the busiest links."""
+"""Maximum number of links in the charts of the busiest and of the fullest links."""
 
 
 def series_of(samples: Iterable[Sample]) -> SampleSeries:
@@ -163,7 +163,7 @@ def _percent(samples: Iterable[Sample], whole: float = 1.0) -> list[Sample]:
     return [Sample(s.at, s.metric, s.subject, 100 * s.value / whole) for s in samples]
 
 
-_UNDER: dict[str, Any] = {"linewidth": 3.2, "alpha": 0.6, "solid_capstyle": "butt"}
+UNDER: dict[str, Any] = {"linewidth": 3.2, "alpha": 0.6, "solid_capstyle": "butt"}
 """Style of a line that must stay visible where the next one is drawn exactly on top of it."""
 
 
@@ -190,7 +190,7 @@ def _gossip(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | N
 
     def paint(axes: Axes) -> None:
         running = _percent(exact or alive, len(outcome.nodes) + outcome.dormant)
-        _steps(axes, clock, {s.at: s.value for s in running}, color=GREY, label="alive", **_UNDER)
+        _steps(axes, clock, {s.at: s.value for s in running}, color=GREY, label="alive", **UNDER)
         _steps(axes, clock, _filled(_percent(known), series), color=GREEN, label="known")
         axes.set_ylim(-3, 104)
         draw_timeline(axes, clock, outcome, "%")
@@ -234,7 +234,7 @@ def _utilisation(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plo
         return None
 
     def paint(axes: Axes) -> None:
-        draw_intervals(axes, clock, worst, series, color=ORANGE, label="busiest link", **_UNDER)
+        draw_intervals(axes, clock, worst, series, color=ORANGE, label="busiest link", **UNDER)
         draw_intervals(axes, clock, mean, series, color=BLUE, label="mean of links")
         fit_scale(axes, (0.0, *(sample.value for sample in (*worst, *mean))))
         axes.set_ylim(bottom=0)
@@ -278,7 +278,7 @@ def _queue(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | No
 
     def paint(axes: Axes) -> None:
         label = "in custody, all nodes"
-        _steps(axes, clock, _filled(held, series), color=GREY, label=label, **_UNDER)
+        _steps(axes, clock, _filled(held, series), color=GREY, label=label, **UNDER)
         label = "in custody, fullest node"
         _steps(axes, clock, _filled(fullest, series), color=ORANGE, label=label, linewidth=1)
         _steps(axes, clock, transit, color=BLUE, label="applications' packets in transit")
@@ -328,7 +328,7 @@ def _links(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | No
 
     def paint(axes: Axes) -> None:
         label = "planned between running nodes"
-        _steps(axes, clock, _filled(planned, series), color=GREY, label=label, **_UNDER)
+        _steps(axes, clock, _filled(planned, series), color=GREY, label=label, **UNDER)
         _steps(axes, clock, _filled(up, series), color=PURPLE, label="planned and up at both ends")
         use_count_scale(axes)
         draw_timeline(axes, clock, outcome, "links")

@@ -23,7 +23,7 @@ from sim.scenario.script_source import ScriptUse, script_use_of
 
 PACKET_METRICS = (
     *("packets_", "latency_ms_", "excess_us_", "sending_us_", "queued_us_", "waited_us_"),
-    *("path_changes", "broken"),
+    *("offered_mbps", "goodput_mbps", "queued_ms_", "path_changes", "broken"),
 )
 """Name prefixes of the metrics that depend only on packet outcomes, and so exist in every mode."""
 

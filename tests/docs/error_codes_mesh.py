@@ -336,6 +336,11 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "encrypt or is not known to.",
             "Upgrade the node that `meshd nodes` marks as unencrypted, or turn the setting off.",
         ),
+        "congested": (
+            "More is offered than a link on the path carries. The packet could not have arrived "
+            "in time behind the queue, or its source has filled its share of that queue.",
+            "Send more slowly, or use a letter or a stream, which wait instead.",
+        ),
         "no-route": (
             "The contact plan has no route to the destination.",
             "Run `meshd route --explain` to see why.",

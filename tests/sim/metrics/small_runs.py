@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 from sim.experiment import open_scenario, run_experiment
@@ -25,6 +26,19 @@ cables = [
   { between = ["c", "d"], light = "10ms" },
 ]
 """
+
+THIN = """members = ["a", "b"]
+duration = "20s"
+contacts = [{ between = ["a", "b"], rate_bps = 10e6 }]
+"""
+"""A link of 10 Mb/s with 5 ms of light time, which 62,500 bytes and a header occupy for 50.2 ms."""
+
+
+def flow(count: int, rate_hz: float, **keys: object) -> str:
+    """Return the key for a flow of packets of 62,500 bytes from a to b, which starts at 5 s."""
+    keys = {"count": count, "rate_hz": rate_hz, "size_bytes": 62_500, "at": "5s", **keys}
+    text = ", ".join(f"{key} = {json.dumps(value)}" for key, value in keys.items())
+    return f'packets = [{{ pairs = [["a", "b"]], {text} }}]\n'
 
 
 def run(text: str, driver: str = "heap", script: str = "") -> tuple[RunResult, Outcome]:

@@ -7,14 +7,14 @@ check the metrics of batteries and temperatures.
 
 from __future__ import annotations
 
-from math import inf
+from math import inf, nan
 from typing import Any, NamedTuple
 
 import pytest
 from pytest import approx
 
 from sim.outcomes.metrics import METRICS, RANKS, TIMES
-from tests.sim.metrics.small_runs import LINE, PAIR, run
+from tests.sim.metrics.small_runs import LINE, PAIR, THIN, flow, run
 
 POWER_METRICS = {"energy_wh", "battery_wh", "charge_share_least", "temperature_c_most"}
 
@@ -64,6 +64,38 @@ CASES = {
             **ranks("queued_us", 192, 384, 432, 432, rel=0.005),
             **ranks("waited_us", 0, 0, 0, 0, abs=0.1),
         },
+    ),
+    # Packets come every 25 ms and leave every 50.2 ms, so the n-th queues for (n - 1) * 25.2 ms.
+    # Their 80 Mb are offered in 4 s, and have arrived after 160 * 50.2 + 5 ms.
+    "twice the capacity": Case(
+        THIN + flow(160, 40),
+        {
+            **counts("packets", delivered=160, congested=0),
+            "offered_mbps": approx(20),
+            "goodput_mbps": approx(80 / 8.037, rel=0.002),
+            "queued_ms_mean": approx(79.5 * 25.2, rel=0.005),
+            **ranks("queued_us", *(n * 25_200 for n in (79, 143, 158, 159)), rel=0.005),
+            **ranks("waited_us", 0, 0, 0, 0, abs=0.1),
+        },
+    ),
+    # Of ten packets that are sent at once, five can arrive within 300 ms, after 5 * 50.2 + 5 ms.
+    # The others count as queueing for ever, and not as waiting for anything else.
+    "congestion": Case(
+        THIN + timeline(*[f'at = "5s", {BIG.replace("60000", "62500")}, lifetime = "300ms"'] * 10),
+        {
+            **counts("packets", delivered=5, lost=5, congested=5),
+            "offered_mbps": approx(nan, nan_ok=True),
+            "goodput_mbps": approx(2.5 / 0.256, rel=0.002),
+            "queued_ms_mean": approx(2 * 50.2, rel=0.002),
+            **ranks("queued_us", 4 * 50_200, inf, inf, inf, rel=0.002),
+            **ranks("sending_us", 50_200, 50_200, 50_200, 50_200, rel=0.002),
+            **ranks("waited_us", 0, 0, 0, 0, abs=0.1),
+        },
+    ),
+    # Four packets of 0.5 Mb are sent in 4 s, if the last has its second too. All arrive in time.
+    "a light load": Case(
+        THIN + flow(4, 1),
+        {"offered_mbps": approx(0.5), "goodput_mbps": approx(0.5), "queued_ms_mean": 0},
     ),
     # Two packets wait 3,600 and 1,800 s for the second contact, and then 90 ms for its link.
     "packets across a gap": Case(
