@@ -43,6 +43,10 @@ OnlyTruth = Annotated[
     bool,
     typer.Option("--truth", help="Run only seeds whose passes or clocks differ from the plan."),
 ]
+OnlyOverload = Annotated[
+    bool,
+    typer.Option("--overload", help="Run only seeds whose links are slow and overloaded."),
+]
 FailingScenario = Annotated[
     Path | None,
     typer.Argument(
@@ -66,18 +70,19 @@ def swarm(
     json: Json = False,
     passes: OnlyPasses = False,
     truth: OnlyTruth = False,
+    overload: OnlyOverload = False,
 ) -> None:
     """Fuzz random networks with random faults and check invariants.
 
     Each seed generates one scenario. With --seeds 1, that scenario is also printed as TOML.
-    Seeds that --passes or --truth skip do not count towards --seeds.
+    Seeds that --passes, --truth or --overload skip do not count towards --seeds.
 
     Exit status: 0 if every invariant held; 1 if one was violated, or if a long campaign never
     reached a state that it should cover.
 
     Example: meshsim swarm --first-seed 17 --seeds 1
     """
-    chosen = select_seeds(first, seeds, passes=passes, truth=truth)
+    chosen = select_seeds(first, seeds, passes=passes, truth=truth, overload=overload)
     if seeds == 1 and not json:
         print_bytes(to_toml(generate_scenario(chosen[0]).scenario).encode())
     began = time.perf_counter()
@@ -88,7 +93,7 @@ def swarm(
     except KeyboardInterrupt:
         fail("interrupted", EXIT_INTERRUPTED)
     wall_s = time.perf_counter() - began
-    is_complete = seeds >= SEEDS_TO_REACH_ALL and not (passes or truth)
+    is_complete = seeds >= SEEDS_TO_REACH_ALL and not (passes or truth or overload)
     missing = never_reached(campaign.reached) if is_complete else ()
     if json:
         print_json(_as_json(campaign, wall_s, missing))

@@ -14,6 +14,7 @@ from random import Random
 from msgspec.structs import replace
 
 from meshd.orbits.sky.timescale import parse_duration
+from protocols.errors import InputError
 from protocols.types import SECOND
 from sim.engine.random_streams import random_stream
 from sim.faults.registry import (
@@ -27,6 +28,7 @@ from sim.faults.registry import (
 )
 from sim.fuzz.applications import application_actions
 from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
+from sim.fuzz.overload import with_overload, with_thin_links
 from sim.fuzz.pass_errors import draw_truth
 from sim.fuzz.passes import PassScenario
 from sim.fuzz.topologies import (
@@ -60,6 +62,12 @@ MESH_TRUTH_SHARE = 1 / 8
 MESH_ERROR_S = 10
 """Maximum of each error of a contact in such a mesh, where contacts last 8 to 60 s."""
 
+OVERLOAD_SHARE = 1 / 12
+"""Probability that a mesh other than a fleet has slow links and overload (overload.py)."""
+
+THIN_SHARE = 3 / 4
+"""Probability that such a mesh also has thin links, if it has explicit contacts."""
+
 RECOVERY_S = 120
 """Time in seconds that the mesh has to recover after all faults have ended."""
 
@@ -91,19 +99,28 @@ def generate_scenario(seed: int) -> GeneratedScenario:
     return GeneratedScenario(seed, scenario, mesh.shape, mesh.faults)
 
 
-def select_seeds(first: int, count: int, *, passes: bool = False, truth: bool = False) -> list[int]:
+def select_seeds(
+    first: int, count: int, *, passes: bool = False, truth: bool = False, overload: bool = False
+) -> list[int]:
     """Return `count` seeds from `first` on, skipping those whose scenarios lack what is asked for.
 
     Args:
         passes: Whether the scenario must be a fleet with gaps of hours.
         truth: Whether it must have a `[truth]`.
+        overload: Whether it must have slow links and flows that overload them.
+
+    Raises:
+        InputError: "bad-options" if both `passes` and `overload` are asked for.
     """
+    if passes and overload:
+        raise InputError("bad-options", "no fleet is overloaded: give --passes or --overload")
 
     def is_wanted(seed: int) -> bool:
         is_fleet = random_stream(seed, "passes").random() < PASSES_SHARE
         share = FLEET_TRUTH_SHARE if is_fleet else 0 if _is_lattice(seed) else MESH_TRUTH_SHARE
         has_truth = random_stream(seed, "truth").random() < share
-        return (is_fleet or not passes) and (has_truth or not truth)
+        is_loaded = not is_fleet and random_stream(seed, "overload").random() < OVERLOAD_SHARE
+        return (is_fleet or not passes) and (has_truth or not truth) and (is_loaded or not overload)
 
     return list(itertools.islice(filter(is_wanted, itertools.count(first)), count))
 
@@ -131,7 +148,7 @@ def _generate_mesh_scenario(seed: int) -> GeneratedScenario:
     scenario = Scenario(
         name=f"swarm-{seed}",
         question="Does every invariant hold, whatever fails?",
-        method=f"A {mesh.shape} of {len(mesh.members)}; {_listed(faults)}.",
+        method=_method(mesh, faults),
         expectation=f"No invariant breaks. {recovery_s} s after the last fault all is well.",
         duration=f"{FAULTS_END_S + recovery_s}s",
         contact_light=contact_light,
@@ -145,7 +162,22 @@ def _generate_mesh_scenario(seed: int) -> GeneratedScenario:
         sample_every=f"{FAULTS_END_S + recovery_s}s",
         **mesh.fields,
     )
-    return GeneratedScenario(seed, scenario, mesh.shape, faults)
+    return GeneratedScenario(seed, _loaded(seed, scenario, mesh, faults), mesh.shape, faults)
+
+
+def _loaded(seed: int, scenario: Scenario, mesh: RandomTopology, faults: Counter[str]) -> Scenario:
+    """Add overload and thin links to the scenarios of some seeds; count them in `faults`."""
+    rng = random_stream(seed, "overload")
+    if rng.random() >= OVERLOAD_SHARE:
+        return scenario
+    scenario = with_overload(rng, scenario, mesh.members, (FAULTS_BEGIN_S, FAULTS_END_S), faults)
+    if rng.random() < THIN_SHARE:
+        scenario = with_thin_links(rng, scenario, FAULTS_END_S, faults)
+    return replace(scenario, method=_method(mesh, faults))
+
+
+def _method(mesh: RandomTopology, faults: Counter[str]) -> str:
+    return f"A {mesh.shape} of {len(mesh.members)}; {_listed(faults)}."
 
 
 def _node_rules(

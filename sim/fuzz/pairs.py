@@ -7,12 +7,13 @@ from typing import Any
 
 from sim.faults.registry import ANNOUNCED_OUTAGE, CREDENTIAL_LIES, FAULTS, IDENTITY_LIES
 from sim.fuzz.lasting import LASTING_FAULTS
+from sim.fuzz.overload import OVERLOAD, THIN_LINK
 from sim.fuzz.pass_errors import ERRORS
 from sim.scenario.actions import Action, Bootstrap, OpenStream, Serve, ServeModel, StopModel, Submit
 from sim.scenario.schema import Scenario
 
 FAULT_KINDS = (
-    *(*FAULTS, ANNOUNCED_OUTAGE.name, *LASTING_FAULTS, *ERRORS),
+    *(*FAULTS, ANNOUNCED_OUTAGE.name, *LASTING_FAULTS, *ERRORS, OVERLOAD, THIN_LINK),
     *(*CREDENTIAL_LIES, *IDENTITY_LIES),
 )
 """The names of all kinds of fault that the generator can draw."""

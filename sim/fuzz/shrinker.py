@@ -53,6 +53,7 @@ class Shrinker:
             for field in LISTS:
                 self._fewer(field)
             self._fewer_errors()
+            self._faster_links()
             self._without_late_joiners()
             self._fewer_members()
             self._fewer_edges()
@@ -107,6 +108,17 @@ class Shrinker:
         for key in _truth_keys(self.scenario):
             truth = msgspec.structs.replace(self.scenario.truth, **{key: getattr(Truth(), key)})
             self._keep(_with(self.scenario, truth=truth), f"without truth.{key}")
+
+    def _faster_links(self) -> None:
+        """Try to give all links their default rates, or else those of each pair of members."""
+        for pairs in (_edges(self.scenario), *([pair] for pair in _edges(self.scenario))):
+            faster = _without_rates(self.scenario, pairs)
+            if faster != self.scenario:
+                self._keep(faster, "faster links")
+        rates = {"uplink_rate_bps": UNSET, "downlink_rate_bps": UNSET}
+        link = msgspec.structs.replace(self.scenario.link, isl_rate_bps=None, **rates)
+        if link != self.scenario.link:
+            self._keep(_with(self.scenario, link=link), "faster links")
 
     def _without_late_joiners(self) -> None:
         if self.scenario.node.asleep:
@@ -180,6 +192,21 @@ def without_member(scenario: Scenario, name: str) -> Scenario:
             scenario.node, asleep=tuple(n for n in as_names(scenario.node.asleep) if n != name)
         ),
     )
+
+
+def _without_rates(scenario: Scenario, pairs: list[tuple[str, str]]) -> Scenario:
+    """Return the scenario with the default rates on the links between these pairs of members."""
+    ends = set(map(frozenset, pairs))
+    links = {
+        field: tuple(
+            msgspec.structs.replace(each, rate_bps=UNSET, back_rate_bps=UNSET)
+            if frozenset(each.between) in ends
+            else each
+            for each in getattr(scenario, field)
+        )
+        for field in ("contacts", "cables")
+    }
+    return _with(scenario, **links)
 
 
 def _flows_without(flows: tuple[F, ...], name: str) -> tuple[F, ...]:

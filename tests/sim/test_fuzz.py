@@ -9,6 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from meshd.scheduler.jobs.coordinator import JobCoordinator
+from protocols.errors import InputError
 from protocols.types import SECOND
 from sim.cli import app
 from sim.engine.host import SkewedClock
@@ -118,6 +119,36 @@ def test_selected_seeds_are_those_whose_scenarios_have_passes_or_a_truth():
     assert select_seeds(162, len(fleets), passes=True) == fleets
     assert select_seeds(162, len(wrong), truth=True) == wrong
     assert select_seeds(162, len(both), passes=True, truth=True) == both
+
+
+def test_overloaded_seeds_offer_their_links_more_than_they_carry():
+    assert select_seeds(39, 2, overload=True) == [39, 53]
+    assert "overload" not in generate_scenario(40).faults
+    drawn = generate_scenario(39)
+    links = (*drawn.scenario.cables, *drawn.scenario.contacts)
+    flows = drawn.scenario.packets[-drawn.faults["overload"] :]
+    assert len(flows) >= 2
+    fastest_bps = max(link.rate_bps for link in links)
+    assert all(8 * flow.size_bytes * flow.rate_hz > 1.4 * fastest_bps for flow in flows)
+    with pytest.raises(InputError, match="--passes or --overload"):
+        select_seeds(0, 1, passes=True, overload=True)
+
+
+def test_shrinking_keeps_only_the_rate_that_matters(monkeypatch: pytest.MonkeyPatch):
+    def slow_pairs(scenario: Scenario) -> set[tuple[str, str]]:
+        return {each.between for each in (*scenario.cables, *scenario.contacts) if each.rate_bps}
+
+    whole = generate_scenario(39).scenario
+    pair = min(slow_pairs(whole))
+
+    def fails(scenario: Scenario, seed: int, folder: Path) -> SeedResult:
+        is_whole = len(scenario.members) == len(whole.members)
+        return SeedResult(
+            seed, violated="slow" if is_whole and pair in slow_pairs(scenario) else ""
+        )
+
+    monkeypatch.setattr(shrinker, "run_scenario", fails)
+    assert slow_pairs(Shrinker(whole, 1, "slow").run()) == {pair} != slow_pairs(whole)
 
 
 def test_a_shrunk_scenario_that_cannot_be_saved_is_printed(
