@@ -28,6 +28,9 @@ Without this adaptation, an overloaded neighbour would receive every packet twic
 behind.
 """
 
+PATIENCE_MAX_NS = 30 * SECOND
+"""Longest wait that a neighbour's lateness adds. The link may recover long before a longer one."""
+
 RATE_REVIEW_NS = SECOND
 """Time for which the planned rates and the light time of a link are reused."""
 
@@ -108,7 +111,8 @@ class FlowControl:
         packet = custody.packet
         tries = custody.tries + 1 if custody.sent_to == hop.node else 1
         due_at = now + lane.link_wait_ns() + 2 * hop.hop_ns
-        patient_until = due_at + LATENESS_FACTOR * self._custody.link(hop.node).late_ns * tries
+        patience_ns = LATENESS_FACTOR * self._custody.link(hop.node).late_ns * tries
+        patient_until = due_at + min(patience_ns, self._router.pace.stretch(PATIENCE_MAX_NS))
         usual_until = due_at + self._router.pace.stretch(ACK_MARGIN_NS) * tries
         wake_at = max(usual_until, min(patient_until, expiry(packet)))
         if tries > 1:

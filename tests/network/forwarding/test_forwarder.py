@@ -255,6 +255,15 @@ def test_a_slow_neighbour_gets_more_time() -> None:
     assert harness.wake()[0] < later + 5 * SECOND  # a new link resets the delay estimate
 
 
+def test_one_very_late_answer_delays_a_retransmission_by_half_a_minute_at_most() -> None:
+    harness = ForwarderHarness(A, LINE)
+    harness.link(B)
+    harness.offer(C)
+    harness.get(B, Accepted(P, 1), T0 + 25 * SECOND)
+    harness.offer(C, lifetime_s=300, now=T0 + 26 * SECOND, id="next")
+    assert harness.wake()[0] // SECOND == T0 // SECOND + 26 + 30
+
+
 def test_a_slow_neighbour_does_not_delay_the_report_that_a_packet_has_expired() -> None:
     harness = ForwarderHarness(A, LINE)
     harness.link(B)
