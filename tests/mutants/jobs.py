@@ -148,7 +148,7 @@ def blobs_never_released(original):
 
 @mutant("all pieces of a blob are requested at once", BlobFetch, "next_request")
 def no_window(original):
-    return lambda self, path, share: self.gaps.take(WANT_BYTES_MAX) if self.gaps else None
+    return lambda self, *_: self.gaps.take(WANT_BYTES_MAX) if self.gaps else None
 
 
 @mutant("a piece that was lost is not requested again", fetching, "PIECE_MARGIN_NS")
