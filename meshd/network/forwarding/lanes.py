@@ -186,10 +186,16 @@ class Lane:
     # --- waits ------------------------------------------------------------------------------------
 
     def link_wait_ns(self) -> Duration:
-        """Return how long a packet that is sent now waits behind those in flight."""
+        """Return how long a packet that is sent now waits behind those in flight.
+
+        Routes count a packet's own transmission at the planned rate, or not at all without a plan.
+        What it takes beyond that is included here, for a packet as large as those in flight.
+        """
         if not self.flight_bytes:
             return 0
-        return max(0, round(self.flight_bytes * self.byte_ns - self._answer_ns()))
+        unplanned_ns = max(0.0, self.byte_ns - self._link.byte_ns)
+        own_ns = unplanned_ns * self.flight_bytes / self.flight_count
+        return round(max(0, self.flight_bytes * self.byte_ns - self._answer_ns()) + own_ns)
 
     def queue_wait_ns(self, flow: Flow, size_bytes: int = 0) -> Duration:
         """Return how long a further packet of a flow would wait for the window."""

@@ -1,0 +1,30 @@
+"""The estimate of an unplanned link's rate must not promise more than a real socket delivers."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.base.waits import REAL_TIME
+from meshd.network.forwarding.lanes import Lane, LinkLanes
+from protocols.priority import Priority
+from protocols.types import MILLISECOND
+
+FRAME = 10_000
+"""Size of a packet, which takes 40 ms at the measured rate."""
+
+
+def full_lane(planned_byte_ns: float) -> Lane:
+    """Return a lane measured at 2 Mb/s, with four packets in flight and a 20 ms round trip."""
+    link = LinkLanes(REAL_TIME)
+    link.set_plan((planned_byte_ns, planned_byte_ns), 10 * MILLISECOND, 0)
+    lane = link.lanes[Priority.INTERACTIVE]
+    lane.measured_byte_ns = 4_000.0
+    lane.flight_count = 4
+    lane.flight_bytes = 4 * FRAME
+    return lane
+
+
+@pytest.mark.parametrize(("planned_byte_ns", "own_ms"), [(0, 40), (1_000, 30), (4_000, 0)])
+def test_the_wait_includes_the_transmission_time_that_the_plan_lacks(planned_byte_ns, own_ms):
+    """Four packets take 160 ms, of which the round trip of 20 ms has already passed."""
+    assert full_lane(planned_byte_ns).link_wait_ns() == (140 + own_ms) * MILLISECOND
