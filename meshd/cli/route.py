@@ -124,7 +124,7 @@ Explain = Annotated[
     typer.Option(
         "--explain",
         help="Show the contacts on the path, waiting times, the next best path, and why "
-        "shorter links are not used.",
+        "shorter links are not used. A daemon also shows which links are full.",
     ),
 ]
 Plot = Annotated[
@@ -297,6 +297,8 @@ def _print_answer(answer: dict[str, Any], k: int) -> None:
         print_alternatives(answer, k)
     if "explain" in answer:
         _print_explanation(answer["explain"])
+    if "full_links" in answer:
+        _print_full_links(answer["full_links"])
 
 
 def _print_path(answer: dict[str, Any]) -> None:
@@ -402,6 +404,20 @@ def _print_explanation(explanation: dict[str, Any]) -> None:
     else:
         rows.append(("waits", "no path is predicted, even with waiting"))
     print_fields(rows)
+
+
+def _print_full_links(links: list[dict[str, Any]]) -> None:
+    """Print the full links that a daemon knows of, beginning with those on the path."""
+    rows = [
+        (
+            "full on this path" if link["on_path"] else "full elsewhere",
+            f"{link['from']} > {link['to']}: {link['priority']} packets wait "
+            f"{link['wait_ms']:,.0f} ms",
+        )
+        for link in sorted(links, key=lambda link: not link["on_path"])
+    ]
+    none = "none of this daemon's own, and none that its packets have just met"
+    print_fields(rows or [("full links", none)])
 
 
 PATH_SHOWN_MAX = 8

@@ -213,6 +213,8 @@ def _id_of(home: Path) -> str:
 def peers(home: Home = None, json: Json = False) -> None:
     """List the nodes that are directly linked to this one.
 
+    A link whose queue persists is marked as full, with the time that a packet waits for it.
+
     Example: meshd peers --json | jq '.[].name'
     """
     client = Client(home)
@@ -223,7 +225,7 @@ def peers(home: Home = None, json: Json = False) -> None:
     columns: Columns = {
         "NAME": lambda row: row["name"] if row["name"] != row["node"] else "?",
         "STATE": "state",
-        "LINK": lambda row: row["kind"] if row["ready"] else "handshake",
+        "LINK": _link_state,
         "WAY": "direction",
         "DELAY": lambda row: format_ms(row["delay_ms"]),
         "MEASURED": lambda row: format_ms(row["measured_delay_ms"]),
@@ -238,6 +240,12 @@ def peers(home: Home = None, json: Json = False) -> None:
     print_records(rows, columns, empty, spare=("WAY", "RECEIVED"))
     for refusal in client.get("/v1/status")["refused_by"]:
         print_status(f"refused by {refusal['name']} ({refusal['code']}): {refusal['message']}")
+
+
+def _link_state(row: dict[str, Any]) -> str:
+    wait_ms = row.get("queue_wait_ms")  # A daemon of release 0.4.0 has no such field.
+    full = "" if wait_ms is None else f", full ({wait_ms:,.0f} ms)"
+    return f"{row['kind']}{full}" if row["ready"] else "handshake"
 
 
 def nodes(home: Home = None, json: Json = False) -> None:

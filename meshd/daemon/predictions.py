@@ -460,7 +460,7 @@ class LatticePredictions(Predictions):
         (state,) = update.states
         state.nodes = [node for node in state.nodes if node.state != "left"]
         keys = {node.key for node in state.nodes}
-        state.links = [link for link in state.links if {link.a, link.b} <= keys]
+        state.links = [link for link in state.links if link.full_ms or {link.a, link.b} <= keys]
         placed = ((self._router.directory.site(NodeId(node.id)), node) for node in state.nodes)
         nodes = {site: node for site, node in placed if site is not None}
         shown = [*self._known(), *self._outages()]

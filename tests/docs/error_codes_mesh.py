@@ -345,6 +345,12 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The contact plan has no route to the destination.",
             "Run `meshd route --explain` to see why.",
         ),
+        "congested": (
+            "A link on the route is full, and the packet could not wait for its turn. Letters and "
+            "other durable packets wait instead.",
+            "Send less over that link, or retry later. `meshd route FROM TO --explain` shows which "
+            "links are full.",
+        ),
         "no-plan": (
             "The daemon has no constellation from which to predict contacts.",
             "Start it with `--constellation` or `--catalog`.",

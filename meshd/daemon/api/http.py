@@ -57,6 +57,7 @@ _STATUS: dict[str, int] = {
     "watchers-full": 503,
     "book-full": 503,
     "store-full": 503,
+    "congested": 503,
     "files-full": 503,
     "store-locked": 503,
     "disk-full": 503,

@@ -29,6 +29,7 @@ from meshd.daemon.handlers.job_lookup import visible_id
 from meshd.network.forwarding.neighbours import DUPLICATE
 from meshd.orbits.sky.timescale import format_time
 from meshd.queries.scene.schema import SceneEvent
+from protocols.forward import CONGESTED
 from protocols.types import SECOND, Instant, LinkId, NodeId
 
 ROWS_MAX = 1_000
@@ -50,9 +51,14 @@ LINKS_MAX = 4_096
 def is_logged(notification: Notification) -> bool:
     """Return whether a notification belongs in `daemon.log`.
 
-    Routine traffic and the steps of single shards do not. They appear only in `meshd events` and
+    Routine traffic and the steps of single shards do not, nor do the packets that a full link
+    refuses, of which there can be hundreds a second. They appear only in `meshd events` and
     `/metrics`.
     """
+    if isinstance(notification, PayloadLost):
+        return notification.code != CONGESTED
+    if isinstance(notification, Note) and notification.code == "packet-dropped":
+        return notification.fields.get("code") != CONGESTED
     if isinstance(notification, ReportJob):
         return notification.shard is None
     return not isinstance(notification, _TRAFFIC)

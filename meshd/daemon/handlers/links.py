@@ -32,7 +32,7 @@ from meshd.network.forwarding.handshake import REFUSED
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.router import Prediction
 from protocols.errors import InputError, MeshError
-from protocols.forward import PacketIds, addressed_site
+from protocols.forward import CONGESTED, PacketIds, addressed_site
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId, PacketId
 
 RoundTrip: TypeAlias = tuple[Prediction, Prediction]
@@ -329,6 +329,13 @@ class LinksApi:
             if self._node.router.predict(self._me, lost.destination, now) is None:
                 message = f"no route to {name(lost.destination)} from here now"
                 return MeshError("no-route", message)
+        if lost.code == CONGESTED:
+            message = (
+                f"{name(lost.node)} dropped the packet, because its link towards "
+                f"{name(lost.destination)} is full; send less over it or retry later, and see the "
+                "full links with: meshd route FROM TO --explain"
+            )
+            return MeshError(CONGESTED, message)
         return MeshError(lost.code, f"{name(lost.node)} dropped the packet: {lost.code}")
 
 

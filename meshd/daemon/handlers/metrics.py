@@ -19,6 +19,7 @@ from meshd.daemon.api.schema.passes import PassOutcome
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
+from meshd.daemon.handlers.nodes import queue_waits_ns
 from meshd.daemon.handlers.power import own_supply
 from meshd.daemon.pass_log import PassLog
 from meshd.host.adapters.libp2p.links import Libp2pLinks
@@ -59,6 +60,7 @@ class MetricsCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         yield from self._node()
         yield from self._links()
+        yield from self._full_links()
         yield self._pass_counts()
         yield from self._packets()
         yield from self._work()
@@ -139,6 +141,21 @@ class MetricsCollector(Collector):
                 family.add_metric((peer, direction), sum(link[column] for link in links))
         yield frames
         yield sizes
+
+    def _full_links(self) -> Iterator[Metric]:
+        waits_ns = queue_waits_ns(self._context)
+        own = sum(sender == self._context.me for sender, _ in waits_ns)
+        yield _labelled(
+            "meshd_links_full",
+            "Links whose queue persists: this node's own, and far ones that its packets have met.",
+            "where",
+            {"own": own, "far": len(waits_ns) - own},
+        )
+        yield _gauge(
+            "meshd_queue_wait_seconds",
+            "Longest time that a packet of this node waits for one full link; 0 if none is full.",
+            max(waits_ns.values(), default=0) / SECOND,
+        )
 
     def _pass_counts(self) -> Metric:
         passes = CounterMetricFamily(

@@ -207,10 +207,16 @@ class NodesApi:
     def peers(self) -> list[LinkStatus]:
         """List the open links by peer name, including those whose handshake is not complete."""
         neighbours = {neighbour.link: neighbour for neighbour in self._node.neighbours.view()}
-        links = [self._link(info, neighbours.get(info.link)) for info in self._links.peers()]
+        waits_ns = queue_waits_ns(self._context)
+        links = [
+            self._link(info, neighbours.get(info.link), waits_ns.get((self._context.me, info.node)))
+            for info in self._links.peers()
+        ]
         return sorted(links, key=lambda link: (link.name, link.node, link.since))
 
-    def _link(self, info: LinkInfo, neighbour: Neighbour | None) -> LinkStatus:
+    def _link(
+        self, info: LinkInfo, neighbour: Neighbour | None, wait_ns: Duration | None
+    ) -> LinkStatus:
         clock = self._context.clock
         ready = neighbour is not None and neighbour.ready
         hello = neighbour.delay_ns if neighbour is not None and ready else None
@@ -233,6 +239,7 @@ class NodesApi:
             frames_out=info.frames_out,
             received_bytes=info.bytes_in,
             sent_bytes=info.bytes_out,
+            queue_wait_ms=_ms(wait_ns),
         )
 
     # --- nodes ----------------------------------------------------------------------------------
@@ -310,6 +317,12 @@ def drained_nodes(context: DaemonContext) -> set[NodeId]:
         if DRAINED in known.presence.features
         and node.membership.verdict(member) not in ("left", "gone")
     }
+
+
+def queue_waits_ns(context: DaemonContext) -> dict[tuple[NodeId, NodeId], Duration]:
+    """Return the longest wait of any priority at each known full link, by sender and receiver."""
+    longest_first = context.node.forwarder.full_links.view(context.clock.now())
+    return {(link.sender, link.receiver): link.wait_ns for link in reversed(longest_first)}
 
 
 def _operator_of(presence: Presence) -> str | None:

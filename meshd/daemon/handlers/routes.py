@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
+from itertools import pairwise
 
 import msgspec
 import trio
@@ -27,8 +29,8 @@ from meshd.queries.answer import links_span
 from meshd.queries.query import RouteQuery
 from meshd.queries.region import RegionQuery, region_coverage
 from meshd.routing.table import VALID_NS, ForwardingTable, TableRequest
-from protocols.errors import NotFound
-from protocols.types import MILLISECOND
+from protocols.errors import MeshError, NotFound
+from protocols.types import MILLISECOND, NodeId
 
 
 class RoutesApi:
@@ -97,19 +99,56 @@ class RoutesApi:
         it is a prediction over all sites, and `without_node` lists those on it that have no known
         live node.
 
+        With `explain`, and without `at` or `timeline`, `full_links` lists the links whose queues
+        persist: this daemon's own, and those that its packets have just met. Each has `from`, `to`,
+        `priority`, `wait_ms` and `on_path`. For a node without a site, nothing else is explained.
+
         Raises:
             MeshError: "no-route" if there is none; the message gives the physical reason.
         """
         query.check()
         now = self._clock.now()
         at = parse_time(query.at, now) if query.at else now
-        answer = await self.predictions.route(ends, query, at)
+        try:
+            answer = await self.predictions.route(ends, query, at)
+        except MeshError as error:
+            plain = replace(query, explain=False)
+            is_about_now = query.explain and plain.is_simple and not query.at
+            if error.code not in ("no-plan", "no-site") or not is_about_now:
+                raise
+            answer = await self.predictions.route(ends, plain, at)
+        if query.explain and not (query.at or query.timeline):
+            answer = {**answer, "full_links": self._full_links(answer)}
         if answer.get("basis") != "plan":
             return answer
         directory = self._node.router.directory
         nodes = {site: directory.node_named(site) for site in _sites_on(answer)}
         absent = [site for site, node in nodes.items() if node is None or directory.is_gone(node)]
         return {**answer, "without_node": absent}
+
+    def _full_links(self, route: JsonObject) -> list[JsonObject]:
+        """List the known full links, naming their ends as the route does: by node or by site."""
+        ids = route.get("path_ids")
+        hops = set(pairwise(ids or route.get("path") or ()))
+
+        def name(node: NodeId) -> str:
+            site = "" if ids else self._names.site_of(node)
+            return site or self._names.name_of(node)
+
+        rows = []
+        full_links = self._node.forwarder.full_links.view(self._clock.now())
+        for sender, receiver, priority, wait_ns in full_links:
+            hop = (sender, receiver) if ids else (name(sender), name(receiver))
+            rows.append(
+                {
+                    "from": name(sender),
+                    "to": name(receiver),
+                    "priority": priority.name.lower(),
+                    "wait_ms": round(wait_ns / MILLISECOND, 3),
+                    "on_path": hop in hops,
+                }
+            )
+        return rows
 
 
 def _sites_on(answer: JsonObject) -> Iterator[str]:

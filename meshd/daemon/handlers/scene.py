@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from meshd.daemon.api.schema import FaultRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
-from meshd.daemon.handlers.nodes import drained_nodes
+from meshd.daemon.handlers.nodes import drained_nodes, queue_waits_ns
 from meshd.daemon.handlers.power import own_supply
 from meshd.daemon.handlers.routes import RoutesApi
 from meshd.daemon.work_log import WorkLog
@@ -156,8 +156,11 @@ class SceneApi:
     def _links(self, keys: dict[NodeId, str]) -> list[SceneLink]:
         links: dict[tuple[str, str], SceneLink] = {}
 
+        def key(node: NodeId) -> str:
+            return keys.get(node) or self._router.directory.name_of(node)
+
         def link(*ends: NodeId) -> SceneLink:
-            a, b = sorted(keys.get(node, node) for node in ends)
+            a, b = sorted(map(key, ends))
             return links.setdefault((a, b), SceneLink(a, b))
 
         overlay = self._router.overlay
@@ -175,6 +178,8 @@ class SceneApi:
                 link(self._context.me, each.node).rtt_ms = round(2 * measured_ns / MILLISECOND, 1)
         for ends, rate in self._traffic().items():
             link(*ends).bytes_s = float(f"{rate:.2g}")
+        for (sender, receiver), wait_ns in queue_waits_ns(self._context).items():
+            link(sender, receiver).full_ms[key(sender)] = float(f"{wait_ns / MILLISECOND:.2g}")
         return list(links.values())
 
     def _traffic(self) -> dict[tuple[NodeId, NodeId], float]:

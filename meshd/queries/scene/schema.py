@@ -196,6 +196,8 @@ class SceneLink(msgspec.Struct, omit_defaults=True):
     """Round-trip time of the link, if known."""
     bytes_s: float = 0
     """Recent traffic on the link, in bytes per second."""
+    full_ms: dict[str, float] = {}
+    """Time that a packet waits in each direction that is full, by the key of the sending end."""
 
 
 class SceneZone(msgspec.Struct):

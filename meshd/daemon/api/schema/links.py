@@ -46,6 +46,10 @@ class LinkStatus(msgspec.Struct):
     """Number of bytes received on the link."""
     sent_bytes: int
     """Number of bytes sent on the link."""
+    queue_wait_ms: float | None = None
+    """Time that a packet of this node waits for the link, in the slowest priority, if the link is
+    full; otherwise null.
+    """
 
 
 class PowerReserve(msgspec.Struct):

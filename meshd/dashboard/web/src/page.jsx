@@ -222,7 +222,13 @@ function legendOf(shells) {
         ["place", "ground station"],
       ]
     : [];
-  return [["ramp", "traffic, where known"], ["cut", "failed"], ["work", "holds shards"], ...sky];
+  return [
+    ["ramp", "traffic, where known"],
+    ["cut", "failed"],
+    ...(isLive() ? [["full", "full"]] : []),
+    ["work", "holds shards"],
+    ...sky,
+  ];
 }
 
 export function Page({ snapshot, route, notice, jump }) {

@@ -30,6 +30,7 @@ class Snapshot {
   failed = []; // pairs of numbers into `names`
   soon = [];
   standing = [];
+  full = []; // the names of sender and receiver, and the wait in milliseconds
 
   constructor(frame, t, stateAt, isAhead) {
     Object.assign(this, {
@@ -66,6 +67,9 @@ class Snapshot {
       add(a, b, link, this.hasFailed(link.a, link.b));
       if (!this.hasFailed(link.a, link.b)) this.standing.push([a, b, link]);
     }
+    for (const { a, b, full_ms } of isAhead ? [] : this.known.values())
+      for (const [from, waitMs] of Object.entries(full_ms ?? {}))
+        this.full.push([from, from === a ? b : a, waitMs]);
     this.ends = ends.subarray(0, 2 * open);
     this.loads = loads.subarray(0, open);
   }

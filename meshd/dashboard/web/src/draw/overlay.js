@@ -96,6 +96,8 @@ function drawLinks({ g, look, layout, snapshot }, chosen) {
       : snapshot.soon;
   marks.line(g, legs(soon), `rgba(${look.laser},.6)`, 1.2, [1, 5]);
   if (view.layout === "globe") marks.line(g, legs(snapshot.standing), `rgba(${look.laser},.6)`, 1);
+  const full = snapshot.full.map(([a, b]) => [snapshot.indexOf(a), snapshot.indexOf(b)]);
+  marks.line(g, legs(full.filter((pair) => !pair.includes(undefined))), look.fail, 7);
   const own = chosen.length === 2 ? [chosen] : [];
   for (let k = 0; chosen.length === 1 && k < snapshot.ends.length; k++)
     if (snapshot.ends[k] === chosen[0]) own.push([chosen[0], snapshot.ends[k ^ 1]]);

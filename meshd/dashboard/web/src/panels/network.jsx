@@ -30,6 +30,9 @@ const measuredOf = (link) =>
   [
     link?.rtt_ms >= 0 && `${ms(link.rtt_ms)} round trip`,
     link?.bytes_s && `${bytes(link.bytes_s)}/s`,
+    ...Object.entries(link?.full_ms ?? {}).map(
+      ([from, waitMs]) => `full: packets wait ${whole(waitMs)} ms at ${from}`,
+    ),
   ]
     .filter(Boolean)
     .join(", ");
@@ -71,6 +74,7 @@ export function RoutePanel({ route, snapshot }) {
     each.path.length ? `${count(each.path.length - 1, "hop")}, ${ms(each.rtt_ms)}` : "no route";
   const hop = (a, b) => {
     const [link, km] = [snapshot.link(a, b), rangeKm(snapshot, a, b)];
+    if (link?.full_ms?.[a] >= 0) return <b class="bad">full, {whole(link.full_ms[a])} ms wait</b>;
     return link?.standing ? ms((link.rtt_ms ?? 0) / 2) : km ? ms(km / LIGHT_KM_MS) : "link";
   };
   return (

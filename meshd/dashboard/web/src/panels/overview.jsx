@@ -1,6 +1,6 @@
 // The panel while nothing is selected: what is wrong, what works, and what can be done.
 import { act, session } from "../api.js";
-import { clock } from "../format.js";
+import { clock, whole } from "../format.js";
 import { isLive, jobs, mesh } from "../mesh.js";
 import { goTo } from "../view.js";
 import { idAndTime, progressOf, showJob, Submit } from "./jobs.jsx";
@@ -79,6 +79,21 @@ export function Overview({ snapshot }) {
           computes all other satellites from their orbits, and does not know whether they are alive.
         </p>
       )}
+      <List
+        title="Full links"
+        items={snapshot.full}
+        row={([from, to, waitMs]) => (
+          <Row
+            title={
+              <Go kind="pair" ids={[from, to]}>
+                {from} to {to}
+              </Go>
+            }
+            value={`${whole(waitMs)} ms wait`}
+            bad
+          />
+        )}
+      />
       <List
         title="Routes"
         items={routes}
