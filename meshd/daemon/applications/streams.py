@@ -17,6 +17,7 @@ from meshd.core.refusals import refusal
 from meshd.daemon.applications.opening_log import OPENINGS_FILE, OpeningLog
 from meshd.daemon.context import DaemonContext
 from meshd.network.forwarding.batching import SMALL_BYTES
+from meshd.network.forwarding.lanes import Lane
 from meshd.network.streams.admission import Admission, may_reopen
 from meshd.network.streams.connection import Connection
 from protocols.bounds import DEAD_LINKS_MAX, TEXT_MAX
@@ -61,7 +62,10 @@ PACKET_LIFETIME_NS = 30 * SECOND
 """Real time after which the mesh discards an undelivered packet of a stream."""
 
 DATAGRAMS_HELD_MAX = 256
-"""Number of packets in this node's custody at which it starts to drop outgoing datagrams."""
+"""Number of packets held for a next hop at which a node drops its own datagrams for that hop."""
+
+NEXT_HOP_S = 0.25
+"""Time for which the predicted next hop of datagrams is reused."""
 
 DATAGRAMS_WAITING_MAX = 256
 """Maximum number of unread datagrams per stream. On overflow the oldest is dropped."""
@@ -135,9 +139,9 @@ class MeshStream:
     def send_datagram(self, data: bytes, *, always: bool = False) -> None:
         """Send an unreliable, unordered datagram alongside the byte stream.
 
-        The datagram is dropped if this node's packet queue is congested, unless `always` is true.
+        The datagram is dropped if too many packets wait for its next hop, unless `always` is true.
         """
-        if self.error is None and (always or self._streams.has_room()):
+        if self.error is None and (always or self._streams.has_room(self.node)):
             self.used_at = trio.current_time()
             connection = self.connection
             if connection.target is not None:
@@ -264,6 +268,8 @@ class MeshStreams:
         self._tickets: dict[NodeId, tuple[int, Instant | None]] = {}
         """The latest ticket from each node, with the issue time of the node's presence by then."""
         self._avoided: dict[NodeId, tuple[float, Links]] = {}
+        self._next_hops: dict[NodeId, NodeId | None] = {}
+        self._next_hops_until = -math.inf
 
     def open(self, node: NodeId, target: Target) -> MeshStream:
         """Open a stream to a service on another node. Data can be written at once.
@@ -335,9 +341,33 @@ class MeshStreams:
             message = f"{member.presence.name} runs a release without streams; upgrade it"
             raise MeshError("node-too-old", message)
 
-    def has_room(self) -> bool:
-        """Return whether this node holds few enough packets for a datagram to be sent."""
-        return len(self._context.node.forwarder.tables().custody.packets) < DATAGRAMS_HELD_MAX
+    def has_room(self, node: NodeId) -> bool:
+        """Return whether few enough packets are bound for the next hop of a datagram to a node.
+
+        Only interactive packets count. A datagram whose link is not up would join the packets that
+        wait for a contact or a route, so those count instead.
+        """
+        context = self._context
+        custody = context.node.forwarder.tables().custody
+        if len(custody.packets) < DATAGRAMS_HELD_MAX or node == context.me:
+            return True
+        hop = self._next_hop(node)
+        if hop is None or context.node.neighbours.ready_link(hop) is None:
+            lanes = (lane for link in custody.links.values() for lane in link.lanes)
+            return len(custody.packets) - sum(map(_held_count, lanes)) < DATAGRAMS_HELD_MAX
+        link = custody.links.get(hop)
+        return link is None or _held_count(link.lanes[Priority.INTERACTIVE]) < DATAGRAMS_HELD_MAX
+
+    def _next_hop(self, node: NodeId) -> NodeId | None:
+        """Predict the next hop to a node. The answer is reused, since it needs a search."""
+        if trio.current_time() >= self._next_hops_until:
+            self._next_hops = {}
+            self._next_hops_until = trio.current_time() + NEXT_HOP_S
+        if node not in self._next_hops:
+            context = self._context
+            route = context.node.router.predict(context.me, node, context.clock.now())
+            self._next_hops[node] = route.hops[0].node if route and route.hops else None
+        return self._next_hops[node]
 
     def send(self, node: NodeId, message: StreamMessage, *, is_bulk: bool = False) -> None:
         """Send one stream message to a node as a packet, at bulk or interactive priority."""
@@ -523,6 +553,10 @@ class MeshStreams:
         if not self._streams[node]:
             del self._streams[node]
         self._admission.on_ended(node, stream.final_reset())
+
+
+def _held_count(lane: Lane) -> int:
+    return lane.flight_count + len(lane.queue)
 
 
 def _evict(streams: list[MeshStream]) -> None:
