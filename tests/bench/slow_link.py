@@ -18,17 +18,23 @@ LOOPBACK = "127.0.0.1"
 
 
 @contextmanager
-def slow_link(port: int, mbps: float, rtt_ms: float) -> Iterator[int]:
-    """Yield a local port whose first connection is relayed to `port` over the emulated link."""
+def slow_link(
+    port: int, mbps: float, rtt_ms: float, on_carried: Callable[[int], None] = lambda size: None
+) -> Iterator[int]:
+    """Yield a local port whose first connection is relayed to `port` over the emulated link.
+
+    Args:
+        on_carried: Receives the size of each piece that has reached `port`, in another thread.
+    """
 
     def relay() -> None:
         near = listener.accept()[0]
         far = socket.create_connection((LOOPBACK, port))
-        for source, target in ((near, far), (far, near)):
+        for source, target, count in ((near, far, on_carried), (far, near, lambda size: None)):
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             flying: SimpleQueue[tuple[float, bytes]] = SimpleQueue()
             _start(_transmit, source, flying, mbps, rtt_ms / 2e3)
-            _start(_deliver, flying, target)
+            _start(_deliver, flying, target, count)
 
     with socket.create_server((LOOPBACK, 0)) as listener:
         _start(relay)
@@ -49,11 +55,12 @@ def _transmit(source: socket.socket, flying: SimpleQueue, mbps: float, delay_s: 
     flying.put((0.0, b""))
 
 
-def _deliver(flying: SimpleQueue, target: socket.socket) -> None:
+def _deliver(flying: SimpleQueue, target: socket.socket, count: Callable[[int], None]) -> None:
     with suppress(OSError), target:
         while (piece := flying.get())[1]:
             time.sleep(max(0.0, piece[0] - time.monotonic()))
             target.sendall(piece[1])
+            count(len(piece[1]))
 
 
 def plain_copy_s(size: int, mbps: float, rtt_ms: float) -> float:
