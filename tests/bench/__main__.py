@@ -26,6 +26,7 @@ from tests.bench import (
     overhead,
     placement,
     planet,
+    releases,
     routes,
     sandbox,
     scale,
@@ -60,6 +61,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "large": lambda console: whole.show(console, whole.TEN_THOUSAND),
     "full": full.show,
     "sockets": sockets.show,
+    "releases": releases.show,
     "transfers": transfers.show,
     "votes": votes.show,
     "outages": outages.show,
@@ -81,7 +83,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
 
 SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
-    *("pair", "filing", "emulator", "waits"),
+    *("pair", "filing", "emulator", "waits", "releases"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 

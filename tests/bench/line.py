@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
+import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -20,7 +22,9 @@ from tests.cli.conftest import WITHIN_S, up
 class Line:
     """Daemons named n0, n1 and so on, which are addressed by their number."""
 
-    def __init__(self, folder: Path, flags: tuple[str, ...] = ()) -> None:
+    def __init__(self, folder: Path, flags: tuple[str, ...] = (), tree: Path | None = None) -> None:
+        self.tree = tree
+        """The source tree from which new interpreters run the daemons, or None to fork them."""
         self._folder = folder
         self._flags = flags
         self.facts: list[dict[str, Any]] = []
@@ -39,8 +43,13 @@ class Line:
         """Start these daemons one after another. A daemon that ran before keeps its home."""
         self.facts += [{}] * (max(numbers) + 1 - len(self.facts))
         for number in numbers:
-            name = ("--name", f"n{number}")
-            self.facts[number] = up(self.home(number), *name, *self._flags)
+            self.facts[number] = self._up(self.home(number), "--name", f"n{number}", *self._flags)
+
+    def _up(self, home: Path, *flags: str) -> dict[str, Any]:
+        if self.tree is None:
+            return up(home, *flags)
+        command = [*MESHD, "up", "-d", "--json", "--home", str(home), *flags]
+        return json.loads(subprocess.check_output(command, cwd=self.tree, timeout=patience.HUNG_S))
 
     def kill(self, number: int) -> None:
         """Kill a daemon with SIGKILL, and wait until it has exited."""
@@ -68,9 +77,9 @@ class Line:
 
 
 @contextmanager
-def line(folder: Path, count: int, *flags: str) -> Iterator[Line]:
+def line(folder: Path, count: int, *flags: str, tree: Path | None = None) -> Iterator[Line]:
     """Start `count` linked daemons with the given `meshd up` flags, and kill them on exit."""
-    daemons = Line(folder, flags)
+    daemons = Line(folder, flags, tree)
     try:
         daemons.start(*range(count))
         daemons.join()

@@ -146,16 +146,21 @@ def round_trips(near: Client, node: str, connection: socket.socket) -> dict[str,
     return dict(zip(("predicted", "ping", "tunnel"), medians, strict=True))
 
 
+def echo_mbps(connection: socket.socket, size: int) -> float:
+    """Return the rate, in each direction, at which a connection echoes `size` bytes."""
+    sender = threading.Thread(target=connection.sendall, args=(bytes(size),))
+    began = time.perf_counter()
+    left = size
+    sender.start()
+    while left:
+        left -= len(connection.recv(1 << 20))
+    return size * 8e-6 / (time.perf_counter() - began)
+
+
 def _tunnel(daemons: Line) -> Table:
     with echo_through(daemons.client(0), daemons.client(1), "n1") as connection:
         times = round_trips(daemons.client(0), "n1", connection)
-        sender = threading.Thread(target=connection.sendall, args=(bytes(TUNNEL_BYTES),))
-        began = time.perf_counter()
-        left = TUNNEL_BYTES
-        sender.start()
-        while left:
-            left -= len(connection.recv(1 << 20))
-        rate = TUNNEL_BYTES * 8e-6 / (time.perf_counter() - began)
+        rate = echo_mbps(connection, TUNNEL_BYTES)
     table = Table("tunnel, one hop", "ping (ms)", "TCP round trip (ms)", "Mb/s each way", box=None)
     table.add_row("echo", f"{times['ping']:.2f}", f"{times['tunnel']:.2f}", f"{rate:.0f}")
     return table

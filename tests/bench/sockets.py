@@ -1,11 +1,12 @@
 """Measures throughput and latency between real daemons, against a raw py-libp2p stream.
 
-`python -m tests.bench.sockets offer HOME ADDRESS NODE` runs the daemon that sends packets.
+`python -m tests.bench.sockets offer HOME ADDRESS NODE COUNT` runs the daemon that sends packets.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import statistics
 import subprocess
 import sys
@@ -70,7 +71,7 @@ def cpu_share(process: psutil.Process, seconds: float) -> float:
     return (sum(process.cpu_times()[:2]) - before) / seconds
 
 
-def forwarding(mesh: Line, folder: Path) -> tuple[float, float]:
+def forwarding(mesh: Line, folder: Path, count: int = PACKETS) -> tuple[float, float]:
     """Send packets through the second daemon to the first, and measure the relay.
 
     Returns:
@@ -79,10 +80,20 @@ def forwarding(mesh: Line, folder: Path) -> tuple[float, float]:
     """
     middle = mesh.process(1)
     before = sum(middle.cpu_times()[:2])
+    expected = _arrived(mesh) + count
     command = [sys.executable, "-m", "tests.bench.sockets", "offer", str(folder / "sender")]
-    command += [mesh.facts[1]["addresses"][0], mesh.facts[0]["id"]]
-    process = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True)
-    return PACKETS / float(process.stdout), (sum(middle.cpu_times()[:2]) - before) / PACKETS
+    command += [mesh.facts[1]["addresses"][0], mesh.facts[0]["id"], str(count)]
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}  # A release's tree has no tests.
+    took_s = float(subprocess.check_output(command, cwd=mesh.tree or ROOT, env=environment))
+    mesh.until(lambda: _arrived(mesh) >= expected)
+    return count / took_s, (sum(middle.cpu_times()[:2]) - before) / count
+
+
+def _arrived(mesh: Line) -> int:
+    """Return the number of packets that have reached the first daemon."""
+    metrics = mesh.client(0).request("GET", "/metrics", None).decode()
+    found = re.search(r'^meshd_told_total{event="packet-arrived"} (.+)$', metrics, re.MULTILINE)
+    return round(float(found[1])) if found else 0
 
 
 def show(console: Console) -> None:
@@ -122,7 +133,7 @@ async def _until(done: Callable[[], bool]) -> None:
         await trio.sleep(0.001)
 
 
-async def offer(home: Path, address: str, to: str) -> None:
+async def offer(home: Path, address: str, to: str, count: int) -> None:
     """Run a daemon that sends packets as fast as they are accepted; print the seconds taken."""
     config = load_config(home, {"name": "sender"}, {})
     daemon = Daemon(home, config, DaemonEnvironment.for_config(config))
@@ -137,9 +148,9 @@ async def offer(home: Path, address: str, to: str) -> None:
         clock = daemon.shared.clock
         await _until(lambda: router.next_hop(node, clock.now(), (), 256) is not None)
         started = time.perf_counter()
-        for number in range(PACKETS):
+        for number in range(count):
             await _until(lambda: len(unaccepted) + len(inbox) < OFFERED_MAX)
-            packet = (PacketId(f"bench{number}"), node, "bench", bytes(256), 60 * SECOND)
+            packet = (PacketId(f"b{os.getpid()}.{number}"), node, "bench", bytes(256), 60 * SECOND)
             daemon.driver.post(PayloadOffered(*packet))
         await _until(lambda: not unaccepted and not inbox)
         print(time.perf_counter() - started, flush=True)  # noqa: T201 - read by the bench
@@ -147,4 +158,4 @@ async def offer(home: Path, address: str, to: str) -> None:
 
 
 if __name__ == "__main__":
-    trio.run(offer, Path(sys.argv[2]), sys.argv[3], sys.argv[4])
+    trio.run(offer, Path(sys.argv[2]), sys.argv[3], sys.argv[4], int(sys.argv[5]))
