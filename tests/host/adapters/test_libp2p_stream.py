@@ -91,6 +91,24 @@ async def test_frames_are_batched_into_full_writes(autojump_clock: trio.testing.
     assert harness.peer.finished
 
 
+@pytest.mark.parametrize(
+    ("sizes", "completed"),
+    [((16_000, 15_000), [1, 1]), ((4_000,) * 8, [5, 3]), ((100,) * 64, [64]), ((16_000,), [1])],
+)
+async def test_a_send_window_that_finds_the_link_idle_takes_two_writes(
+    autojump_clock: trio.testing.MockClock, sizes: tuple[int, ...], completed: list[int]
+) -> None:
+    harness = StreamHarness()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(harness.link.run)
+        await trio.sleep(1)
+        for size in sizes:
+            harness.link.send(bytes(size))
+        harness.link.close("done", gracefully=True)
+    decoder = FrameDecoder()
+    assert [len(decoder.feed(data)) for data in harness.peer.writes] == completed
+
+
 async def test_an_abrupt_end_discards_the_outbox(autojump_clock: trio.testing.MockClock) -> None:
     harness = StreamHarness()
     harness.link.send(b"never")

@@ -28,6 +28,13 @@ WRITE_BYTES_MAX = 65_507
 A Noise message holds 65,519 bytes of plaintext, of which the yamux header takes 12.
 """
 
+SPLIT_BYTES_MIN = 8 << 10
+"""Size from which the frames that find a link idle are sent in at least two writes.
+
+A write is decrypted as a whole. If it held a whole send window, all packets would be acknowledged
+together, and a slow link would then be idle for a round trip after each window.
+"""
+
 YAMUX_STALL_S = 5.0
 """Seconds after which py-libp2p fails a write that flow control blocks. The library
 hard-codes it.
@@ -178,16 +185,18 @@ class LinkStream:
         with self._sending, self._write_timer:
             while self._outbox or self.code is None:
                 if self._outbox:
-                    await self._send_batch()
-                else:
-                    self._outbox_changed = trio.Event()
-                    await self._outbox_changed.wait()
+                    await self._send_batch(WRITE_BYTES_MAX)
+                    continue
+                self._outbox_changed = trio.Event()
+                await self._outbox_changed.wait()
+                if len(self._outbox) > 1 and self._outbox.bytes >= SPLIT_BYTES_MIN:
+                    await self._send_batch(min(WRITE_BYTES_MAX, self._outbox.bytes * 2 // 3))
             await self._stream.finish()
         if self._write_timer.cancel_called:
             self.close("write-timeout")
 
-    async def _send_batch(self) -> None:
-        batch, frames = self._outbox.take(WRITE_BYTES_MAX)
+    async def _send_batch(self, bytes_max: int) -> None:
+        batch, frames = self._outbox.take(bytes_max)
         if self._limits.rate_mbps is not None:
             begin = max(self._free_at, trio.current_time() - BURST_S)
             self._free_at = begin + len(batch) * 8e-6 / self._limits.rate_mbps
