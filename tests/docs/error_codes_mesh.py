@@ -339,17 +339,12 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         "congested": (
             "More is offered than a link on the path carries. The packet could not have arrived "
             "in time behind the queue, or its source has filled its share of that queue.",
-            "Send more slowly, or use a letter or a stream, which wait instead.",
+            "Send more slowly, or use a letter or a stream, which wait instead. "
+            "`meshd route FROM TO --explain` shows which links are full.",
         ),
         "no-route": (
             "The contact plan has no route to the destination.",
             "Run `meshd route --explain` to see why.",
-        ),
-        "congested": (
-            "A link on the route is full, and the packet could not wait for its turn. Letters and "
-            "other durable packets wait instead.",
-            "Send less over that link, or retry later. `meshd route FROM TO --explain` shows which "
-            "links are full.",
         ),
         "no-plan": (
             "The daemon has no constellation from which to predict contacts.",
