@@ -232,9 +232,14 @@ class LinkLayer:
             simulator.schedule(copy.arrive, receive, (other, link, copy.frame, delayed))
 
     def _on_frame(self, host: Host, link: Link, frame: bytes, transmission: Transmission) -> None:
-        if link.id not in host.links:
-            return  # this end has closed the link, or the node has crashed
         simulator = self._simulator
+        if link.id not in host.links:  # this end has closed the link, or the node has crashed
+            side = link.side(host.index)
+            if link.transmitters[side].last_arrival > simulator.now + SILENCE_NS:
+                # TCP answers with a reset, which does not wait for the frames that are left.
+                reset_at = simulator.now + link.channel.light_time(simulator.now)
+                self._down_at(self._host_at(link, 1 - side), link, "peer-closed", reset_at)
+            return
         if simulator.checker:
             simulator.checker.on_frame_arrived(link.channel, transmission)
         if host.is_black_hole:

@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from meshd.core import CloseLink, SendFrame
 from protocols.types import SECOND
 from sim.emulator.routes_search import search_of
 from sim.engine.medium import Medium
@@ -18,6 +19,7 @@ from sim.scenario.files import ScenarioFile, parse_scenario, to_toml
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
 from sim.scenario.unused_keys import unused_key_warnings
+from tests.network.blobs.test_fetch_over_passes import world_of
 from tests.sim.modes.drawn_traffic import scenario_with
 
 UNEQUAL = {"between": ["b", "a"], "rate_bps": 400e3, "back_rate_bps": 800e3}
@@ -115,3 +117,16 @@ def test_a_thin_link_that_nodes_do_not_know_gets_a_warning(table: str, count: in
 def test_the_real_driver_refuses_rates() -> None:
     with pytest.raises(ScenarioError, match="cannot limit the rate"):
         check_supported(pair_with(cables=[UNEQUAL]), "real")
+
+
+def test_a_frame_for_a_closed_end_resets_a_link_that_has_a_long_backlog() -> None:
+    world = world_of([("ground", "sat", 0, 3_600)], 8e3)
+    world.run_for(10 * SECOND)
+    ground = world.host("ground")
+    sat = world.host("sat")
+    (link,) = ground.links
+    world.links.send(ground, SendFrame(link, bytes(100_000)))  # It takes 100 s.
+    world.links.close(ground, CloseLink(link, "silent"))
+    world.links.send(sat, SendFrame(link, bytes(10)))
+    world.run_for(SECOND)
+    assert link not in sat.links
