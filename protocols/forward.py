@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from enum import IntEnum
 from hmac import compare_digest
 from typing import Annotated, TypeAlias
 
@@ -333,6 +334,17 @@ class Undelivered(msgspec.Struct, frozen=True, array_like=True, tag="undelivered
     code: Code
 
 
+class FlowKind(IntEnum):
+    """The kinds of a source's packets that take separate turns in the queue of one class."""
+
+    ORDERED = 0
+    """Packets that keep to one path, such as those of streams, pings and letters."""
+    DATAGRAM = 1
+    """Other interactive packets, on the shortest path."""
+    DETOUR = 2
+    """Such packets that their source has sent around full links."""
+
+
 class Backlog(msgspec.Struct, frozen=True, array_like=True, tag="backlog"):
     """A relay's notice to a source that its packets wait for one of the relay's links.
 
@@ -342,9 +354,8 @@ class Backlog(msgspec.Struct, frozen=True, array_like=True, tag="backlog"):
     peer: Node_
     """The far end of the link: its id, or in a lattice its site address."""
     priority: Priority
-    is_detour: bool
-    """Whether the notice is about the source's detours, which have a queue of their own."""
+    kind: FlowKind
     wait_ns: Nanoseconds
-    """Time that the link needs for the source's packets that wait now."""
+    """Time that the link needs for the packets of that kind that wait now."""
     kilobyte_ns: Nanoseconds
     """Time that it needs for each further 1,000 bytes of them."""

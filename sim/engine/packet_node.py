@@ -107,8 +107,12 @@ class PlainForwarder(Forwarder):
         """
         due_at = sent_at + 2 * hop_ns
         wake_at = due_at + ACK_MARGIN_NS
+        ahead_bytes = self._custody.lane(to, packet.priority).flight_bytes
+        sent = Custody(
+            packet, to, wake_at, 1, due_at=due_at, sent_at=sent_at, ahead_bytes=ahead_bytes
+        )
         self._custody.add(packet, sent_at)
-        self._custody.update(Custody(packet, to, wake_at, tries=1, due_at=due_at, sent_at=sent_at))
+        self._custody.update(sent)
 
 
 class PacketNode(Node):

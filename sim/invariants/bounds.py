@@ -17,6 +17,7 @@ from meshd.network.blobs.fetch import BlobFetch
 from meshd.network.blobs.paths import WINDOW_FIRST, WINDOW_MAX
 from meshd.network.blobs.pins import KEPT_MAX
 from meshd.network.forwarding.custody import (
+    CONTROL_SHARE,
     HELD_BYTES_MAX,
     HELD_MAX,
     TIMERS_MAX,
@@ -91,6 +92,12 @@ def check_running_sums(host: Host) -> None:
         "the count of bytes in flight matches the unacknowledged packets",
         host.name,
         flight,
+    )
+    others = sum(each.packet.priority is not Priority.CONTROL for each in store.packets.values())
+    require(
+        others <= HELD_MAX - HELD_MAX // CONTROL_SHARE,
+        "a part of the store is reserved for control packets",
+        host.name,
     )
     queued = {key for key, custody in store.packets.items() if custody.queued_for is not None}
     require(

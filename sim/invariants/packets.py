@@ -12,7 +12,7 @@ from meshd.network.forwarding.batching import PARCEL_PORT
 from meshd.network.forwarding.clock_offsets import expiry
 from meshd.network.forwarding.custody import Key, custody_row, restore_packets
 from protocols import LinkMessage
-from protocols.forward import Accepted, Packet, Refused, covered, hop_limit_max
+from protocols.forward import CONGESTED, Accepted, Packet, Refused, covered, hop_limit_max
 from protocols.gossip import Listing
 from protocols.priority import Priority
 from protocols.types import Instant, LinkId, NodeId, PacketId
@@ -212,10 +212,16 @@ class CustodyConservation(Invariant):
 
     def _given_up(self, effect: Effect) -> None:
         match effect:
-            case PayloadLost(packet=packet):
-                self._settled.add(packet)
+            case PayloadLost(packet=packet, code=code):
+                pass
             case Note(code="packet-dropped" | "forged-source", fields=fields):
-                self._settled.add(PacketId(str(fields["packet"])))
+                packet = PacketId(str(fields["packet"]))
+                code = str(fields.get("code", ""))
+            case _:
+                return
+        self._settled.add(packet)
+        if code == CONGESTED:
+            require(packet not in self._durable, "a durable packet waits for a full link", packet)
 
     def on_packet_swallowed(self, packet: PacketId) -> None:
         self._settled.add(packet)

@@ -149,7 +149,7 @@ class OutcomeRecorder:
     def on_custody_changed(
         self, node: str, before: Custody, after: Custody | None, now: Instant
     ) -> None:
-        """Count a packet's wait for a send window, or for room at its next hop, as queueing.
+        """Count a packet's wait for a send window, or for room on its way, as queueing.
 
         Args:
             after: The packet's new state, or None if it has left the custody of `node`.
@@ -157,7 +157,7 @@ class OutcomeRecorder:
         since = self._queued_since.pop((node, before.key), None) if self._queued_since else None
         if since is not None:
             self.on_packet_left(before.packet.id, now - since, 0)
-        if after is None or not (after.queued_for or after.busy_count > before.busy_count):
+        if after is None or not (after.is_queued or after.busy_count > before.busy_count):
             return
         if after.packet.id.removesuffix(PONG) in self.sent:
             self._queued_since[node, after.key] = now

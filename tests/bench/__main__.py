@@ -18,6 +18,7 @@ from tests.bench import (
     executor,
     full,
     kernel,
+    load,
     million,
     model_shapes,
     moving_clients,
@@ -65,6 +66,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "transfers": transfers.show,
     "votes": votes.show,
     "outages": outages.show,
+    "load": load.show,
     "planet": planet.show,
     "executor": executor.show,
     "jobs": overhead.show,
@@ -83,7 +85,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
 
 SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
-    *("pair", "filing", "emulator", "waits", "releases"),
+    *("pair", "filing", "emulator", "waits", "releases", "load"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 

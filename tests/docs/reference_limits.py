@@ -50,8 +50,8 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "store-full",
         ),
         Limit(
-            "unacknowledged data in flight to one neighbour, for each priority",
-            "meshd.network.forwarding:FLIGHT_BYTES_MAX",
+            "unacknowledged data in flight to one neighbour, beyond 1 MiB for each other priority",
+            "meshd.network.forwarding:LINK_FLIGHT_BYTES_MAX",
             "bytes",
         ),
         Limit("body of one letter", "protocols:LETTER_BYTES_MAX", "bytes", "letter-too-large"),

@@ -17,7 +17,7 @@ import protocols
 from protocols import Codec
 from protocols.appended import LastFieldOptional
 from protocols.errors import ProtocolError
-from protocols.forward import answer_id
+from protocols.forward import Backlog, answer_id
 from protocols.job import Bid, Steal
 from protocols.record import Beacon, LinkState, Presence, Record, Statement, read, sign, verify
 from protocols.types import NodeId, PacketId
@@ -26,7 +26,7 @@ CODECS: dict[str, tuple[Codec[Any], Any]] = {
     "link": (protocols.LINK, protocols.LinkMessage),
     "job": (protocols.JOB, protocols.JobMessage),
     "blob": (protocols.BLOB, protocols.BlobMessage),
-    "report": (protocols.REPORT, protocols.Undelivered),
+    "report": (protocols.REPORT, protocols.Undelivered | Backlog),
     "job stream": (protocols.JOB_STREAM, protocols.JobStreamMessage),
     "blob stream": (protocols.BLOB_STREAM, protocols.BlobStreamMessage),
 }

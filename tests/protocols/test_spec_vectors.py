@@ -33,7 +33,7 @@ from protocols import certificate as certificates
 from protocols import client, files, join, receipt, record, serve, standing, stream
 from protocols.certificate import Certificate, SignedCertificate, decode_certificate
 from protocols.cipher import encrypt_packet
-from protocols.forward import MAC_BYTES, Packet, covered, is_authentic
+from protocols.forward import MAC_BYTES, Backlog, Packet, covered, is_authentic
 from protocols.frame import FrameDecoder, encode_frame
 from protocols.link import PROTOCOL, VERSION
 from protocols.record import DOMAIN, Statement
@@ -114,7 +114,7 @@ def kinds() -> dict[str, Any]:
         ),
         *(stream.StreamMessage, serve.ServeMessage, join.JoinStreamMessage),
     )
-    alone = (protocols.Undelivered, protocols.Parcel)
+    alone = (protocols.Undelivered, Backlog, protocols.Parcel)
     in_unions = [kind for union in (protocols.LinkMessage, *messages) for kind in union.__args__]
     return {kind.__struct_config__.tag: kind for kind in (*in_unions, *alone)}
 

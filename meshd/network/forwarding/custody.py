@@ -15,7 +15,7 @@ from dataclasses import dataclass
 import protocols
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import Persist
-from meshd.network.forwarding.fair_queue import Flow
+from meshd.network.forwarding.fair_queue import FairQueue, Flow
 from meshd.network.forwarding.fair_queue import Key as Key
 from meshd.network.forwarding.lanes import Lane, LinkLanes, frame_bytes
 from protocols.forward import Packet
@@ -109,6 +109,13 @@ class Custody:
     """Time of the first transmission to the current next hop."""
     ahead_bytes: int = 0
     """The bytes that were in flight in the packet's lane at that time."""
+    is_held_back: bool = False
+    """Whether the packet waits at its source until one of the paths to its destination has room."""
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether the packet waits because of other packets."""
+        return self.is_held_back or self.queued_for is not None
 
     @property
     def key(self) -> Key:
@@ -127,6 +134,8 @@ class CustodyStore:
         self.links: dict[NodeId, LinkLanes] = {}
         self.unblocked: dict[NodeId, None] = {}
         """The neighbours whose windows have gained room while packets wait for them."""
+        self.held_back: dict[NodeId, FairQueue] = {}
+        """This node's packets for each destination that have no path yet, because all are full."""
         self._parked: Counter[NodeId] = Counter()
         """The room that each source's packets take while they are in no lane."""
         self.timers: list[tuple[Instant, Key]] = []
@@ -147,8 +156,9 @@ class CustodyStore:
         return self.link(node).lanes[priority]
 
     def waiting(self) -> list[Key]:
-        """Return the keys of the held packets that are not in flight to any neighbour."""
-        return [key for key, custody in self.packets.items() if custody.sent_to is None]
+        """Return the keys of the held packets that are neither in flight nor held back."""
+        held = self.packets.items()
+        return [key for key, custody in held if not (custody.sent_to or custody.is_held_back)]
 
     def bound_for(self, node: NodeId) -> list[Key]:
         """Return the keys of the packets that are in flight to `node`, or in one of its queues."""
@@ -190,6 +200,9 @@ class CustodyStore:
         own = _room(1, len(packet.payload))
         count, size = self._free(packet.priority)
         free = min(count * HELD_BYTES_MAX // HELD_MAX, size) + own
+        if custody.is_held_back:
+            queue = self.held_back[packet.destination]
+            return 2 * (_room(len(queue), queue.bytes) - own) > QUEUE_FACTOR * free
         if custody.queued_for is None:
             return self._parked[packet.source] - own > PARKED_FACTOR * free
         lane = self.lane(custody.queued_for, packet.priority)
@@ -262,8 +275,12 @@ class CustodyStore:
                 yield custody
 
     def _enter(self, custody: Custody) -> None:
-        """Add a packet to the window, to the queue or to the parked packets, as its state says."""
+        """Add a packet to a window, to a queue or to the parked packets, as its state says."""
         packet = custody.packet
+        if custody.is_held_back:
+            queue = self.held_back.setdefault(packet.destination, FairQueue())
+            queue.add(Flow.of(packet), custody.key, frame_bytes(packet))
+            return
         node = custody.sent_to or custody.queued_for
         if node is None:
             self._parked[packet.source] += _room(1, len(packet.payload))
@@ -279,6 +296,11 @@ class CustodyStore:
     def _leave(self, custody: Custody, *, is_served: bool) -> None:
         """Undo `_enter`. A queued packet `is_served` if it leaves in order to be sent."""
         packet = custody.packet
+        if custody.is_held_back:
+            self.held_back[packet.destination].remove(Flow.of(packet), custody.key, is_served=False)
+            if not self.held_back[packet.destination]:
+                del self.held_back[packet.destination]
+            return
         node = custody.sent_to or custody.queued_for
         if node is None:
             self._parked[packet.source] -= _room(1, len(packet.payload))

@@ -6,33 +6,46 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from protocols.forward import Packet, is_detour
+from meshd.network.forwarding.echo import PING_PORT, PONG_PORT
+from protocols.features import STREAM_PORT
+from protocols.forward import FlowKind, Packet, is_detour
+from protocols.priority import Priority
 from protocols.types import NodeId, PacketId
 
-DETOUR_COST = 32
+DETOUR_COST = 128
 """Factor by which a detour's share of a full link is smaller than that of a shortest path.
 
 A detour occupies more links for the same result, so it should use only what others leave idle.
 """
 
+SINGLE_PATH_PORTS = frozenset((STREAM_PORT, PING_PORT, PONG_PORT))
+"""The ports that keep to the shortest path. A stream needs its order, and a ping measures it."""
+
 Key = tuple[PacketId, int]
 """The identity of a packet at one point of its path: its id and the length of its hop list."""
+
+
+def is_datagram(packet: Packet) -> bool:
+    """Return whether a packet is of the kind that a full link refuses at once."""
+    return packet.priority is Priority.INTERACTIVE and not packet.durable
 
 
 class Flow(NamedTuple):
     """The packets of one source that keep their order in a queue."""
 
     source: NodeId
-    is_detour: bool
+    kind: FlowKind
 
     @classmethod
     def of(cls, packet: Packet) -> Flow:
-        return cls(packet.source, is_detour(packet))
+        if not is_datagram(packet) or packet.port in SINGLE_PATH_PORTS:
+            return cls(packet.source, FlowKind.ORDERED)
+        return cls(packet.source, FlowKind.DETOUR if is_detour(packet) else FlowKind.DATAGRAM)
 
     @property
     def cost(self) -> int:
         """The virtual time that one byte of the flow takes."""
-        return DETOUR_COST if self.is_detour else 1
+        return DETOUR_COST if self.kind is FlowKind.DETOUR else 1
 
 
 @dataclass(slots=True)

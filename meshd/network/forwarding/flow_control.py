@@ -7,7 +7,7 @@ from enum import Enum, auto
 
 from meshd.network.forwarding.clock_offsets import expiry
 from meshd.network.forwarding.custody import Custody, CustodyStore
-from meshd.network.forwarding.fair_queue import Flow
+from meshd.network.forwarding.fair_queue import Flow, is_datagram
 from meshd.network.forwarding.lanes import Lane, frame_bytes
 from meshd.routing.router import NextHop, Router
 from meshd.routing.tolerances import TRANSFER
@@ -45,11 +45,6 @@ class LaneVerdict(Enum):
     """The packet would expire behind others, and the caller must drop it."""
 
 
-def is_datagram(packet: Packet) -> bool:
-    """Return whether a packet is of the kind that a full link refuses at once."""
-    return packet.priority is Priority.INTERACTIVE and not packet.durable
-
-
 class FlowControl:
     """Moves the packets of a `CustodyStore` through the queues and windows of their lanes."""
 
@@ -69,6 +64,8 @@ class FlowControl:
                 return self._enqueue(custody, lane, hop, now)
             wait_ns = lane.link_wait_ns()
             is_delayed = (wait_ns or custody.queued_for) and not packet.durable
+            if len(lane.queue) > 1:  # The wait is an estimate, and the next packet is a safer bet.
+                wait_ns += (wait_ns + hop.hop_ns) // 4
             if is_delayed and wait_ns > _slack_ns(packet, hop, now):
                 lane.on_overflow(now)
                 return LaneVerdict.TOO_LATE

@@ -49,7 +49,8 @@ from meshd.network.forwarding.custody import (
 )
 from meshd.network.forwarding.detours import Detours
 from meshd.network.forwarding.encryption import Encryption, Protection
-from meshd.network.forwarding.flow_control import FlowControl, LaneVerdict, is_datagram
+from meshd.network.forwarding.fair_queue import is_datagram
+from meshd.network.forwarding.flow_control import FlowControl, LaneVerdict
 from meshd.network.forwarding.full_links import FullLinks
 from meshd.network.forwarding.lanes import frame_bytes
 from meshd.network.forwarding.neighbours import Neighbours
@@ -155,7 +156,7 @@ class Forwarder:
         self._custody = CustodyStore(router.pace)
         self._flow = FlowControl(router, self._custody)
         self.full_links = FullLinks(me, router, self._custody)
-        self._detours = Detours(me, router, self.full_links)
+        self._detours = Detours(me, router, self._custody, self.full_links)
         self._batcher = PayloadBatcher(me, router.local_health, router.pace, RouteRates(me, router))
         self._seen: OrderedDict[Key, None] = OrderedDict()
         self._delivered: OrderedDict[PacketId, None] = OrderedDict()
@@ -223,7 +224,8 @@ class Forwarder:
 
     def next_deadline(self) -> Instant | None:
         earliest = self._custody.next_deadline()
-        for at in (self._batcher.next_deadline(), self._lookups.next_deadline()):
+        for part in (self._batcher, self._lookups, self._detours):
+            at = part.next_deadline()
             if at is not None and (earliest is None or at < earliest):
                 earliest = at
         return earliest
@@ -293,8 +295,10 @@ class Forwarder:
             return self._give_up(packet, "unknown-node", now)
         if protection is Protection.ENCRYPTED_BLINDLY:
             self._lookups.expect(packet.destination, now)
-        sealed, effects = self._detours.choose(sealed, now)
-        effects += self._route(self._custody.add(sealed, now), now)
+        custody = self._detours.choose(self._custody.add(sealed, now), now)
+        effects = self._detours.take_searches()
+        if custody is not None:
+            effects += self._route(custody, now)
         code = self._turn_away(sealed)
         return effects + self._give_up(packet, code, now) if code else effects
 
@@ -308,7 +312,7 @@ class Forwarder:
         if custody is None or custody.sent_to or not self._custody.exceeds_share(custody):
             return ""
         self._custody.drop(custody.key)
-        return "store-full" if custody.queued_for is None else CONGESTED
+        return CONGESTED if custody.is_queued and not packet.durable else "store-full"
 
     def _on_packet(self, received: MessageReceived, packet: Packet, now: Instant) -> list[Effect]:
         """Translate a neighbour's packet into this node's clock, and receive it.
@@ -482,13 +486,17 @@ class Forwarder:
             lost = PayloadLost(offer.packet, offer.port, offer.destination, "no-route", self._me)
             effects += self._batcher.on_lost(lost)
         for custody in self._custody.due(now):
-            if (until := self._flow.behind_earlier_until(custody)) > now:
+            if custody.is_held_back:
+                effects += self._lose(custody, CONGESTED, now)
+            elif (until := self._flow.behind_earlier_until(custody)) > now:
                 self._custody.update(replace(custody, wake_at=until))
             elif custody.sent_to is not None and custody.tries >= TRIES_MAX:
                 effects += self._avoid(custody, custody.sent_to, now)
             else:
                 effects += self._route(custody, now)
-        return effects
+        for custody in self._detours.release(now):
+            effects += self._route(custody, now)
+        return effects + self._detours.take_searches()
 
     def _hand_over(self, now: Instant) -> list[Effect]:
         """Start draining for shutdown: refuse further transit packets and pass on the waiting ones.
@@ -521,7 +529,8 @@ class Forwarder:
         """
         packet = custody.packet
         if expiry(packet) <= now:
-            return self._lose(custody, CONGESTED if custody.queued_for else "expired", now)
+            is_congested = custody.is_queued and not packet.durable
+            return self._lose(custody, CONGESTED if is_congested else "expired", now)
         if (until := self._circling_until(packet)) > now:
             packet = msgspec.structs.replace(packet, dead=())  # most marks came from loops only
             return self._requeue(replace(custody, packet=packet), until)

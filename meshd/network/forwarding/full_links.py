@@ -7,6 +7,7 @@ of what it sends.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -16,7 +17,7 @@ from meshd.network.forwarding.custody import CustodyStore
 from meshd.network.forwarding.fair_queue import Flow
 from meshd.network.forwarding.lanes import frame_bytes
 from meshd.routing.router import Router
-from protocols.forward import REPORT_PORT, Backlog, Packet, PacketIds
+from protocols.forward import REPORT_PORT, Backlog, FlowKind, Packet, PacketIds
 from protocols.priority import Priority
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant, NodeId
 
@@ -79,8 +80,8 @@ class FullLinks:
         self._custody = custody
         self._ids = PacketIds(me, "q")
         self._notified: dict[tuple[NodeId, Priority, Flow], _Notified] = {}
-        self._far: dict[tuple[Link, Priority, bool], _FarQueue] = {}
-        """The queue of each far link, class, and choice between detours and shortest paths."""
+        self._far: dict[tuple[Link, Priority, FlowKind], _FarQueue] = {}
+        """The queue of each far link, class and kind of flow."""
         self._full_until: Instant = 0
 
     def on_overflow(self, packet: Packet, node: NodeId, now: Instant) -> list[PayloadOffered]:
@@ -106,7 +107,7 @@ class FullLinks:
         notice = Backlog(
             peer=self._router.address_of(node),
             priority=packet.priority,
-            is_detour=flow.is_detour,
+            kind=flow.kind,
             wait_ns=min(lane.queue_wait_ns(flow), FAR_WAIT_MAX_NS),
             kilobyte_ns=round(1_000 * lane.drain_byte_ns() / lane.queue.share_of(flow)),
         )
@@ -122,7 +123,7 @@ class FullLinks:
 
     def on_notice(self, relay: NodeId, notice: Backlog, now: Instant) -> None:
         """Replace the simulated state of a far queue by what its relay has reported."""
-        key = (self._router.address_of(relay), notice.peer), notice.priority, notice.is_detour
+        key = (self._router.address_of(relay), notice.peer), notice.priority, notice.kind
         empty_at = now + min(notice.wait_ns, FAR_WAIT_MAX_NS)
         known_until = empty_at + self._router.pace.stretch(REMEMBERED_NS)
         self._far.pop(key, None)
@@ -133,41 +134,46 @@ class FullLinks:
 
     def on_sent(self, link: Link, packet: Packet, now: Instant) -> None:
         """Add a datagram of this node to the simulated queue of a far link on its path."""
-        queue = self._far_queue(link, Flow.of(packet).is_detour, now)
+        queue = self._far_queue(link, Flow.of(packet).kind, now)
         if queue is not None:
             queue.empty_at = max(queue.empty_at, now) + round(frame_bytes(packet) * queue.byte_ns)
+
+    def far_byte_ns(self, links: Iterable[Link], now: Instant) -> float:
+        """Return the time of a byte at the slowest full link of a shortest path, or 0 if none."""
+        queues = (self._far_queue(link, FlowKind.DATAGRAM, now) for link in links)
+        return max((queue.byte_ns for queue in queues if queue is not None), default=0.0)
 
     def are_known(self, now: Instant) -> bool:
         """Return whether any packet of this node has lately met a full link."""
         return now < self._full_until
 
-    def wait_ns(
-        self, link: Link, is_detour: bool, size_bytes: int, now: Instant
-    ) -> Duration | None:
+    def wait_ns(self, link: Link, kind: FlowKind, size_bytes: int, now: Instant) -> Duration | None:
         """Return how long a datagram would wait for a link, or None if it has no queue."""
+        is_detour = kind is FlowKind.DETOUR
         if link[0] == self._router.address_of(self._me):
             lanes = self._custody.links.get(self._router.node_of(link[1]))
             lane = None if lanes is None else lanes.lanes[Priority.INTERACTIVE]
             if lane is None or not (lane.is_backlogged(now) or (is_detour and lane.queue)):
                 return None
-            return lane.queue_wait_ns(Flow(self._me, is_detour), size_bytes)
-        if is_detour and self._far_queue(link, False, now) is not None:
+            return lane.queue_wait_ns(Flow(self._me, kind), size_bytes)
+        if is_detour and self._far_queue(link, FlowKind.DATAGRAM, now) is not None:
             return FAR_WAIT_MAX_NS  # It would only compete with this node's other packets.
-        queue = self._far_queue(link, is_detour, now)
+        queue = self._far_queue(link, kind, now)
         return None if queue is None else max(0, queue.empty_at - now)
 
-    def _far_queue(self, link: Link, is_detour: bool, now: Instant) -> _FarQueue | None:
-        queue = self._far.get((link, Priority.INTERACTIVE, is_detour))
+    def _far_queue(self, link: Link, kind: FlowKind, now: Instant) -> _FarQueue | None:
+        queue = self._far.get((link, Priority.INTERACTIVE, kind))
         return queue if queue is not None and now < queue.known_until else None
 
     def view(self, now: Instant) -> list[FullLink]:
         """Return this node's full links and those that its packets meet, longest wait first."""
         full: dict[tuple[NodeId, NodeId, Priority], Duration] = {}
-        own = Flow(self._me, False)
+        own = Flow(self._me, FlowKind.ORDERED), Flow(self._me, FlowKind.DATAGRAM)
         for node, link in self._custody.links.items():
             for priority, lane in zip(Priority, link.lanes, strict=True):
                 if lane.is_backlogged(now):
-                    full[self._me, node, priority] = lane.queue_wait_ns(own) + lane.link_wait_ns()
+                    wait_ns = max(map(lane.queue_wait_ns, own))
+                    full[self._me, node, priority] = wait_ns + lane.link_wait_ns()
         node_of = self._router.node_of
         for ((relay, peer), priority, _), queue in self._far.items():
             if now < queue.known_until:

@@ -14,7 +14,7 @@ from meshd.core import LinkLost, PayloadLost, PayloadOffered, SendFrame, Stateme
 from meshd.network.forwarding.fair_queue import FairQueue, Flow
 from meshd.network.forwarding.lanes import LinkLanes
 from protocols.features import DRAINED, V5
-from protocols.forward import Accepted, Backlog, Hop, Packet, Refused, Undelivered
+from protocols.forward import Accepted, Backlog, FlowKind, Hop, Packet, Refused, Undelivered
 from protocols.priority import Priority
 from protocols.record import Presence
 from protocols.types import MILLISECOND, SECOND, LinkId, NodeId, PacketId
@@ -81,28 +81,28 @@ def test_backlogged_flows_get_equal_bytes_and_keep_their_order(seed):
     for source, largest in ((A, 100), (B, 1_000), (C, 5_000)):
         for number in range(2_000):
             sizes[source, number] = rng.randint(largest // 2, largest)
-            queue.add(Flow(source, False), (source, number), sizes[source, number])
+            queue.add(Flow(source, FlowKind.DATAGRAM), (source, number), sizes[source, number])
     served, counts = Counter(), Counter()
     while served[A] < 100_000:
         source, number = key = queue.head()
-        queue.remove(Flow(source, False), key, is_served=True)
+        queue.remove(Flow(source, FlowKind.DATAGRAM), key, is_served=True)
         assert number == counts[source]
         counts[source] += 1
         served[source] += sizes[key]
         assert abs(served[A] - served[B]) <= 1_100 and abs(served[A] - served[C]) <= 5_100
 
 
-def test_a_detour_gets_one_part_in_33_of_a_link_that_a_shortest_path_fills():
-    queue, flows = FairQueue(), {A: Flow(A, False), B: Flow(B, True)}
+def test_a_detour_gets_one_part_in_129_of_a_link_that_a_shortest_path_fills():
+    queue, flows = FairQueue(), {A: Flow(A, FlowKind.DATAGRAM), B: Flow(B, FlowKind.DETOUR)}
     for number in range(400):
         for source, flow in flows.items():
             queue.add(flow, (source, number), 100)
     served = Counter()
-    for _ in range(330):
+    for _ in range(387):
         key = queue.head()
         queue.remove(flows[key[0]], key, is_served=True)
         served[key[0]] += 1
-    assert served == {A: 320, B: 10}
+    assert served == {A: 384, B: 3}
 
 
 # --- windows --------------------------------------------------------------------------------------
@@ -124,7 +124,7 @@ def run_link(rate_bps, round_trip_ns, count):
     link = LinkLanes(REAL_TIME)
     link.set_plan((0.0, 0.0), round_trip_ns // 2, 0)
     lane = link.lanes[Priority.INTERACTIVE]
-    lane.queue.add(Flow(A, False), (PacketId("waiting"), 1), FRAME)
+    lane.queue.add(Flow(A, FlowKind.DATAGRAM), (PacketId("waiting"), 1), FRAME)
     now, free_at, flight = 0, 0, []
     for _ in range(count):
         while not lane.is_full(FRAME):
@@ -154,7 +154,7 @@ def test_a_packet_that_was_half_sent_does_not_make_its_link_seem_faster():
     link = LinkLanes(REAL_TIME)
     link.set_plan((8_000.0, 8_000.0), 5 * MILLISECOND, 0)
     lane = link.lanes[Priority.INTERACTIVE]
-    lane.queue.add(Flow(A, False), (PacketId("waiting"), 1), FRAME)
+    lane.queue.add(Flow(A, FlowKind.DATAGRAM), (PacketId("waiting"), 1), FRAME)
     lane.on_answer(50 * MILLISECOND, FRAME, FRAME, 210 * MILLISECOND)
     assert lane.byte_ns == 8_000
 
@@ -239,6 +239,7 @@ def test_a_full_lane_leaves_room_for_other_sources_classes_and_neighbours(payloa
     assert losses(offer(harness, "more", C, 500, payload=payload)) == [("more", "congested")]
     harness.get(A, relayed("other source", payload=payload))
     assert "other source" in harness.held
+    assert not losses(offer(harness, "letter", C, 1, payload=payload, durable=True))
     assert sent(offer(harness, "other neighbour", A, payload=payload))
     assert sent(offer(harness, "other class", C, payload=bytes(5_000), priority=Priority.BULK))
 
@@ -292,17 +293,43 @@ def test_a_relay_tells_only_a_source_that_understands_it_of_its_queue(features, 
             harness.get(A, Accepted(report.id, 1), now + 20 * MILLISECOND)
     notices = [protocols.REPORT.decode(report.payload) for report in reports]
     assert len(notices) == count
-    first = Backlog(C, Priority.INTERACTIVE, False, 7 * 12_560 * 8_000, 8 * MILLISECOND)
+    first = Backlog(C, Priority.INTERACTIVE, FlowKind.DATAGRAM, 7 * 12_560 * 8_000, 8 * MILLISECOND)
     assert notices[:1] == [first][:count]
 
 
-def test_a_notice_diverts_datagrams_until_the_far_queue_has_drained():
-    harness = linked(A, DIAMOND, 1e9)
-    notice = Backlog(D, Priority.INTERACTIVE, False, SECOND, 8 * MILLISECOND)
+def notified(contacts, wait_ms):
+    """Return a source that has heard from B that its next link takes 100 ms for each packet."""
+    harness = linked(A, contacts, 1e9)
+    peer = NODES[contacts[-2][1]]
+    notice = Backlog(
+        peer, Priority.INTERACTIVE, FlowKind.DATAGRAM, wait_ms * MILLISECOND, 8 * MILLISECOND
+    )
     harness.forwarder.full_links.on_notice(B, notice, T0)
-    assert harness.forwarder.full_links.view(T0) == [(B, D, Priority.INTERACTIVE, SECOND)]
-    assert first_hops(harness, 6, 450) == "BCCBBB"
-    assert not harness.forwarder.full_links.view(T0 + 3 * SECOND)
+    return harness
+
+
+def test_a_notice_diverts_datagrams_until_the_far_queue_has_drained():
+    """The first packet starts the search for a detour, and adds 100 ms to the far queue."""
+    harness = notified(DIAMOND, 200)
+    assert harness.forwarder.full_links.view(T0) == [(B, D, Priority.INTERACTIVE, SECOND // 5)]
+    assert first_hops(harness, 5, 90) == "BCCCB"
+    assert not harness.forwarder.full_links.view(T0 + 2 * SECOND)
+
+
+def test_a_source_holds_datagrams_back_and_sends_them_at_the_rate_of_a_far_link():
+    """The far queue has room from 200 ms on. A packet is held for half of its lifetime at most."""
+    harness = notified(LINE, 500)
+    effects = [e for n in range(14) for e in offer(harness, f"p{n}", D, lifetime_s=2.4)]
+    assert not effects
+    times_ms = {}
+    while harness.held:
+        now, woken = harness.wake()
+        effects += woken
+        for packet in sent(woken):
+            times_ms[packet.id] = (now - T0) // MILLISECOND
+            harness.get(B, Accepted(packet.id, 1), now)
+    assert times_ms == {f"p{n}": 200 + 100 * n for n in range(10)}
+    assert losses(effects) == [(f"p{n}", "congested") for n in range(10, 14)]
 
 
 # --- drained relays -------------------------------------------------------------------------------
