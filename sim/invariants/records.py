@@ -93,7 +93,7 @@ class RecordMonotonicity(Invariant):
             if may_revert and entry is table.roster.entries.get(said.tag):
                 continue  # The roster's presence or idle load applies again.
             sequence = entry.statement.sequence
-            last = self._seen.get(place, 0)
+            last = 0 if has_expired else self._seen.get(place, 0)
             risen = sequence >= last or self._is_excused(statement.author in self._forgiven)
             require(
                 risen, "a stored sequence number never decreases", host.name, said.key, sequence
