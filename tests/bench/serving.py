@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -116,7 +116,7 @@ def echo_through(near: Client, far: Client, node: str) -> Iterator[socket.socket
     """Yield a TCP connection that is tunnelled from `near` to an echo server at `far`."""
 
     def echo() -> None:
-        with server.accept()[0] as accepted:
+        with server.accept()[0] as accepted, suppress(ConnectionResetError):
             accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := accepted.recv(1 << 18):
                 accepted.sendall(data)

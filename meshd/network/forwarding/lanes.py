@@ -37,6 +37,16 @@ WINDOW_NS_MAX = 2 * SECOND
 ALLOWANCE_NS = 100 * MILLISECOND
 """Time by which a window exceeds two round trips, for busy processors and for disks."""
 
+SMALL_FRAME_BYTES = 2_048
+"""Size up to which the rate of packets is usually limited by processors, and not by their link."""
+
+SMALL_WINDOW_NS = 600 * MILLISECOND
+"""Transmission time that the window of an unplanned link holds for such small packets.
+
+Busy processors look like a slow link. A shorter window would shrink their batches of packets, which
+makes them slower still.
+"""
+
 PERSISTENT_NS = 200 * MILLISECOND
 """Time for which packets must have waited without a break before a link counts as full."""
 
@@ -136,10 +146,16 @@ class Lane:
         if self.flight_count < FLIGHT_PACKETS_MIN:
             return False
         flight_bytes = self.flight_bytes + size_bytes
-        if flight_bytes > self.window_bytes:
+        if flight_bytes > self.window_bytes and flight_bytes > self._small_window_bytes(size_bytes):
             return True
         is_link_full = self._link.flight_bytes + size_bytes > LINK_FLIGHT_BYTES_MAX
         return is_link_full and flight_bytes > FLIGHT_BYTES_MAX
+
+    def _small_window_bytes(self, size_bytes: int) -> float:
+        """Return the wider window for a small packet on a link that is only measured, or else 0."""
+        if size_bytes > SMALL_FRAME_BYTES or self._link.byte_ns or not self.byte_ns:
+            return 0
+        return min(self._link.pace.stretch(SMALL_WINDOW_NS) / self.byte_ns, FLIGHT_BYTES_MAX)
 
     def _first_window_bytes(self) -> int:
         return FLIGHT_BYTES_MAX * (BULK_FLIGHT_FACTOR if self._priority is Priority.BULK else 1)
@@ -191,11 +207,11 @@ class Lane:
         Routes count a packet's own transmission at the planned rate, or not at all without a plan.
         What it takes beyond that is included here, for a packet as large as those in flight.
         """
-        if not self.flight_bytes:
+        if not self.flight_bytes or not (byte_ns := self.byte_ns):
             return 0
-        unplanned_ns = max(0.0, self.byte_ns - self._link.byte_ns)
+        unplanned_ns = max(0.0, byte_ns - self._link.byte_ns)
         own_ns = unplanned_ns * self.flight_bytes / self.flight_count
-        return round(max(0, self.flight_bytes * self.byte_ns - self._answer_ns()) + own_ns)
+        return round(max(0, self.flight_bytes * byte_ns - self._answer_ns()) + own_ns)
 
     def queue_wait_ns(self, flow: Flow, size_bytes: int = 0) -> Duration:
         """Return how long a further packet of a flow would wait for the window."""

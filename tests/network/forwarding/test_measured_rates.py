@@ -28,3 +28,21 @@ def full_lane(planned_byte_ns: float) -> Lane:
 def test_the_wait_includes_the_transmission_time_that_the_plan_lacks(planned_byte_ns, own_ms):
     """Four packets take 160 ms, of which the round trip of 20 ms has already passed."""
     assert full_lane(planned_byte_ns).link_wait_ns() == (140 + own_ms) * MILLISECOND
+
+
+@pytest.mark.parametrize(
+    ("planned_byte_ns", "size_bytes", "flight_bytes", "is_full"),
+    [
+        (0, 500, 149_000, False),
+        (0, 500, 150_000, True),
+        (0, FRAME, 40_000, True),
+        (1, 500, 40_000, True),
+    ],
+)
+def test_small_packets_get_a_wider_window_without_a_plan(
+    planned_byte_ns, size_bytes, flight_bytes, is_full
+):
+    """At 2 Mb/s, the usual 140 ms hold 35 kB, and 600 ms hold 150 kB."""
+    lane = full_lane(planned_byte_ns)
+    lane.flight_bytes = flight_bytes
+    assert lane.is_full(size_bytes) == is_full
