@@ -68,8 +68,10 @@ class Overload:
     losses: Counter[str] = field(default_factory=Counter)
     """The losses of which the source has learnt, by code."""
     notes: Counter[str] = field(default_factory=Counter)
+    source_bytes_max: int = 0
+    """The most payload bytes that the source has had in custody."""
     held_bytes_max: int = 0
-    """The most payload bytes that one daemon has had in custody."""
+    """The same for the daemon that sends on the slow link."""
     link_bytes_max: int = 0
     """The most bytes that have waited for the slow link in its send queue and in sockets."""
 
@@ -120,8 +122,8 @@ class SlowLine:
     def _sample_queues(self) -> None:
         outcome = self.outcome
         *_, sender, sink = self.daemons
-        held = (daemon.node.forwarder.tables().custody.bytes for daemon in self.daemons)
-        outcome.held_bytes_max = max(outcome.held_bytes_max, *held)
+        outcome.source_bytes_max = max(outcome.source_bytes_max, _held_bytes(self.daemons[0]))
+        outcome.held_bytes_max = max(outcome.held_bytes_max, _held_bytes(sender))
         links = (link for link in sender.links._links.values() if link.node == sink.context.me)
         sent = sum(link.stream._outbox.bytes + link.stream.counts.bytes_out for link in links)
         waiting = sent - self._carried_bytes
@@ -146,6 +148,10 @@ async def open_slow_line(folder: Path, count: int) -> AsyncIterator[SlowLine]:
                 near.driver.post(StandingLinkRequested(far.identity.node_id, address))
             await until(lambda: _reaches(source, sink) and _reaches(sink, source))
             yield line
+
+
+def _held_bytes(daemon: Daemon) -> int:
+    return daemon.node.forwarder.tables().custody.bytes
 
 
 def _reaches(source: Daemon, destination: Daemon) -> bool:

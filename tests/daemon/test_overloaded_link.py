@@ -24,7 +24,14 @@ from protocols.jobspec import JobSpec, ShardSpec
 from protocols.stream import Target
 from protocols.types import MINUTE, SECOND, PacketId
 from tests import patience
-from tests.bench.overload import LIFETIME_NS, LOAD_S, RATE_MBPS, WARM_UP_S, open_slow_line
+from tests.bench.overload import (
+    LIFETIME_NS,
+    LOAD_FACTOR,
+    LOAD_S,
+    RATE_MBPS,
+    WARM_UP_S,
+    open_slow_line,
+)
 from tests.cli.conftest import meshd
 from tests.daemon.conftest import DaemonGroup, until
 from tests.daemon.test_daemon import can_place_on, completed, knows, reaches, submit
@@ -61,6 +68,8 @@ async def test_a_relay_keeps_its_slow_link_useful_under_tenfold_overload(tmp_pat
     assert start.link_bytes_max < 1.1 * FLIGHT_BYTES_MAX
     assert steady.link_bytes_max < BYTES_S
     assert steady.held_bytes_max < FLIGHT_BYTES_MAX + BYTES_S * LIFETIME_NS / SECOND
+    # The source holds each datagram back for half its lifetime. A stalled loop offers a burst.
+    assert steady.source_bytes_max < 0.9 * LOAD_FACTOR * BYTES_S * LIFETIME_NS / SECOND
 
 
 async def printed(daemon: Daemon, *words: str) -> str:
