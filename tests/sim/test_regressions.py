@@ -10,7 +10,7 @@ import pytest
 from sample_worlds import START, cabled, planned, submit
 
 from meshd.core import BlobWanted, JobCancelled, ShardFinished
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.shard_runner import ShardRunner, WorkPolicy
 from meshd.scheduler.jobs.states import JobStatus, job_specs
 from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.cid import cid_of
@@ -378,3 +378,17 @@ def test_a_packet_for_a_destroyed_node_may_expire_as_the_run_ends():
 
 def test_a_shard_that_is_stopped_as_it_is_started_does_not_run():
     assert violation_in("shard-that-ends-after-its-job") == ""
+
+
+def test_a_holder_that_hears_no_verdict_on_its_coordinator_turns_to_the_guardians(monkeypatch):
+    """Guard against renewing forever with a destroyed node, beyond the reach of suspicions."""
+    monkeypatch.setattr(ShardRunner, "on_verdict", lambda *_: [])
+    world = cabled("ab", "ac", "bc", "bd", "cd")
+    world.run_for(2 * SECOND)
+    job = submit(world, "a", "b", shards=8, estimate_s=10.0)
+    world.run_for(3 * SECOND)
+    assert world.node("d").scheduler.runner.held
+    world.destroy("a")
+    world.run_for(2 * MINUTE)
+    assert world.job(job).row.status is JobStatus.COMPLETED
+    assert [name for name in "bcd" if world.node(name).scheduler.runner.held] == []

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from meshd.core import PayloadLost
 from meshd.scheduler.jobs.held_shard import HeldShard, Lease
 from meshd.scheduler.placement.gaps import Gaps
+from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols.bounds import SHARDS_RENEWED_MAX
 from protocols.job import JobMessage, Leased, Offer, Renew
 from protocols.types import MILLISECOND, Duration, Instant, NodeId
@@ -35,6 +37,8 @@ class Renewals:
         self.due_at: Instant | None = None
         self._silent_until: dict[NodeId, Instant] = {}
         """The predicted arrival of the renewal that is waiting for each node behind a gap."""
+        self._unreached: set[NodeId] = set()
+        """The nodes to which a message has been lost since the last renewal."""
 
     def due_by(self, at: Instant) -> None:
         self.due_at = at if self.due_at is None else min(self.due_at, at)
@@ -42,6 +46,15 @@ class Renewals:
     def gap_ends_at(self, node: NodeId, now: Instant) -> Instant | None:
         """Return when a message to a node arrives, or None if the node is in contact."""
         return self._gaps.arrival(node, now) if self._gaps else None
+
+    def on_packet_lost(self, lost: PayloadLost) -> None:
+        """Send the next renewal of an unreached coordinator's leases to the guardians as well.
+
+        A holder may never learn that its coordinator is gone: in a lattice, suspicions travel only
+        a few hops.
+        """
+        if lost.port == JOB_PORT and self.due_at is not None:
+            self._unreached.add(lost.destination)
 
     def on_routes_changed(self, now: Instant) -> None:
         """Resume the renewals sooner where a gap ends earlier than predicted."""
@@ -54,7 +67,8 @@ class Renewals:
     ) -> list[tuple[NodeId, JobMessage]]:
         """Build the messages that renew the held leases, and schedule the next ones.
 
-        If a shard's coordinator is lost, its lease is also renewed with all guardians of the job.
+        If a shard's coordinator is lost, or a message to it was, its lease is also renewed with all
+        guardians of the job.
 
         Args:
             ended_by: A shard that ended by this time is overdue for release, so its `Finished`
@@ -67,7 +81,8 @@ class Renewals:
         messages: list[tuple[NodeId, JobMessage]] = []
         for lease, shard in held.items():
             others = [node for node in shard.offer.guardians if node != shard.scheduler]
-            for node in (*(others if shard.lost else ()), shard.scheduler):
+            is_in_doubt = shard.lost or shard.scheduler in self._unreached
+            for node in (*(others if is_in_doubt else ()), shard.scheduler):
                 awaited = self._awaited(shard, node)
                 if awaited not in gap_ends:
                     gap_ends[awaited] = self.gap_ends_at(awaited, now)
@@ -85,6 +100,7 @@ class Renewals:
                     messages.append((node, shard.finished))
                 else:
                     leases.setdefault(node, []).append(Leased(*lease, shard.awaits_input))
+        self._unreached = set()
         self._silent_until = {node: until for node, until in gap_ends.items() if until}
         for node, leased in sorted(leases.items()):
             for at in range(0, len(leased), SHARDS_RENEWED_MAX):

@@ -333,6 +333,7 @@ class Scheduler:
             case PayloadArrived():
                 return self._on_payload(event, now)
             case PayloadLost():
+                runner.renewals.on_packet_lost(event)
                 return coordinator.on_packet_lost(event, now)
             case TrustRevoked(node=node) | NodeForgotten(node=node):
                 self.loads.exclude(node)
