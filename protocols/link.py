@@ -95,3 +95,12 @@ class Heartbeat(msgspec.Struct, frozen=True, array_like=True, tag="beat"):
     sent_at: Nanoseconds
     answers: Nanoseconds = 0
     """The `sent_at` of the probe that this heartbeat answers, or 0 if it is itself a probe."""
+
+
+class PaddedHeartbeat(Heartbeat, frozen=True, tag="beat"):
+    """A probe that measures the rate of a link by its size.
+
+    Every release decodes it as a `Heartbeat`, because unknown trailing fields are ignored.
+    """
+
+    padding: bytes = b""

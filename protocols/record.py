@@ -131,6 +131,8 @@ class StandingLink(msgspec.Struct, frozen=True, array_like=True):
     """The tag (short hash) of the id of the node at the other end."""
     delay_ns: Nanoseconds
     """The link's one-way delay, as measured by its handshake or by later heartbeats."""
+    thin_bps: Annotated[int, Meta(ge=1, le=1 << 40)] | None = None
+    """The measured rate from the author to the peer, in bits per second, if that is thin."""
 
 
 class LinkState(msgspec.Struct, frozen=True, array_like=True, tag="links"):
@@ -306,12 +308,15 @@ _decode_head = msgspec.msgpack.Decoder(CarriedStatement).decode
 def sign(statement: Statement, signer: Signer) -> Record:
     """Encode a statement and sign it.
 
-    An empty `features` field is omitted from a presence, and a `passes` of 0 from a suspicion, so
-    that they have the same bytes as in release 0.1.0.
+    An empty `features` field is omitted from a presence, a `passes` of 0 from a suspicion, and the
+    rate from a fast standing link, so that they have the same bytes as in release 0.1.0.
     """
     if isinstance(statement.body, Presence) and not statement.body.features:
         shorter = (KINDS[Presence], *msgspec.structs.astuple(statement.body)[:-1])
         statement = msgspec.structs.replace(statement, body=shorter)
+    elif isinstance(state := statement.body, LinkState):
+        links = [each if each.thin_bps else (each.peer, each.delay_ns) for each in state.standing]
+        statement = msgspec.structs.replace(statement, body=(KINDS[LinkState], links, state.down))
     elif isinstance(statement.body, SuspicionReport):
         peers = [each if each.passes else (each.peer, each.epoch) for each in statement.body.peers]
         statement = msgspec.structs.replace(statement, body=(KINDS[SuspicionReport], peers))

@@ -108,6 +108,8 @@ class LinkReady:
     """Whether the contact plan predicts this link. False for a standing link."""
     delay_ns: Duration
     """The one-way delay of the link."""
+    thin_bps: int | None = None
+    """The measured rate of a standing link to the neighbour, or None unless that is thin."""
 
 
 @dataclass(frozen=True, slots=True)

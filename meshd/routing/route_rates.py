@@ -1,12 +1,13 @@
-"""The planned data rates of the routes to and from other nodes, for links of a few kilobits.
+"""The data rates of the routes to and from other nodes, for links of a few kilobits.
 
 Sizes and timeouts are constants that suit fast links. On a *thin* route they are derived from its
-rate instead. The rate of a link outside the plan is not known, so such a link is never thin.
+rate instead. Rates come from the plan, and for standing links from what their ends have measured.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from itertools import pairwise
 
 from meshd.orbits.geometry import LatticeGeometry
@@ -46,7 +47,7 @@ def piece_bytes_at(rate_bps: float) -> int:
 
 
 class RouteRates:
-    """Predicts the rate of the slowest planned link on the route between this node and another.
+    """Predicts the rate of the slowest link on the route between this node and another.
 
     A rate is infinite if it is unknown, or if the whole mesh has no thin link, which spares the
     search. Call the methods only while handling an event, because they fill a cache.
@@ -57,6 +58,8 @@ class RouteRates:
         self._router = router
         self._rates_bps: dict[tuple[NodeId, NodeId], float] = {}
         self._until: Instant = 0
+        self._thin_links: Mapping[tuple[NodeId, NodeId], int] = {}
+        """The measured rates on which the cached predictions are based."""
 
     def to_bps(self, node: NodeId, now: Instant) -> float:
         """Return the rate from this node to another."""
@@ -82,16 +85,18 @@ class RouteRates:
         return transmission_ns(piece_bytes_at(rate_bps), rate_bps) if rate_bps < THIN_BPS else 0
 
     def _rate_bps(self, source: NodeId, destination: NodeId, now: Instant) -> float:
-        if not self._has_thin_links():
+        thin_links = self._router.thin_links
+        if not thin_links and not self._plans_thin_links():
             return math.inf
-        if not self._until - REUSE_NS <= now < self._until:
+        if not self._until - REUSE_NS <= now < self._until or thin_links != self._thin_links:
+            self._thin_links = thin_links
             self._rates_bps = {}
             self._until = now + REUSE_NS
         if (source, destination) not in self._rates_bps:
             self._rates_bps[source, destination] = self._predict_bps(source, destination, now)
         return self._rates_bps[source, destination]
 
-    def _has_thin_links(self) -> bool:
+    def _plans_thin_links(self) -> bool:
         plan = self._router.plan
         if plan is None:
             geometry = self._router.geometry
@@ -111,8 +116,9 @@ class RouteRates:
             return math.inf
         plan = router.corrected_plan
         rates_bps = [math.inf]
-        sites = map(router.directory.site, route.path)
-        for (a, b), hop in zip(pairwise(sites), route.hops, strict=True):
+        for ends, hop in zip(pairwise(route.path), route.hops, strict=True):
+            rates_bps.append(router.thin_links.get(ends, math.inf))
+            a, b = map(router.directory.site, ends)
             if a is None or b is None:
                 continue
             if plan is None:

@@ -193,6 +193,9 @@ class Router(ABC):
         """The latest link state that each node has published."""
         self._standing: dict[NodeId, Duration] = {}
         """One-way delay to each neighbour that is connected by a standing (unplanned) link."""
+        self._thin_bps: dict[NodeId, int | None] = {}
+        """The measured rate of each of those links, or None unless it is thin."""
+        self._thin_links: dict[tuple[NodeId, NodeId], int] | None = None
         self._down: dict[NodeId, Instant] = {}
         """Neighbours whose planned link has failed, each with the end of its current contact."""
         self._pass_reports = PassReports(me)
@@ -291,19 +294,21 @@ class Router(ABC):
 
     def _link_changed(self, event: LinkReady | LinkLost, now: Instant) -> list[Effect]:
         """Record that a link of this node came up or went down, and publish any deviation."""
-        before = (dict(self._standing), dict(self._down))
+        before = (dict(self._standing), dict(self._thin_bps), dict(self._down))
         self.directory.tags.add(node := event.node)
         match event:
             case LinkReady(planned=planned, delay_ns=delay):
                 self._down.pop(node, None)
                 if not planned:
                     self._standing[node] = delay
+                    self._thin_bps[node] = event.thin_bps
             case LinkLost(expected=expected):
                 self._standing.pop(node, None)
+                self._thin_bps.pop(node, None)
                 end = self.contact_end(node, now)
                 if not expected and end is not None:
                     self._down[node] = end
-        if before == (self._standing, self._down):
+        if before == (self._standing, self._thin_bps, self._down):
             return []
         return [self._publish(), *self._links_changed(node)]
 
@@ -320,7 +325,10 @@ class Router(ABC):
         return Publish(self._link_state(), LINK_STATE_TTL_NS)
 
     def _link_state(self) -> LinkState:
-        standing = tuple(StandingLink(tag_of(n), d) for n, d in sorted(self._standing.items()))
+        standing = tuple(
+            StandingLink(tag_of(node), delay_ns, self._thin_bps.get(node))
+            for node, delay_ns in sorted(self._standing.items())
+        )
         down = tuple(tag_of(node) for node in sorted(self._down))
         return LinkState(standing[:STANDING_MAX], down[:STANDING_MAX])
 
@@ -338,6 +346,7 @@ class Router(ABC):
     def _routes_changed(self) -> list[Effect]:
         self._cache.clear()
         self._overlay = None
+        self._thin_links = None
         return [RoutesChanged()]
 
     # --- the graph ------------------------------------------------------------------------------
@@ -382,6 +391,20 @@ class Router(ABC):
                 standing=standing,
             )
         return self._overlay
+
+    @property
+    def thin_links(self) -> Mapping[tuple[NodeId, NodeId], int]:
+        """The measured rate of each thin direction of a standing link, by sender and receiver."""
+        if self._thin_links is None:
+            states = {**self._link_states, self._me: self._link_state()}
+            self._thin_links = {
+                (node, peer): link.thin_bps
+                for node, state in states.items()
+                for link in state.standing
+                if link.thin_bps
+                for peer in self.directory.tagged((link.peer,))
+            }
+        return self._thin_links
 
     @property
     def corrected_plan(self) -> ContactPlan | None:
@@ -485,13 +508,21 @@ class Router(ABC):
         return ()
 
     def byte_times_ns(self, node: NodeId, now: Instant) -> tuple[float, float]:
-        """Return the time of one byte to a neighbour and from it, or 0 without a contact."""
+        """Return the time of one byte to a neighbour and from it, or 0 if it is not known."""
         contact = self.contact(node, now)
         site = self.directory.site(self._me)
         if contact is None or site is None:
-            return 0.0, 0.0
+            return self.measured_byte_times_ns(node)
         back_bps = self.geometry.rate_bps(contact.peer, site, now)
         return 8 * SECOND / contact.rate_bps, 8 * SECOND / back_bps
+
+    def measured_byte_times_ns(self, node: NodeId) -> tuple[float, float]:
+        """Return the same for a standing link, with 0 for each direction that is not thin."""
+        if node not in self._standing:
+            return 0.0, 0.0
+        there_bps = self.thin_links.get((self._me, node), math.inf)
+        back_bps = self.thin_links.get((node, self._me), math.inf)
+        return 8 * SECOND / there_bps, 8 * SECOND / back_bps
 
     def contact_end(self, node: NodeId, now: Instant) -> Instant | None:
         """Return when the current contact with a neighbour ends, or None if none is open."""

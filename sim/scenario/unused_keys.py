@@ -15,12 +15,11 @@ import msgspec
 
 from meshd.orbits.contacts import LinkPolicy
 from meshd.orbits.sky import Sky
-from meshd.routing.route_rates import THIN_BPS
 from sim.scenario.actions import Disturb, MapCalls, Serve, ServeModel, Standing, Submit
 from sim.scenario.errors import ScenarioError
 from sim.scenario.modes import mode_of
 from sim.scenario.regions import with_outlines
-from sim.scenario.schema import WHOLE_MODES, Mode, Scenario, Truth, rates_of
+from sim.scenario.schema import WHOLE_MODES, Mode, Scenario, Truth
 from sim.scenario.topology import sky_and_policy
 
 
@@ -215,12 +214,6 @@ def unused_key_warnings(scenario: Scenario, folder: Path, driver: str) -> Iterat
     except ScenarioError:  # The run reports it, with its line.
         return
     yield from about_outlines
-    for index, cable in enumerate(scenario.cables if driver != "emulator" else ()):
-        if mode in WHOLE_MODES and min(rates_of(cable)) < THIN_BPS:
-            yield (
-                f"cables[{index}] has less than 1 Mb/s, which its nodes do not know, so large"
-                " packets can break the link: write it as one of the [[contacts]]"
-            )
     for where, key, table in _given_keys(scenario, "", ""):
         use = KeyUse(scenario, driver, mode, loaded.sky if loaded else None, policy, table)
         reasons = (rule.reason for rule in RULES if key in rule.keys.split() and rule.applies(use))

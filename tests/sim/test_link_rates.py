@@ -18,7 +18,6 @@ from sim.scenario.errors import ScenarioError
 from sim.scenario.files import ScenarioFile, parse_scenario, to_toml
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
-from sim.scenario.unused_keys import unused_key_warnings
 from tests.network.blobs.test_fetch_over_passes import world_of
 from tests.sim.modes.drawn_traffic import scenario_with
 
@@ -57,7 +56,7 @@ def test_the_emulator_prefers_a_links_own_rates_to_the_common_one(table: str) ->
     scenario = pair_with(members=["a", "b", "c"], link={"isl_rate_bps": 5e6}, **links)
     search = search_of(scenario, build_topology(scenario, Path()), times_handovers=False)
     span = scenario.start, scenario.end
-    _, rates_bps = search.links(np.array([1, 0, 1, 2]), np.array([0, 1, 2, 1]), span)
+    _, rates_bps, _ = search.links(np.array([1, 0, 1, 2]), np.array([0, 1, 2, 1]), span)
     assert rates_bps.tolist() == [400e3, 800e3, 5e6, 5e6]
 
 
@@ -106,12 +105,6 @@ def test_a_rate_is_a_finite_number_of_at_least_one_bit_per_second(rate: object) 
 def test_one_link_cannot_have_two_rates_at_once(table: str) -> None:
     with pytest.raises(ScenarioError, match="at other rates"):
         build_topology(pair_with(**{table: [UNEQUAL, UNEQUAL | {"between": ["a", "b"]}]}), Path())
-
-
-@pytest.mark.parametrize(("table", "count"), [("cables", 1), ("contacts", 0)])
-def test_a_thin_link_that_nodes_do_not_know_gets_a_warning(table: str, count: int) -> None:
-    scenario = pair_with(mode="full", **{table: [UNEQUAL]})
-    assert len(list(unused_key_warnings(scenario, Path(), "heap"))) == count
 
 
 def test_the_real_driver_refuses_rates() -> None:

@@ -1,4 +1,4 @@
-"""Blobs, jobs, standing jobs and letters get through planned links of a few kilobits.
+"""Blobs, jobs, standing jobs and letters get through links of a few kilobits.
 
 Each bound is the transmission time of the data, with an allowance for headers that the test names.
 """
@@ -30,6 +30,9 @@ from tests.sim.modes.drawn_traffic import scenario_with
 BEGIN_S = 30
 """Time at which the work begins, when the handshake and the first gossip are over."""
 
+TABLES = pytest.mark.parametrize("table", ["contacts", "cables"])
+"""Runs a test on a planned link and on an unplanned one, with the same bounds."""
+
 
 class Cost(NamedTuple):
     """The time that some work took, and the bytes that it sent in each direction."""
@@ -40,11 +43,20 @@ class Cost(NamedTuple):
 
 
 def cost_of(
-    up_bps: float, down_bps: float, is_done: Callable[[World], object], **keys: Any
+    up_bps: float,
+    down_bps: float,
+    is_done: Callable[[World], object],
+    table: str = "contacts",
+    **keys: Any,
 ) -> Cost:
-    """Run work between `ground` and `sat`, whose one link must last, and check that it ends."""
-    link = {"between": ["ground", "sat"], "to": "9h", "rate_bps": up_bps, "back_rate_bps": down_bps}
-    mesh_keys = {"members": ["ground", "sat"], "contacts": [link], "node": {"beats": "frames"}}
+    """Run work between `ground` and `sat`, whose one link must last, and check that it ends.
+
+    Args:
+        table: "contacts" for a planned link, or "cables" for one that the nodes must measure.
+    """
+    link = {"between": ["ground", "sat"], "rate_bps": up_bps, "back_rate_bps": down_bps}
+    link |= {"to": "9h"} if table == "contacts" else {}
+    mesh_keys = {"members": ["ground", "sat"], table: [link], "node": {"beats": "frames"}}
     scenario = scenario_with({"duration": "1h", "sample_every": "1h", **mesh_keys, **keys})
     topology = build_topology(scenario, Path())
 
@@ -103,22 +115,26 @@ def test_results_of_a_member_that_pushes_none_are_confirmed_together(
     assert standing_cost(32e3, 1e6, 48, model_bytes=100).up_bytes < 48 * 350
 
 
+@TABLES
 @pytest.mark.parametrize("beats", ["modelled", "frames"])
 @pytest.mark.parametrize(("up_bps", "down_bps"), [(1_200, 1_200), (4e3, 1e6), (9_600, 9_600)])
-def test_a_program_goes_up_once(up_bps: float, down_bps: float, beats: str) -> None:
+def test_a_program_goes_up_once(up_bps: float, down_bps: float, beats: str, table: str) -> None:
     """Headers and acknowledgements add half to the smallest pieces, and the reports a quarter."""
-    cost = standing_cost(up_bps, down_bps, 1, {"node": {"beats": beats}}, model_bytes=40_000)
+    keys = {"node": {"beats": beats}, "table": table}
+    cost = standing_cost(up_bps, down_bps, 1, keys, model_bytes=40_000)
     assert cost.up_bytes < 1.75 * 40_000
     assert cost.seconds < 2 * 40_000 * 8 / up_bps
 
 
-def test_results_come_down_a_thin_link_once() -> None:
-    cost = standing_cost(1e6, 4e3, 8, model_bytes=100, output_bytes=6_000)
+@TABLES
+def test_results_come_down_a_thin_link_once(table: str) -> None:
+    cost = standing_cost(1e6, 4e3, 8, {"table": table}, model_bytes=100, output_bytes=6_000)
     assert cost.down_bytes < 1.5 * 8 * 6_000
 
 
 @pytest.mark.long
-def test_small_shards_keep_their_leases_behind_the_offers_of_others() -> None:
+@TABLES
+def test_small_shards_keep_their_leases_behind_the_offers_of_others(table: str) -> None:
     """An offer, an input and a release take about 1,000 bytes, which is 2 s at 4 kb/s."""
     job = {"from": "ground", "to": "ground", "shards": 40, "at": f"{BEGIN_S}s", "estimate_s": 0.1}
     runs: list[int] = []
@@ -131,6 +147,7 @@ def test_small_shards_keep_their_leases_behind_the_offers_of_others() -> None:
         4e3,
         1e6,
         is_done,
+        table,
         jobs=[job | {"model_bytes": 1_000, "input_bytes": 100}],
         timeline=[{"do": "drain", "nodes": "ground", "at": "1s"}],
     )
@@ -139,12 +156,14 @@ def test_small_shards_keep_their_leases_behind_the_offers_of_others() -> None:
     assert cost.seconds < 40 * 3
 
 
-def test_letters_that_take_minutes_are_sent_once() -> None:
+@TABLES
+def test_letters_that_take_minutes_are_sent_once(table: str) -> None:
     flow = {"count": 3, "pairs": [["ground", "sat"]], "size_bytes": 40_000, "at": f"{BEGIN_S}s"}
     cost = cost_of(
         4e3,
         4e3,
         lambda world: not world.node("ground").letters.outbox.view(),
+        table,
         letters=[flow | {"lifetime": "1h"}],
     )
     assert 3 * 40_000 < cost.up_bytes < 1.1 * 3 * 40_000

@@ -482,12 +482,15 @@ class Blobs:
         """Fail a fetch, unless it is the first timeout at a source that a pass may have hidden.
 
         The plan claims a missing link until its ends report it, or for as long as a clock is wrong.
+        A fetch also gets more time for pieces that it requested before its route proved to be thin.
         """
         is_queued = fetch.cid not in self._pushes
-        if is_queued and not fetch.is_extended and self._router.awaits_pass(fetch.source, now):
-            fetch.is_extended = True
-            fetch.until = now + PASS_TOLERANCE_NS
-            return self._retry_late(fetch, now)
+        if is_queued and not fetch.is_extended:
+            pass_ns = PASS_TOLERANCE_NS if self._router.awaits_pass(fetch.source, now) else 0
+            if extra_ns := max(pass_ns, self._sources[fetch.source].oversized_ns()):
+                fetch.is_extended = True
+                fetch.until = now + extra_ns
+                return self._retry_late(fetch, now)
         others = self._sources[fetch.source].hopeless(fetch, now) if is_queued else []
         return [e for each in (fetch, *others) for e in self._fail(each.cid, "fetch-timeout")]
 
@@ -533,9 +536,10 @@ class Blobs:
 
     def _on_routes_changed(self, now: Instant) -> list[Effect]:
         """Bring forward retries of lost or long-delayed requests whose source is now reachable."""
-        for source in self._sources.values() if self._router.plan_end is not None else ():
-            source.on_routes_changed(now)
-            self._note_review(source)
+        for source in self._sources.values():
+            if self._router.plan_end is not None or self._router.thin_links or source.is_thin:
+                source.on_routes_changed(now)
+                self._note_review(source)
         for fetch in self._running.values():
             if any(p.lost or STEADY.is_gap(p.again_at - now) for p in fetch.asked.values()):
                 trip_ns = self._router.delays_from(self._me, now).get(

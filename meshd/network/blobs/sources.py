@@ -59,6 +59,11 @@ class BlobSource:
     def is_empty(self) -> bool:
         return not self._queues
 
+    @property
+    def is_thin(self) -> bool:
+        """Whether the route was thin in either direction when it was last predicted."""
+        return self._rate_bps < THIN_BPS or self.request_ns > 0
+
     def fetches(self) -> list[BlobFetch]:
         """Return all fetches from the node, whether they run or not."""
         return [fetch for queue in self._queues.values() for fetch in queue.values()]
@@ -88,7 +93,7 @@ class BlobSource:
         self._reviewed_at = now
         self._ends_in_gap: bool | None = None
         self._rate_bps = self.window.rate_bps
-        """The rate of the slowest planned link on the path of the pieces."""
+        """The rate of the slowest known link on the path of the pieces."""
         self.request_ns = 0
         """The transmission time of one request, or 0 unless its route is thin."""
         if not self.is_in_gap:
@@ -134,7 +139,7 @@ class BlobSource:
 
     @property
     def _piece_ns(self) -> Duration:
-        """The transmission time of one piece on the slowest planned link, or 0 if unknown."""
+        """The transmission time of one piece on the slowest link, or 0 if unknown."""
         return transmission_ns(self.piece_bytes, self._rate_bps)
 
     def sending_ns(self, size_bytes: int) -> Duration:
@@ -143,6 +148,12 @@ class BlobSource:
         pieces_ns = pieces * self._piece_ns + transmission_ns(size_bytes, self._rate_bps)
         slowdown = THIN_SLOWDOWN if self._rate_bps < THIN_BPS else 1
         return slowdown * pieces_ns + THIN_SLOWDOWN * len(self.opened) * self.request_ns
+
+    def oversized_ns(self) -> Duration:
+        """Return the time to allow for outstanding pieces that were sized for a faster route."""
+        sizes = (piece.length for fetch in self.opened.values() for piece in fetch.asked.values())
+        size_bytes = sum(size for size in sizes if size > self.piece_bytes)
+        return self.sending_ns(size_bytes) if size_bytes else 0
 
     def carry_ns(self, now: Instant) -> Duration:
         """Return for how long relays have to carry a request that is sent now, and its response."""

@@ -125,6 +125,12 @@ class FailureDetector:
             self._liveness.retain(self._watches)
             self._set_deadline()
 
+    def allow_queue(self, link: LinkId, queue_ns: Duration) -> None:
+        """Replace the time for which a link's heartbeats may wait behind other frames."""
+        if link in self._watches:
+            self._watches[link].queue_ns = queue_ns
+            self._set_deadline()
+
     def on_frame(self, link: LinkId, now: Instant) -> None:
         """Record that a frame was received on a link, which resets the link's silence timer.
 

@@ -56,6 +56,10 @@ class FlowControl:
         """Send or queue a packet whose next link is ready. A retransmission never waits."""
         packet = custody.packet
         lane = self._custody.lane(hop.node, packet.priority)
+        # Routes count a packet's transmission on a planned link, but not on a standing one.
+        if byte_ns := self._router.measured_byte_times_ns(hop.node)[0]:
+            sending_ns = round(frame_bytes(packet) * byte_ns)
+            hop = replace(hop, hop_ns=hop.hop_ns + sending_ns, arrive=hop.arrive + sending_ns)
         if lane.flight_count:
             self.review_link(hop, packet, now)
         if custody.sent_to != hop.node:
@@ -145,13 +149,16 @@ class FlowControl:
         """Return the time until which to postpone the retransmission of a packet, or 0 not to.
 
         While a slow link is still acknowledging packets that were sent earlier, this packet is
-        presumed to be queued behind them rather than lost.
+        presumed to be queued behind them rather than lost. Nor is it lost while a standing link
+        is still transmitting it, at a rate that may have been measured only since it was sent.
         """
         if custody.sent_to is None:
             return 0
         lane = self._custody.lane(custody.sent_to, custody.packet.priority)
         if lane.answered is None or lane.answered[0] > custody.sent_at:
-            return 0
+            byte_ns = self._router.measured_byte_times_ns(custody.sent_to)[0]
+            sending_ns = round((custody.ahead_bytes + frame_bytes(custody.packet)) * byte_ns)
+            return sending_ns and min(custody.sent_at + 2 * sending_ns, expiry(custody.packet))
         next_at = lane.answered[1] + round(frame_bytes(custody.packet) * lane.byte_ns)
         return min(next_at + self._router.pace.stretch(ACK_MARGIN_NS), expiry(custody.packet))
 

@@ -1,17 +1,18 @@
-"""Helpers for the link handshake: validating `Hello`, sending `Bye`, and recording refusals."""
+"""The link handshake: the state of a link, validating `Hello`, sending `Bye`, and refusals."""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import NamedTuple
 
-from meshd.core import Effect, SendFrame
+from meshd.core import Effect, LinkReady, SendFrame
 from meshd.network.forwarding.lanes import FLIGHT_BYTES_MAX
 from meshd.orbits.contacts.link_policy import function_digests
 from meshd.routing.router import Router
 from protocols import LINK
 from protocols.bounds import TEXT_MAX
 from protocols.errors import ProtocolError
-from protocols.link import VERSION, Bye, Hello
+from protocols.link import VERSION, Bye, Hello, Instance
 from protocols.types import Duration, Instant, LinkId, NodeId
 
 REFUSALS_MAX = 64
@@ -21,6 +22,45 @@ REFUSED = "refused-there"
 """Error code for a link that the other end has refused with a `Bye` message."""
 FUNCTION_MISMATCH = "function-mismatch"
 """Error code for a neighbour that uses a different user-supplied link policy or routing rule."""
+
+
+@dataclass(frozen=True, slots=True)
+class Neighbour:
+    """The state of one link to a neighbouring node. It is `ready` once the handshake is
+    complete.
+    """
+
+    link: LinkId
+    node: NodeId
+    dialled: bool
+    """Whether this node opened the link, as opposed to accepting it."""
+    opened_at: Instant
+    standing: bool = False
+    """Whether the link stays open regardless of the contact plan."""
+    ready: bool = False
+    delay_ns: Duration = 0
+    """One-way delay, measured by the handshake and, on standing links, updated by heartbeats."""
+    thin_bps: int | None = None
+    """The measured rate of a standing link to the peer, or None unless that is thin."""
+    ahead_ns: Duration = 0
+    """Latest estimate of how far this node's clock is ahead of the peer's."""
+    features: tuple[str, ...] = ()
+    """The optional protocol features that the peer advertised in its hello."""
+    instance: Instance | None = None
+    """The identity of the peer's daemon process, or None if the peer has not sent it."""
+    dialled_back: bool = False
+    """Whether this node dialled only because the peer previously had a standing link to it."""
+
+    def ready_signal(self) -> LinkReady:
+        """Return the signal that this link is in use, with its latest measurements."""
+        return LinkReady(self.link, self.node, not self.standing, self.delay_ns, self.thin_bps)
+
+
+def are_two_daemons(one: Neighbour, other: Neighbour) -> bool:
+    """Return whether two links lead to the same node id but to different daemon processes."""
+    if one.node != other.node or one.instance is None or other.instance is None:
+        return False
+    return one.instance.id != other.instance.id
 
 
 def check_hello(hello: Hello, node: NodeId) -> None:
@@ -107,6 +147,8 @@ class LinkRefusals:
 def full_queue_ns(router: Router, peer: NodeId, now: Instant) -> Duration:
     """Return the time to drain a full send window in each direction of a link, at its own rate.
 
-    The result is 0 if no contact is open, because the rate of an unplanned link is unknown.
+    The result is 0 if no contact is open. `RateProbe` measures such a link instead.
     """
+    if router.contact(peer, now) is None:
+        return 0
     return round(FLIGHT_BYTES_MAX * sum(router.byte_times_ns(peer, now)))

@@ -9,12 +9,13 @@ existing ones. The link of a pass is also required for a while before and after 
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Literal, TypeAlias
 
 import msgspec
 
 import protocols
+from meshd.base.waits import REAL_TIME
 from meshd.core import (
     AddressesChanged,
     CloseLink,
@@ -24,7 +25,6 @@ from meshd.core import (
     LinkDown,
     LinkFailed,
     LinkLost,
-    LinkReady,
     LinkUp,
     MessageReceived,
     NodeForgotten,
@@ -56,12 +56,15 @@ from meshd.network.forwarding.failure_detector import FailureDetector, Handshake
 from meshd.network.forwarding.handshake import (
     REFUSED,
     LinkRefusals,
+    are_two_daemons,
     bye_effects,
     check_functions,
     check_hello,
     full_queue_ns,
 )
+from meshd.network.forwarding.handshake import Neighbour as Neighbour
 from meshd.network.forwarding.passes import Passes
+from meshd.network.forwarding.rate_probes import RateProbe
 from meshd.network.forwarding.standing_links import StandingLinks
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
@@ -99,32 +102,6 @@ _LINK_CONTROL = frozenset((Hello, Bye, Instance, Heartbeat))
 """The types of the messages that concern the link itself, which no other machine receives."""
 
 
-@dataclass(frozen=True, slots=True)
-class Neighbour:
-    """The state of one link to a neighbouring node. It is `ready` once the handshake is
-    complete.
-    """
-
-    link: LinkId
-    node: NodeId
-    dialled: bool
-    """Whether this node opened the link, as opposed to accepting it."""
-    opened_at: Instant
-    standing: bool = False
-    """Whether the link stays open regardless of the contact plan."""
-    ready: bool = False
-    delay_ns: Duration = 0
-    """One-way delay, measured by the handshake and, on standing links, updated by heartbeats."""
-    ahead_ns: Duration = 0
-    """Latest estimate of how far this node's clock is ahead of the peer's."""
-    features: tuple[str, ...] = ()
-    """The optional protocol features that the peer advertised in its hello."""
-    instance: Instance | None = None
-    """The identity of the peer's daemon process, or None if the peer has not sent it."""
-    dialled_back: bool = False
-    """Whether this node dialled only because the peer previously had a standing link to it."""
-
-
 class Neighbours:
     """State machine that opens and closes links according to the contact plan.
 
@@ -154,6 +131,8 @@ class Neighbours:
         self._ids_by_rules: tuple[tuple[str, str], ...] = ()
         """The plan ids under each known set of rules. A peer may present any of them."""
         self._links: dict[LinkId, Neighbour] = {}
+        self._rate_probes: dict[LinkId, RateProbe] = {}
+        """The rate measurement of each link that is unplanned, or is still in its handshake."""
         self._contact_ends: dict[LinkId, Instant] = {}
         """The end of the contact that each link served when it was last looked at."""
         self._probed_at: dict[LinkId, Instant] = {}
@@ -314,6 +293,7 @@ class Neighbours:
         retries = self._backoff.items()
         times += [at for node, at in retries if node not in busy and self._we_dial(node)]
         times += [self._probe_due(self._links[link]) for link in self._probed_at]
+        times += [each.due_at for each in self._rate_probes.values() if each.due_at is not None]
         others = (self._roles.next_deadline(), self._callers.next_deadline(), self._next_change)
         times += [at for at in (*others, self._passes.next_deadline()) if at is not None]
         for link in self._links.values():
@@ -347,7 +327,10 @@ class Neighbours:
                 return self._close(link, "contact-ended", now) + self._review(now)
             self._admitted.add(node)
         reached = self._wanted.reached(node, event.address) if event.dialled else []
-        return [SendFrame(link, self._hello(standing, now)), *reached]
+        hello = self._hello(standing, now)
+        if self._router.pace == REAL_TIME:  # On a fast clock, every link would seem thin.
+            self._rate_probes[link] = RateProbe(link, len(hello), now)
+        return [SendFrame(link, hello), *reached]
 
     def _hello(self, standing: bool, now: Instant, theirs: Hello | None = None) -> bytes:
         sky, policy = self._plan_ids
@@ -384,6 +367,8 @@ class Neighbours:
                 self._moved = True
                 if neighbour.features != message.features:
                     neighbour = self._links[link] = replace(neighbour, features=message.features)
+                if link in self._rate_probes:
+                    self._rate_probes[link].on_hello(message, len(frame), neighbour.dialled, now)
                 return self._on_hello(neighbour, message, now)
             if isinstance(message, Bye):
                 self.refusals.record(neighbour.node, message, now)
@@ -395,7 +380,11 @@ class Neighbours:
         except ProtocolError as error:
             return self._refuse_link(neighbour, error, now)
         assert isinstance(message, Heartbeat)
-        return self._on_heartbeat(link, message, now)
+        probe = self._rate_probes.get(link)
+        if probe is None or not probe.on_heartbeat(message, len(frame), now):
+            return self._on_heartbeat(link, message, now)
+        effects = self._on_rate_sample(neighbour, probe, now)
+        return effects if message.answers else effects + self._on_heartbeat(link, message, now)
 
     def _on_unreadable(
         self, neighbour: Neighbour, error: ProtocolError, now: Instant
@@ -434,8 +423,34 @@ class Neighbours:
             effects += self._review(now)
         if is_measured and (delay_ns := self._detector.changed_delay_ns(link, neighbour.delay_ns)):
             self._links[link] = replace(neighbour, delay_ns=delay_ns)
-            effects.append(LinkReady(link, neighbour.node, False, delay_ns))
+            effects.append(self._links[link].ready_signal())
         return effects + self._measure_clock(link, beat, now)
+
+    def _start_rate_probe(self, ready: Neighbour, now: Instant) -> list[Effect]:
+        """Send the first rate probe on a new link, if it is unplanned and may be thin.
+
+        A daemon always does, because TCP can deliver the frames of a handshake together.
+        """
+        if not ready.standing or self._planned(ready.node, now):
+            self._rate_probes.pop(ready.link, None)
+        probe = self._rate_probes.get(ready.link)
+        if probe is None or not (probe.looks_thin or self._instance):
+            return []
+        effects = probe.start(now)
+        self._detector.allow_queue(ready.link, probe.queue_ns)
+        return effects
+
+    def _on_rate_sample(self, neighbour: Neighbour, probe: RateProbe, now: Instant) -> list[Effect]:
+        """Probe in return if this end has not yet, and pass on what is known about the rates."""
+        link = neighbour.link
+        self._moved = True
+        effects = probe.start(now)
+        self._detector.allow_queue(link, probe.queue_ns)
+        if probe.thin_bps != neighbour.thin_bps:
+            self._links[link] = replace(neighbour, thin_bps=probe.thin_bps)
+            if self._ready.get(neighbour.node) == link:
+                effects.append(self._links[link].ready_signal())
+        return effects
 
     def _measure_clock(self, link: LinkId, reply: Hello | Heartbeat, now: Instant) -> list[Effect]:
         ahead_ns, effects = self.clocks.measure(link, self._links[link].node, reply, now)
@@ -447,6 +462,8 @@ class Neighbours:
         heartbeats, silent = self._detector.poll(now)
         heartbeat = protocols.LINK.encode(Heartbeat(now))
         effects: list[Effect] = [SendFrame(link, heartbeat) for link in heartbeats]
+        for probe in self._rate_probes.values():
+            effects += probe.poll(now)
         for link in silent:
             effects += self._close(
                 link, "contact-ended" if link in self._probed_at else "silent", now
@@ -478,6 +495,7 @@ class Neighbours:
             self._contact_ends[ready.link] = contact_end
         queue_ns = full_queue_ns(self._router, ready.node, now)
         self._detector.begin(ready.link, now, HandshakeResult(ready.dialled, delay, queue_ns))
+        notes += self._start_rate_probe(ready, now)
         self._backoff.forget(ready.node)
         self.refusals.forget(ready.node)
         self._roles.forget(ready.node)
@@ -485,12 +503,7 @@ class Neighbours:
             return notes + self._on_second_link(ready, now) + measured
         self._ready[ready.node] = ready.link
         self._passes.on_heard(ready.node, now)
-        return [
-            *notes,
-            *self._review_passes(now),
-            LinkReady(ready.link, ready.node, not standing, delay),
-            *measured,
-        ]
+        return [*notes, *self._review_passes(now), ready.ready_signal(), *measured]
 
     def _answer_hello(self, neighbour: Neighbour, hello: Hello, now: Instant) -> list[Effect]:
         link = neighbour.link
@@ -523,7 +536,7 @@ class Neighbours:
         shows whether the node has restarted (no reply) or its key is in use twice.
         """
         first = self._links[self._ready[second.node]]
-        if _are_two_daemons(first, second):
+        if are_two_daemons(first, second):
             return [SendFrame(first.link, protocols.LINK.encode(Heartbeat(now)))]
         redundant = next((each for each in (second, first) if each.dialled_back), None)
         return self._close(redundant.link, "disconnected", now) if redundant else []
@@ -536,7 +549,7 @@ class Neighbours:
                 another process opened by then comes from a copy of the key, not from a restart.
         """
         effects: list[Effect] = []
-        for other in [each for each in self._links.values() if _are_two_daemons(first, each)]:
+        for other in [each for each in self._links.values() if are_two_daemons(first, each)]:
             if self._instance and first.link < other.link and other.opened_at <= alive_at:
                 why = ProtocolError(DUPLICATE, "another daemon with the same key is linked here")
                 warning = msgspec.structs.replace(self._instance, duplicate=True)
@@ -558,6 +571,7 @@ class Neighbours:
             return []
         self._detector.end(link)
         self.clocks.end(link)
+        self._rate_probes.pop(link, None)
         contact_end = self._contact_ends.pop(link, now)
         if self._probed_at.pop(link, None) is not None:
             self._passes.on_over(gone.node, now)
@@ -571,7 +585,7 @@ class Neighbours:
         standby = next((n for n in self.view() if n.node == gone.node and n.ready), None)
         if standby is not None:
             self._ready[gone.node] = standby.link
-            return [LinkReady(standby.link, standby.node, not standby.standing, standby.delay_ns)]
+            return [standby.ready_signal()]
         self._passes.on_link_lost(gone.node, now)
         expected = not gone.standing and not self._is_due(gone.node, contact_end, now)
         return [LinkLost(link, gone.node, expected, code)]
@@ -769,10 +783,3 @@ class Neighbours:
 
     def _planned(self, node: NodeId, now: Instant) -> bool:
         return self._router.contact_end(node, now) is not None
-
-
-def _are_two_daemons(one: Neighbour, other: Neighbour) -> bool:
-    """Return whether two links lead to the same node id but to different daemon processes."""
-    if one.node != other.node or one.instance is None or other.instance is None:
-        return False
-    return one.instance.id != other.instance.id

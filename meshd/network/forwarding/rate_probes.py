@@ -1,0 +1,173 @@
+"""Measurement of the data rates of a link that no contact plan describes.
+
+This is variable packet size probing, as in pathchar. A padded heartbeat takes longer to cross the
+link than the hello did, and the difference is the transmission time of its additional bytes. Both
+ends compute it from the same two timestamps, in which the offset of their clocks cancels. Queues
+only add to a sample, so the fastest one counts.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from meshd.core import Effect, SendFrame
+from meshd.routing.earliest_arrival import transmission_ns
+from meshd.routing.route_rates import THIN_BPS, bytes_within
+from protocols import LINK
+from protocols.bounds import PAYLOAD_BYTES_MAX
+from protocols.link import Heartbeat, Hello, PaddedHeartbeat
+from protocols.types import MILLISECOND, SECOND, Duration, Instant, LinkId
+
+PADDING_BYTES_MIN = 1_024
+"""Bytes by which the first probe is larger than a hello. They take 2 s at 4 kb/s."""
+
+PADDING_BYTES_MAX = 8_192
+"""The same for the largest probe, which still fits in the initial congestion window of TCP."""
+
+JITTER_NS = 10 * MILLISECOND
+"""Time that is added to each sample, because the hello itself may have been held up."""
+
+CONCLUSIVE_NS = 200 * MILLISECOND
+"""Transmission time from which a probe shows a rate, even if it is not of the largest size."""
+
+FAST_BPS = 0.8 * THIN_BPS
+"""Sample from which a direction is fast. With `JITTER_NS`, a link of `THIN_BPS` yields 87%."""
+
+RATE_STEP = 1.1
+"""Factor by which a sample must exceed the known rate to replace it, which costs gossip."""
+
+PAUSES_NS = (0, 0, SECOND, 8 * SECOND, 60 * SECOND)
+"""The pause after each answered probe of a thin link. Later probes correct a delayed sample.
+
+The last pause is repeated while no sample is conclusive, as on a link that is always busy.
+"""
+
+UNANSWERED_NS = 5 * SECOND
+"""Time after which a probe is repeated, in addition to the longest wait behind other frames."""
+
+PROBE_ROUND_TRIPS = 16
+"""Number of the handshake's round trips within which a probe crosses a link of any rate."""
+
+
+@dataclass(slots=True)
+class _Direction:
+    """The samples of one direction of a link."""
+
+    hello_ns: Duration | None = None
+    """The time from the first hello's sending to its arrival, each on its own end's clock."""
+    rate_bps: float = 0.0
+    """The fastest sample, or 0 before the first."""
+    is_conclusive: bool = False
+    """Whether that sample shows the rate. One of a small probe is otherwise only a lower bound."""
+
+    def on_probe(self, padding_bytes: int, crossing_ns: Duration) -> None:
+        if self.hello_ns is None:
+            return
+        extra_ns = max(0, crossing_ns - self.hello_ns)
+        rate_bps = padding_bytes * 8 * SECOND / (extra_ns + JITTER_NS)
+        if rate_bps < self.rate_bps:
+            return  # This probe has waited in a queue.
+        self.rate_bps = rate_bps
+        self.is_conclusive |= extra_ns >= CONCLUSIVE_NS or padding_bytes > PADDING_BYTES_MAX // 2
+
+
+class RateProbe:
+    """Measures both directions of one link, and times the probes that this end sends.
+
+    Args:
+        hello_bytes: The size of this end's first hello.
+        opened_at: The time at which the link came up at this end.
+    """
+
+    def __init__(self, link: LinkId, hello_bytes: int, opened_at: Instant) -> None:
+        self._link = link
+        self._heard_at = opened_at
+        self._out = _Direction()
+        self._in = _Direction()
+        self._own_hello_bytes = hello_bytes
+        self._peer_hello_bytes = 0
+        self._gap_ns: Duration = 0
+        """The time between two consecutive frames of the handshake, of which one is a hello."""
+        self._round_trip_ns: Duration = 0
+        self._count = 0
+        self._pending: tuple[Instant, int] | None = None
+        """The time and the padding of the probe that awaits its reply."""
+        self.due_at: Instant | None = None
+        self.thin_bps: int | None = None
+        """The rate from this end to the other, or None unless it has proved to be thin."""
+
+    def on_hello(self, hello: Hello, size_bytes: int, dialled: bool, now: Instant) -> None:
+        """Take the times of a hello, with which those of the probes are compared.
+
+        The listener's first hello directly follows the opening of the link, and the dialler's
+        second directly follows its first. Both gaps are thus transmission times.
+        """
+        if self._out.hello_ns is not None:
+            return
+        if dialled != bool(hello.answers):
+            self._gap_ns = now - self._heard_at
+        self._heard_at = now
+        if hello.answers:
+            self._out.hello_ns = hello.sent_at - hello.answers
+            self._round_trip_ns = max(0, now - hello.answers)
+        else:
+            self._in.hello_ns = now - hello.sent_at
+            self._peer_hello_bytes = size_bytes
+
+    @property
+    def looks_thin(self) -> bool:
+        """Whether a hello has taken longer than it would at `THIN_BPS`."""
+        return self._gap_ns > transmission_ns(self._peer_hello_bytes, THIN_BPS) > 0
+
+    @property
+    def queue_ns(self) -> Duration:
+        """The time of the largest frame in each thin direction, for which the link may be silent.
+
+        The handshake stands in for a direction without a sample. A peer sends its first probe
+        before it answers ours, so one that has only answered does not probe at all.
+        """
+        rates_bps = [each.rate_bps for each in (self._out, self._in) if each.rate_bps]
+        thin_ns = sum(transmission_ns(PAYLOAD_BYTES_MAX, r) for r in rates_bps if r < FAST_BPS)
+        if self._out.rate_bps or not self._count:
+            return thin_ns
+        hellos = PAYLOAD_BYTES_MAX // max(1, self._peer_hello_bytes) if self.looks_thin else 0
+        return thin_ns + hellos * self._gap_ns + PROBE_ROUND_TRIPS * self._round_trip_ns
+
+    def start(self, now: Instant) -> list[Effect]:
+        """Return the effect that sends the first probe, unless that has been sent."""
+        return [] if self._count or self._out.hello_ns is None else self._send(now)
+
+    def poll(self, now: Instant) -> list[Effect]:
+        """Return the effect that sends the next probe, if that is due."""
+        return self._send(now) if self.due_at is not None and self.due_at <= now else []
+
+    def _send(self, now: Instant) -> list[Effect]:
+        padding_bytes = bytes_within(
+            2 * CONCLUSIVE_NS, self._out.rate_bps, PADDING_BYTES_MIN, PADDING_BYTES_MAX
+        )
+        sent_at = now - 1  # This tells its reply from that to a plain heartbeat of this instant.
+        frame = LINK.encode(
+            PaddedHeartbeat(sent_at, 0, bytes(self._own_hello_bytes + padding_bytes))
+        )
+        self._pending = sent_at, len(frame) - self._own_hello_bytes
+        self._count += 1
+        self.due_at = now + UNANSWERED_NS + self.queue_ns
+        return [SendFrame(self._link, frame)]
+
+    def on_heartbeat(self, beat: Heartbeat, size_bytes: int, now: Instant) -> bool:
+        """Take a sample if a heartbeat is a probe or its reply, and return whether it is."""
+        if (padding_bytes := size_bytes - self._peer_hello_bytes) >= PADDING_BYTES_MIN:
+            self._in.on_probe(padding_bytes, now - beat.sent_at)
+            return True
+        if self._pending is None or beat.answers != self._pending[0]:
+            return False
+        self._out.on_probe(self._pending[1], beat.sent_at - beat.answers)
+        self._pending = None
+        rate_bps = self._out.rate_bps
+        if rate_bps >= FAST_BPS:
+            self.thin_bps = None
+        elif self._out.is_conclusive and rate_bps > RATE_STEP * (self.thin_bps or 0):
+            self.thin_bps = max(1, round(rate_bps))
+        is_done = rate_bps >= FAST_BPS or (self.thin_bps and self._count > len(PAUSES_NS))
+        self.due_at = None if is_done else now + PAUSES_NS[min(self._count, len(PAUSES_NS)) - 1]
+        return True
