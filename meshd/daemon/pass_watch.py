@@ -66,9 +66,11 @@ class PassWatch:
         nursery.start_soon(self._run, is_saved)
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
+        if type(event) is FrameReceived:  # Nearly all events are, and a `match` is slower.
+            if event.link in self._heard_at:
+                self._heard_at[event.link] = now
+            return []
         match event:
-            case FrameReceived(link=link) if link in self._heard_at:
-                self._heard_at[link] = now
             case LinkReady(link=link, node=node, planned=planned):
                 self._heard_at.pop(self._links.get(node, link), None)
                 self._links[node] = link

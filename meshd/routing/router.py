@@ -16,6 +16,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import ClassVar, NamedTuple, TypeAlias
 
+import msgspec
+
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import (
     Effect,
@@ -66,8 +68,7 @@ _ONLY_FOR_SUBCLASSES = (Started, StatementAccepted, PathFound, LivenessHinted, N
 """The other events that a router receives, which do not change its view of the network."""
 
 
-@dataclass(frozen=True, slots=True)
-class NextHop:
+class NextHop(msgspec.Struct, frozen=True, gc=False):
     """A forwarding decision: send the packet to the neighbour `node`, no earlier than `depart`."""
 
     node: NodeId

@@ -10,7 +10,8 @@ from __future__ import annotations
 import heapq
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+
+import msgspec
 
 import protocols
 from meshd.base.waits import REAL_TIME, Pace
@@ -86,8 +87,7 @@ def _row_key(key: Key) -> str:
     return f"{CUSTODY_ROW}{key[0]}/{key[1]}"
 
 
-@dataclass(frozen=True, slots=True)
-class Custody:
+class Custody(msgspec.Struct, frozen=True, gc=False):
     """The forwarding state of one packet that this node holds."""
 
     packet: Packet
@@ -111,6 +111,8 @@ class Custody:
     """The bytes that were in flight in the packet's lane at that time."""
     is_held_back: bool = False
     """Whether the packet waits at its source until one of the paths to its destination has room."""
+    is_parked: bool = False
+    """Whether the packet waits for a contact, a route or a retry, and so is in no lane."""
 
     @property
     def is_queued(self) -> bool:
@@ -148,9 +150,7 @@ class CustodyStore:
     # --- queries ----------------------------------------------------------------------------------
 
     def link(self, node: NodeId) -> LinkLanes:
-        if node not in self.links:
-            self.links[node] = LinkLanes(self._pace)
-        return self.links[node]
+        return self.links.get(node) or self.links.setdefault(node, LinkLanes(self._pace))
 
     def lane(self, node: NodeId, priority: Priority) -> Lane:
         return self.link(node).lanes[priority]
@@ -231,18 +231,19 @@ class CustodyStore:
         packet's timer.
         """
         custody = Custody(packet, None, now)
-        assert custody.key not in self.packets, f"{custody.key} is held already"
-        self.packets[custody.key] = custody
+        key = custody.key
+        assert key not in self.packets, f"{key} is held already"
+        self.packets[key] = custody
         self._count(packet, 1)
-        self._enter(custody)
         return custody
 
     def update(self, custody: Custody) -> None:
         """Replace the state of a held packet, and update its lane and its timer."""
         key = custody.key
+        before = self.packets[key]
         if self.observer:
-            self.observer(self.packets[key], custody)
-        self._leave(self.packets[key], is_served=custody.sent_to is not None)
+            self.observer(before, custody)
+        self._leave(before, is_served=custody.sent_to is not None)
         self.packets[key] = custody
         self._enter(custody)
         heapq.heappush(self.timers, (custody.wake_at, key))
@@ -277,46 +278,42 @@ class CustodyStore:
     def _enter(self, custody: Custody) -> None:
         """Add a packet to a window, to a queue or to the parked packets, as its state says."""
         packet = custody.packet
-        if custody.is_held_back:
+        if node := custody.sent_to or custody.queued_for:
+            lane = self.link(node).lanes[packet.priority]
+            lane.payload_bytes += len(packet.payload)
+            if custody.sent_to:
+                lane.flight_count += 1
+                lane.flight_bytes += frame_bytes(packet)
+            else:
+                lane.queue.add(Flow.of(packet), custody.key, frame_bytes(packet))
+        elif custody.is_parked:
+            self._parked[packet.source] += _room(1, len(packet.payload))
+        elif custody.is_held_back:
             queue = self.held_back.setdefault(packet.destination, FairQueue())
             queue.add(Flow.of(packet), custody.key, frame_bytes(packet))
-            return
-        node = custody.sent_to or custody.queued_for
-        if node is None:
-            self._parked[packet.source] += _room(1, len(packet.payload))
-            return
-        lane = self.lane(node, packet.priority)
-        lane.payload_bytes += len(packet.payload)
-        if custody.sent_to is None:
-            lane.queue.add(Flow.of(packet), custody.key, frame_bytes(packet))
-        else:
-            lane.flight_count += 1
-            lane.flight_bytes += frame_bytes(packet)
 
     def _leave(self, custody: Custody, *, is_served: bool) -> None:
         """Undo `_enter`. A queued packet `is_served` if it leaves in order to be sent."""
         packet = custody.packet
-        if custody.is_held_back:
-            self.held_back[packet.destination].remove(Flow.of(packet), custody.key, is_served=False)
-            if not self.held_back[packet.destination]:
-                del self.held_back[packet.destination]
-            return
-        node = custody.sent_to or custody.queued_for
-        if node is None:
+        if node := custody.sent_to or custody.queued_for:
+            link = self.links[node]
+            lane = link.lanes[packet.priority]
+            lane.payload_bytes -= len(packet.payload)
+            if custody.sent_to:
+                lane.flight_count -= 1
+                lane.flight_bytes -= frame_bytes(packet)
+            else:
+                lane.queue.remove(Flow.of(packet), custody.key, is_served=is_served)
+            if link.has_queue:
+                self.unblocked[node] = None
+        elif custody.is_parked:
             self._parked[packet.source] -= _room(1, len(packet.payload))
             if not self._parked[packet.source]:
                 del self._parked[packet.source]
-            return
-        link = self.links[node]
-        lane = link.lanes[packet.priority]
-        lane.payload_bytes -= len(packet.payload)
-        if custody.sent_to is None:
-            lane.queue.remove(Flow.of(packet), custody.key, is_served=is_served)
-        else:
-            lane.flight_count -= 1
-            lane.flight_bytes -= frame_bytes(packet)
-        if link.has_queue:
-            self.unblocked[node] = None
+        elif custody.is_held_back:
+            self.held_back[packet.destination].remove(Flow.of(packet), custody.key, is_served=False)
+            if not self.held_back[packet.destination]:
+                del self.held_back[packet.destination]
 
     def _count(self, packet: Packet, sign: int) -> None:
         size = sign * len(packet.payload)

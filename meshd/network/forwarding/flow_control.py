@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from enum import Enum, auto
+
+from msgspec.structs import replace
 
 from meshd.network.forwarding.clock_offsets import expiry
 from meshd.network.forwarding.custody import Custody, CustodyStore
 from meshd.network.forwarding.fair_queue import Flow, is_datagram
-from meshd.network.forwarding.lanes import Lane, frame_bytes
+from meshd.network.forwarding.lanes import Lane, LinkLanes, frame_bytes
 from meshd.routing.router import NextHop, Router
 from meshd.routing.tolerances import TRANSFER
 from protocols.forward import Packet
@@ -55,25 +56,28 @@ class FlowControl:
     def offer(self, custody: Custody, hop: NextHop, now: Instant) -> LaneVerdict:
         """Send or queue a packet whose next link is ready. A retransmission never waits."""
         packet = custody.packet
-        lane = self._custody.lane(hop.node, packet.priority)
         # Routes count a packet's transmission on a planned link, but not on a standing one.
         if byte_ns := self._router.measured_byte_times_ns(hop.node)[0]:
             sending_ns = round(frame_bytes(packet) * byte_ns)
             hop = replace(hop, hop_ns=hop.hop_ns + sending_ns, arrive=hop.arrive + sending_ns)
+        link = self._custody.link(hop.node)
+        lane = link.lanes[packet.priority]
+        wait_ns = 0
         if lane.flight_count:
-            self.review_link(hop, packet, now)
-        if custody.sent_to != hop.node:
-            is_next = not lane.queue or lane.queue.head() == custody.key
-            if not is_next or lane.is_full(frame_bytes(packet)):
-                return self._enqueue(custody, lane, hop, now)
+            if now >= link.planned_until:
+                self.review_link(hop, packet, now)
             wait_ns = lane.link_wait_ns()
+        if custody.sent_to != hop.node:
+            queue = lane.queue
+            if (queue.count and queue.head() != custody.key) or lane.is_full(frame_bytes(packet)):
+                return self._enqueue(custody, lane, hop, now)
+            # The wait is an estimate, so a packet needs a margin if another can take its place.
+            margin_ns = (wait_ns + hop.hop_ns) // 4 if queue.count > 1 else 0
             is_delayed = (wait_ns or custody.queued_for) and not packet.durable
-            if len(lane.queue) > 1:  # The wait is an estimate, and the next packet is a safer bet.
-                wait_ns += (wait_ns + hop.hop_ns) // 4
-            if is_delayed and wait_ns > _slack_ns(packet, hop, now):
+            if is_delayed and wait_ns + margin_ns > _slack_ns(packet, hop, now):
                 lane.on_overflow(now)
                 return LaneVerdict.TOO_LATE
-        self._start_flight(custody, lane, hop, now)
+        self._start_flight(custody, link, hop.node, now + wait_ns + 2 * hop.hop_ns, now)
         return LaneVerdict.SENT
 
     def review_link(self, hop: NextHop, packet: Packet, now: Instant) -> None:
@@ -103,32 +107,35 @@ class FlowControl:
         self._custody.update(queued)
         return LaneVerdict.QUEUED
 
-    def _start_flight(self, custody: Custody, lane: Lane, hop: NextHop, now: Instant) -> None:
+    def _start_flight(
+        self, custody: Custody, link: LinkLanes, node: NodeId, due_at: Instant, now: Instant
+    ) -> None:
         """Count a first or further transmission, and set the timer for the next one.
 
         The wait is longer for a neighbour that has been late, but not beyond the packet's expiry,
         when its source must learn of the loss.
         """
         packet = custody.packet
-        tries = custody.tries + 1 if custody.sent_to == hop.node else 1
-        due_at = now + lane.link_wait_ns() + 2 * hop.hop_ns
-        patience_ns = LATENESS_FACTOR * self._custody.link(hop.node).late_ns * tries
-        patient_until = due_at + min(patience_ns, self._router.pace.stretch(PATIENCE_MAX_NS))
-        usual_until = due_at + self._router.pace.stretch(ACK_MARGIN_NS) * tries
-        wake_at = max(usual_until, min(patient_until, expiry(packet)))
+        tries = custody.tries + 1 if custody.sent_to == node else 1
+        pace = self._router.pace
+        wake_at = due_at + pace.stretch(ACK_MARGIN_NS) * tries
+        patience_ns = LATENESS_FACTOR * link.late_ns * tries
+        if due_at + patience_ns > wake_at:
+            patient_until = due_at + min(patience_ns, pace.stretch(PATIENCE_MAX_NS))
+            wake_at = max(wake_at, min(patient_until, expiry(packet)))
         if tries > 1:
             self._custody.update(replace(custody, wake_at=wake_at, tries=tries))
             return
         self._custody.update(
             Custody(
                 packet=packet,
-                sent_to=hop.node,
+                sent_to=node,
                 wake_at=wake_at,
                 tries=1,
                 busy_count=custody.busy_count,
                 due_at=due_at,
                 sent_at=now,
-                ahead_bytes=lane.flight_bytes,
+                ahead_bytes=link.lanes[packet.priority].flight_bytes,
             )
         )
 
@@ -140,7 +147,7 @@ class FlowControl:
         link.late_ns = max(late_ns, link.late_ns * 7 // 8)
         lane = link.lanes[packet.priority]
         lane.answered = custody.sent_at, now
-        if custody.tries == 1:
+        if custody.tries == 1 and lane.may_learn(now - custody.sent_at):
             lane.on_answer(custody.sent_at, custody.ahead_bytes, frame_bytes(packet), now)
         if packet.priority is not Priority.BULK:
             self._router.local_health.on_late_answer(late_ns)

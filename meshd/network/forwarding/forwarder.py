@@ -10,11 +10,10 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Mapping
-from dataclasses import replace
 from itertools import pairwise
 from typing import NamedTuple
 
-import msgspec
+from msgspec.structs import replace
 
 import protocols
 from meshd.base.waits import Backoff
@@ -287,7 +286,7 @@ class Forwarder:
             known = offer.destination in self._router.directory.members
             return self._give_up(packet, "no-route" if known else "unknown-node", now)
         if _is_answer(offer) and hop.arrive > now + offer.lifetime_ns // 2:
-            packet = msgspec.structs.replace(packet, expires_at=hop.arrive + offer.lifetime_ns)
+            packet = replace(packet, expires_at=hop.arrive + offer.lifetime_ns)
         if hop.arrive > packet.expires_at:
             return self._give_up(packet, "expires-before-arrival", now)
         sealed = self.encryption.seal(packet, protection)
@@ -456,14 +455,14 @@ class Forwarder:
         """
         hops = (*packet.hops, Hop(self._me, now))
         if isinstance(packet, RoutedPacket):
-            return msgspec.structs.replace(packet, hops=hops)
+            return replace(packet, hops=hops)
         returned = [
             (self._me, after.node)
             for hop, after in pairwise(packet.hops)
             if hop.node == self._me and (self._me, after.node) not in packet.dead
         ]
         dead = (*packet.dead, *returned)[-DEAD_LINKS_MAX:]
-        return msgspec.structs.replace(packet, hops=hops, dead=dead)
+        return replace(packet, hops=hops, dead=dead)
 
     def _on_refused(self, node: NodeId, refused: Refused, now: Instant) -> list[Effect]:
         key = (refused.packet, refused.hop)
@@ -532,7 +531,7 @@ class Forwarder:
             is_congested = custody.is_queued and not packet.durable
             return self._lose(custody, CONGESTED if is_congested else "expired", now)
         if (until := self._circling_until(packet)) > now:
-            packet = msgspec.structs.replace(packet, dead=())  # most marks came from loops only
+            packet = replace(packet, dead=())  # most marks came from loops only
             return self._requeue(replace(custody, packet=packet), until)
         try:
             routing = self._router.route(packet, now, self._custody.queued_bytes)
@@ -578,7 +577,7 @@ class Forwarder:
         if routing.hop is not None:
             until = min(until, routing.hop.depart)
         if not routing.is_searching:  # Some of the marked links may have recovered.
-            custody = replace(custody, packet=msgspec.structs.replace(custody.packet, dead=()))
+            custody = replace(custody, packet=replace(custody.packet, dead=()))
         return [*self._requeue(custody, until), *routing.effects]
 
     def _circling_until(self, packet: Packet) -> Instant:
@@ -609,7 +608,7 @@ class Forwarder:
         packet = custody.packet
         if hop is None and packet.dead:
             # Every route uses a link marked dead. Clear the marks, as some may have recovered.
-            packet = msgspec.structs.replace(packet, dead=())
+            packet = replace(packet, dead=())
             custody = replace(custody, packet=packet)
         retry_at = now + self._router.pace.stretch(RETRY_NS)
         if hop is None:
@@ -623,7 +622,7 @@ class Forwarder:
             return self._on_overflow(custody, hop.node, verdict, now)
         if packet.haul is not None and custody.sent_to != hop.node:
             haul = self._router.link_load.announce(packet.haul, hop.node, now)
-            packet = msgspec.structs.replace(packet, haul=haul)
+            packet = replace(packet, haul=haul)
         return self._neighbours.send(hop.node, with_path(packet, hop.path) if hop.path else packet)
 
     def _on_overflow(
@@ -648,13 +647,15 @@ class Forwarder:
         news_at = now + Backoff(LINK_NEWS_NS).delay_ns(visits)
         if not packet.dead or news_at >= contact:
             return self._requeue(custody, contact)
-        packet = msgspec.structs.replace(packet, dead=())
+        packet = replace(packet, dead=())
         return self._requeue(replace(custody, packet=packet), news_at)
 
     def _requeue(self, custody: Custody, until: Instant) -> list[Effect]:
         """Park a packet outside the lanes, to be routed again at `until` or if routes change."""
         wake_at = min(until, expiry(custody.packet))
-        self._custody.update(Custody(custody.packet, None, wake_at, busy_count=custody.busy_count))
+        self._custody.update(
+            Custody(custody.packet, None, wake_at, busy_count=custody.busy_count, is_parked=True)
+        )
         return []
 
     def _avoid(self, custody: Custody, node: NodeId, now: Instant) -> list[Effect]:

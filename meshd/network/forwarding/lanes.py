@@ -146,6 +146,8 @@ class Lane:
         if self.flight_count < FLIGHT_PACKETS_MIN:
             return False
         flight_bytes = self.flight_bytes + size_bytes
+        if flight_bytes <= FLIGHT_BYTES_MAX and flight_bytes * self.byte_ns <= ALLOWANCE_NS:
+            return False  # No window is that small, so it need not be computed.
         if flight_bytes > self.window_bytes and flight_bytes > self._small_window_bytes(size_bytes):
             return True
         is_link_full = self._link.flight_bytes + size_bytes > LINK_FLIGHT_BYTES_MAX
@@ -169,6 +171,10 @@ class Lane:
         """Return the transmission time that the window should hold."""
         link = self._link
         return link.round_trip_ns + self._answer_ns() + link.pace.stretch(ALLOWANCE_NS)
+
+    def may_learn(self, delay_ns: Duration) -> bool:
+        """Return whether an acknowledgement could change the rate. Most punctual ones cannot."""
+        return delay_ns > ALLOWANCE_NS or self.measured_byte_ns > 0 or self.queue.count > 0
 
     def on_answer(self, sent_at: Instant, ahead_bytes: int, size_bytes: int, now: Instant) -> None:
         """Correct the rate by the acknowledgement of a packet that was transmitted only once.
