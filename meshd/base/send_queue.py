@@ -26,7 +26,8 @@ class SendQueue(Generic[Frame]):
         """The bytes of interactive frames that may still go before the next bulk frame."""
 
     def __bool__(self) -> bool:
-        return any(self._queues)
+        control, interactive, bulk = self._queues
+        return bool(control or interactive or bulk)
 
     def __iter__(self) -> Iterator[Frame]:
         """Yield the waiting frames class by class, without removing them."""

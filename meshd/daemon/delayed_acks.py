@@ -52,7 +52,7 @@ class DelayedAcks:
             if isinstance(effect, Persist):  # what follows must wait for the commit
                 break
             if isinstance(effect, SendFrame) and effect.frame.startswith(_ACK_HEAD):
-                if not _is_control_packet(received.frame):
+                if any(map(_is_data, effects)) or not _is_control_packet(received.frame):
                     break
                 _, frames = self._held.setdefault(effect.link, (now + self._delay_ns, []))
                 if len(frames) >= DELAYED_ACKS_MAX:
@@ -72,6 +72,11 @@ class DelayedAcks:
     def next_deadline(self) -> Instant | None:
         """Return the earliest time at which a link is due, or None if nothing is delayed."""
         return next(iter(self._held.values()))[0] if self._held else None
+
+
+def _is_data(effect: Effect) -> bool:
+    """Return whether an effect sends other than control, so that a relay need not decode again."""
+    return type(effect) is SendFrame and effect.priority is not Priority.CONTROL
 
 
 def _is_control_packet(frame: bytes) -> bool:

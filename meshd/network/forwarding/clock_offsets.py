@@ -127,4 +127,6 @@ def ahead_of_source_ns(packet: Packet) -> Duration:
 
 def expiry(packet: Packet) -> Instant:
     """Return the time at which a packet expires, on the clock of the node that holds it."""
+    if packet.hops[0].arrived_at == packet.sent_at:
+        return packet.expires_at
     return packet.expires_at + ahead_of_source_ns(packet)

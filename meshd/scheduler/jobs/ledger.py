@@ -214,7 +214,7 @@ class UsageLedger:
         Args:
             submitter: The party that caused the event. It matters only if that starts a job.
         """
-        if isinstance(event, JobSubmitted | JobRetried):
+        if isinstance(event, (JobSubmitted, JobRetried)):  # A union would be built for each event.
             self._open(effects, submitter)
         elif isinstance(event, Started):
             for account in list(self._accounts.values()):
