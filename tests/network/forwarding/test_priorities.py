@@ -30,7 +30,8 @@ from protocols.types import SECOND, LinkId, PacketId
 def test_bulk_crowds_out_nothing_but_bulk() -> None:
     harness = ForwarderHarness(A, LINE, rate_bps=11_200)
     harness.link(B)
-    bulk = [len(harness.offer(C, id=f"q{i}", priority=Priority.BULK)) for i in range(12)]
+    unbatched = {"priority": Priority.BULK, "durable": True}
+    bulk = [len(harness.offer(C, id=f"q{i}", **unbatched)) for i in range(12)]
     assert bulk == [1] * 10 + [0, 0]  # frames of 272 bytes, in a window of 2,800
     (sent,) = harness.offer(C)
     assert sent == to(B, packet())
