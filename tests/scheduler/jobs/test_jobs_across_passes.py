@@ -206,12 +206,13 @@ def test_a_coordinator_that_restarts_in_a_gap_waits_for_the_holder(restart_s: in
     assert ended_s(world, job) == 600
 
 
-@pytest.mark.parametrize("restart_s", [15.1, 24.9])
+@pytest.mark.parametrize("restart_s", [16.0, 26.7])
 def test_a_long_shard_is_renewed_rarely_and_still_claimed_after_a_restart(restart_s: float) -> None:
+    """Two pieces of a blob lengthen the lease to 32.6 s, so renewals are at 15.9 and 26.8 s."""
     world = fleet({"ground": 0}, sat=0)
     job = submit(world, 1, 300)
     run_to(world, restart_s)
-    assert world.node("sat").scheduler.runner.renewals.due_at // SECOND == 25
+    assert world.node("sat").scheduler.runner.renewals.due_at // SECOND == 26
     world.kill("ground")
     world.restart("ground")
     run_to(world, 610)
