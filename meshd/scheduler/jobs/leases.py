@@ -227,12 +227,13 @@ class Leases:
                 job.await_claim(shard, now + self._router.pace.stretch(window_ns))
 
     def review_absent(self, job: ActiveJob, now: Instant) -> None:
-        """Hold back the shards whose holders from before a restart are behind a gap.
+        """Hold back the shards whose holders from before a restart are behind a gap or a thin link.
 
         Each waits until its holder's claim should have arrived, and is placed again only then.
         """
         for shard, (node, due_at) in list(job.absent.items()):
-            if not due_at and self._loads.gaps.arrival(node, now):
+            is_slow = self._deadlines.thin_allowance_ns(node, now) > CLAIM_WINDOW_NS
+            if not due_at and (is_slow or self._loads.gaps.arrival(node, now)):
                 due_at = self._deadlines.renewal_due_at(node, LEASE_NS, now)
             if due_at > now and shard in job.waiting:
                 job.await_holder(shard, node, due_at)

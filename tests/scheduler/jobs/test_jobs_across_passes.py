@@ -28,7 +28,7 @@ RATE_BYTES = 100_000
 """Number of bytes that a pass carries in each second."""
 
 
-def fleet(slots: dict[str, int], **first_pass_s: int) -> World:
+def fleet(slots: dict[str, int], rate_bytes: int = RATE_BYTES, **first_pass_s: int) -> World:
     """Return a world with a station `ground`, and satellites that first pass at the given times."""
     names = ["ground", *first_pass_s]
     rows = [
@@ -37,7 +37,7 @@ def fleet(slots: dict[str, int], **first_pass_s: int) -> World:
         for begin in range(first_s, 7_000, PERIOD_S)
     ]
     plan = plan_from_contacts(("satellite",) * len(names), rows, MILLISECOND, (0, 2 * HOUR), names)
-    plan = replace(plan, rate_bps=np.full(len(rows), 8.0 * RATE_BYTES))
+    plan = replace(plan, rate_bps=np.full(len(rows), 8.0 * rate_bytes))
     world = World(1, plan, physics=WorldOptions(roster="all"))
     for name in names:
         world.features = tuple(f for f in NODE_FEATURES if name != "old" or f != V4)
@@ -218,6 +218,18 @@ def test_a_long_shard_is_renewed_rarely_and_still_claimed_after_a_restart(restar
     run_to(world, 610)
     assert steps(world, job, "offered") == [(5, "sat")]
     assert ended_s(world, job) == 600
+
+
+@pytest.mark.parametrize("run_s", [20, 300])
+def test_a_restarted_coordinator_awaits_the_rare_renewals_of_a_thin_route(run_s: int) -> None:
+    world = fleet({"ground": 0}, rate_bytes=4_000, sat=0)
+    job = submit(world, 1, run_s)
+    run_to(world, 10)
+    world.kill("ground")
+    world.restart("ground")
+    run_to(world, 700)
+    assert steps(world, job, "offered") == [(5, "sat")]
+    assert world.job(job).row.status.value == "completed"
 
 
 def test_short_shards_wait_for_room_in_contact_rather_than_for_a_pass() -> None:
