@@ -714,7 +714,9 @@ class Neighbours:
             if not neighbour.ready and self._hello_due(neighbour) <= now:
                 code = "no-hello"
             elif neighbour.ready and self._router.outages.forbids_link(neighbour.node, now):
-                code = "contact-ended"
+                brief_until = neighbour.opened_at + self._router.pace.stretch(EDGE_NS)
+                is_brief = neighbour.node in self._admitted and now < brief_until
+                code = "" if is_brief else "contact-ended"
             elif neighbour.ready and not neighbour.standing:
                 effects += self._probe(neighbour, now)
                 code = "" if self._is_covered(neighbour, now) else "contact-ended"
