@@ -51,6 +51,9 @@ WARM_UP_S = 5.0
 LOAD_S = 8.0
 """Time for which the load is measured after that."""
 
+CATCH_UP_S = 0.1
+"""Longest delay that the load makes up for. After a stall it would otherwise offer a burst."""
+
 PORT = "load"
 """The port of the datagrams."""
 
@@ -106,8 +109,10 @@ class SlowLine:
         ids = PacketIds(source.identity.node_id, "o")
         interval_s = DATAGRAM_BYTES * 8e-6 / RATE_MBPS / LOAD_FACTOR
         began_s = trio.current_time()
-        for number in range(round(seconds / interval_s)):
-            await trio.sleep_until(began_s + number * interval_s)
+        due_s = began_s
+        for _ in range(round(seconds / interval_s)):
+            await trio.sleep_until(due_s)
+            due_s = max(due_s, trio.current_time() - CATCH_UP_S) + interval_s
             outcome.offered += 1
             packet = ids.next(source.shared.clock.now())
             payload = bytes(DATAGRAM_BYTES)

@@ -68,7 +68,7 @@ async def test_a_relay_keeps_its_slow_link_useful_under_tenfold_overload(tmp_pat
     assert start.link_bytes_max < 1.1 * FLIGHT_BYTES_MAX
     assert steady.link_bytes_max < BYTES_S
     assert steady.held_bytes_max < FLIGHT_BYTES_MAX + BYTES_S * LIFETIME_NS / SECOND
-    # The source holds each datagram back for half its lifetime. A stalled loop offers a burst.
+    # The source holds each datagram back for half its lifetime.
     assert steady.source_bytes_max < 0.9 * LOAD_FACTOR * BYTES_S * LIFETIME_NS / SECOND
 
 
@@ -82,6 +82,7 @@ async def printed(daemon: Daemon, *words: str) -> str:
 async def test_the_relay_and_the_source_both_show_the_full_link(tmp_path: Path) -> None:
     async with open_slow_line(tmp_path, 3) as line, trio.open_nursery() as nursery:
         source, relay, _ = line.daemons
+        await until(lambda: all(knows(each, "n0", "n1", "n2") for each in line.daemons))
         assert "full links none of" in await printed(source, "route", "n0", "n2", "--explain")
         nursery.start_soon(line.offer, 120.0)
 
