@@ -83,6 +83,8 @@ async def test_the_relay_and_the_source_both_show_the_full_link(tmp_path: Path) 
     async with open_slow_line(tmp_path, 3) as line, trio.open_nursery() as nursery:
         source, relay, _ = line.daemons
         await until(lambda: all(knows(each, "n0", "n1", "n2") for each in line.daemons))
+        far = line.daemons[-1].context.me
+        await until(lambda: bool(source.node.router.round_trip(far, source.shared.clock.now())))
         assert "full links none of" in await printed(source, "route", "n0", "n2", "--explain")
         nursery.start_soon(line.offer, 120.0)
 
