@@ -172,7 +172,8 @@ def test_packets_through_nodes_get_what_the_flows_say(iridium: Study) -> None:
     assert shares.fair_bps.tolist() == [5e9, 5e9, 3e9]
     runs = compare_with_packets(iridium, shares, 400).summary["packets"]
     assert runs["paced"]["deviation"] < 0.05
-    assert runs["greedy"]["goodput_gbps"] == pytest.approx(13, rel=0.05)
+    # London's second ground link carries the rest of its demand on detours.
+    assert runs["greedy"]["goodput_gbps"] == pytest.approx(19, rel=0.05)
 
 
 def test_the_command_in_a_folder_repeats_its_study(meshsim: Callable[..., Any]) -> None:
