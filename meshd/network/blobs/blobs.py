@@ -522,6 +522,8 @@ class Blobs:
         effects: list[Effect] = []
         if isinstance(event, PayloadLost) and event.port == BLOB_PORT:
             effects = self._on_request_lost(event, now)
+            if event.code == "no-route":
+                self._server.on_no_route(event.packet, now)
         return effects + self._server.on_piece_sent(event.packet, now)
 
     def _on_request_lost(self, lost: PayloadLost, now: Instant) -> list[Effect]:
@@ -548,7 +550,7 @@ class Blobs:
                 source = self._sources[fetch.source]
                 if trip_ns < PIECE_LIFETIME_NS and not source.carry_ns(now):
                     fetch.retry_soon(trip_ns + source.sending_ns(0) // 2, now)
-        return []
+        return self._server.on_routes_changed(now)
 
     def _on_chunk(self, event: PayloadArrived, chunk: Chunk, now: Instant) -> list[Effect]:
         fetch = self._fetches.get(chunk.cid)

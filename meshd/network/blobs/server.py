@@ -57,6 +57,9 @@ They leave before everything that is requested, so more of them would delay urge
 PUSH_AGAIN_NS = 600 * SECOND
 """Time after which a blob may be pushed to the same node again, which may have released it."""
 
+UNROUTED_NS = 4 * SECOND
+"""Time for which a request is kept if its piece has no route. The peer then asks again itself."""
+
 PUSH_NS = SECOND
 """Longest transmission time of a pushed blob, which holds up the control messages behind it."""
 
@@ -84,7 +87,9 @@ class BlobServer:
 
         A peer moves to the end when it has been served.
         """
-        self._sending: dict[PacketId, NodeId] = {}
+        self._sending: dict[PacketId, tuple[NodeId, PieceRequest]] = {}
+        self._unrouted: deque[tuple[Instant, NodeId, PieceRequest]] = deque(maxlen=SENDING_MAX)
+        """The pieces that have lately found no route, each with the time of that."""
         self._slow: dict[PacketId, tuple[NodeId, PieceRequest]] = {}
         """The unacknowledged pieces on thin routes, for which a repeated request is ignored."""
         self._sending_to: Counter[NodeId] = Counter()
@@ -152,13 +157,33 @@ class BlobServer:
         path = None if self._router.plan_end is None else self._router.predict(self._me, node, now)
         return path.wait_ns if path is not None and TRANSFER.is_gap(path.wait_ns) else 0
 
+    def on_no_route(self, packet: PacketId, now: Instant) -> None:
+        """Keep the request for a piece that could not leave, in case its route returns soon."""
+        if packet in self._sending:
+            self._unrouted.append((now, *self._sending[packet]))
+
+    def on_routes_changed(self, now: Instant) -> list[Effect]:
+        """Serve the kept requests whose peers have a route again, before those time out."""
+        since = now - self._router.pace.stretch(UNROUTED_NS)
+        recent = [each for each in self._unrouted if each[0] > since]
+        self._unrouted.clear()
+        peers = dict.fromkeys(peer for _, peer, _ in recent)
+        has_route = {peer: self._router.predict(self._me, peer, now) is not None for peer in peers}
+        effects: list[Effect] = []
+        for lost_at, peer, (cid, offset, length, avoid) in recent:
+            if has_route[peer]:
+                effects += self.on_want(peer, Want(cid, offset, length, avoid or None), now)
+            else:
+                self._unrouted.append((lost_at, peer, (cid, offset, length, avoid)))
+        return effects
+
     def on_piece_sent(self, packet: PacketId, now: Instant) -> list[Effect]:
         """Free the window slot of a piece that was acknowledged or lost, and serve further
         requests.
         """
-        peer = self._sending.pop(packet, None)
-        if peer is None:
+        if packet not in self._sending:
             return []
+        peer, _ = self._sending.pop(packet)
         self._slow.pop(packet, None)
         self._sending_to[peer] -= 1
         if not self._sending_to[peer]:
@@ -178,7 +203,7 @@ class BlobServer:
             if queue:
                 self._queues[peer] = queue
             packet = self._ids.next(now)
-            self._sending[packet] = peer
+            self._sending[packet] = peer, request
             self._sending_to[peer] += 1
             if self._rates.to_bps(peer, now) < THIN_BPS:
                 self._slow[packet] = peer, request
