@@ -175,7 +175,7 @@ class BootstrapDials(Invariant):
             del self._joined[host.id]
         for effect in step.effects:
             if type(effect) is OpenLink and effect.node in self._addresses[host.id]:
-                self._check_dial(host, effect, step.now)
+                self._check_dial(host, effect, step.local_time)
         if host.config.site and _uses_planned_link(node):
             self._joined[host.id] = step.now
 
@@ -188,7 +188,11 @@ class BootstrapDials(Invariant):
             seeds.pop(event.node, None)
 
     def _check_dial(self, host: Host, dial: OpenLink, now: Instant) -> None:
-        """Check a dial of a seed, unless a user, a caller or the plan has asked for it."""
+        """Check a dial of a seed, unless a user, a caller or the plan has asked for it.
+
+        Args:
+            now: The time on the node's own clock, by which it reads its plan.
+        """
         node = host.running
         neighbours = node.neighbours
         if not neighbours.wants_standing_link(dial.node) or neighbours.keeps_standing_link(
