@@ -45,6 +45,8 @@ class FaultScope:
     edges: tuple[tuple[str, str], ...]
     begin_s: float
     finish_s: float
+    stations: tuple[str, ...] = ()
+    """Those of the nodes that are ground stations, which have no slots."""
 
 
 FaultGenerator: TypeAlias = Callable[[Random, FaultScope], list[Action]]

@@ -161,6 +161,8 @@ def _forgetful_nodes(rng: Random, scope: FaultScope, origin: str, at_s: float) -
 def _lost_replica(rng: Random, scope: FaultScope) -> list[Action]:
     """Generate a model that is always busy, and the crash of the node that runs it."""
     origin, host = rng.sample(scope.names, 2)
+    if host in scope.stations:
+        host = next((name for name in scope.names if name not in (origin, *scope.stations)), host)
     at_s = rng.uniform(scope.begin_s + 5, scope.finish_s - 20)
     model = ServeModel(source=origin, name="busy", on=(host,), compute="300ms", model_bytes=1_000)
     client = Infer(source=origin, model="busy", count=10, rate_hz=5.0, size_bytes=100, wait="100s")

@@ -129,7 +129,8 @@ def _generate_mesh_scenario(seed: int) -> GeneratedScenario:
     """Generate a scenario of a few minutes, in a mesh whose gaps last seconds at most."""
     rng = random_stream(seed, "swarm")
     mesh = _mesh(seed, rng, FAULTS_END_S + RECOVERY_S)
-    scope = FaultScope(mesh.members, mesh.edges, FAULTS_BEGIN_S, FAULTS_END_S - 1)
+    stations = tuple(mesh.fields.get("stations", ()))
+    scope = FaultScope(mesh.members, mesh.edges, FAULTS_BEGIN_S, FAULTS_END_S - 1, stations)
     faults, timeline = _faults(rng, scope)
     node, more_faults = _node_rules(seed, mesh, scope, faults)
     timeline += more_faults
