@@ -46,7 +46,7 @@ class FaultScope:
     begin_s: float
     finish_s: float
     stations: tuple[str, ...] = ()
-    """Those of the nodes that are ground stations, which have no slots."""
+    """The names of the ground stations, which have no slots."""
 
 
 FaultGenerator: TypeAlias = Callable[[Random, FaultScope], list[Action]]
