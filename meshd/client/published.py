@@ -31,7 +31,7 @@ def publish_file(client: Client, name: str, content: Content) -> dict[str, Any]:
         message = f"{name} has more than {BLOB_BYTES_MAX:,} bytes; publish it in several pieces"
         raise InputError("blob-too-large", message)
     path = f"/v1/files?{_query(name=name)}"
-    return dict(msgspec.json.decode(client.request("POST", path, filter(None, content.chunks()))))
+    return dict(msgspec.json.decode(client.request("POST", path, content.joined_chunks())))
 
 
 def list_files(client: Client, pattern: str, nodes: Iterable[str]) -> dict[str, Any]:

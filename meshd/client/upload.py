@@ -127,7 +127,7 @@ def upload(client: Client, blobs: BlobSet, progress: Progress | None = None) -> 
 
     def counted(content: Content) -> Iterator[bytes]:
         nonlocal sent
-        for chunk in content.chunks():
+        for chunk in content.joined_chunks():
             yield chunk
             sent += len(chunk)
             if progress is not None:

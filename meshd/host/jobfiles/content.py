@@ -81,6 +81,23 @@ class Content:
             else:
                 yield from _read(source, offset, size)
 
+    def joined_chunks(self) -> Iterator[bytes]:
+        """Yield the same bytes as `chunks`, but at least `READ_BYTES` at a time except at the end.
+
+        Uploads use this, because the daemon does work for each piece of a request, however small.
+        """
+        pieces: list[bytes] = []
+        size = 0
+        for piece in self.chunks():
+            pieces.append(piece)
+            size += len(piece)
+            if size >= READ_BYTES:
+                yield b"".join(pieces)
+                pieces = []
+                size = 0
+        if size:
+            yield b"".join(pieces)
+
 
 def _read(path: Path, offset: int, size: int) -> Iterator[bytes]:
     try:

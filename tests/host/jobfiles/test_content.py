@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.host.jobfiles.content import Content
+from meshd.host.jobfiles.content import READ_BYTES, Content
 from meshd.host.jobfiles.split_input import split_lines, split_rows
 
 
@@ -36,3 +36,11 @@ def test_rows_are_what_numpy_saves(tmp_path: Path, dtype: str, order: str) -> No
         np.save(saved := io.BytesIO(), rows)
         assert bytes(part) == saved.getvalue()
         assert isinstance(part.extents[-1].source, Path) == ((dtype, order) == ("<f4", "C"))
+
+
+def test_many_small_extents_are_uploaded_in_few_pieces() -> None:
+    pieces = [bytes([number % 256]) * 1_024 for number in range(2_500)]
+    content = Content(tuple(Content.of(piece).extents[0] for piece in pieces))
+    joined = list(content.joined_chunks())
+    assert list(map(len, joined)) == [READ_BYTES, READ_BYTES, 2_500 * 1_024 - 2 * READ_BYTES]
+    assert b"".join(joined) == b"".join(pieces)
