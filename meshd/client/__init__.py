@@ -1,4 +1,4 @@
-"""The Python client for meshd. `Mesh` has blocking calls, and `AsyncMesh` wraps them for trio.
+"""The Python client for meshd: `Mesh` has blocking calls, and `AsyncMesh` asynchronous ones.
 
     from meshd.client import Job, Mesh
 

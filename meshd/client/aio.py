@@ -1,4 +1,4 @@
-"""The asynchronous client for trio, which runs each call of `Mesh` in a worker thread."""
+"""The client for asyncio and trio, which runs each call of `Mesh` in a worker thread."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from collections.abc import (
     Iterable,
     Iterator,
 )
+from concurrent.futures import CancelledError
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -21,7 +22,8 @@ from meshd.host.jobfiles.schema import Job
 from protocols.letter import INBOX
 
 if TYPE_CHECKING:
-    import trio
+    import anyio
+    from anyio.lowlevel import EventLoopToken
 
     from meshd.client.inference import Answer
 
@@ -29,7 +31,7 @@ T = TypeVar("T")
 
 
 class AsyncMesh:
-    """An asynchronous version of `Mesh` for trio.
+    """An asynchronous version of `Mesh` for asyncio and trio.
 
     Each call runs in a worker thread. Cancelling a call abandons that thread but does not undo the
     request: a job may still be submitted, or a letter sent. `Mesh.logs`, `Mesh.read` and
@@ -218,7 +220,7 @@ class AsyncMesh:
         return await self._run(partial(self._mesh.send, node, body, **options))
 
     async def receive(self, port: str = INBOX) -> AsyncIterator[Letter]:
-        """Iterate over incoming letters forever. Use a trio cancel scope to stop waiting.
+        """Iterate over incoming letters forever. Cancel the task or its scope to stop waiting.
 
         A letter is acknowledged and deleted only when the caller requests the next one; otherwise
         it returns to the mailbox.
@@ -257,7 +259,7 @@ class AsyncMesh:
         Args:
             model: Name of the served model.
             frames: The inputs, each an array or a dict of arrays. An asynchronous iterable is read
-                in trio, an ordinary one in a background thread.
+                in the event loop, an ordinary one in a background thread.
             window: Maximum number of frames in flight; by default 8, or 1 with `latest`.
             latest: Whether a waiting frame is dropped when a newer one arrives.
             wait_s: Time in seconds without an answer after which the stream fails.
@@ -269,11 +271,12 @@ class AsyncMesh:
             MeshError: "unknown-model" if no such model is served, "time-out" after `wait_s` without
                 an answer, or another error of `Mesh.infer`.
         """
-        import trio
+        import anyio
 
-        ended = trio.Event()
+        ended = anyio.Event()
         if isinstance(frames, AsyncIterable):
-            frames = _from_trio(frames, ended, trio.lowlevel.current_trio_token())
+            token = anyio.lowlevel.current_token()
+            frames = _from_event_loop(frames, ended, token, anyio.get_cancelled_exc_class())
         with closing(self._mesh.frame_channel(window, latest)) as channel:
             try:
                 await self._run(partial(channel.open, model, frames, wait_s))
@@ -284,46 +287,49 @@ class AsyncMesh:
                 ended.set()
 
     async def _run(self, ask: Callable[[], T]) -> T:
-        import trio  # imported lazily, so that blocking programs do not load trio
+        import anyio  # imported lazily, so that blocking programs do not load it
 
-        own = trio.CapacityLimiter(1)  # 40 blocked readers would exhaust trio's default limiter
-        return await trio.to_thread.run_sync(ask, abandon_on_cancel=True, limiter=own)  # type: ignore[call-arg]
+        own = anyio.CapacityLimiter(1)  # 40 blocked readers would exhaust the default limiter
+        return await anyio.to_thread.run_sync(ask, abandon_on_cancel=True, limiter=own)
 
 
 def _next(letters: list[Generator[Letter]]) -> Letter | None:
     return next(letters[0], None) if letters else None
 
 
-def _from_trio(
-    frames: AsyncIterable[Any], ended: trio.Event, token: trio.lowlevel.TrioToken
+def _from_event_loop(
+    frames: AsyncIterable[Any],
+    ended: anyio.Event,
+    token: EventLoopToken,
+    cancelled: type[BaseException],
 ) -> Iterator[Any]:
     """Wrap an asynchronous iterable of frames as a blocking iterator for another thread.
 
-    Each frame is awaited in the trio run that `token` identifies. Iteration stops when the frames
-    are exhausted or `ended` is set.
+    Each frame is awaited in the event loop that `token` identifies. Iteration stops when the frames
+    are exhausted, `ended` is set, or the loop ends with its exception `cancelled`.
     """
-    import trio
+    import anyio
 
     source = aiter(frames)
     got = list[Any]()
 
-    async def take(scope: trio.CancelScope) -> None:
+    async def take(scope: anyio.CancelScope) -> None:
         with suppress(StopAsyncIteration):
             got.append(await anext(source))
         scope.cancel()
 
     async def unless_ended() -> None:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(take, nursery.cancel_scope)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(take, tasks.cancel_scope)
             await ended.wait()
-            nursery.cancel_scope.cancel()
+            tasks.cancel_scope.cancel()
 
     while True:
         try:
-            trio.from_thread.run(unless_ended, trio_token=token)
+            anyio.from_thread.run(unless_ended, token=token)
         except ExceptionGroup as group:
             raise group.exceptions[0] from None
-        except (trio.Cancelled, trio.RunFinishedError):
+        except (cancelled, CancelledError, anyio.RunFinishedError):
             return
         if not got:
             return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import time
@@ -94,6 +95,19 @@ async def test_a_trio_program_reads_while_another_writes(mesh: Homes) -> None:
             for number in range(3):
                 await bob.send("carol", bytes([number]), port="trio")
     assert bodies == [b"\0", b"\1", b"\2"]
+
+
+def test_an_asyncio_reader_that_gives_up_loses_no_letter(mesh: Homes) -> None:
+    bob = AsyncMesh(mesh["bob"])
+    carol = AsyncMesh(mesh["carol"])
+
+    async def exchange() -> bytes:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(anext(carol.receive("asyncio")), 0.2)
+        await bob.send("carol", b"late", port="asyncio")
+        return (await asyncio.wait_for(anext(carol.receive("asyncio")), patience.HUNG_S)).body
+
+    assert asyncio.run(exchange()) == b"late"
 
 
 # --- kill -9 --------------------------------------------------------------------------------------

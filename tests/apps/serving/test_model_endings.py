@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import aclosing
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -10,7 +14,7 @@ import trio
 
 from meshd.apps.serving.models.package import package_onnx
 from meshd.apps.serving.schema import ServeRequest
-from meshd.client import AsyncMesh
+from meshd.client import AsyncMesh, Mesh
 from meshd.daemon.api.schema import RecordsRequest
 from meshd.daemon.daemon import Daemon
 from meshd.examples import DIGITS
@@ -34,6 +38,21 @@ async def answering_node(daemon: Daemon) -> str:
     return answer.node
 
 
+def labels_under_asyncio(daemon: Daemon) -> list[int]:
+    """Return the labels of three frames from a camera that then stalls for ever."""
+
+    async def camera() -> AsyncIterator[object]:
+        for image in IMAGES[:3]:
+            yield image
+        await asyncio.Event().wait()
+
+    async def labels() -> list[int]:
+        async with aclosing(AsyncMesh(daemon.home).infer("digits", camera())) as answers:
+            return [(await anext(answers)).outputs["label"][0] for _ in range(3)]
+
+    return asyncio.run(labels())
+
+
 def keepers(daemon: Daemon) -> list[str]:
     return [model.keeper for model in daemon.api.models.served()]
 
@@ -51,6 +70,9 @@ async def test_a_name_means_the_later_model_after_a_partition(tmp_path: Path) ->
         await serve(a, package, "digits", on=["a"])
         await serve(b, package, "Digits", on=["b"])
         assert [await answering_node(each) for each in (station, a, b)] == ["a", "a", "b"]
+        blocking = partial(Mesh(a.home).infer, "digits", IMAGES[:3])
+        wanted = await trio.to_thread.run_sync(lambda: [x.outputs["label"][0] for x in blocking()])
+        assert await trio.to_thread.run_sync(labels_under_asyncio, a) == wanted
 
         faults.clear()
         await until(lambda: all(keepers(each) == ["b"] for each in (station, a, b)), 60)
