@@ -12,7 +12,7 @@ import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import Executor, Future
+from concurrent.futures import Executor
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, ClassVar, NamedTuple, NoReturn, ParamSpec, TypeVar
@@ -27,7 +27,8 @@ from meshd.apps.executor.pickling import (
 )
 from meshd.apps.executor.worker.frames import is_plain
 from meshd.client.connection import CHUNK_BYTES
-from meshd.client.executor_futures import MeshFuture, pickle_arguments, stop_calls
+from meshd.client.executor_futures import MeshFuture, pickle_arguments
+from meshd.client.executor_map import SPAN_CALLS_MAX, ChunkFunction, MapResults, MapSubmitter
 from meshd.client.executor_session import ExecutorSession
 from meshd.client.worker_link import PendingCall
 from protocols.bounds import BLOB_BYTES_MAX
@@ -36,12 +37,6 @@ from protocols.errors import InputError
 
 STORED_FUNCTION_BYTES = 1 << 20
 """Size from which a pickled function is stored like a value, instead of going with each batch."""
-
-MAP_GROUP = 1_024
-"""Number of calls that `map` queues at a time, so that workers start on them meanwhile."""
-
-MAP_GROUP_S = 0.01
-"""Time after which `map` queues the calls that it has, if its input is slow to read or pickle."""
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -97,7 +92,7 @@ class MeshExecutor(Executor):
         self._max_workers = workers
         """The upper bound on workers, under the name by which Dask reads it."""
         self._functions = FunctionCache()
-        self._numbers = itertools.count()
+        self._numbers = itertools.count(step=SPAN_CALLS_MAX)  # A span takes a range of numbers.
         self._values: weakref.WeakValueDictionary[str, StoredValue] = weakref.WeakValueDictionary()
         self._unused: deque[str] = deque()
         """The CIDs of stored values whose last reference has gone."""
@@ -202,20 +197,20 @@ class MeshExecutor(Executor):
             fn: The function, which receives one item of each iterable.
             iterables: The arguments. The shortest one ends the map, as in the built-in `map`.
             timeout: Seconds after this call at which waiting for a result raises `TimeoutError`.
-            chunksize: Has no effect, because batches adapt to the duration of the calls.
+            chunksize: Above 1, the number of items that are pickled together and run as one call,
+                as in a process pool. Otherwise batches adapt to the duration of the calls.
         """
         if chunksize < 1:
             raise ValueError("chunksize must be >= 1.")
         self._check()
         deadline = None if timeout is None else time.monotonic() + timeout
-        function = self._prepare(fn, is_shared=True)
-        futures: deque[MeshFuture[T]] = deque()
-        try:
-            self._submit_all(function, zip(*iterables, strict=False), futures)
-        except KeyboardInterrupt:
-            stop_calls(futures)
-            raise
-        return _results(futures, deadline)
+        function = self._prepare(ChunkFunction(fn) if chunksize > 1 else fn, is_shared=True)
+        if chunksize > 1:
+            function = function._replace(key=(duration_key(fn), chunksize))
+        results = MapResults(self._session, is_chunked=chunksize > 1)
+        submitter = MapSubmitter(results, partial(self._call, function, kwargs={}, worker=None))
+        submitter.submit(zip(*iterables, strict=False), chunksize)
+        return results.iterate(deadline)
 
     def put(self, value: object) -> Any:
         """Store a large value once, and return a `StoredValue` to use in its place in calls.
@@ -306,30 +301,12 @@ class MeshExecutor(Executor):
         self._session.submit([call])
         return call.future
 
-    def _submit_all(
-        self, function: _Function, items: Iterable[tuple[Any, ...]], futures: deque[MeshFuture[T]]
-    ) -> None:
-        """Submit a call for each tuple of arguments, in groups, and append their futures."""
-        group: list[PendingCall] = []
-        due = time.monotonic() + MAP_GROUP_S
-        for arguments in items:
-            try:
-                group.append(self._call(function, arguments, {}, None))
-                futures.append(group[-1].future)
-            except Exception as error:  # noqa: BLE001 (pickling runs the user's code)
-                futures.append(self._failed(error))
-            if len(group) >= MAP_GROUP or time.monotonic() >= due:
-                self._session.submit(group)
-                group = []
-                due = time.monotonic() + MAP_GROUP_S
-        self._session.submit(group)
-
     def _failed(self, error: Exception) -> MeshFuture[Any]:
         future: MeshFuture[Any] = MeshFuture(self._session, next(self._numbers))
         future.set_exception(error)
         return future
 
-    def _prepare(self, fn: Callable[..., Any], *, is_shared: bool) -> _Function:
+    def _prepare(self, fn: Any, *, is_shared: bool) -> _Function:
         """Pickle a function. With `is_shared`, its calls may share a copy even if it has state."""
         function, is_stateless = self._functions.pickled(fn)
         is_reusable = is_shared or is_stateless
@@ -405,25 +382,6 @@ def _finish_calls() -> None:
         session.shut_down(cancel_futures=False)
     for session in sessions:
         _join(session)
-
-
-def _results(futures: deque[MeshFuture[T]], deadline: float | None) -> Iterator[T]:
-    try:
-        while futures:
-            yield _pop_result(futures, None if deadline is None else deadline - time.monotonic())
-    except KeyboardInterrupt:
-        stop_calls(futures)
-        raise
-    finally:
-        while futures:
-            futures.pop().cancel()
-
-
-def _pop_result(futures: deque[MeshFuture[T]], timeout: float | None) -> T:
-    """Wait for the first future's result and remove the future. An interrupt leaves it in place."""
-    result = Future.result(futures[0], timeout)  # The caller stops all calls in one request.
-    futures.popleft()
-    return result
 
 
 def _chunks(pieces: list[memoryview]) -> Iterator[bytes]:

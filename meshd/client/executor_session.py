@@ -37,7 +37,7 @@ from meshd.apps.executor.errors import BrokenMeshExecutor, CallStopped, WorkerLo
 from meshd.apps.executor.own_modules import OwnModules
 from meshd.apps.executor.pickling import Pickled, pickled
 from meshd.apps.executor.schema import ExecutorReport
-from meshd.apps.executor.worker.frames import FrameKind, Outcome, frame
+from meshd.apps.executor.worker.frames import NODE_VARIABLE, FrameKind, Outcome, frame
 from meshd.client.connection import Client
 from meshd.client.executor_monitor import ExecutorMonitor
 from meshd.client.worker_link import PendingCall, WorkerLink
@@ -51,9 +51,6 @@ HELD_BYTES_MAX = 512 << 20
 
 INDEX_VARIABLE = "MESHD_WORKER_INDEX"
 """The environment variable in which a worker finds its index."""
-
-NODE_VARIABLE = "MESHD_WORKER_NODE"
-"""The environment variable in which a worker finds the name of its node."""
 
 _NO_FAULT = ("released", "worker-lost", "cancelled", "deadline")
 """The codes of a worker's end that do not suggest that the next worker will fail to start too."""
@@ -102,6 +99,7 @@ class ExecutorSession:
         self._failed_starts = 0
         self._has_had_worker = False
         self._is_released = False
+        self._cancels_unsent_calls = False
         self._own_thread = threading.local()
 
     def open(self, request: dict[str, Any]) -> None:
@@ -171,6 +169,17 @@ class ExecutorSession:
             failed = self._perform(self.dispatcher.on_submitted(calls, time.monotonic_ns()))
         self._fail(failed, "it has ended")
 
+    def add_rest(self, span: PendingCall, rest: PendingCall) -> None:
+        """Add the part that has been split from a span. The caller must hold the lock."""
+        if span.number not in self._calls:  # The executor has been aborted.
+            rest.future.cancel()
+            return
+        self._calls[rest.number] = rest
+        if rest.is_started:
+            rest.future.set_running_or_notify_cancel()
+        elif self._cancels_unsent_calls:
+            rest.future.cancel()
+
     def stop(self, numbers: Iterable[int]) -> None:
         """Cancel the unfinished ones of these calls, or interrupt them if they have been sent."""
         if os.getpid() != self.pid:
@@ -196,6 +205,7 @@ class ExecutorSession:
         """Accept no more calls, and release the workers once the unfinished calls are done."""
         with self.changed:
             self.is_shut_down = True
+            self._cancels_unsent_calls |= cancel_futures
             calls = list(self._calls.values())
         self._cancel(calls if cancel_futures else [c for c in calls if c.future.cancelled()])
         self._release_if_done()
@@ -444,6 +454,9 @@ class ExecutorSession:
         now = time.monotonic_ns()
         if kind == FrameKind.ANSWERS:
             self._on_answers(link, message, now)
+        elif kind == FrameKind.SPLIT:
+            with self.changed:
+                self._perform(self.dispatcher.on_split(link.number, message))
         elif kind == FrameKind.HANDED_BACK:
             numbers, took_ns = message
             with self.changed:

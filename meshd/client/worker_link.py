@@ -41,6 +41,10 @@ class PendingCall(Call):
     needs: tuple[StoredValue, ...] = ()
     future: MeshFuture[Any] = field(kw_only=True)
 
+    def encoded_arguments(self) -> object:
+        """Return the arguments as a batch carries them."""
+        return self.arguments
+
 
 class WorkerLink:
     """The pipe to one worker, as a full-duplex request to the daemon.
@@ -158,7 +162,8 @@ def _batch_frame(batch: SendBatch) -> bytes:
     calls = []
     for call in batch.calls:
         assert isinstance(call, PendingCall)
-        calls.append((call.number, functions.setdefault(call.code, len(functions)), call.arguments))
+        index = functions.setdefault(call.code, len(functions))
+        calls.append((call.number, index, call.encoded_arguments()))
     is_movable = batch.calls[0].worker is None
     message = (list(functions), calls, batch.is_careful, is_movable, batch.patience_ns)
     return frame(FrameKind.BATCH, message)

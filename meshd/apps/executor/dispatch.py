@@ -9,6 +9,9 @@ A worker runs its calls in the order in which they were sent. It normally answer
 whole, so any call of the batch may have caused a crash. Retried calls therefore travel in careful
 batches, in which each answer is sent before the next call starts. After a crash, the first
 unanswered call of a careful batch is known to be the one that was running.
+
+One `Call` may stand for a span of calls with consecutive numbers. A span is split where only a
+part fits into a batch, and where its worker has answered or handed back only a part.
 """
 
 from __future__ import annotations
@@ -16,8 +19,9 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from dataclasses import dataclass, field
-from typing import Literal, TypeAlias
+from dataclasses import dataclass, field, replace
+from itertools import islice
+from typing import Literal, Self, TypeAlias
 
 from protocols.types import MILLISECOND, Duration, Instant
 
@@ -25,7 +29,7 @@ BATCH_NS = 10 * MILLISECOND
 """Estimated run time at which a batch is full, unless the round trip to its worker is longer."""
 
 BATCH_CALLS_MAX = 2_048
-"""Maximum number of calls in one batch."""
+"""Maximum number of calls in one batch, where a span counts as one."""
 
 BATCH_BYTES = 1 << 20
 """Total size of the arguments at which a batch is full."""
@@ -41,6 +45,9 @@ PATIENCE_NS = 100 * MILLISECOND
 
 SHARED_FROM_NS = MILLISECOND
 """Estimated run time from which a batch is also limited to one worker's share of the queue."""
+
+COUNTED_SPANS = 64
+"""Number of records at the front of the queue whose spans count in full towards a share."""
 
 KILLS_MAX = 3
 """Number of workers that may die while running one call before that call fails."""
@@ -69,6 +76,16 @@ class Call:
     """Whether the call waits for the results of other calls, which are among its arguments."""
     is_stopped: bool = False
     """Whether the caller has stopped the call, which is then never sent again."""
+    count: int = 1
+    """The number of calls in the span that this record stands for."""
+
+    def split(self, count: int) -> Self:
+        """Keep the first `count` calls of a span, and return a record for the others."""
+        rest = replace(self, number=self.number + count, count=self.count - count)
+        self.size_bytes = self.size_bytes * count // self.count
+        self.count = count
+        rest.size_bytes -= self.size_bytes
+        return rest
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,6 +246,23 @@ class Dispatcher:
                 actions.append(StopCalls(worker.number, sent))
         return actions
 
+    def on_split(self, worker: int, splits: Iterable[tuple[int, int]]) -> list[Action]:
+        """Split the running span as a worker has, each time by its number and the calls it keeps.
+
+        A worker may have made the split before it learned that the span was stopped.
+        """
+        batch = self._workers[worker].batches[0]
+        places = {number: place for place, number in enumerate(batch.calls)}
+        stopped = []
+        for number, count in splits:
+            rest = batch.calls[number].split(count)
+            batch.calls[rest.number] = rest
+            places[rest.number] = places[number]
+            if rest.is_stopped:
+                stopped.append(rest.number)
+        batch.calls = dict(sorted(batch.calls.items(), key=lambda item: (places[item[0]], item[0])))
+        return [StopCalls(worker, stopped)] if stopped else []
+
     def on_answered(
         self, worker: int, answers: Sequence[tuple[int, Duration]], now: Instant
     ) -> list[Action]:
@@ -241,8 +275,9 @@ class Dispatcher:
             batch.sent_at = None
         estimates = self._estimates
         for number, took_ns in answers:
-            function = batch.calls.pop(number).function
-            estimates[function] = (3 * estimates.get(function, took_ns) + took_ns) // 4
+            call = batch.calls.pop(number)
+            each_ns = took_ns // call.count
+            estimates[call.function] = (3 * estimates.get(call.function, each_ns) + each_ns) // 4
         while len(estimates) > ESTIMATES_MAX:
             del estimates[next(iter(estimates))]
         if not batch.calls:
@@ -264,7 +299,7 @@ class Dispatcher:
             calls += [batch.calls.pop(number) for number in list(batch.calls) if number in returned]
         failed: list[Action] = [FailCall(call, "stopped") for call in calls if call.is_stopped]
         self._queue.extendleft(call for call in reversed(calls) if not call.is_stopped)
-        state.calls_left += len(calls)
+        state.calls_left += sum(call.count for call in calls)
         state.batches = deque(batch for batch in state.batches if batch.calls)
         state.is_overdue = True
         if state.batches:
@@ -352,11 +387,11 @@ class Dispatcher:
         worker.is_overdue &= bool(worker.batches)
         calls, work_ns = self._take(worker.pinned, worker, len(worker.pinned))
         if not calls and self._may_share(worker):
-            share = -(-len(self._queue) // (BATCHES_IN_FLIGHT * len(self._workers)))
+            share = -(-self._queued_calls() // (BATCHES_IN_FLIGHT * len(self._workers)))
             calls, work_ns = self._take(self._queue, worker, share)
         if not calls:
             return []
-        worker.calls_left -= len(calls)
+        worker.calls_left -= sum(call.count for call in calls)
         is_careful = self._retries is not None or any(call.losses for call in calls)
         sent_at = None if worker.batches else now
         numbered = {call.number: call for call in calls}
@@ -376,7 +411,11 @@ class Dispatcher:
         work_ns = worker.batches[-1].work_ns
         if work_ns is None or work_ns > PATIENCE_NS + PREFETCH_TRIPS * (worker.min_rtt_ns or 0):
             return False
-        return work_ns < BATCH_NS or len(self._queue) >= len(self._workers)
+        return work_ns < BATCH_NS or self._queued_calls() >= len(self._workers)
+
+    def _queued_calls(self) -> int:
+        """Return the number of calls in the shared queue, or a lower bound if the queue is long."""
+        return len(self._queue) + sum(call.count - 1 for call in islice(self._queue, COUNTED_SPANS))
 
     def _take(
         self, queue: deque[Call], worker: _Worker, share: int
@@ -389,22 +428,41 @@ class Dispatcher:
         calls: list[Call] = []
         work_ns = 0
         size_bytes = 0
-        calls_max = min(BATCH_CALLS_MAX, max(1, worker.calls_left))
-        while queue and len(calls) < calls_max and size_bytes < BATCH_BYTES:
+        taken = 0
+        calls_max = max(1, worker.calls_left)
+        while queue and len(calls) < BATCH_CALLS_MAX and size_bytes < BATCH_BYTES:
             if queue[0].is_blocked:
                 break
             estimate_ns = self._estimates.get(queue[0].function)
-            if calls and (estimate_ns is None or work_ns + estimate_ns > full_ns):
+            room = 0.0
+            if estimate_ns is not None:
+                each_ns = max(1, estimate_ns)
+                fair = max(share - taken, -((work_ns - SHARED_FROM_NS) // each_ns))
+                room = min(calls_max - taken, (full_ns - work_ns) // each_ns, fair)
+            if calls and room < 1:
                 break
-            if len(calls) >= share and work_ns >= SHARED_FROM_NS:
-                break
-            call = queue.popleft()
-            if not call.is_started and not self._may_start(call):
+            call = self._take_first(queue, max(1, int(room)))
+            if call is None:
                 continue
-            call.is_started = True
             calls.append(call)
             if estimate_ns is None:
                 return calls, None
-            work_ns += estimate_ns
+            taken += call.count
+            work_ns += estimate_ns * call.count
             size_bytes += call.size_bytes
         return calls, work_ns
+
+    def _take_first(self, queue: deque[Call], count_max: int) -> Call | None:
+        """Start a queue's first call or the front of its span, or drop it if it is cancelled.
+
+        Calls whose losses are counted leave their span one by one, so that no other is blamed.
+        """
+        call = queue.popleft()
+        if not call.is_started and not self._may_start(call):
+            return None
+        if call.losses or self._retries is not None:
+            count_max = 1
+        if call.count > count_max:
+            queue.appendleft(call.split(count_max))
+        call.is_started = True
+        return call

@@ -11,7 +11,7 @@ import heapq
 import itertools
 from collections import Counter, deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from random import Random
 
@@ -54,6 +54,23 @@ class ModelWorker:
     is_alive: bool = True
     is_connected: bool = True
     """Whether the dispatcher still knows the worker and receives its messages."""
+
+
+@dataclass(slots=True, eq=False)
+class ModelSpan(Call):
+    """A span that keeps the pool's table of each number's record up to date when it is split."""
+
+    records: list[Call] = field(default_factory=list)
+
+    def split(self, count: int) -> ModelSpan:
+        assert 0 < count < self.count
+        rest = Call.split(self, count)
+        self.records[rest.number : rest.number + rest.count] = [rest] * rest.count
+        return rest
+
+
+def numbers_of(*calls: Call) -> list[int]:
+    return [call.number + offset for call in calls for offset in range(call.count)]
 
 
 class SimulatedPool:
@@ -117,23 +134,30 @@ class SimulatedPool:
             )
         self._perform(self.dispatcher.on_submitted(calls, self.now))
 
+    def submit_span(self, durations: list[int], function: str = "f") -> None:
+        span = ModelSpan(len(self.calls), function, count=len(durations), records=self.calls)
+        self.calls += [span] * span.count
+        self.durations += durations
+        self._perform(self.dispatcher.on_submitted([span], self.now))
+
     def cancel(self, number: int) -> None:
         if not self.calls[number].is_started and number not in self.outcomes:
-            self.cancelled.add(number)
+            self.cancelled.update(numbers_of(self.calls[number]))
 
     def stop(self, calls: list[Call]) -> None:
         sent = [call for call in calls if call.is_started and call.number not in self.outcomes]
-        self.stopped.update(call.number for call in sent)
+        self.stopped.update(numbers_of(*sent))
         self._perform(self.dispatcher.on_stopped(sent))
 
     def _may_start(self, call: Call) -> bool:
         if call.number in self.cancelled:
-            self._end(call.number, "cancelled")
+            self._end(call, "cancelled")
         return call.number not in self.cancelled
 
-    def _end(self, number: int, outcome: str) -> None:
-        assert number not in self.outcomes, "a call ended twice"
-        self.outcomes[number] = outcome
+    def _end(self, call: Call, outcome: str) -> None:
+        for number in numbers_of(call):
+            assert number not in self.outcomes, "a call ended twice"
+            self.outcomes[number] = outcome
         self.finished_at = self.now
 
     def _perform(self, actions: list[Action]) -> None:
@@ -145,19 +169,23 @@ class SimulatedPool:
                     assert not worker.is_retiring or action.calls[0].worker is not None
                     self._check_batch(worker, action.calls)
                     self.batches.append(action)
-                    self.after(worker.delay_ns, partial(self._receive, worker, action))
+                    owner = action.calls[0].worker
+                    calls = [Call(n, "", worker=owner) for n in numbers_of(*action.calls)]
+                    expanded = replace(action, calls=calls)
+                    self.after(worker.delay_ns, partial(self._receive, worker, expanded))
                 case StopCalls(worker=number, numbers=numbers):
                     worker = self.workers[number]
-                    self.after(worker.delay_ns, partial(self._receive_stop, worker, numbers))
+                    stopped = numbers_of(*(self.calls[each] for each in numbers))
+                    self.after(worker.delay_ns, partial(self._receive_stop, worker, stopped))
                 case FailCall(call=call, reason="stopped"):
                     assert call.number in self.stopped
-                    self._end(call.number, "stopped")
+                    self._end(call, "stopped")
                 case FailCall(call=call, reason=reason):
-                    is_guilty = call.number in self.poisoned
+                    is_guilty = self.poisoned.issuperset(numbers_of(call))
                     assert reason != "kills" or is_guilty, "an innocent call was blamed"
                     assert reason != "retries" or self.retries is not None
                     assert (reason == "pinned") == (call.worker is not None)
-                    self._end(call.number, reason)
+                    self._end(call, reason)
                 case CloseWorker(worker=number):
                     worker = self.workers[number]
                     assert worker.call_begun_at is None, "a busy worker was closed"
@@ -171,20 +199,30 @@ class SimulatedPool:
     def _check_batch(self, worker: ModelWorker, calls: list[Call]) -> None:
         assert not any(call.is_blocked for call in calls), "a blocked call was sent"
         assert not any(call.number in self.stopped for call in calls), "a stopped call was sent"
-        worker.calls_taken += len(calls)
+        worker.calls_taken += len(numbers_of(*calls))
         if self.calls_max is not None and calls[0].worker is None:
             assert worker.calls_taken <= self.calls_max, "a worker got too many calls"
 
     def _on_answers(self, worker: ModelWorker, answers: list[tuple[int, int]]) -> None:
         if worker.is_connected:
-            for number, _ in answers:
-                self._end(number, "answered")
-            self._perform(self.dispatcher.on_answered(worker.number, answers, self.now))
+            times = []
+            for call in self._split_around(worker, [number for number, _ in answers]):
+                self._end(call, "answered")
+                times.append((call.number, sum(self.durations[n] for n in numbers_of(call))))
+            self._perform(self.dispatcher.on_answered(worker.number, times, self.now))
 
     def _on_handed_back(self, worker: ModelWorker, numbers: list[int], took_ns: int) -> None:
         if worker.is_connected:
             worker.calls_taken -= len(numbers)
-            self._perform(self.dispatcher.on_handed_back(worker.number, numbers, took_ns, self.now))
+            firsts = [call.number for call in self._split_around(worker, numbers)]
+            self._perform(self.dispatcher.on_handed_back(worker.number, firsts, took_ns, self.now))
+
+    def _split_around(self, worker: ModelWorker, numbers: list[int]) -> list[Call]:
+        """Report the splits that give these calls records of their own, and return the records."""
+        for edge in sorted(set(numbers) ^ {number + 1 for number in numbers}):
+            if edge < len(self.calls) and (first := self.calls[edge].number) < edge:
+                self._perform(self.dispatcher.on_split(worker.number, [(first, edge - first)]))
+        return list(dict.fromkeys(self.calls[number] for number in numbers))
 
     # --- workers and faults ---------------------------------------------------------------------
 
@@ -307,7 +345,12 @@ def run_seed(seed: int, kind: type[Dispatcher] = Dispatcher) -> SimulatedPool:
         first = len(pool.calls)
         pool.poisoned.update(first + i for i in range(count) if rng.random() < 0.02)
         worker = some_worker().number if count == 10 else None
-        pool.submit(durations, rng.choice("fg"), worker, rng.choice([0, 0, 50 * MILLISECOND]))
+        function = rng.choice("fg")
+        blocked_ns = rng.choice([0, 0, 50 * MILLISECOND])
+        if seed % 3 == 2 and worker is None and not blocked_ns:
+            pool.submit_span(durations, function)
+        else:
+            pool.submit(durations, function, worker, blocked_ns)
         for _ in range(rng.randrange(3)):
             pool.cancel(rng.randrange(len(pool.calls)))
 

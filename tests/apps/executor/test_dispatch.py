@@ -157,3 +157,28 @@ def test_oldest_estimate_is_forgotten_at_the_limit() -> None:
     pool.run()
     pool.submit([1_000] * 50, "2")
     assert len(pool.batches[-1].calls) == 50
+
+
+def test_span_of_tiny_calls_needs_few_records() -> None:
+    pool = pool_of(2)
+    pool.submit_span([1_000] * 20_000)
+    pool.run()
+    # One call measures the function on each worker, and 20 ms of work then need a few batches.
+    assert sum(len(batch.calls) for batch in pool.batches) <= 16
+
+
+def test_span_of_slow_calls_ends_as_early_as_single_calls() -> None:
+    singly, as_span = pool_of(3), pool_of(3)
+    singly.submit([SECOND] * 7)
+    as_span.submit_span([SECOND] * 7)
+    singly.run()
+    as_span.run()
+    assert as_span.finished_at == singly.finished_at < 3.1 * SECOND
+
+
+def test_only_the_poisoned_call_of_a_span_fails() -> None:
+    pool = pool_of(2)
+    pool.poisoned.add(500)
+    pool.submit_span([1_000] * 1_000)
+    pool.run()
+    assert {n: end for n, end in pool.outcomes.items() if end != "answered"} == {500: "kills"}

@@ -18,6 +18,9 @@ HEADER = struct.Struct(">BQ")
 PACKAGE = "meshd_worker"
 """The name of this package on a node."""
 
+NODE_VARIABLE = "MESHD_WORKER_NODE"
+"""The environment variable in which a worker finds the name of its node."""
+
 PLAIN_TYPES = frozenset({int, float, bool, complex, type(None)})
 """The small immutable types whose values travel in a frame without a pickle of their own."""
 
@@ -64,6 +67,8 @@ class FrameKind(IntEnum):
     """A list of (call number, run time in nanoseconds, `Outcome`, value)."""
     PART = 18
     """A call's number, and the next piece of its large pickled result."""
+    SPLIT = 31
+    """Pairs of a span's number and the number of calls that it keeps. The rest is a new span."""
     HANDED_BACK = 19
     """The numbers of calls that will not run here, and the run time of the current call."""
     OUTPUT = 20

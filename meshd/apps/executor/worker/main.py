@@ -25,6 +25,7 @@ from .inputs import RESULTS
 from .logs import RecordForwarder
 from .pipe import CapturedOutput, Pipe
 from .results import failure_of, pickle_result
+from .spans import RunningSpan, SpanItems, restored
 from .state import SCRIPT, VALUES
 from .stopping import Interrupter
 
@@ -42,7 +43,10 @@ class Batch:
     functions: list[tuple[bytes, bool]]
     """Each pickled function, and whether one loaded copy may serve consecutive calls."""
     calls: deque[tuple[int, int, Any]]
-    """The calls that have not started. `_load_arguments` describes their arguments."""
+    """The calls that have not started. `_load_arguments` describes their arguments.
+
+    A span has the pickle of its `SpanItems` in a `bytearray` instead.
+    """
     is_careful: bool
     is_movable: bool
     patience_ns: int
@@ -69,6 +73,9 @@ class CallRunner:
         self._fetching = ""
         self._latest: int | None = None
         """The number of the call that was started last."""
+        self._span: RunningSpan | None = None
+        self._splits: list[tuple[int, int]] = []
+        """The splits of spans that have not been sent, as `FrameKind.SPLIT` describes them."""
         self._reported: int | None = None
         """The number of the last call that a report of the worker's state has covered."""
         self._interrupter = Interrupter()
@@ -109,17 +116,25 @@ class CallRunner:
                 return False
             number, index, arguments = batch.calls.popleft()
             self._latest = number
-        begun_at = self._call_begun_at = time.monotonic_ns()
+        self._call_begun_at = time.monotonic_ns()
         try:
             function = self._load(*batch.functions[index])
             keywords: dict[str, Any] = {}
-            if type(arguments) is not tuple:
+            if type(arguments) is bytearray:
+                arguments = SpanItems(pickle.loads(arguments))
+            if type(arguments) is SpanItems:
+                self._span = RunningSpan(number, index, arguments)
+                arguments = (function,)
+                function = self._span.run
+            elif type(arguments) is not tuple:
                 arguments, keywords = _load_arguments(arguments)
             try:
                 self._interrupter.running = number
                 value = function(*arguments, **keywords)
             finally:
                 self._interrupter.running = None
+                if self._span is not None:
+                    number = self._end_span(self._span)
             outcome = Outcome.PLAIN.value
             if not is_plain(value):
                 outcome = Outcome.PICKLED.value
@@ -129,8 +144,39 @@ class CallRunner:
             outcome = Outcome.RAISED.value
             value = failure_of(error)
         with self._lock:
-            self._answers.append((number, time.monotonic_ns() - begun_at, outcome, value))
+            took_ns = time.monotonic_ns() - self._call_begun_at
+            self._answers.append((number, took_ns, outcome, value))
         return True
+
+    def _end_span(self, span: RunningSpan) -> int:
+        """Reduce a span that has returned or raised to its last call, and return that number."""
+        with self._lock:
+            self._split_off_waiting(span)
+            self._split_off_finished(span)
+            self._span = None
+        return span.number
+
+    def _split_off_waiting(self, span: RunningSpan) -> list[int]:
+        """Return the unstarted part of a span to its batch, and list its number if there is one."""
+        number, items = span.take_waiting()
+        if not items:
+            return []
+        self._splits.append((span.number, number - span.number))
+        self._batches[0].calls.appendleft((number, span.function_index, SpanItems(items)))
+        return [number]
+
+    def _split_off_finished(self, span: RunningSpan) -> None:
+        """Answer the finished part of a span, with a list of snapshots or with a single result."""
+        number, results = span.take_finished()
+        if results:
+            took_ns = (
+                (time.monotonic_ns() - self._call_begun_at) * len(results) // (len(results) + 1)
+            )
+            self._call_begun_at += took_ns
+            data = pickle.dumps(results if len(results) > 1 else restored(results)[0])
+            self._unsent_bytes += len(data)
+            self._splits.append((number, len(results)))
+            self._answers.append((number, took_ns, Outcome.PICKLED.value, data))
 
     def _load(self, data: bytes, is_reusable: bool) -> Callable[..., Any]:
         if is_reusable and self._function is not None and self._function[0] == data:
@@ -149,6 +195,9 @@ class CallRunner:
 
     def _send_answers(self) -> None:
         with self._lock:
+            if self._splits:
+                self._pipe.send(FrameKind.SPLIT, self._splits)
+                self._splits = []
             if self._answers:
                 self._pipe.send(FrameKind.ANSWERS, self._answers)
                 self._answers = []
@@ -192,13 +241,17 @@ class CallRunner:
     def _stop(self, numbers: set[int]) -> None:
         """Hand back those of the calls that have not started, and interrupt the running one."""
         with self._lock:
+            is_running = (self._span.number if self._span else self._latest) in numbers
+            if is_running and self._span is not None:
+                numbers.update(self._split_off_waiting(self._span))
+            self._send_answers()
             waiting = []
             for batch in self._batches:
                 waiting += [call[0] for call in batch.calls if call[0] in numbers]
                 batch.calls = deque(call for call in batch.calls if call[0] not in numbers)
             if waiting:
                 self._pipe.send(FrameKind.HANDED_BACK, (waiting, 0))
-            if self._latest in numbers:
+            if is_running:
                 self._interrupter.stopped = self._latest
         self._interrupter.interrupt_if_due()
 
@@ -211,6 +264,8 @@ class CallRunner:
             for output in self._outputs:
                 output.forward()
             with self._lock:
+                if self._span is not None:
+                    self._split_off_finished(self._span)
                 self._send_answers()
                 self._hand_back_if_overdue()
                 if not self._batches and self._latest == latest:
@@ -227,6 +282,9 @@ class CallRunner:
         now = time.monotonic_ns()
         if not batches or now - (batches[0].begun_at or now) < batches[0].patience_ns:
             return
+        if self._span is not None:
+            self._split_off_waiting(self._span)
+            self._send_answers()
         numbers = []
         for batch in batches:
             if batch.is_movable:
