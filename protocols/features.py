@@ -75,6 +75,9 @@ V4_FEATURES = frozenset({"job.held_by", "job.image", "job.input_bytes"})
 V5 = "v5"
 """Feature of a node of release 0.5.0 or later, which understands `Backlog` notices."""
 
+V5_FEATURES = frozenset({"job.entrypoint", "job.network", "job.shm_mb", "job.user"})
+"""The features of the job fields that release 0.5.0 added, for which `V5` stands."""
+
 FILES = "files"
 """Feature of a node that has published files, and so is asked for their list."""
 
@@ -130,7 +133,7 @@ NODE_FEATURES = (
     SKY_RULES_2,
     WORKERS_2,
     SHARD_BATCHES,
-    *sorted(_JOB_FEATURES - JOBS_3_FEATURES - V4_FEATURES),
+    *sorted(_JOB_FEATURES - JOBS_3_FEATURES - V4_FEATURES - V5_FEATURES),
     JOBS_3,
     V4,
     V5,
@@ -143,6 +146,8 @@ def unsupported(wanted: frozenset[str], advertised: Iterable[str]) -> frozenset[
     listed = frozenset(advertised)
     if V4 in listed:
         listed |= V4_FEATURES
+    if V5 in listed:
+        listed |= V5_FEATURES
     return wanted - listed - JOBS_3_FEATURES if JOBS_3 in listed else wanted - listed
 
 

@@ -104,6 +104,21 @@ class PlatformImage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 Image: TypeAlias = Annotated[dict[Name, PlatformImage], Meta(max_length=PLATFORMS_MAX)]
 """A container image, by OCI platform, such as "linux/amd64" or "linux/arm/v7"."""
 
+USER = r"\A[^:\s\x00]+(:[^:\s\x00]+)?\Z"
+"""Pattern of a user in a container image: USER or USER:GROUP, each a name or a number."""
+
+User: TypeAlias = Annotated[str, Meta(max_length=128, pattern=USER)]
+"""The user as which a command runs in a container image."""
+
+SHM_MB = 64
+"""Default size of /dev/shm in a container image, in mebibytes, as in Docker."""
+
+ShmSize: TypeAlias = Annotated[int, Meta(ge=1, le=1_048_576)]
+"""The size of /dev/shm in a container image, in mebibytes."""
+
+Network: TypeAlias = Literal["host", "none"]
+"""The network of a command: that of its node, or only a loopback interface of its own."""
+
 PIPE_VARIABLE = "MESHD_PIPE"
 """The environment variable in which a daemon passes on the path of a piped shard's socket."""
 
@@ -178,6 +193,10 @@ class StageSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     limits: Limits = Limits()
     env: Environment | UnsetType = UNSET
     image: Image | UnsetType = UNSET
+    user: User | UnsetType = UNSET
+    entrypoint: Command | UnsetType = UNSET
+    shm_mb: ShmSize | UnsetType = UNSET
+    network: Network | UnsetType = UNSET
 
 
 class ShardSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -343,6 +362,14 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The wheels of the environment in which `python` runs, for each platform that may run it."""
     image: Image | UnsetType = UNSET
     """The container image in which a command runs. An empty command runs the image's own."""
+    user: User | UnsetType = UNSET
+    """The user as which a command runs in its image, instead of the image's `User`."""
+    entrypoint: Command | UnsetType = UNSET
+    """The arguments that precede a command, instead of its image's `Entrypoint` and `Cmd`."""
+    shm_mb: ShmSize | UnsetType = UNSET
+    """The size of /dev/shm in a command's image, in mebibytes. If omitted, it is `SHM_MB`."""
+    network: Network | UnsetType = UNSET
+    """The network of a command. If omitted, it is that of the node."""
 
     @property
     def failures_max(self) -> int:
@@ -409,6 +436,10 @@ class RunOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     environments: PythonEnvironments = {}
     image: Annotated[dict[Name, PlatformImage], Meta(max_length=1)] = {}
     """The container image, only for the platform of the node that runs the shard."""
+    user: User | None = None
+    entrypoint: Command | None = None
+    shm_mb: ShmSize | None = None
+    network: Network = "host"
 
     @property
     def own_image(self) -> PlatformImage | None:
@@ -423,6 +454,18 @@ class RunOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
 
 NO_OPTIONS = RunOptions()
 """The run options of a shard that uses none of the settings added after release 0.1.0."""
+
+STOP_GRACE_S = 10
+"""Seconds between a command's stop signal and SIGKILL, as with `docker stop`."""
+
+
+def has_grace_period(kind: Kind, options: RunOptions | None) -> bool:
+    """Return whether a shard gets a stop signal and `STOP_GRACE_S` before it is killed.
+
+    An executor's worker does not: its call could return a partial result through the pipe.
+    """
+    return kind == "command" and not (options and options.piped)
+
 
 # The names that release 0.1.0 offered.
 Placement = PlacementSpec

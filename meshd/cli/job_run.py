@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import sys
 from collections.abc import Callable
@@ -35,7 +36,7 @@ from meshd.host.jobfiles.parser import JobDocument
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.split_input import count_text_lines
 from protocols.errors import InputError, MeshError
-from protocols.jobspec import RETRIES, Limits
+from protocols.jobspec import RETRIES, SHM_MB, Limits
 
 Texts = list[str] | None
 
@@ -55,6 +56,38 @@ ImageOption = Annotated[
         metavar="IMAGE",
         help="Container image to run in: an archive, an OCI layout or a registry reference. "
         "Without a command, the image's own runs.",
+    ),
+]
+UserOption = Annotated[
+    str | None,
+    typer.Option(
+        "--user",
+        metavar="USER[:GROUP]",
+        help="Name or number of the user in the image. Default: the image's user.",
+    ),
+]
+Entrypoint = Annotated[
+    str | None,
+    typer.Option(
+        "--entrypoint",
+        metavar="PROGRAM",
+        help="Program that replaces the image's entrypoint and command, or '' for none.",
+    ),
+]
+ShmOption = Annotated[
+    str | None,
+    typer.Option(
+        "--shm-size",
+        metavar="SIZE",
+        help=f"Size of /dev/shm in the image, such as 2G. Default: {SHM_MB}M.",
+    ),
+]
+NetworkOption = Annotated[
+    str,
+    typer.Option(
+        "--network",
+        metavar="host|none",
+        help="Network of the command: the node's (host), or only a localhost of its own (none).",
     ),
 ]
 Files = Annotated[
@@ -173,6 +206,10 @@ Radius = Annotated[
 def run(
     command: Command = None,
     image: ImageOption = None,
+    user: UserOption = None,
+    entrypoint: Entrypoint = None,
+    shm_size: ShmOption = None,
+    network: NetworkOption = "host",
     file: Files = None,
     env: Variables = None,
     stdin: Stdin = False,
@@ -204,6 +241,7 @@ def run(
     _check_stray_options(command or [])
     keys = job_keys(env, shards, keep_going, retries, deadline, memory, output_size)
     keys |= program_keys(command, image, file)
+    keys |= container_keys(image, user, entrypoint, shm_size, network)
     keys["placement"] = placement_keys(node, label, region, radius_km)
     keys |= {"published": published or "", "published_on": published_on or []}
     if published is not None and (stdin or shards != 1 or not published):
@@ -229,6 +267,23 @@ def program_keys(command: Texts, image: str | None, files: Texts) -> dict[str, A
     words = command or []
     own = [name for name in words[:1] if name.startswith("./") and Path(name).is_file()]
     return {"command": words, "image": image or "", "files": [*(files or ()), *own]}
+
+
+def container_keys(
+    image: str | None, user: str | None, entrypoint: str | None, shm_size: str | None, network: str
+) -> dict[str, Any]:
+    """Return the keys of a job file for the options that `docker run` has too.
+
+    Raises:
+        InputError: "usage" if an option lacks its image, or "bad-size".
+    """
+    for option, value in (("--user", user), ("--entrypoint", entrypoint), ("--shm-size", shm_size)):
+        if value is not None and not image:
+            raise InputError("usage", f"{option} applies only inside an image; add --image")
+    shm_mb = None if shm_size is None else parse_mebibytes(shm_size)
+    if shm_mb and shm_mb >= 1 << 20 and str(shm_size).isdecimal():  # Docker counts bytes.
+        shm_mb = math.ceil(shm_mb / (1 << 20))
+    return {"user": user, "entrypoint": entrypoint, "shm_mb": shm_mb, "network": network}
 
 
 def job_keys(
@@ -290,7 +345,7 @@ def _check_stray_options(command: list[str]) -> None:
         advice = f"to pass it to {command[0]}, write: meshd job run -- {command[0]} ..."
         if word.startswith("-i"):
             raise InputError("usage", f"{word} after the program's name is ambiguous; {advice}")
-        if word.startswith(("-e", "-f")):
+        if word.startswith(("-e", "-f", "--user", "--network")):
             print_warning(f"{word} is taken as an option of meshd; {advice}")
 
 

@@ -14,7 +14,15 @@ import msgspec
 import typer
 
 from meshd.cli.completion import complete_service
-from meshd.cli.job_run import ImageOption, program_keys
+from meshd.cli.job_run import (
+    Entrypoint,
+    ImageOption,
+    NetworkOption,
+    ShmOption,
+    UserOption,
+    container_keys,
+    program_keys,
+)
 from meshd.cli.output import (
     Columns,
     Home,
@@ -75,6 +83,10 @@ def run(
     heading_deg: Heading = 0.0,
     kind: Kind = "command",
     image: ImageOption = None,
+    user: UserOption = None,
+    entrypoint: Entrypoint = None,
+    shm_size: ShmOption = None,
+    network: NetworkOption = "host",
     model: Module = None,
     every: Interval = "10s",
     estimate_s: Estimate = 1.0,
@@ -84,8 +96,8 @@ def run(
     """Run a stateful service on the satellites over a place.
 
     The program runs periodically, and each run is called a turn. A turn reads the previous state
-    from stdin and writes the new state to stdout. When a satellite leaves the region, it passes the
-    state to its successor. --region is required.
+    from stdin, writes the new state to stdout, and exits. When a satellite leaves the region, it
+    passes the state to its successor. --region is required.
 
     Example: meshd service run count --region London -- sh -c 'read n; echo $((n + 1))'
     """
@@ -93,6 +105,7 @@ def run(
         raise InputError("usage", "say where the service should run, such as --region London")
     motion = {"radius_km": radius_km, "speed_km_h": speed_km_h, "heading_deg": heading_deg}
     work = {"kind": kind, "command": command or [], "estimate_s": estimate_s}
+    work |= container_keys(image, user, entrypoint, shm_size, network)
     if image is not None:
         work["image"] = program_keys(command, image, None)["image"]
     if model is not None:
@@ -122,7 +135,7 @@ def _turn(
     job = build.build(read.check_job(document, Path(), name, name))
     if region.area and region.area.sunlit:  # Only a region makes a service hand over in time.
         job.spec["placement"] |= {"region": msgspec.to_builtins(region), "sunlit": False}
-    if "image" in job.spec and not work["command"]:
+    if "image" in job.spec and not work["command"] and work["entrypoint"] is None:
         job.spec["shards"][0]["command"] = _own_arguments(job)
     upload(client, job.blobs)
     return job.spec
@@ -160,6 +173,9 @@ def ls(home: Home = None, json: Json = False) -> None:
     }
     empty = "no services; start one with: meshd service run NAME --region CITY -- COMMAND"
     print_records(rows, columns, empty, json=json)
+    for row in () if json else rows:
+        if row["code"] == "wall-limit" and row["message"]:
+            print_warning(f"{row['service']}: {row['message']}")
 
 
 def _status(row: dict[str, Any]) -> str:

@@ -11,12 +11,17 @@ import typer
 
 from meshd.cli.completion import complete_node
 from meshd.cli.job_run import (
+    Entrypoint,
     Files,
     ImageOption,
     Memory,
+    NetworkOption,
     OutputSize,
     Retries,
+    ShmOption,
+    UserOption,
     Variables,
+    container_keys,
     job_keys,
     program_keys,
 )
@@ -92,6 +97,10 @@ def run(
     command: Command = None,
     existing: Existing = False,
     image: ImageOption = None,
+    user: UserOption = None,
+    entrypoint: Entrypoint = None,
+    shm_size: ShmOption = None,
+    network: NetworkOption = "host",
     model: Model = None,
     file: Files = None,
     env: Variables = None,
@@ -114,6 +123,7 @@ def run(
         raise InputError("usage", "give a command after a double dash, an --image or a --model")
     keys = job_keys(env, 1, False, retries, time_limit, memory, output_size)
     del keys["shards"], keys["keep_going"]
+    keys |= container_keys(image, user, entrypoint, shm_size, network)
     if model is None:
         keys |= program_keys(command, image, file)
     else:

@@ -130,10 +130,12 @@ class Shutdown:
 
     def _is_busy(self) -> bool:
         """Return whether a drain should keep waiting for a shard, a packet or a model replica."""
-        states = (run.state for _, run in self._node.scheduler.runner.view())
+        runner = self._node.scheduler.runner
+        states = (run.state for _, run in runner.view())
         return (
             any(custody.sent_to is not None for custody in self._node.forwarder.view())
             or any(state in (RunState.RUNNING, RunState.DONE) for state in states)
+            or bool(runner.schedule.stopping)
             or self._can_move_replicas()
         )
 

@@ -125,7 +125,8 @@ class ServicesApi:
             assert isinstance(note, Note)
             if note.code == "request-failed":
                 code = str(note.fields["code"])
-                raise MeshError(code, f"{service} failed on this request ({code})")
+                advice = _advice(self._find(service), code)
+                raise MeshError(code, f"{service} failed on this request ({code}){advice}")
             if note.code != "service-answered":
                 raise MeshError(note.code, f"{service} has too many requests already")
             state = self._find(service).row.state
@@ -221,7 +222,7 @@ class ServicesApi:
         if row.stopped:
             return "it was cancelled, because this node was revoked" if row.reason else ""
         if service.code:
-            return f"its last turn failed ({service.code})"
+            return f"its last turn failed ({service.code}){_advice(service, service.code)}"
         if row.job is not None or service.due_at > now:
             return ""
         if service.place is None or not self._context.node.router.geometry.has_orbits:
@@ -233,6 +234,17 @@ class ServicesApi:
             return "no node known here is over its region, or comes there soon"
         at, node = rise
         return f"no node is over its region; {self._names.name_of(node)} comes at {format_time(at)}"
+
+
+def _advice(service: Service, code: str) -> str:
+    """Return the explanation that follows the error code of a failed turn, or "" if it has none."""
+    if code != "wall-limit":
+        return ""
+    return (
+        "; a service's program must exit after each turn, and this one still ran after "
+        f"{service.row.spec.limits.wall_s:g} s. Print the new state and exit, or run a program "
+        "that keeps running with meshd job run"
+    )
 
 
 def _summary_of(detail: ServiceDetail) -> ServiceSummary:

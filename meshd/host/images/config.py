@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from codecs import BOM_UTF8
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -34,6 +34,8 @@ class ImageConfig:
     user: str
     diff_ids: tuple[str, ...]
     """The digest of each layer after decompression, lowest layer first."""
+    stop_signal: str = ""
+    """The name or number of the signal that asks the program to end, or "" for SIGTERM."""
 
 
 def parse_config(data: bytes) -> ImageConfig:
@@ -49,6 +51,7 @@ def parse_config(data: bytes) -> ImageConfig:
         working_dir=run.working_dir or "",
         user=run.user or "",
         diff_ids=tuple(map(checked_digest, stored.rootfs.diff_ids or ())),
+        stop_signal=str(run.stop_signal or ""),
     )
     if "\0" in "".join((*config.entrypoint, *config.cmd, *config.env, config.working_dir)):
         raise InputError("bad-image", "the image's configuration contains a NUL character")
@@ -69,6 +72,7 @@ class _Execution(msgspec.Struct, rename="pascal"):
     env: tuple[str, ...] | None = None
     working_dir: str | None = None
     user: str | None = None
+    stop_signal: Any = None  # An invalid one does not make the image unusable.
 
 
 class _RootFs(msgspec.Struct):

@@ -219,6 +219,10 @@ def _work(
         "limits": limits,
         **({"env": {name: str(value) for name, value in work.env.items()}} if work.env else {}),
         **({"image": _image(work, folder, blobs)} if work.image else {}),
+        **({} if work.user is None else {"user": str(work.user)}),
+        **({} if work.entrypoint is None else {"entrypoint": list(work.entrypoint_arguments)}),
+        **({} if work.shm_mb is None else {"shm_mb": work.shm_mb}),
+        **({} if work.network == "host" else {"network": work.network}),
     }
 
 
@@ -233,7 +237,7 @@ def _image(work: WorkSpec, folder: Path, blobs: BlobSet) -> dict[str, Any]:
 
     image = {}
     for platform, files in read_image(str(work.image), folder).items():
-        if not (work.command or files.command):
+        if not (work.command or work.entrypoint or files.command):
             message = f"{work.image} has no entrypoint or command for {platform}; give a command"
             raise InputError("bad-job", message)
         layers = [blobs.add(layer) for layer in files.layers]

@@ -27,9 +27,10 @@ def program_faults(
     """
     if work.kind == "onnx":
         return
-    if any("\0" in str(text) for text in (*work.command, *work.env.values())):
+    arguments = (*work.entrypoint_arguments, *work.arguments)
+    if any("\0" in str(text) for text in (*arguments, *work.env.values())):
         yield "command", "arguments and environment variables cannot contain a NUL character"
-    for key, texts in (("command", work.arguments), ("env", map(str, work.env.values()))):
+    for key, texts in (("command", arguments), ("env", map(str, work.env.values()))):
         for text in texts:
             if not is_unicode(text):
                 yield key, f"{os.fsencode(text)!r} is not valid UTF-8; match it with a wildcard"

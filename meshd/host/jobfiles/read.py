@@ -229,7 +229,8 @@ def _record_in(kind: Any) -> type[msgspec.Struct] | None:
 
 def _description(kind: Any) -> str:
     """Return the description of a string type, which errors show in place of its regex, or ""."""
-    metas = (part for part in getattr(kind, "__metadata__", ()) if isinstance(part, msgspec.Meta))
+    parts = (part for each in (kind, *get_args(kind)) for part in getattr(each, "__metadata__", ()))
+    metas = (part for part in parts if isinstance(part, msgspec.Meta))
     return next((meta.description for meta in metas if meta.description), "")
 
 
@@ -354,6 +355,13 @@ def _kind_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
         yield "wasm", "'wasm' already sets the program and its kind: remove 'model' and 'kind'"
     if work.image and work.kind != "command":
         yield "image", "'image' applies only to kind command"
+    for key in ("user", "entrypoint", "shm_mb"):
+        if getattr(work, key) is not None and not work.image:
+            yield key, f"{key!r} applies only inside a container image: add 'image', or remove it"
+    if work.entrypoint is not None and not (work.entrypoint_arguments or work.command):
+        yield "entrypoint", "an empty 'entrypoint' also drops the image's command: give a command"
+    if work.network != "host" and work.kind != "command":
+        yield "network", "'network' applies only to kind command: other kinds have no network"
     if work.env and work.kind == "onnx":
         yield "env", "'env' applies only to kinds wasm and command"
     if work.limits.fuel and work.kind != "wasm":

@@ -41,11 +41,14 @@ from protocols.jobspec import (
     CPU,
     RETRIES,
     TOLERANCE_MAX,
+    USER,
     VERIFY,
     JobPriority,
     Kind,
     Limits,
+    Network,
     Retries,
+    ShmSize,
     VariableName,
 )
 
@@ -64,6 +67,8 @@ else:
     StrPaths = tuple[Path_, ...]
 
 Argument = Annotated[StrPath, Meta(max_length=1_024)]
+
+UserName = Annotated[str, Meta(max_length=128, pattern=USER, description="USER or USER:GROUP")]
 
 FLOP_PER_S = 10e9
 """Assumed operations per second of a slot at speed 1, used to convert `work_flop` to seconds."""
@@ -118,6 +123,14 @@ class WorkSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """The program's arguments. {shard}, {shards}, {begin} and {end} are replaced for each shard."""
     image: Annotated[StrPath, Meta(max_length=4_096)] = ""
     """The container image in which `command` runs: an archive, a layout or a registry reference."""
+    user: UserName | Annotated[int, Meta(ge=0, lt=1 << 31)] | None = None
+    """The user in the image, as USER or USER:GROUP, each a name or a number."""
+    entrypoint: Argument | Annotated[tuple[Argument, ...], Meta(max_length=256)] | None = None
+    """A program, or a list of arguments, that replaces the image's entrypoint and its command."""
+    shm_mb: ShmSize | None = None
+    """The size of /dev/shm in the image, in mebibytes. The default is 64."""
+    network: Network = "host"
+    """The network of a command: the node's, or with "none" only a loopback interface of its own."""
     files: StrPaths = ()
     """Files, folders and wildcards inside the job file's folder that are sent to every shard."""
     env: Annotated[dict[VariableName, Argument | int | float], Meta(max_length=64)] = field(
@@ -138,6 +151,12 @@ class WorkSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     def arguments(self) -> tuple[str, ...]:
         """The entries of `command` as strings."""
         return _names(self.command)
+
+    @property
+    def entrypoint_arguments(self) -> tuple[str, ...]:
+        """The entries of `entrypoint` as strings. As in Docker, "" stands for no entrypoint."""
+        names = _names(self.entrypoint or ())
+        return () if names == ("",) else names
 
     @property
     def input_names(self) -> tuple[str, ...]:

@@ -74,14 +74,23 @@ def _stage_faults(spec: JobSpec) -> Iterator[str]:
             yield f"{name} cannot combine checkpoint_s with verify = {spec.verify!r}"
         if work.kind == "onnx" and any(file.archive for file in work.files):
             yield f"{name} is of kind onnx, whose files cannot be archives"
-        if work.image is not UNSET and not (work.image and work.kind == "command"):
-            yield f"{name} has an image, which needs kind command and at least one platform"
-        if work.image and spec.python:
-            yield f"{name} has an image, which cannot be combined with the node's 'python'"
+        yield from (f"{name} {fault}" for fault in _container_faults(spec, work))
         paths = Counter(file.path for file in work.files)
         yield from (f"{name} has two files {path!r}" for path, n in paths.items() if n > 1)
         folders = [path for path in paths if any(other.startswith(path + "/") for other in paths)]
         yield from (f"{name} has {path!r} as a file and as a folder" for path in folders)
+
+
+def _container_faults(spec: JobSpec, work: JobSpec | StageSpec) -> Iterator[str]:
+    if work.image is not UNSET and not (work.image and work.kind == "command"):
+        yield "has an image, which needs kind command and at least one platform"
+    if work.image and spec.python:
+        yield "has an image, which cannot be combined with the node's 'python'"
+    for key in ("user", "entrypoint", "shm_mb"):
+        if getattr(work, key) is not UNSET and not work.image:
+            yield f"sets {key!r}, which needs an image"
+    if work.network and work.kind != "command":
+        yield "sets 'network', which applies only to kind command"
 
 
 def _verify_faults(spec: JobSpec) -> Iterator[str]:
@@ -110,7 +119,7 @@ def _shard_faults(spec: JobSpec, index: int, shard: ShardSpec) -> Iterator[str]:
         yield "needs both of 'held_by' and 'input_bytes', or neither"
     if shard.held_by and shard.input is None:
         yield "has 'held_by', but no input"
-    if work.kind == "command" and not (shard.command or work.image):
+    if work.kind == "command" and not (shard.command or (work.image and work.entrypoint != ())):
         yield "is of kind command and needs a command"
 
 

@@ -2,7 +2,9 @@
 
 The pool writes one `Assignment` at a time to stdin, and the worker replies to each with one
 `ShardFinished` on stdout. Both are msgpack with a four-byte big-endian length prefix. The worker's
-first message has the code `READY` and means that its libraries are loaded.
+first message has the code `READY` and means that its libraries are loaded. While a command
+runs, the pool may write nil to stop it, and the worker may write a message with the code
+`LISTENING`.
 
 Workers import this module, so it must not import trio or libp2p.
 """
@@ -22,6 +24,9 @@ from protocols.types import Cid
 
 READY = "ready"
 """The code of a worker's first message, which reports that the worker has finished starting."""
+
+LISTENING = "listening"
+"""The code of a worker's notice that its command listens on the TCP port in the message."""
 
 COMMANDS_OPTION = "--commands"
 """The option of a worker that runs only commands, and so loads no runtime."""
@@ -60,18 +65,20 @@ class Assignment(NamedTuple):
     """The confinement of a command, or None if it runs without a sandbox."""
 
 
-_assignments = msgspec.msgpack.Decoder(Assignment)
+_assignments: msgspec.msgpack.Decoder[Assignment | None] = msgspec.msgpack.Decoder(
+    Assignment | None
+)
 _answers = msgspec.msgpack.Decoder(ShardFinished)
 
 
-def encode_message(message: Assignment | ShardFinished) -> bytes:
+def encode_message(message: Assignment | ShardFinished | None) -> bytes:
     """Encode a message as msgpack with its length prefix."""
     data = msgspec.msgpack.encode(message)
     return _LENGTH.pack(len(data)) + data
 
 
-def read_assignments(stdin: BinaryIO) -> Iterator[Assignment]:
-    """Yield assignments from `stdin` until the pool closes the pipe.
+def read_assignments(stdin: BinaryIO) -> Iterator[Assignment | None]:
+    """Yield assignments, and None for each request to stop, until the pool closes the pipe.
 
     Raises:
         msgspec.DecodeError: If a message is malformed.

@@ -2,7 +2,8 @@
 
 A process has one `WorkerPool`, which the `ShardWorkers` of each daemon in that process shares. The
 pool starts its workers on demand (or in `start_all`) and reuses them. It kills and replaces a
-worker whose shard exceeds a limit. Each run ends in exactly one `ShardFinished`, with one of these
+worker whose shard exceeds a limit. A command that is stopped or runs out of time first gets its
+stop signal and a grace period. Each run ends in exactly one `ShardFinished`, with one of these
 codes:
 
 "ok", "stopped", "wall-limit", "memory-limit", "output-limit", "scratch-limit", "open-files-limit",
@@ -34,12 +35,14 @@ from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished, ShardL
 from meshd.host.adapters.blob_store import BlobStore, name_file
 from meshd.host.adapters.processes import usable_cores
 from meshd.host.workers.child.limits import out_of_memory
-from meshd.host.workers.child.run_folder import RunFolder
+from meshd.host.workers.child.run_folder import RunFolder, text_end
 from meshd.host.workers.compiled_modules import CompiledModules
 from meshd.host.workers.environments import ENVIRONMENTS_FOLDER, EnvironmentCache
+from meshd.host.workers.host_network import HostNetwork, NetworkUser
+from meshd.host.workers.image_options import with_image_options
 from meshd.host.workers.interpreters import own_interpreter
 from meshd.host.workers.node_images import unpacked_image
-from meshd.host.workers.pipe import UNLOADABLE, Assignment
+from meshd.host.workers.pipe import LISTENING, UNLOADABLE, Assignment
 from meshd.host.workers.process import WorkerProcess
 from meshd.host.workers.pythons import NodePythons
 from meshd.host.workers.sandbox.beneath import open_beneath
@@ -48,6 +51,7 @@ from meshd.host.workers.sandbox.policy import Sandbox
 from meshd.host.workers.scratch import jobs_folders, scratch_folder, shared_scratch_folder
 from protocols.bounds import BLOB_BYTES_MAX, PUSHED_BYTES_MAX, STDERR_CHARACTERS_MAX
 from protocols.errors import MeshError
+from protocols.jobspec import STOP_GRACE_S, has_grace_period
 from protocols.types import SECOND, Cid, Duration
 
 if TYPE_CHECKING:
@@ -74,6 +78,9 @@ STDERR_BYTES_MAX = 65_536
 
 COMPILED_FOLDER = "compiled"
 """Name of the folder, next to a daemon's blob store, that caches compiled WebAssembly."""
+
+_END_BYTES = 4_000
+"""Number of bytes at the end of each of a failed command's streams that go to its log."""
 
 _CHECK_S = 0.05
 """Interval between checks of a model's or a module's memory, and between pauses on a hot node.
@@ -139,6 +146,7 @@ class ShardWorkers:
             self.pythons,
             self._post,
             self._finish,
+            self.pool.network,
             self.inject_upset,
             self.accelerators,
         )
@@ -149,7 +157,7 @@ class ShardWorkers:
         self._runs[shard.run] = run
 
     def stop(self, run: str) -> None:
-        """Remove a run from the queue or kill its worker. Do nothing if the run has ended."""
+        """Remove a run from the queue or end its program. Do nothing if the run has ended."""
         if run in self._runs:
             self.pool.cancel(self._runs[run])
 
@@ -195,6 +203,7 @@ class WorkerPool:
     ) -> None:
         self.sandbox = sandbox or Sandbox()
         self.size = size or usable_cores()
+        self.network = HostNetwork()
         self._busy = busy
         self.queue_max = queue_max
         self._scratch = scratch
@@ -350,6 +359,7 @@ class _Run:
     pythons: NodePythons
     post: Post
     finish: Callable[[ShardFinished], None]
+    network: HostNetwork
     inject_upset: InjectUpset | None = None
     accelerators: tuple[str, ...] = ()
     stopped: bool = False
@@ -426,7 +436,11 @@ class _Run:
             with trio.CancelScope() as self.scope:
                 if self.shard.options.image and not self.stopped:
                     unpacked = unpacked_image(self.pythons.environments, self.shard, task.files)
-                    shard, image = await in_use.enter_async_context(unpacked)
+                    _, image = await in_use.enter_async_context(unpacked)
+                    shard, image, note = await trio.to_thread.run_sync(
+                        with_image_options, self.shard, task.files, image
+                    )
+                    self._log(note)
                 elif not self.stopped:
                     prepared = self.pythons.prepared(self.shard, task.files)
                     shard, exposed = await in_use.enter_async_context(prepared)
@@ -450,6 +464,11 @@ class _Run:
 
         If the run is stopped or exceeds a limit, kill the worker and return the reason instead.
         """
+        user = NetworkUser(self.shard, self._log)
+        with self.network.joined(user):
+            return await self._await_reply(worker, user)
+
+    async def _await_reply(self, worker: WorkerProcess, user: NetworkUser) -> ShardFinished:
         shard = self.shard
         begun = trio.current_time()
         deadline = begun + shard.wall_ns / SECOND + _GRACE_S.get(shard.kind, 0.0)
@@ -464,8 +483,7 @@ class _Run:
                 stderr_due = now + _STDERR_S
             reason = await self._reason_to_kill(worker, now, begun, deadline)
             if reason is not None:
-                self._post_logs(worker)
-                await worker.kill()
+                await self._end_program(worker)
                 return self.ended(*reason, wall_ns=round((now - begun) * SECOND))
             is_quiet = shard.kind == "command" and shard.speed >= 1
             self.scope = trio.CancelScope(
@@ -473,11 +491,28 @@ class _Run:
             )
             with self.scope:
                 finished = await worker.receive()
-            if not self.scope.cancelled_caught:
+            if self.scope.cancelled_caught:
+                if shard.speed < 1 and not self.stopped:
+                    await worker.throttle(_CHECK_S * (1 / shard.speed - 1))
+            elif finished.code == LISTENING:
+                self.network.on_listening(user, finished.message)
+            else:
                 self._post_logs(worker)
+                if finished.code != "ok":
+                    self._post_ends(worker)
                 return finished
-            if shard.speed < 1 and not self.stopped:
-                await worker.throttle(_CHECK_S * (1 / shard.speed - 1))
+
+    async def _end_program(self, worker: WorkerProcess) -> None:
+        """Kill the worker, after a command's stop signal and grace period.
+
+        The worker's reply is ignored, so a program that then exits with 0 has not succeeded.
+        """
+        if has_grace_period(self.shard.kind, self.shard.options):
+            with trio.move_on_after(STOP_GRACE_S):
+                await worker.stop_command()
+        self._post_logs(worker)
+        self._post_ends(worker)
+        await worker.kill()
 
     async def _reason_to_kill(
         self, worker: WorkerProcess, now: float, begun: float, deadline: float
@@ -505,6 +540,20 @@ class _Run:
             full = self.stderr_bytes >= STDERR_BYTES_MAX
             note = "\n[what it writes from here on is not passed on]\n" if full else ""
             text = data.decode("utf-8", "replace")[: STDERR_CHARACTERS_MAX - len(note)] + note
+            self.post(ShardLogged(self.shard.run, text))
+
+    def _post_ends(self, worker: WorkerProcess) -> None:
+        """Post the ends of a failed command's stderr and stdout, as far as they are not posted."""
+        if self.shard.kind != "command" or self.shard.options.piped or self.output is None:
+            return
+        errors = worker.stderr_end(self.stderr_bytes, _END_BYTES).decode("utf-8", "replace")
+        output = text_end(self.output, _END_BYTES, self.stdout_bytes)
+        for name, text in (("error", errors), ("output", output)):
+            if text.strip():
+                self._log(f"[the end of its standard {name}]\n{text.rstrip()}\n")
+
+    def _log(self, text: str) -> None:
+        if text:
             self.post(ShardLogged(self.shard.run, text))
 
     def _post_stdout(self, worker: WorkerProcess, output: Path) -> None:

@@ -30,6 +30,7 @@ from meshd.host.workers.child.staging import STAGED_OUTPUT
 from meshd.host.workers.pipe import (
     BROKER_OPTION,
     COMMANDS_OPTION,
+    LISTENING,
     READY,
     Assignment,
     encode_message,
@@ -163,6 +164,8 @@ class WorkerProcess:
             self._broker.allow([*assignment.files.values(), *compiled], [assignment.output])
             if assignment.shard.options.live_output:
                 (self.folder / STAGED_OUTPUT).unlink(missing_ok=True)
+        if assignment.shard.options.network == "none":
+            confinement = self._sandbox.without_network(confinement, self.run_folder.work)
         for path in (self._errors, self.run_folder.stderr):
             if _size(path):
                 with open_beneath(self.folder.parent, path, writable=True) as file:
@@ -192,6 +195,17 @@ class WorkerProcess:
             self._received += data
         self._broker.allow()
         return answer
+
+    async def stop_command(self) -> None:
+        """Have the running command sent its stop signal, and wait until all its processes end.
+
+        The caller limits the wait, and must kill the worker afterwards in any case.
+        """
+        assert self._process is not None and self._process.stdin is not None
+        with contextlib.suppress(trio.BrokenResourceError, MeshError):  # the worker has died
+            await self._process.stdin.send_all(encode_message(None))
+            while (await self.receive()).code == LISTENING:
+                pass
 
     async def throttle(self, seconds: float) -> None:
         """Suspend the worker and its descendants for `seconds`, to throttle a hot node."""
@@ -232,6 +246,10 @@ class WorkerProcess:
                 return file.read(length)
         except OSError:  # it has written nothing yet
             return b""
+
+    def stderr_end(self, offset: int, length: int) -> bytes:
+        """Return up to the last `length` bytes of the program's stderr that follow `offset`."""
+        return self.stderr(max(offset, _size(self.run_folder.stderr) - length), length)
 
     async def kill(self) -> None:
         """Kill the worker and its descendants, reap it, and remove its folder.

@@ -8,7 +8,10 @@ from dataclasses import dataclass, field
 from protocols.types import Instant, NodeId
 
 LOG_CHARS_MAX = 65_536
-"""Maximum number of characters of log output kept per job. The oldest text is dropped first."""
+"""Maximum number of characters of log output kept per job. The oldest text is dropped first.
+
+Live standard output is counted apart, because a reader can print none of it without its start.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +36,9 @@ class JobLog:
 
     lines: deque[LogLine] = field(default_factory=deque)
     chars: int = 0
+    """Number of characters of standard error in `lines`."""
+    stdout_chars: int = 0
+    """Number of characters of live standard output in `lines`."""
     count: int = 0
     """Number of chunks ever added, which is also the sequence number of the next chunk."""
 
@@ -42,9 +48,18 @@ class JobLog:
         """Append a chunk of output, and drop the oldest chunks beyond `LOG_CHARS_MAX`."""
         self.lines.append(LogLine(self.count, at, shard, node, text, stdout_offset))
         self.count += 1
-        self.chars += len(text)
-        while self.chars > LOG_CHARS_MAX:
-            self.chars -= len(self.lines.popleft().text)
+        if stdout_offset is None:
+            self.chars = self._trim(self.chars + len(text), is_stdout=False)
+        else:
+            self.stdout_chars = self._trim(self.stdout_chars + len(text), is_stdout=True)
+
+    def _trim(self, chars: int, *, is_stdout: bool) -> int:
+        """Drop the oldest chunks of a stream with `chars` characters, and return how many stay."""
+        while chars > LOG_CHARS_MAX:
+            oldest = next(x for x in self.lines if (x.stdout_offset is not None) == is_stdout)
+            self.lines.remove(oldest)
+            chars -= len(oldest.text)
+        return chars
 
     def since(self, number: int) -> tuple[LogLine, ...]:
         """Return the retained chunks whose sequence number is `number` or higher."""

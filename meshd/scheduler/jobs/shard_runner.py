@@ -63,6 +63,7 @@ from protocols.job import (
     Release,
     inputs_digest,
 )
+from protocols.jobspec import STOP_GRACE_S, has_grace_period
 from protocols.platforms import best_platform, image_for, platform_in
 from protocols.receipt import BATCH_SHARDS_MAX, WorkReceipt
 from protocols.record import Beacon
@@ -392,7 +393,12 @@ class ShardRunner:
         """Report a run that a worker has ended, and start queued work in the freed slot."""
         lease = self._running(event.run)
         if lease is None:
-            return [BlobUnwanted(cid) for cid in (event.output, *(event.out_files or ())) if cid]
+            made = (event.output, *(event.out_files or ()))
+            effects: list[Effect] = [BlobUnwanted(cid) for cid in made if cid]
+            if event.run in self.schedule.stopping:
+                self.schedule.mark_stopped(event.run)
+                effects += self._start(now)
+            return effects
         reports = self._finish(lease, event, now)
         # If this node coordinates the job, a report may stop the next run, so that starts first.
         return [*self._start(now), *reports]
@@ -533,7 +539,7 @@ class ShardRunner:
         slots = self.policy.slots
         if self._replica_slots:  # Shards share the processors with the replicas.
             speed = max(SPEED_MIN, round(speed * slots / (slots + self._replica_slots), 2))
-        elif not self.held:
+        elif not (self.held or self.schedule.stopping):
             return replace(self._idle, speed=speed, power=power) if power else self._idle
         schedule = self.schedule
         if (schedule.changes, speed) != self._load_of:
@@ -601,6 +607,8 @@ class ShardRunner:
     def _affords(self, lease: Lease, now: Instant) -> bool:
         """Try to reserve power and cooling for a shard, and return whether it can start now."""
         shard = self.held[lease]
+        if shard.run in self.schedule.stopping:  # Workers could not tell the two runs apart.
+            return False
         speed = self.supply.begin(shard.run, expected_run_ns(shard.offer), now)
         shard.speed = speed or shard.speed
         return speed is not None
@@ -680,6 +688,8 @@ class ShardRunner:
         if shard.state is RunState.RUNNING:
             self.supply.end(shard.run, now)
             effects.append(StopShard(shard.run))
+            if has_grace_period(shard.offer.kind, shard.offer.options):
+                self.schedule.stopping[shard.run] = now + STOP_GRACE_S * SECOND
         if shard.finished is not None:
             made = (shard.finished.output, *(shard.finished.out_files or ()))
             effects += [BlobUnwanted(cid) for cid in made if cid]

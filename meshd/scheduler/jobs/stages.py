@@ -174,6 +174,10 @@ def options_of(spec: JobSpec, shard: ShardSpec, features: Sequence[str]) -> RunO
         accelerator=spec.accelerator or CPU,
         parts=spec.parts_of(files),
         image=image,
+        user=work.user or None,
+        entrypoint=work.entrypoint if isinstance(work.entrypoint, tuple) else None,
+        shm_mb=work.shm_mb or None,
+        network=work.network or "host",
         live_output=bool(spec.live_output),
         archives=tuple(file.path for file in work.files if file.archive),
     )

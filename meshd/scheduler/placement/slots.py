@@ -84,6 +84,8 @@ class SlotSchedule(Generic[Key]):
         """Slot reservations by (tenant, probe id), each as (expiry, priority, run time)."""
         self._turns: dict[Hashable, int] = {}
         """Number of tasks started for each tenant since the queue was last empty."""
+        self.stopping: dict[Hashable, Instant] = {}
+        """The tasks that have been removed but still fill a slot, and when each must have ended."""
         self.changes = 0
         """A counter that increases whenever a task is added, started or removed."""
         self.look_at: Instant | None = None
@@ -91,7 +93,8 @@ class SlotSchedule(Generic[Key]):
 
     @property
     def running(self) -> int:
-        return len(self._running)
+        """The number of slots in use, including those of tasks that are being stopped."""
+        return len(self._running) + len(self.stopping)
 
     @property
     def waiting(self) -> int:
@@ -149,6 +152,11 @@ class SlotSchedule(Generic[Key]):
         if not self._waiting:
             self._turns.clear()
 
+    def mark_stopped(self, name: Hashable) -> None:
+        """Free the slot of a task in `stopping`, whose program has now ended."""
+        del self.stopping[name]
+        self.changes += 1
+
     def rename(self, key: Key, new: Key, tenant: Hashable) -> None:
         """Give a task a new key and tenant after another coordinator has taken over its job."""
         self._admit(tenant)
@@ -165,10 +173,10 @@ class SlotSchedule(Generic[Key]):
         queued and does not block the tasks behind it.
         """
         self.look_at = None
-        if len(self._running) >= self.slots:
+        if self.running >= self.slots:
             return
         ready = [key for key, task in self._waiting.items() if task.ready]
-        while ready and len(self._running) < self.slots:
+        while ready and self.running < self.slots:
             key = ready[0] if len(ready) == 1 else self._next(ready)
             ready.remove(key)
             if self._blocks_pipeline(self._waiting[key], now) or not affords(key):
@@ -330,7 +338,8 @@ class SlotSchedule(Generic[Key]):
 
         Idle slots appear as 0, and at most `BID_SLOTS_MAX` of them are included.
         """
-        times = [0] * min(max(0, self.slots - len(self._running)), BID_SLOTS_MAX)
+        times = [0] * min(max(0, self.slots - self.running), BID_SLOTS_MAX)
+        times += [max(0, ends_at - now) for ends_at in self.stopping.values()]
         for task in self._running.values():
             times.append(left_ns(int(task.work_ns / self.speed), now - task.begun_at))
         heapq.heapify(times)

@@ -141,11 +141,18 @@ class ImageHarness(WorkerHarness):
         else:
             super()._post(event)
 
-    def start(self, image: Image, *command: str, env: dict | None = None, **fields) -> str:
+    def start(
+        self,
+        image: Image,
+        *command: str,
+        env: dict | None = None,
+        options: dict | None = None,
+        **fields,
+    ) -> str:
         layers = tuple(self.blobs.put(each.data) for each in image.layers)
         stored = PlatformImage(self.blobs.put(image.config_json), layers)
-        options = RunOptions(image={"linux/amd64": stored}, env=env or {})
-        return self.order(kind="command", command=command, given_options=options, **fields)
+        given = RunOptions(image={"linux/amd64": stored}, env=env or {}, **options or {})
+        return self.order(kind="command", command=command, given_options=given, **fields)
 
     async def finish(self, image: Image, *command: str, **fields) -> ShardFinished:
         return await self.answer(self.start(image, *command, **fields))
@@ -411,3 +418,55 @@ def test_doctor_says_why_images_cannot_run(monkeypatch: pytest.MonkeyPatch, tmp_
     assert finding.state == "warning" and "no user namespaces" in str(finding)
     with pytest.raises(MeshError, match="no user namespaces"):
         Sandbox("basic").for_image(tmp_path, image_root.ImageRoot(b"/"))
+
+
+# --- the options that Docker has too --------------------------------------------------------------
+
+
+async def test_a_job_s_user_and_entrypoint_replace_those_of_the_image(node: ImageHarness) -> None:
+    image = busybox(*ACCOUNTS, Entrypoint=["echo", "own"], Cmd=["cmd"], User="app")
+    who = {"entrypoint": ("sh", "-c", "echo $(id -u) $(id -g) $HOME")}
+    assert await node.output(image, options=who) == "1000 100 /home/app\n"
+    assert await node.output(image, options=who | {"user": "0"}) == "0 0 /root\n"
+    assert await node.output(image, options=who | {"user": "7:staff"}) == "7 50 /\n"
+    assert await node.output(image, options={"entrypoint": ("echo",)}) == "\n"
+    assert await node.output(image, "echo", "a", options={"entrypoint": ()}) == "a\n"
+    unknown = await node.finish(image, options={"user": "bob"})
+    assert unknown.code == "bad-image" and "does not list 'bob'" in unknown.message
+
+
+async def test_shared_memory_has_the_given_size_and_counts_as_memory(node: ImageHarness) -> None:
+    size = ("sh", "-c", "echo $(($(stat -f -c '%b * %S' /dev/shm) >> 20))")
+    assert await node.output(busybox(), *size) == "64\n"
+    assert await node.output(busybox(), *size, options={"shm_mb": 300}) == "300\n"
+    fill = ("sh", "-c", "dd if=/dev/zero of=/dev/shm/a bs=1M count=40; sleep 50")
+    full = await node.finish(busybox(), *fill, options={"shm_mb": 300}, memory_bytes=32 << 20)
+    assert full.code == "memory-limit"
+
+
+async def test_a_failure_to_change_an_owner_or_a_user_is_explained(node: ImageHarness) -> None:
+    image = busybox(*ACCOUNTS)
+    for script in ("chown app /tmp; seq 9 >&2; exit 1", "su app -c true"):
+        message = (await node.finish(image, "sh", "-c", script)).message
+        assert "only one user" in message and "--user" in message and "--sandbox" not in message
+    assert "--user" not in (await node.finish(image, "chown", "0", "/missing")).message
+
+
+async def test_a_command_in_an_image_can_have_a_localhost_of_its_own(node: ImageHarness) -> None:
+    script = "readlink /proc/self/ns/net; ip -o link show up | cut -d: -f2"
+    output = await node.output(busybox(), "sh", "-c", script, options={"network": "none"})
+    namespace, *interfaces = output.split()
+    assert namespace != str(await trio.Path("/proc/self/ns/net").readlink()) and interfaces == [
+        "lo"
+    ]
+
+
+@pytest.mark.parametrize(("given", "name"), [("SIGUSR2", "USR2"), ("SIGNONE", "TERM")])
+async def test_an_image_s_stop_signal_is_sent(node: ImageHarness, given: str, name: str) -> None:
+    script = f"trap 'echo got {name} >&2; exit' {name}; echo ready >&2; sleep 50 & wait"
+    run = node.start(busybox(StopSignal=given), "sh", "-c", script)
+    await node.logs("ready")
+    node.workers.stop(run)
+    assert (await node.answer(run)).code == "stopped"
+    assert f"got {name}" in node.log_of(run)
+    assert ("'SIGNONE' is unknown" in node.log_of(run)) == (name == "TERM")

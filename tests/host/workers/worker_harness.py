@@ -35,6 +35,7 @@ class WorkerHarness:
     def _post(self, event: Event) -> None:
         if isinstance(event, ShardLogged):
             self.logged.append(event)
+            self._arrived.unpark_all()
             return
         assert isinstance(event, ShardFinished)
         self.posted.append(event)
@@ -62,6 +63,15 @@ class WorkerHarness:
                 await self._arrived.park()
         (finished,) = matches
         return finished
+
+    def log_of(self, run: str) -> str:
+        return "".join(event.text for event in self.logged if event.run == run)
+
+    async def logs(self, text: str) -> None:
+        """Wait until some run has logged a text."""
+        with patience.fail_after(30):
+            while not any(text in event.text for event in self.logged):
+                await self._arrived.park()
 
     async def outcome(self, **fields: Any) -> ShardFinished:
         return await self.answer(self.order(**fields))

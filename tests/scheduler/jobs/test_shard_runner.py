@@ -214,7 +214,8 @@ def test_the_end_of_a_job_frees_its_slot_for_another_job_only(code: str) -> None
         runner.on_offer(LEADER, each, T0)
     runner.on_offer(OTHER, offer(2), T0)  # A different job has this id at another coordinator.
     stopped = runner.on_release(LEADER, Release(J, 0, 1, code), T0)
-    assert stopped[0] == StopShard("j/0/1") and len(runs(stopped)) == 1
+    assert stopped[0] == StopShard("j/0/1")
+    assert len(runs(runner.on_finished(ShardFinished("j/0/1", "stopped"), T0))) == 1
     assert sorted(runner.held) == [(J, 2, 1), ("other", 0, 1)]
 
 
@@ -225,8 +226,28 @@ def test_released_shard_is_stopped() -> None:
     assert runner.on_release(OTHER, Release(J, 0, 1, "cancelled"), T0) == []  # not the coordinator
     assert runner.on_release(LEADER, Release(J, 0, 2, "cancelled"), T0) == []  # another epoch
     stopped = runner.on_release(LEADER, Release(J, 0, 1, "moved"), T0)
-    assert stopped[0] == StopShard("j/0/1") and runs(stopped) == ["j/1/1"]
-    assert runner.on_finished(run_finished("j/0/1"), T0) == [BlobUnwanted(OUT)]
+    assert stopped == [StopShard("j/0/1")]
+    ended = runner.on_finished(run_finished("j/0/1"), T0)
+    assert ended[0] == BlobUnwanted(OUT) and len(ended) == 2 and runs(ended) == ["j/1/1"]
+
+
+def test_a_command_keeps_its_slot_during_its_grace_period() -> None:
+    runner = make_runner()
+    runner.on_offer(LEADER, offer(0), T0)
+    runner.on_release(LEADER, Release(J, 0, 1, "cancelled"), T0)
+    load = runner.current_load(T0 + SECOND)
+    assert (load.running, load.wait_ns) == (1, 9 * SECOND)
+    assert runs(runner.on_offer(LEADER, offer(1), T0 + SECOND)) == []
+    assert runs(runner.on_finished(ShardFinished("j/0/1", "stopped"), T0 + 3 * SECOND)) == ["j/1/1"]
+
+
+def test_a_run_that_is_offered_again_waits_until_its_predecessor_has_stopped() -> None:
+    runner = make_runner(slots=2)
+    runner.on_offer(LEADER, offer(0), T0)
+    runner.on_release(LEADER, Release(J, 0, 1, "cancelled"), T0)
+    assert runs(runner.on_offer(LEADER, offer(0), T0)) == []
+    ended = runner.on_finished(ShardFinished("j/0/1", "stopped"), T0)
+    assert len(ended) == 1 and runs(ended) == ["j/0/1"]
 
 
 def test_a_shard_without_its_blob_fails_and_releases_only_the_blobs_it_has() -> None:

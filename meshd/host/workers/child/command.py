@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import resource
 import select
 import shutil
@@ -12,6 +13,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
 
 import psutil
@@ -23,8 +25,8 @@ from meshd.host.workers.child import limits
 from meshd.host.workers.child.capture import OutputCapture, names_stdout
 from meshd.host.workers.child.process_tree import ProcessTree
 from meshd.host.workers.child.python_command import open_stdin
-from meshd.host.workers.child.run_folder import RESERVED_NAMES, RunFolder, is_program
-from meshd.host.workers.child.watch import SAMPLE_S, FileWatch, MemoryWatch
+from meshd.host.workers.child.run_folder import RESERVED_NAMES, RunFolder, is_program, text_end
+from meshd.host.workers.child.watch import SAMPLE_S, FileWatch, MemoryWatch, PortWatch
 from meshd.host.workers.sandbox.confinement import Confinement, confining
 from meshd.host.workers.sandbox.image_root import ImageRoot
 from protocols.errors import MeshError
@@ -57,6 +59,38 @@ _FOREIGN_CALL_ADVICE = (
 )
 """The explanation that follows such an exit status under `strict`."""
 
+_OWNER_CALL = re.compile(
+    rb"chown|chgrp|ownership|set(res|re|e)?[ug]id|(set|init) ?groups|set (user|group) id"
+    rb"|\b(su|runuser|sudo|su-exec|gosu|setpriv):|switching to"
+)
+"""Pattern of an attempt to change an owner or a user, in a line of stderr in lower case."""
+
+_OWNER_ERRORS = (b"invalid argument", b"not permitted", b"einval", b"eperm")
+"""The errors with which a user namespace that has one user refuses such an attempt."""
+
+_OWNER_ADVICE = (
+    "\nA command in an image has only one user, so it cannot give files away or switch to another "
+    "user. Start it as that user with --user, skip the image's entrypoint with --entrypoint (in a "
+    "job file: user, entrypoint), or unpack archives with tar --no-same-owner."
+)
+"""The explanation that follows the error of a command that has made such an attempt."""
+
+_STDOUT_TAIL_BYTES = 600
+"""Maximum number of bytes from the end of a command's stdout that an error message quotes."""
+
+_STDOUT_TAIL_LINES = 5
+"""Maximum number of lines from the end of a command's stdout that an error message quotes."""
+
+
+@dataclass(slots=True)
+class Control:
+    """The exchange between the pool and a worker while a command runs."""
+
+    report_port: Callable[[int], None]
+    """Tells the pool that the command listens on a TCP port of the machine."""
+    must_stop: bool = False
+    """Whether the pool has asked for the stop signal. It then kills this worker, too."""
+
 
 def run(
     shard: RunShard,
@@ -64,13 +98,14 @@ def run(
     target: Path,
     files: FileWatch,
     confinement: Confinement | None,
+    control: Control,
 ) -> None:
     """Run a shard's command in `folder` with stdout sent to `target`, then kill any leftovers.
 
     Raises:
         MeshError: "command-failed" if the command cannot start or fails, with the last lines of its
             stderr; "memory-limit" or a code of `files` if it was killed at a limit; "bad-input" if
-            there is no command.
+            there is no command; "stopped" if it was sent the stop signal, whatever its exit status.
     """
     if not shard.command:
         raise MeshError("bad-input", "a command shard needs a command")
@@ -78,7 +113,8 @@ def run(
         capture = OutputCapture(cleanup)
         process = _start(shard, folder, target, capture, confinement)
         try:
-            status = _supervise(process, capture, MemoryWatch(shard.memory_bytes), files)
+            image = confinement.image if confinement is not None else None
+            status = _supervise(process, capture, shard, files, image, control)
         finally:
             _kill_group(process.pid)
             process.kill()  # in case it has left its group
@@ -86,10 +122,7 @@ def run(
             kill_descendants()
             capture.drain()
         if status:
-            reason = _reason(status)
-            if status in _FOREIGN_CALL and confinement is not None and confinement.strict:
-                reason += _FOREIGN_CALL_ADVICE
-            raise _failure(reason + folder.stderr_tail(), confinement)
+            raise _exit_failure(status, folder, target, confinement)
         capture.check()
 
 
@@ -129,6 +162,24 @@ def _check_sent_folders(folder: Path, image: ImageRoot) -> None:
             )
 
 
+def _exit_failure(
+    status: int, folder: RunFolder, stdout: Path, confinement: Confinement | None
+) -> MeshError:
+    """Return the error for an exit status, with the last lines of stderr, or else of stdout."""
+    message = _reason(status)
+    if status in _FOREIGN_CALL and confinement is not None and confinement.strict:
+        message += _FOREIGN_CALL_ADVICE
+    if tail := folder.stderr_tail():
+        message += tail
+    elif lines := text_end(stdout, _STDOUT_TAIL_BYTES).strip().splitlines():
+        message += ", and its output ends with: " + "\n".join(lines[-_STDOUT_TAIL_LINES:])
+    if confinement is not None and confinement.image is not None:
+        for line in folder.stderr_ends().lower().splitlines():
+            if any(error in line for error in _OWNER_ERRORS) and _OWNER_CALL.search(line):
+                return MeshError("command-failed", message + _OWNER_ADVICE)
+    return _failure(message, confinement)
+
+
 def _failure(message: str, confinement: Confinement | None) -> MeshError:
     """Return the error of a failed command, which names the sandbox if that may be the cause."""
     if confinement is not None and any(denial in message for denial in _DENIALS):
@@ -138,18 +189,36 @@ def _failure(message: str, confinement: Confinement | None) -> MeshError:
 
 
 def _supervise(
-    process: subprocess.Popen[bytes], capture: OutputCapture, memory: MemoryWatch, files: FileWatch
+    process: subprocess.Popen[bytes],
+    capture: OutputCapture,
+    shard: RunShard,
+    files: FileWatch,
+    image: ImageRoot | None,
+    control: Control,
 ) -> int:
-    """Wait for a command and return its exit status, or raise MeshError when it exceeds a limit."""
+    """Wait for a command and return its exit status, or raise MeshError at a limit or a stop."""
+    memory = MemoryWatch(shard.memory_bytes)
+    ports = PortWatch(control.report_port)
+
+    def sample() -> None:
+        pids = _TREE.pids()
+        memory.sample(pids)
+        files.sample(pids)
+        if shard.options.shm_mb:
+            memory.sample_shm(process.pid)
+        if shard.options.network == "host":
+            ports.sample(pids)
+
     due = time.monotonic() + SAMPLE_S
     with _exit_waiter(process.pid, list(capture.pipes)) as wait:
         while not (ended := os.wait4(process.pid, os.WNOHANG))[0]:
+            if control.must_stop:
+                _stop(process, _stop_signal(image), capture, sample)
+                raise MeshError("stopped", "it was sent its stop signal")
             wait(max(0.0, due - time.monotonic()))
             capture.drain()
             if time.monotonic() >= due:
-                pids = _TREE.pids()
-                memory.sample(pids)
-                files.sample(pids)
+                sample()
                 due = time.monotonic() + SAMPLE_S
     _, status, usage = ended
     process.returncode = os.waitstatus_to_exitcode(status)
@@ -158,6 +227,39 @@ def _supervise(
     if usage.ru_maxrss > resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * _PEAK_MARGIN:
         memory.check_process(usage.ru_maxrss * _PEAK_UNIT_BYTES)
     return process.returncode
+
+
+def _stop(
+    process: subprocess.Popen[bytes],
+    number: int,
+    capture: OutputCapture,
+    sample: Callable[[], None],
+) -> None:
+    """Send a command its stop signal, and wait for all its processes while `sample` limits them.
+
+    As in Docker, the first process gets the signal. Those that outlive it get it next, because a
+    shell dies without passing it on. The pool ends the wait after the grace period.
+    """
+
+    def pause() -> None:
+        select.select(list(capture.pipes), [], [], SAMPLE_S)
+        capture.drain()
+        sample()
+
+    process.send_signal(number)
+    while process.poll() is None:
+        pause()
+    for pid in _TREE.pids():
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.kill(pid, number)
+    with contextlib.suppress(ChildProcessError):  # no process is left
+        while True:
+            if not os.waitpid(-1, os.WNOHANG)[0]:
+                pause()
+
+
+def _stop_signal(image: ImageRoot | None) -> int:
+    return signal.SIGTERM if image is None else image.stop_signal
 
 
 @contextlib.contextmanager
@@ -209,6 +311,9 @@ def _spawn(
     """Start the command in a process group of its own, in its sandbox and under its rlimits."""
 
     def restrict() -> None:
+        # A daemon in the background ignores SIGINT and SIGQUIT, and a shell could not trap those.
+        if signal.getsignal(_stop_signal(image)) == signal.SIG_IGN:
+            signal.signal(_stop_signal(image), signal.SIG_DFL)
         confine()
         limits.apply(rlimits)
 

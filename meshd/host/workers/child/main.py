@@ -32,6 +32,7 @@ from meshd.host.workers.child.watch import FileWatch
 from meshd.host.workers.pipe import (
     BROKER_OPTION,
     COMMANDS_OPTION,
+    LISTENING,
     READY,
     Assignment,
     encode_message,
@@ -61,13 +62,14 @@ def main() -> None:
     os.dup2(2, 1)
     is_confined = sys.argv[1:2] == [BROKER_OPTION]
     files = DaemonFiles(socket.socket(fileno=int(sys.argv[2])) if is_confined else None)
-    worker = Worker(Path.cwd(), files)
+    control = command.Control(lambda port: _send(stdout, ShardFinished("", LISTENING, str(port))))
+    worker = Worker(Path.cwd(), files, control)
     worker.clear_leftovers()
     if COMMANDS_OPTION not in sys.argv:
         worker.load_runtimes()
     assignments: queue.SimpleQueue[Assignment] = queue.SimpleQueue()
     _send(stdout, ShardFinished("", READY))
-    threading.Thread(target=_read_stdin, args=(assignments,), daemon=True).start()
+    threading.Thread(target=_read_stdin, args=(assignments, control), daemon=True).start()
     while True:
         task = assignments.get()
         _send(stdout, run_staged(worker.run, task, files) if is_confined else worker.run(task))
@@ -78,7 +80,7 @@ def _send(stdout: BinaryIO, finished: ShardFinished) -> None:
     stdout.flush()
 
 
-def _read_stdin(assignments: queue.SimpleQueue[Assignment]) -> None:
+def _read_stdin(assignments: queue.SimpleQueue[Assignment], control: command.Control) -> None:
     """Queue assignments from stdin; when it closes, kill all descendants and exit at once.
 
     A closed stdin means that the daemon has died or is stopping this worker.
@@ -86,7 +88,10 @@ def _read_stdin(assignments: queue.SimpleQueue[Assignment]) -> None:
     status = 1
     try:
         for assignment in read_assignments(sys.stdin.buffer):
-            assignments.put(assignment)
+            if assignment is None:
+                control.must_stop = True
+            else:
+                assignments.put(assignment)
         status = 0
     except msgspec.DecodeError as error:
         sys.stderr.write(f"an assignment cannot be read: {error}\n")
@@ -98,7 +103,10 @@ def _read_stdin(assignments: queue.SimpleQueue[Assignment]) -> None:
 class Worker:
     """Runs one shard at a time, and caches recently used models and WebAssembly modules."""
 
-    def __init__(self, scratch: Path, files: DaemonFiles) -> None:
+    def __init__(
+        self, scratch: Path, files: DaemonFiles, control: command.Control | None = None
+    ) -> None:
+        self._control = control or command.Control(lambda _port: None)
         self._run_folder = RunFolder(scratch / RUN_FOLDER)
         self._files = files
 
@@ -197,7 +205,7 @@ class Worker:
         files = FileWatch(shard, folder, output)
         try:
             if shard.kind == "command":
-                command.run(shard, folder, output, files, assignment.confinement)
+                command.run(shard, folder, output, files, assignment.confinement, self._control)
             else:
                 module = self._load_module(shard, blobs, assignment.compiled)
                 self._modules.run(module, shard, folder, output, files)

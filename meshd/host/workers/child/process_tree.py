@@ -95,6 +95,16 @@ def written_bytes() -> int:
         return 0
 
 
+def listening_port(pids: Iterable[int]) -> int | None:
+    """Return a TCP port on which one of these processes listens, or None if there is none."""
+    for pid in pids:
+        with contextlib.suppress(psutil.Error, OSError):  # the process has ended
+            for connection in psutil.Process(pid).net_connections("tcp"):
+                if connection.status == psutil.CONN_LISTEN:
+                    return int(connection.laddr[1])
+    return None
+
+
 def open_files(pids: Iterable[int]) -> tuple[int, int]:
     """Measure the files that these processes have open. Both numbers are 0 without /proc.
 

@@ -167,6 +167,18 @@ class RunFolder:
         return ": " + "\n".join(lines[-_TAIL_LINES:]) if lines else ""
 
 
+def text_end(path: Path, size: int, start: int = 0) -> str:
+    """Return at most the last `size` bytes of a file after `start`, or "" if they are not text."""
+    try:
+        with path.open("rb") as file:
+            file.seek(max(start, os.fstat(file.fileno()).st_size - size))
+            text = file.read(size).decode("utf-8", "replace")
+    except OSError:  # the program did not start
+        return ""
+    text = text.strip("\ufffd")  # Either end may lie inside a character.
+    return "" if "\0" in text or 10 * text.count("\ufffd") > len(text) else text
+
+
 def _clear(folder: str, kept: dict[str, Any]) -> None:
     """Empty `folder`, keeping the tree of subfolders in `kept` unless their modes have changed."""
     for entry in list(os.scandir(folder)):

@@ -8,16 +8,18 @@ with exit code 0 and half of its answer.
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import shutil
 import stat
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from pathlib import Path
 
 from meshd.core import RunShard
 from meshd.host.workers.child import limits
 from meshd.host.workers.child.process_tree import (
+    listening_port,
     open_files,
     proportional_bytes,
     resident_bytes,
@@ -39,6 +41,9 @@ _FILES_MIN = 1_000
 
 _FILES_SAMPLE_S = 0.2
 """Minimum interval between two measurements of a running program's files."""
+
+_PORTS_PAUSE_MAX_S = 2.0
+"""Longest interval between two searches for a command's servers, unless a search is costly."""
 
 _REST = 20
 """Ratio of the pause after a costly measurement to the CPU time that the measurement took."""
@@ -149,10 +154,39 @@ class MemoryWatch:
         self._was_above = is_above
         self._due = 0.0 if is_above else time.monotonic() + _REST * (time.thread_time() - begun)
 
+    def sample_shm(self, pid: int) -> None:
+        """Check the files in the private /dev/shm of a process, which need not be mapped."""
+        with contextlib.suppress(OSError):  # the process has ended
+            self.check_process(shutil.disk_usage(f"/proc/{pid}/root/dev").used)
+
     def check_process(self, size: int) -> None:
         """Raise MeshError "memory-limit" if one process that held `size` bytes broke the limit."""
         if size > self._bytes_max:
             raise MeshError(*limits.out_of_memory(self._bytes_max))
+
+
+class PortWatch:
+    """Reports the first TCP port on which a command is seen to listen.
+
+    Most servers start with their command, so the searches become rarer as it runs.
+    """
+
+    def __init__(self, report: Callable[[int], None]) -> None:
+        self._report = report
+        self._pause_s = SAMPLE_S
+        self._due = 0.0
+
+    def sample(self, pids: Collection[int]) -> None:
+        """Search the command's processes if that is due. Call this every `SAMPLE_S`."""
+        if time.monotonic() < self._due:
+            return
+        begun = time.thread_time()
+        port = listening_port(pids)
+        self._pause_s = min(1.25 * self._pause_s, _PORTS_PAUSE_MAX_S)
+        self._due = time.monotonic() + max(self._pause_s, _REST * (time.thread_time() - begun))
+        if port is not None:
+            self._due = math.inf
+            self._report(port)
 
 
 def _too_many_open_files() -> MeshError:

@@ -22,6 +22,7 @@ from meshd.host.workers.sandbox.mounts import (
     Namespace,
     apply_mounts,
     enter_namespace,
+    leave_network,
     plan_mounts,
 )
 from meshd.host.workers.sandbox.namespace_cache import NamespaceCache
@@ -73,6 +74,8 @@ class Confinement(msgspec.Struct, frozen=True):
     """Whether the process may change its own folder."""
     image: ImageRoot | None = None
     """The container image that a command sees in place of the machine's files, if any."""
+    own_network: bool = False
+    """Whether a command gets a network namespace of its own. A strict one needs none."""
 
     def exposing(self, *folders: os.PathLike[str] | str) -> Confinement:
         """Return a copy that can also read `folders`, which may be inside the daemon's home."""
@@ -101,12 +104,13 @@ def confining(
     with ExitStack() as cleanup:
         if confinement is not None and confinement.image is not None:
             load_functions()
-            mounts = ImageMounts(confinement.image, Path(os.fsdecode(confinement.folder)))
-            steps += _image_steps(mounts, streams, is_strict=confinement.strict)
+            steps += _image_steps(confinement, confinement.image, streams)
         elif confinement is not None:
             load_functions()
             if confinement.namespace is not None:
                 steps.append(_namespaces().entrance(confinement.namespace, _mounts(confinement)))
+            if confinement.own_network:
+                steps.append(leave_network)
             steps += _restrictions(confinement, streams, cleanup)
         yield partial(_perform_or_exit, steps)
 
@@ -146,7 +150,7 @@ def _restrictions(
 
 
 def _image_steps(
-    mounts: ImageMounts, streams: Sequence[int], *, is_strict: bool
+    confinement: Confinement, image: ImageRoot, streams: Sequence[int]
 ) -> list[Callable[[], None]]:
     """Prepare a command's image, and return the steps that confine the command to it."""
 
@@ -157,8 +161,12 @@ def _image_steps(
             ruleset.grant_open(stream, landlock.WRITE)
         ruleset.enforce()
 
+    is_strict = confinement.strict
+    mounts = ImageMounts(image, Path(os.fsdecode(confinement.folder)))
     mounts.prepare(has_network=not is_strict)
     steps: list[Callable[[], None]] = [partial(mounts.enter, is_strict=is_strict)]
+    if confinement.own_network:
+        steps.append(leave_network)
     steps.append(partial(drop_privileges, _OWN_FILES))
     if is_strict:
         steps += [deny_other_files, network_filter(for_drivers=False).enforce]

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 from contextlib import suppress
 from pathlib import Path
 
@@ -23,6 +24,7 @@ import msgspec
 from meshd.host.images.paths import resolve_inside
 from meshd.host.workers.sandbox.mounts import bind, enter_namespace
 from meshd.host.workers.sandbox.syscalls import call
+from protocols.jobspec import SHM_MB
 
 _DEVICES = ("null", "zero", "full", "random", "urandom", "tty")
 """The devices that the OCI runtime specification gives every container."""
@@ -52,6 +54,10 @@ class ImageRoot(msgspec.Struct, frozen=True):
     """The working directory, relative to the image's root and free of symbolic links."""
     user: tuple[int, int] = (0, 0)
     """The uid and gid as which the daemon's user appears to the command."""
+    shm_mb: int = SHM_MB
+    """The size of /dev/shm, in mebibytes."""
+    stop_signal: int = signal.SIGTERM.value
+    """The signal that asks the command to end."""
 
     @property
     def own_working_dir(self) -> Path:
@@ -79,6 +85,7 @@ class ImageMounts:
 
     def __init__(self, image: ImageRoot, folder: Path) -> None:
         self._user = image.user
+        self._shm_mb = image.shm_mb
         self._tree = Path(os.fsdecode(image.tree))
         self._working_dir = Path(os.fsdecode(image.working_dir))
         self._folder = folder
@@ -108,7 +115,7 @@ class ImageMounts:
             _overlay(lower, self._folder, self._scratch / "work-job", root / self._working_dir)
         bind(Path("/proc"), root / "proc", is_writable=not is_strict)
         bind(Path("/sys"), root / "sys", is_writable=False)
-        _mount_devices(root / "dev", has_terminals=not is_strict)
+        _mount_devices(root / "dev", self._shm_mb, has_terminals=not is_strict)
         os.chdir(root)
         call("pivot_root", b".", b".")  # This stacks the old root on the new (pivot_root(2)).
         call("umount2", b".", _DETACH)
@@ -171,9 +178,9 @@ def _bind_entries(source: Path, target: Path) -> None:
             bind(entry, place, is_writable=False)
 
 
-def _mount_devices(folder: Path, *, has_terminals: bool) -> None:
-    """Mount a private /dev, whose size of 64 MiB is Docker's default for /dev/shm."""
-    call("mount", b"meshd", bytes(folder), b"tmpfs", 0, b"mode=755,size=64m,nr_inodes=16k")
+def _mount_devices(folder: Path, shm_mb: int, *, has_terminals: bool) -> None:
+    """Mount a private /dev, whose space is that of /dev/shm."""
+    call("mount", b"meshd", bytes(folder), b"tmpfs", 0, b"mode=755,size=%dm,nr_inodes=16k" % shm_mb)
     for name in _DEVICES:
         if Path("/dev", name).exists() and (has_terminals or name != "tty"):
             (folder / name).touch()

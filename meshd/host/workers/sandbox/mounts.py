@@ -7,7 +7,9 @@ with a bind mount. See mount_namespaces(7) and user_namespaces(7).
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
+import socket
 import struct
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -26,6 +28,15 @@ _CLONE_NEWNS = 0x20000
 
 _CLONE_NEWUSER = 0x10000000
 """The `unshare` flag for a new user namespace (linux/sched.h)."""
+
+_CLONE_NEWNET = 0x40000000
+"""The `unshare` flag for a new network namespace (linux/sched.h)."""
+
+_SIOCSIFFLAGS = 0x8914
+"""The `ioctl` request that sets the flags of a network interface (netdevice(7))."""
+
+_LOOPBACK_UP = struct.pack("16sH22x", b"lo", 1)
+"""A `struct ifreq` that sets IFF_UP on the loopback interface."""
 
 _BIND = 0x1000 | 0x4000
 """The `mount` flags MS_BIND and MS_REC, which bind a folder with the mounts below it."""
@@ -104,6 +115,13 @@ def enter_namespace(namespace: Namespace, ids: tuple[int, int] | None = None) ->
         _write("/proc/self/uid_map", b"%d %d 1" % (inner_user, user))
         _write("/proc/self/gid_map", b"%d %d 1" % (inner_group, group))
     call("mount", None, b"/", None, _FOLLOW_HOST, None)
+
+
+def leave_network() -> None:
+    """Move this process to a new network namespace, which has only a loopback interface."""
+    call("unshare", _CLONE_NEWNET)
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
+        fcntl.ioctl(control, _SIOCSIFFLAGS, _LOOPBACK_UP)
 
 
 def apply_mounts(mounts: Sequence[Mount]) -> None:

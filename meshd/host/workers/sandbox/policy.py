@@ -22,6 +22,8 @@ from functools import cache
 from pathlib import Path
 from typing import Literal
 
+import msgspec
+
 import meshd
 from meshd.host.adapters.home_folder import home_folder
 from meshd.host.config import SandboxLevel
@@ -149,6 +151,21 @@ class Sandbox:
             raise MeshError("command-not-allowed", f"this daemon cannot run images: {obstacle}")
         own = os.fsencode(os.path.realpath(folder))
         return Confinement(self.level == "strict", "user", own, image=image)
+
+    def without_network(self, confinement: Confinement | None, folder: Path) -> Confinement:
+        """Return a command's confinement, which may be None, with a network of its own added.
+
+        Raises:
+            MeshError: "command-not-allowed" if this machine offers no namespaces.
+        """
+        if confinement is None:
+            support = kernel_support()
+            if support.namespace is None:
+                message = f"this node cannot run --network none: {support.basic_obstacle}"
+                raise MeshError("command-not-allowed", f"{message}; use other nodes")
+            own = os.fsencode(os.path.realpath(folder))
+            confinement = Confinement(False, support.namespace, own)
+        return msgspec.structs.replace(confinement, own_network=not confinement.strict)
 
     def for_runtime(self, folder: Path, *, may_write: bool = True) -> Confinement | None:
         """Return the confinement of a worker for ONNX or WebAssembly, or None if it has none.
