@@ -20,10 +20,12 @@ from typing import Any, ClassVar, NamedTuple, NoReturn, ParamSpec, TypeVar
 from meshd.apps.executor.errors import BrokenMeshExecutor
 from meshd.apps.executor.pickling import (
     FunctionCache,
+    Need,
     StoredValue,
     duration_key,
     pack_value,
     pickled,
+    stored_values,
 )
 from meshd.apps.executor.worker.frames import is_plain
 from meshd.client.connection import CHUNK_BYTES
@@ -50,7 +52,7 @@ class _Function(NamedTuple):
 
     key: Any
     code: tuple[bytes, bool]
-    needs: tuple[StoredValue, ...]
+    needs: tuple[Need, ...]
 
 
 @dataclass(frozen=True)
@@ -327,7 +329,7 @@ class MeshExecutor(Executor):
             (arguments, more), inputs = pickle_arguments(args, kwargs)
             needs += more
             size_bytes = len(arguments)
-        if needs and any(value.executor != self._session.id for value in needs):
+        if needs and any(value.executor != self._session.id for value in stored_values(needs)):
             raise ValueError("a stored value belongs to another executor; call put on this one")
         if not function.code[1]:
             size_bytes += len(function.code[0])

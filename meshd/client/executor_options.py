@@ -97,7 +97,8 @@ def open_executor(
     options: WorkerOptions,
 ) -> MeshExecutor:
     """Open an executor and wait for its first worker. `Mesh.executor` describes the arguments."""
-    from meshd.apps.executor.pickling import pickled
+    from meshd.apps.executor.inheritance import Inheritance
+    from meshd.apps.executor.pickling import pickled, stored_values
     from meshd.client.executor import MeshExecutor  # cloudpickle would slow down every command
     from meshd.client.executor_session import ExecutorSession, check_daemon_in_call
 
@@ -111,7 +112,7 @@ def open_executor(
     if initializer is not None and not callable(initializer):
         raise TypeError("initializer must be a callable")
     setup = None if initializer is None else pickled((initializer, tuple(initargs)))
-    if setup is not None and setup.needs:
+    if setup is not None and stored_values(setup.needs):
         raise ValueError("a stored value belongs to another executor; pass the value itself")
     job = worker_job(options)
     check_daemon_in_call(client)
@@ -120,7 +121,9 @@ def open_executor(
 
         add_requirements(client, job, requirements, may_wait=bool(wait_s))
     upload(client, job.blobs)
-    executor = MeshExecutor(ExecutorSession(client, retries, setup, calls_max), workers)
+    inheritance = Inheritance(options.get("env") or {}, ONE_CORE)
+    session = ExecutorSession(client, retries, setup, inheritance, calls_max)
+    executor = MeshExecutor(session, workers)
     wait_s = wait_s and min(wait_s, sys.float_info.max)  # JSON has no infinity
     try:
         executor.start({"spec": job.spec, "workers": workers, "wait_s": wait_s})
@@ -167,6 +170,8 @@ def worker_job(options: WorkerOptions) -> BuiltJob:
 
 def _job_document(options: dict[str, Any]) -> dict[str, Any]:
     """Arrange the options as the document of a job file, so that they are checked like one."""
+    from meshd.apps.executor.inheritance import interpreter_environment
+
     known = list(WorkerOptions.__annotations__)
     for name in options:
         if name not in known:
@@ -179,7 +184,8 @@ def _job_document(options: dict[str, Any]) -> dict[str, Any]:
             given[name] = [given[name]]
     if isinstance(given.get("region"), str):
         given["region"] = {"place": given["region"]}
-    given["env"] = ONE_CORE | dict(given.get("env", {}))
+    # The seed is as random as this process's own, and is the same for all of its executors.
+    given["env"] = ONE_CORE | interpreter_environment(hash("meshd")) | dict(given.get("env", {}))
     placement = _changed(given.pop("placement", Placement()))
     limits = {"memory_mb": MEMORY_MB, "wall_s": WALL_S} | _changed(given.pop("limits", Limits()))
     placement |= {name: given.pop(name) for name in Placement.__struct_fields__ if name in given}

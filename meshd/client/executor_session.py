@@ -19,6 +19,7 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import cache, partial
 from http.client import HTTPConnection
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -34,10 +35,13 @@ from meshd.apps.executor.dispatch import (
     StopCalls,
 )
 from meshd.apps.executor.errors import BrokenMeshExecutor, CallStopped, WorkerLost, exception_of
+from meshd.apps.executor.inheritance import Inheritance
 from meshd.apps.executor.own_modules import OwnModules
 from meshd.apps.executor.pickling import Pickled, pickled
 from meshd.apps.executor.schema import ExecutorReport
 from meshd.apps.executor.worker.frames import NODE_VARIABLE, FrameKind, Outcome, frame
+
+from meshd.apps.executor.script_folder import ScriptFolder
 from meshd.client.connection import Client
 from meshd.client.executor_monitor import ExecutorMonitor
 from meshd.client.worker_link import PendingCall, WorkerLink
@@ -65,6 +69,7 @@ class ExecutorSession:
         client: The connection to the daemon.
         retries: How often a call is rerun after the loss of a worker, or None for no limit.
         initializer: The pickled initializer and its arguments, or None.
+        inheritance: The source of the settings that workers take over.
         calls_max: The number of calls after which a worker is replaced, or None for no limit.
     """
 
@@ -73,6 +78,7 @@ class ExecutorSession:
         client: Client,
         retries: int | None,
         initializer: Pickled | None,
+        inheritance: Inheritance,
         calls_max: int | None = None,
     ) -> None:
         self.id = ""
@@ -92,6 +98,12 @@ class ExecutorSession:
         self._waiting_threads = 0
         self._retries = retries
         self._initializer = initializer
+        self._inheritance = inheritance
+        self._folder = ScriptFolder(inheritance.warn)
+        self._first_settings = b""
+        """The frame with the settings under which the initializer runs."""
+        self._later_settings = b""
+        """The frame with the changes up to the first call, when a process pool would fork."""
         self._modules = OwnModules()
         self._names: frozenset[str] = frozenset()
         self._calls: dict[int, PendingCall] = {}
@@ -109,6 +121,9 @@ class ExecutorSession:
             MeshError: The daemon's reason for refusing the executor.
         """
         self._names = self._modules.names()
+        self._first_settings = frame(FrameKind.SETTINGS, (self._inheritance.changed_settings(), {}))
+        self._folder.refresh(is_forced=True)
+        self._folder.opened = self._folder.mark()
         rows = self.client.lines_of("/v1/executors", **request)
         opened = next(rows, None)
         if opened is None:
@@ -155,6 +170,11 @@ class ExecutorSession:
     def submit(self, calls: Sequence[PendingCall]) -> None:
         """Queue calls, after waiting if unfinished calls hold too much memory."""
         names = self._modules.names()
+        if not self._later_settings:
+            self._inherit(names)
+        elif not self._calls:
+            self._folder.refresh()
+        mark = self._folder.mark()
         with self.changed:
             while self._held_bytes > HELD_BYTES_MAX and not self.is_own_thread:
                 self.changed.wait()
@@ -162,6 +182,7 @@ class ExecutorSession:
             self._names = names
             self.monitor.wake()
             for call in calls:
+                call.mark = mark
                 if call.is_blocked:
                     self._watch_inputs(call)
                 self._calls[call.number] = call
@@ -179,6 +200,22 @@ class ExecutorSession:
             rest.future.set_running_or_notify_cancel()
         elif self._cancels_unsent_calls:
             rest.future.cancel()
+
+    def _inherit(self, names: frozenset[str]) -> None:
+        """Send all workers what they would inherit if they were forked now."""
+        with self.changed:
+            if self._later_settings:
+                return
+            settings = self._inheritance.changed_settings()
+            variables = self._inheritance.suspect_variables(names)
+            self._later_settings = frame(FrameKind.SETTINGS, (settings, variables))
+            for link in self.links.values():
+                link.prepare(names, ())
+                link.send(self._later_settings)
+            with suppress(OSError):  # The working directory has been deleted.
+                self._folder.root = Path.cwd()
+            self._folder.refresh(is_forced=True)
+        self._inheritance.warn_of_what_stays()
 
     def stop(self, numbers: Iterable[int]) -> None:
         """Cancel the unfinished ones of these calls, or interrupt them if they have been sent."""
@@ -271,6 +308,7 @@ class ExecutorSession:
         else:
             error = failed_input.exception()
         call.inputs = ()
+        call.mark = call.mark._replace(changes=self._folder.mark().changes)
         with self.changed:
             is_failing = error is not None and self._may_start(call)
             if is_failing:
@@ -375,7 +413,9 @@ class ExecutorSession:
     def _on_report(self, report: ExecutorReport, links: dict[int | None, WorkerLink]) -> None:
         match report.event:
             case "started":
-                links[report.worker] = link = WorkerLink(report, self._modules)
+                links[report.worker] = link = WorkerLink(
+                    report, self._modules, self._inheritance, self._folder
+                )
                 self._add(link)
             case "retiring":
                 with self.changed:
@@ -405,7 +445,10 @@ class ExecutorSession:
         initializer = self._initializer
         with self.changed:
             link.prepare(self._names, ())
+            link.send(self._first_settings)
+            link.send(self._folder.opened)
             link.send(frame(FrameKind.SETUP, (environment, initializer and initializer.data)))
+            link.send(self._later_settings)
             self.links[link.number] = link
             self._has_had_worker = True
             self.dispatcher.on_started(link.number)
@@ -435,6 +478,7 @@ class ExecutorSession:
             link.run(self.client, self._on_message)
         finally:
             link.close()
+            link.files.discard()
             ended = link.ending.result()
             with self.changed:
                 self.links.pop(link.number, None)
@@ -453,6 +497,8 @@ class ExecutorSession:
     def _on_message(self, link: WorkerLink, kind: int, message: Any) -> None:
         now = time.monotonic_ns()
         if kind == FrameKind.ANSWERS:
+            if link.files.staged:
+                message = [self._with_files(link, *answer) for answer in message]
             self._on_answers(link, message, now)
         elif kind == FrameKind.SPLIT:
             with self.changed:
@@ -470,6 +516,8 @@ class ExecutorSession:
             error.__cause__ = exception_of(message, node)
             self.abort(error)
         else:
+            if failure := self._folder.commit(link.files, None, self._folder.opened):
+                self._inheritance.warn(f"in the initializer, {failure}")
             with self.changed:
                 link.is_ready = True
                 self._failed_starts = 0
@@ -478,6 +526,16 @@ class ExecutorSession:
                 self.changed.notify_all()
         if self.is_shut_down:
             self._release_if_done()
+
+    def _with_files(self, link: WorkerLink, number: int, took_ns: int, *outcome: Any) -> Any:
+        """Commit the files of a call, and return its answer, which fails if a file is lost."""
+        call = self._calls.get(number)
+        error = None if call is None else self._folder.commit(link.files, number, call.mark)
+        if error is not None and outcome[0] == Outcome.RAISED:
+            self._inheritance.warn(str(error))
+        elif error is not None:
+            outcome = (Outcome.RAISED, (pickle.dumps(error), str(error), "The call had returned."))
+        return number, took_ns, *outcome
 
     def _on_answers(self, link: WorkerLink, answers: list[Any], now: int) -> None:
         with self.changed:

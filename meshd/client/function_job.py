@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ast
 import io
+import logging
 import pickle
 import re
 import sys
@@ -19,8 +20,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from meshd.apps.executor.inheritance import interpreter_environment
 from meshd.apps.executor.own_modules import OwnModules
-from meshd.apps.executor.pickling import pickled
+from meshd.apps.executor.pickling import pickled, stored_values
 from meshd.apps.executor.program import PROGRAM_FILE, worker_program
 from meshd.apps.executor.worker.batch import RESULTS_MAGIC
 from meshd.apps.executor.worker.frames import PACKAGE
@@ -77,7 +79,9 @@ def build_function_job(job: Job, folder: Path) -> BuiltJob:
     roomy = {"memory_mb": MEMORY_MB, "output_mb": OUTPUT_MB, "wall_s": WALL_S}
     if job.limits == usual:
         keys["limits"] = roomy
-    keys |= {"command": ["python", _FUNCTION_FILE], "env": ONE_CORE | keys.get("env", {})}
+    # The seed is fixed, so that every run of a script submits the same job.
+    environment = ONE_CORE | interpreter_environment(1) | keys.get("env", {})
+    keys |= {"command": ["python", _FUNCTION_FILE], "env": environment}
     if isinstance(count := keys.get("shards", SHARDS), int):
         keys["shards"] = min(count, max(1, len(items)))
     name = str(getattr(job.function, "__name__", "function"))[:128]
@@ -122,7 +126,10 @@ def _pickle(value: object, key: str) -> bytes:
         data, needs = pickled(value)
     except (pickle.PicklingError, TypeError, AttributeError, ValueError, RuntimeError) as error:
         raise InputError("bad-job-file", f"the job's {key} cannot be pickled: {error}") from error
-    if needs:
+    if len(needs) > len(stored_values(needs)):
+        message = "a job gets a copy of a memmap or shared array, so its writes do not come back"
+        logging.getLogger("meshd").warning('%s; open it with mode="r"', message)
+    if stored_values(needs):
         raise InputError("bad-job-file", "a stored value ends with its executor; pass the value")
     return data
 

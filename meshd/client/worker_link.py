@@ -12,13 +12,24 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 from meshd.apps.executor.dispatch import Call, SendBatch
+from meshd.apps.executor.inheritance import Inheritance
 from meshd.apps.executor.own_modules import OwnModules
-from meshd.apps.executor.pickling import StoredValue
+from meshd.apps.executor.pickling import Need, stored_values
 from meshd.apps.executor.schema import ExecutorReport
-from meshd.apps.executor.worker.frames import FrameKind, FrameReader, LogSettings, frame, raw_frame
+from meshd.apps.executor.script_folder import FolderMark, ScriptFolder, WorkerFiles
+from meshd.apps.executor.shared_arrays import apply_writes
+from meshd.apps.executor.worker.frames import (
+    FileChange,
+    FrameKind,
+    FrameReader,
+    LogSettings,
+    frame,
+    raw_frame,
+)
 from meshd.client.connection import CHUNK_BYTES, Client, DuplexRequest
 from meshd.client.executor_futures import MeshFuture
 from meshd.client.executor_logging import handle_record, log_settings
@@ -38,7 +49,9 @@ class PendingCall(Call):
     """
     inputs: Sequence[Future[Any]] = ()
     """The futures among the arguments, for as long as the call is blocked."""
-    needs: tuple[StoredValue, ...] = ()
+    needs: tuple[Need, ...] = ()
+    mark: FolderMark = field(default=FolderMark())
+    """The state of the script's folder when the call was submitted, or was unblocked."""
     future: MeshFuture[Any] = field(kw_only=True)
 
     def encoded_arguments(self) -> object:
@@ -52,7 +65,13 @@ class WorkerLink:
     The methods that send never block. The caller must hold the executor's lock for them.
     """
 
-    def __init__(self, started: ExecutorReport, modules: OwnModules) -> None:
+    def __init__(
+        self,
+        started: ExecutorReport,
+        modules: OwnModules,
+        inheritance: Inheritance,
+        folder: ScriptFolder,
+    ) -> None:
         assert started.worker is not None
         self.started = started
         self.number = started.worker
@@ -71,15 +90,18 @@ class WorkerLink:
         """The daemon's report of the worker's end."""
         self.parts: dict[int, bytearray] = {}
         """The pieces of large results that have arrived so far, by call number."""
+        self.files = WorkerFiles()
         self._modules = modules
-        self._outbox: queue.SimpleQueue[bytes | SendBatch | None] = queue.SimpleQueue()
+        self._inheritance = inheritance
+        self._folder = folder
+        self._outbox: queue.SimpleQueue[bytes | SendBatch | FolderMark | None] = queue.SimpleQueue()
         self._sent_names: frozenset[str] = frozenset()
         self._sent_logging: LogSettings | None = None
         self._sent_values: set[str] = set()
         decoder = codecs.getincrementaldecoder("utf-8")
         self._decoders = {descriptor: decoder("replace") for descriptor in (1, 2)}
 
-    def prepare(self, names: frozenset[str], needs: Sequence[StoredValue]) -> None:
+    def prepare(self, names: frozenset[str], needs: Sequence[Need]) -> None:
         """Send module names and logging settings if they changed, and missing stored values."""
         if (settings := log_settings()) != self._sent_logging:
             self._sent_logging = settings
@@ -87,13 +109,13 @@ class WorkerLink:
         if names is not self._sent_names:
             self._sent_names = names
             self._outbox.put(frame(FrameKind.MODULES, names))
-        for value in needs:
+        for value in stored_values(needs) if needs else ():
             if value.cid not in self._sent_values:
                 self._sent_values.add(value.cid)
                 self._outbox.put(raw_frame(FrameKind.FETCH, value.cid.encode()))
 
-    def send(self, message: bytes | SendBatch) -> None:
-        """Queue a frame, or a batch that the writing thread encodes."""
+    def send(self, message: bytes | SendBatch | FolderMark) -> None:
+        """Queue a frame, a batch, or the files up to a mark. The writing thread encodes them."""
         self._outbox.put(message)
 
     def drop(self, cid: str) -> None:
@@ -131,9 +153,36 @@ class WorkerLink:
                 self._outbox.put(frame(FrameKind.SOURCE, (message, self._modules.source(message))))
             case FrameKind.PART:
                 self.parts.setdefault(message[0], bytearray()).extend(message[1])
-            case _:
+            case FrameKind.ANSWERS | FrameKind.HANDED_BACK | FrameKind.READY:
                 self.is_state_known &= kind != FrameKind.ANSWERS
                 on_message(self, kind, message)
+            case _:
+                self._on_effect(kind, message)
+
+    def _on_effect(self, kind: int, message: Any) -> None:
+        """Handle a message about something that a forked worker would share with this process."""
+        match kind:
+            case FrameKind.WARNING:
+                self._inheritance.warn(f"{message} (on {self.started.node_name})")
+            case FrameKind.VARIABLES:
+                self._inheritance.on_fingerprints(message)
+            case FrameKind.WRITES:
+                if warning := apply_writes(message):
+                    self._inheritance.warn(warning)
+            case FrameKind.FILE_PART:
+                self._folder.stage(self.files, message)
+            case FrameKind.SAVED:
+                self.files.on_saved(message[0], FileChange(*message[1:]))
+            case FrameKind.OUTSIDE:
+                self._check_shared(*message)
+
+    def _check_shared(self, path: str, inode: int) -> None:
+        """Warn of a file outside the worker's folder, unless this process sees the same file."""
+        with suppress(OSError):
+            if Path(path).stat().st_ino == inode:
+                return
+        message = f"a call has written {path}, which stays on {self.started.node_name}"
+        self._inheritance.warn(f"{message}; only relative paths below your folder come back")
 
     def _print(self, descriptor: int, data: bytes) -> None:
         """Write what a call has printed to the same stream of this process, unchanged."""
@@ -148,12 +197,26 @@ class WorkerLink:
 
     def _write(self, request: DuplexRequest) -> None:
         while (message := self._outbox.get()) is not None:
-            data = message if isinstance(message, bytes) else _batch_frame(message)
+            data = self._encode(message)
             del message  # The calls hold their stored values.
             for offset in range(0, len(data), CHUNK_BYTES):
                 if not request.write(data[offset : offset + CHUNK_BYTES]):
                     return
         request.write(b"")
+
+    def _encode(self, message: bytes | SendBatch | FolderMark) -> bytes:
+        if isinstance(message, bytes):
+            return message
+        if isinstance(message, FolderMark):
+            return self._files_frame(message.changes)
+        marks = (call.mark.changes for call in message.calls if isinstance(call, PendingCall))
+        return self._files_frame(max(marks)) + _batch_frame(message)
+
+    def _files_frame(self, changes: int) -> bytes:
+        """Return the files that calls had saved by some moment, if the worker lacks any."""
+        if changes <= self.files.position:
+            return b""
+        return frame(FrameKind.FILES, self._folder.updates(self.files, changes))
 
 
 def _batch_frame(batch: SendBatch) -> bytes:

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import copyreg
 import dis
 import io
 import operator
 import pickle
 import pkgutil
 import sys
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn, TypeAlias
 
+from meshd.apps.executor.shared_arrays import SharedArray, shared_array
 from meshd.apps.executor.worker import definitions
 from meshd.apps.executor.worker.frames import ALIGNMENT, HEADER, PACKAGE, PLAIN_TYPES, FrameKind
 from meshd.apps.executor.worker.pickler import ScriptPickler, ScriptUses
@@ -32,6 +34,18 @@ _IMMUTABLE = PLAIN_TYPES | {str, bytes}
 
 _GLOBAL_GENERATORS = {"random": "_inst", "numpy.random.mtrand": "_rand"}
 """The modules whose functions are methods of a hidden random generator, and that object's name."""
+
+_UNSHARED = {
+    "multiprocessing.connection": "Pipe",
+    "multiprocessing.heap": "Value or Array",
+    "multiprocessing.queues": "Queue",
+    "multiprocessing.sharedctypes": "Value or Array",
+    "multiprocessing.synchronize": "Lock, Event or Semaphore",
+}
+"""The objects of `multiprocessing` that only its own processes can share, by their modules."""
+
+_MEMOIZE_GLOBALS = f"c{PACKAGE}.state\nGLOBALS\n".encode() + pickle.MEMOIZE + pickle.POP
+"""The opcodes that make the worker's globals the first entry of an unpickler's memo."""
 
 _ABSENT = object()
 """The placeholder for a name in a function's code that is not one of its globals."""
@@ -65,19 +79,26 @@ class StoredValue:
         return self
 
 
+Need: TypeAlias = StoredValue | SharedArray
+"""Something that must outlive a call: a value that it loads, or an array that it may write to."""
+
+
 class Pickled(NamedTuple):
-    """A pickle, and the stored values that a worker needs in order to load it."""
+    """A pickle, and the stored values and shared arrays that occur in it."""
 
     data: bytes
-    needs: tuple[StoredValue, ...] = ()
+    needs: tuple[Need, ...] = ()
+
+
+def stored_values(needs: Iterable[Need]) -> list[StoredValue]:
+    """Return the needs that a worker must fetch."""
+    return [need for need in needs if isinstance(need, StoredValue)]
 
 
 def pickled(value: object) -> Pickled:
     """Pickle a function or its arguments for a worker."""
-    file = io.BytesIO()
-    pickler = _CallPickler(file)
-    pickler.dump(value)
-    return Pickled(file.getvalue(), tuple(pickler.needs.values()))
+    file, pickler = _dump(value, None)
+    return Pickled(file.getvalue(), (*pickler.needs.values(), *pickler.arrays))
 
 
 def pack_value(value: object) -> tuple[list[memoryview], tuple[StoredValue, ...], ScriptUses]:
@@ -87,9 +108,7 @@ def pack_value(value: object) -> tuple[list[memoryview], tuple[StoredValue, ...]
     arrays without copying them. `meshd/apps/executor/worker/state.py` reads it.
     """
     buffers: list[pickle.PickleBuffer] = []
-    file = io.BytesIO()
-    pickler = _CallPickler(file, buffers.append)
-    pickler.dump(value)
+    file, pickler = _dump(value, buffers)
     pieces = []
     for piece in (file.getbuffer(), *(buffer.raw() for buffer in buffers)):
         header = HEADER.pack(FrameKind.BLOB, len(piece)).ljust(ALIGNMENT, b"\0")
@@ -97,12 +116,51 @@ def pack_value(value: object) -> tuple[list[memoryview], tuple[StoredValue, ...]
     return [piece for piece in pieces if piece], tuple(pickler.needs.values()), pickler.uses
 
 
+def _dump(value: object, buffers: list[Any] | None) -> tuple[io.BytesIO, _CallPickler]:
+    """Pickle a value, with its buffers out of band if there is a list for them.
+
+    A library's decorator may keep the dictionary of the script's globals, as pydantic's do. That
+    must stand for the worker's globals, and not be copied whole. A pickler has no hook for a
+    dictionary, so the pickle is begun again with that dictionary in its memo.
+    """
+    file = io.BytesIO()
+    pickler = _CallPickler(file, None if buffers is None else buffers.append)
+    try:
+        pickler.dump(value)
+        return file, pickler
+    except _DecoratorFound as found:
+        name = found.args[0]
+    file = io.BytesIO()
+    file.write(_MEMOIZE_GLOBALS)
+    if buffers is not None:
+        buffers.clear()
+    pickler = _CallPickler(file, None if buffers is None else buffers.append)
+    script = vars(sys.modules["__main__"])
+    pickler.memo = {id(script): (0, script)}
+    pickler.has_globals = True
+    try:
+        pickler.dump(value)
+    except (pickle.PicklingError, TypeError) as error:
+        error.add_note(f"If the decorator of {name} holds that object, define {name} in a module.")
+        raise
+    return file, pickler
+
+
+class _DecoratorFound(BaseException):
+    """Ends a pickle at a function of the script that a library has decorated, and names it."""
+
+
 class _CallPickler(ScriptPickler):
     """The caller's pickler, which also replaces each `StoredValue` with a lookup on the worker."""
+
+    has_globals = False
+    """Whether the memo holds the script's globals."""
 
     def __init__(self, file: io.BytesIO, on_buffer: Callable[[Any], None] | None = None) -> None:
         super().__init__(file, PACKAGE, vars(sys.modules["__main__"]), on_buffer)
         self.needs: dict[str, StoredValue] = {}
+        self.arrays: list[SharedArray] = []
+        self._is_storing = on_buffer is not None
 
     def reducer_override(self, value: object) -> Any:
         if type(value) is StoredValue:
@@ -110,9 +168,71 @@ class _CallPickler(ScriptPickler):
             uses = () if value.cid in self.needs else self.refreshed(value.uses)
             self.needs.update({each.cid: each for each in (*value.needs, value)})
             return definitions.stored_value, (value.cid, *uses)
+        if type(value) is FunctionType and not self.has_globals:
+            is_wrapper = value.__module__ == "__main__" and "__wrapped__" in vars(value)
+            if is_wrapper and value.__globals__ is not self._script:
+                raise _DecoratorFound(value.__qualname__)
         if name := _sampler_name(value):
             return _Named(name).__reduce__()
-        return super().reducer_override(value)
+        if str(type(value).__module__).startswith("multiprocessing."):
+            return _reduce_shared_object(value)
+        if issubclass(type(value), getattr(sys.modules.get("numpy"), "ndarray", ())):
+            return self._reduce_array(value)
+        reduced = super().reducer_override(value)
+        if reduced is NotImplemented and self.has_globals and _forwards_attributes(type(value)):
+            parts = (*value.__reduce_ex__(self.proto), None, None, None)[:5]
+            return *parts, _Named(f"{PACKAGE}.state:restore")
+        return reduced
+
+    def _reduce_array(self, array: Any) -> Any:
+        """Reduce an array in shared memory so that the worker reports what calls write to it."""
+        shared = shared_array(array)
+        if shared is None:
+            return NotImplemented
+        copy = _Reduced(array.__reduce_ex__(self.proto))
+        if self._is_storing:
+            return _Named(f"{PACKAGE}.shared_memory:read_only"), (copy,)
+        self.arrays.append(shared)
+        return _Named(f"{PACKAGE}.shared_memory:track"), (shared.token, copy)
+
+
+def _forwards_attributes(kind: Any) -> bool:
+    """Return whether `pickle` would ask the `__getattr__` of an empty object for `__setstate__`.
+
+    That often recurses for ever, in the parts of decorators that were never meant to be pickled.
+    """
+    if not hasattr(kind, "__getattr__") or hasattr(kind, "__setstate__"):
+        return False
+    is_default = (kind.__reduce__, kind.__reduce_ex__) == (object.__reduce__, object.__reduce_ex__)
+    return (
+        is_default
+        and not issubclass(kind, type | ModuleType)
+        and kind not in copyreg.dispatch_table
+    )
+
+
+def _reduce_shared_object(value: Any) -> Any:
+    """Refuse an object of `multiprocessing`, or reduce it so that a failure names the cause."""
+    kind = type(value)
+    if isinstance(value, BaseException):
+        return NotImplemented
+    if kind.__module__ in _UNSHARED:
+        message = f"a {_UNSHARED[kind.__module__]} of multiprocessing cannot be sent to a worker"
+        raise TypeError(f"{message}, which may be on another machine; return results instead")
+    if kind.__name__ == "SharedMemory" or hasattr(kind, "_callmethod"):
+        name = "SharedMemory" if kind.__name__ == "SharedMemory" else "Manager"
+        return _Named(f"{PACKAGE}.shared_memory:attach"), (name, *value.__reduce__())
+    return NotImplemented
+
+
+@dataclass(frozen=True, eq=False)
+class _Reduced:
+    """An object that has been reduced already."""
+
+    reduced: tuple[Any, ...]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self.reduced
 
 
 def _sampler_name(value: object) -> str:
@@ -140,6 +260,10 @@ class _Named:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return pkgutil.resolve_name, (self.name,)
+
+    def __call__(self, *arguments: object) -> NoReturn:
+        """Let `pickle` accept this object as the function that rebuilds another."""
+        raise AssertionError(f"{self.name} exists only on a worker")
 
 
 class FunctionCache:

@@ -10,7 +10,7 @@ import pickle
 import struct
 from collections.abc import Callable
 from enum import IntEnum
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 HEADER = struct.Struct(">BQ")
 """The start of a frame: its kind in one byte, and the length of its payload in eight."""
@@ -29,6 +29,12 @@ PLAIN_LENGTH_MAX = 256
 
 ALIGNMENT = 64
 """The boundary, in bytes, on which each buffer of a stored value starts."""
+
+FILE_PART_BYTES = 1 << 20
+"""Size of the pieces in which a file that a call has saved is streamed."""
+
+FROM_JOB = "job"
+"""The version of a file that came with the worker's job."""
 
 LogSettings: TypeAlias = tuple[dict[str, int], int, bool]
 """Loggers' levels by name, the level of `logging.disable`, and whether the root has a handler."""
@@ -61,6 +67,14 @@ class FrameKind(IntEnum):
     """The numbers of calls to interrupt, or to hand back if they have not started."""
     LOGGING = 10
     """The caller's `LogSettings`."""
+    SETTINGS = 11
+    """The pickles of process settings by name, and the paths of variables to report by module."""
+    FILES = 12
+    """The number of the worker's changes that the caller has handled, and a list of entries.
+
+    An entry is a path, a version and contents. The contents are None for a file to delete. For a
+    folder, they say whether the caller has files in it.
+    """
     READY = 16
     """None if the initializer has returned, or else its failure."""
     ANSWERS = 17
@@ -79,6 +93,33 @@ class FrameKind(IntEnum):
     """The attributes of a `logging.LogRecord`."""
     STATE = 23
     """Whether the calls answered so far have left state that a replacement would lack."""
+    WARNING = 24
+    """A message for the caller's log."""
+    VARIABLES = 25
+    """The fingerprints of variables that `SETTINGS` has named, by module and path."""
+    WRITES = 26
+    """The `ArrayWrites` of calls to one shared array."""
+    FILE_PART = 27
+    """The next piece of the contents that the next `SAVED` describes."""
+    SAVED = 28
+    """A call's number, or None for the initializer, followed by the fields of a `FileChange`."""
+    OUTSIDE = 29
+    """The path and the inode of a file that a call has written outside the worker's folder."""
+
+
+class FileChange(NamedTuple):
+    """A change that a call has made to the worker's folder."""
+
+    path: str
+    kind: str
+    """One of "replace", "append", "edit", "delete", "mkdir", "rmdir" and "discard".
+
+    An edit is any write that is not known to have ignored the file's earlier contents.
+    """
+    base: str
+    """The version of the file before the call, or "" if the worker did not have it."""
+    version: str
+    mode: int
 
 
 class Outcome(IntEnum):

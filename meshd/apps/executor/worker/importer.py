@@ -20,6 +20,7 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any, TypeAlias
 
+from .folder import HOLLOW
 from .frames import FrameKind
 from .pipe import Pipe
 
@@ -98,9 +99,9 @@ class CopyImporter(importlib.abc.MetaPathFinder):
 
     def _leave_out(self, path: Path, places: list[Path]) -> None:
         """Link to data among the job's `files`. If it is not there, using it raises an error."""
-        sent = next(filter(Path.exists, places), places[-1])
-        path.symlink_to(sent)
-        if not sent.exists():
+        sent = [place for place in places if place.exists() and str(place) not in HOLLOW]
+        path.symlink_to((sent or places[-1:])[0])
+        if not sent:
             if not self._left_out:
                 sys.addaudithook(self._refuse_left_out)
             self._left_out += (f"{path}/",)

@@ -17,8 +17,10 @@ import traceback
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
+from .folder import WorkerFolder
 from .frames import FrameKind, FrameReader, Outcome, is_plain
 from .importer import CallerImporter
 from .inputs import RESULTS
@@ -26,8 +28,12 @@ from .logs import RecordForwarder
 from .pipe import CapturedOutput, Pipe
 from .results import failure_of, pickle_result
 from .spans import RunningSpan, SpanItems, restored
+
+from .settings import apply_settings
+from .shared_memory import COPIES, take_writes
 from .state import SCRIPT, VALUES
 from .stopping import Interrupter
+from .variables import VariableReports
 
 WATCH_S = 0.05
 """Interval at which a running batch is checked, and its answers and output so far are sent."""
@@ -56,11 +62,20 @@ class Batch:
 class CallRunner:
     """Runs the calls that arrive on a pipe."""
 
-    def __init__(self, pipe: Pipe, outputs: list[CapturedOutput], importer: CallerImporter) -> None:
+    def __init__(
+        self,
+        pipe: Pipe,
+        outputs: list[CapturedOutput],
+        importer: CallerImporter,
+        folder: WorkerFolder,
+    ) -> None:
+        self._folder = folder
+        self._variables = VariableReports()
         self._pipe = pipe
         self._outputs = outputs
         self._importer = importer
-        self._inbox: queue.SimpleQueue[Any] = queue.SimpleQueue()
+        self._inbox: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
+        """The tasks of the main thread, in the order of their frames."""
         self._batches: deque[Batch] = deque()
         """The running batch, followed by those that wait."""
         self._answers: list[tuple[int, int, int, Any]] = []
@@ -85,16 +100,22 @@ class CallRunner:
 
     def run(self) -> None:
         """Run the initializer, then every batch, until the reading thread ends the process."""
-        self._set_up(*self._inbox.get())
         while True:
-            batch = self._inbox.get()
-            batch.begun_at = self._call_begun_at = time.monotonic_ns()
-            while self._run_next(batch):
-                if batch.is_careful or self._unsent_bytes >= UNSENT_BYTES_MAX:
-                    self._finish_calls()
-            self._finish_calls()
-            with self._lock:
-                self._batches.popleft()
+            self._inbox.get()()
+
+    def _run_batch(self, batch: Batch) -> None:
+        batch.begun_at = self._call_begun_at = time.monotonic_ns()
+        while self._run_next(batch):
+            if batch.is_careful or self._unsent_bytes >= UNSENT_BYTES_MAX:
+                self._finish_calls()
+        self._finish_calls()
+        with self._lock:
+            self._batches.popleft()
+
+    def _inherit(self, settings: dict[str, bytes], variables: dict[str, list[str]]) -> None:
+        for failure in apply_settings(settings):
+            self._pipe.send(FrameKind.WARNING, failure)
+        self._variables.watch(variables)
 
     def _set_up(self, environment: dict[str, str], initializer: bytes | None) -> None:
         os.environ.update(environment)
@@ -106,6 +127,7 @@ class CallRunner:
                 SCRIPT.own_all()
         except BaseException as error:  # noqa: BLE001 (the caller receives it)
             failure = failure_of(error)
+        self._folder.send_changes(None)
         self._finish_calls()
         self._pipe.send(FrameKind.READY, failure)
 
@@ -143,6 +165,9 @@ class CallRunner:
         except BaseException as error:  # noqa: BLE001 (it belongs to the call)
             outcome = Outcome.RAISED.value
             value = failure_of(error)
+        self._folder.send_changes(number)
+        if fingerprints := self._variables.take():
+            self._pipe.send(FrameKind.VARIABLES, fingerprints)
         with self._lock:
             took_ns = time.monotonic_ns() - self._call_begun_at
             self._answers.append((number, took_ns, outcome, value))
@@ -199,6 +224,8 @@ class CallRunner:
                 self._pipe.send(FrameKind.SPLIT, self._splits)
                 self._splits = []
             if self._answers:
+                for writes in take_writes() if COPIES else ():
+                    self._pipe.send(FrameKind.WRITES, writes)
                 self._pipe.send(FrameKind.ANSWERS, self._answers)
                 self._answers = []
                 self._unsent_bytes = 0
@@ -218,9 +245,14 @@ class CallRunner:
                 functions, calls, *settings = pickle.loads(payload)
                 batch = Batch(functions, deque(calls), *settings)
                 self._batches.append(batch)
-                self._inbox.put(batch)
-            case FrameKind.SETUP:
-                self._inbox.put(pickle.loads(payload))
+                self._inbox.put(partial(self._run_batch, batch))
+            case FrameKind.SETUP | FrameKind.SETTINGS | FrameKind.FILES:
+                tasks: dict[int, Callable[..., None]] = {
+                    FrameKind.SETUP: self._set_up,
+                    FrameKind.SETTINGS: self._inherit,
+                    FrameKind.FILES: self._folder.receive,
+                }
+                self._inbox.put(partial(tasks[kind], *pickle.loads(payload)))
             case FrameKind.FETCH:
                 self._fetching = payload.decode()
             case FrameKind.BLOB:
@@ -315,13 +347,16 @@ def main() -> None:
     pipe = Pipe(os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     log = os.dup(2)  # The job's log, whose end explains a crash.
+    folder = WorkerFolder(pipe)
+    folder.install()
+    sys.addaudithook(folder.audit)
     outputs = [CapturedOutput(pipe, 1), CapturedOutput(pipe, 2)]
     for output in outputs:
         output.install()
     importer = CallerImporter(pipe)
     sys.meta_path.insert(0, importer)
     SCRIPT.install()
-    runner = CallRunner(pipe, outputs, importer)
+    runner = CallRunner(pipe, outputs, importer, folder)
     for task in (runner.read, runner.watch):
         threading.Thread(target=_run_and_exit, args=(task, log), daemon=True).start()
     _run_and_exit(runner.run, log)

@@ -56,6 +56,9 @@ def failure_of(error: BaseException) -> Failure:
     The pickle is loaded once on trial. If that fails, the exceptions in its chain are left out, or
     its own `__reduce__` is ignored.
     """
+    if isinstance(error, FileNotFoundError) and error.filename is not None:
+        with suppress(Exception):  # A subclass may be frozen.
+            error.add_note("A worker has only the executor's `files` and those that calls save.")
     frames = error.__traceback__ and error.__traceback__.tb_next
     text = "".join(traceback.format_exception(type(error), error, frames))
     summary = "".join(traceback.format_exception_only(error)).strip()

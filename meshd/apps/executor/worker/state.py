@@ -141,6 +141,13 @@ def set_variable(holder: Any, name: str, value: object) -> None:
         vars(holder)[name] = value
 
 
+def restore(instance: object, state: Any) -> None:
+    """Give an instance its pickled attributes and slots, without running any of its own code."""
+    for attributes in state if type(state) is tuple else (state,):
+        for name, value in (attributes or {}).items():
+            object.__setattr__(instance, name, value)
+
+
 def native_method(cls: type, name: str) -> Any:
     """Return the first implementation in C of a special method that a class has or inherits."""
     for base in cls.__mro__:
@@ -246,3 +253,6 @@ VALUES = StoredValues()
 
 SCRIPT = ScriptState()
 """The state of the caller's script in this worker process."""
+
+GLOBALS = vars(SCRIPT.module)
+"""The globals of the script, under a name to which a pickle can refer."""

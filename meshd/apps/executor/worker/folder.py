@@ -1,0 +1,313 @@
+"""Finds the files that calls save in the worker's folder, and sends them to the caller.
+
+inotify(7) names the paths that have changed. Where it is missing, the whole folder is compared with
+its last known state after each call. An audit hook (PEP 578) adds how Python code opened a file,
+which tells a file that replaces the caller's from one that continues it.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import stat
+import struct
+import tempfile
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from .frames import FILE_PART_BYTES, FROM_JOB, FileChange, FrameKind
+from .pipe import Pipe
+
+NOTICES_MAX = 100
+"""Maximum number of paths outside its folder that a worker reports."""
+
+HOLLOW: set[str] = set()
+"""The absolute paths of the caller's folders that exist on this worker without their files."""
+
+_PRIVATE = {"TMPDIR": ".meshd-t", "HOME": ".meshd-h"}
+"""The subfolders for temporary files and caches, which stay on the worker, by their variables."""
+
+_SYSTEM = ("/dev/", "/proc/", "/sys/")
+"""The folders whose entries are not ordinary files."""
+
+_AUDITED = frozenset({"open", "os.rename", "os.remove", "os.listdir", "os.scandir"})
+"""The audit events that concern files."""
+
+_EVENT = struct.Struct("iIII")
+"""The start of an inotify event: its watch, its mask, its cookie and the length of its name."""
+
+_MASK = 0x2 | 0x8 | 0x40 | 0x80 | 0x100 | 0x200
+"""IN_MODIFY, IN_CLOSE_WRITE, IN_MOVED_FROM, IN_MOVED_TO, IN_CREATE and IN_DELETE."""
+
+
+class _Known(NamedTuple):
+    """A file as it was when it was last sent or received."""
+
+    inode: int
+    size: int
+    modified_at: int
+    version: str
+
+
+class _Inotify:
+    """Reports the paths that have changed, or the whole folder if the system cannot tell."""
+
+    def __init__(self) -> None:
+        self._folders: dict[int, str] = {}
+        self._descriptor = -1
+        self._poll = select.poll()
+        with suppress(ImportError, AttributeError, OSError):
+            import ctypes  # Some images have a Python without it.
+
+            self._libc = ctypes.CDLL(None)
+            self._descriptor = self._libc.inotify_init1(os.O_CLOEXEC)
+        if self._descriptor >= 0:
+            self._poll.register(self._descriptor, select.POLLIN)
+
+    def watch(self, folder: str) -> None:
+        if self._descriptor >= 0:
+            number = self._libc.inotify_add_watch(self._descriptor, os.fsencode(folder), _MASK)
+            self._folders[number] = folder
+            if number < 0:  # The user's watches are used up.
+                self._descriptor = -1
+
+    def changed(self) -> list[str] | None:
+        """Return the paths that have changed since the last time, or None if any may have."""
+        if self._descriptor < 0:
+            return None
+        paths = []
+        while self._poll.poll(0):
+            events = os.read(self._descriptor, 1 << 16)
+            offset = 0
+            while offset < len(events):
+                number, _, _, length = _EVENT.unpack_from(events, offset)
+                offset += _EVENT.size + length
+                if number not in self._folders:  # The queue has overflowed.
+                    return None
+                if name := os.fsdecode(events[offset - length : offset].rstrip(b"\0")):
+                    paths.append(f"{self._folders[number]}/{name}")
+        return paths
+
+
+class WorkerFolder:
+    """The worker's working directory, which stands for the script's folder."""
+
+    def __init__(self, pipe: Pipe) -> None:
+        self._pipe = pipe
+        self._root = str(Path.cwd()).rstrip("/")
+        self._inotify = _Inotify()
+        self._files: dict[str, _Known] = {}
+        self._folders: dict[str, set[str]] = {}
+        """The paths of the entries of each known folder."""
+        self._private: tuple[str, ...] = _SYSTEM
+        self._replaced: set[str] = set()
+        self._appending: set[str] = set()
+        self._outside: dict[str, bool] = {}
+        """Whether each file that calls have written outside the folder has been reported."""
+        self._has_outside = False
+        self._is_scanning = False
+        self._sent = 0
+        """The number of changes that have been sent."""
+        self._sent_as: dict[str, int] = {}
+        self._name = os.urandom(8).hex()
+
+    def install(self) -> None:
+        """Move the home and the temporary folder aside, and record the job's files."""
+        entries = list(Path.cwd().iterdir())
+        for variable, name in _PRIVATE.items():
+            if os.path.realpath(os.environ.get(variable, "/tmp")) == self._root:
+                Path(name).mkdir(exist_ok=True)
+                os.environ[variable] = f"{self._root}/{name}"
+                for entry in entries if variable == "HOME" else ():
+                    Path(name, entry.name).symlink_to(entry)
+            folder = os.path.realpath(os.environ.get(variable, "/tmp"))
+            if not self._root.startswith(folder):
+                self._private += (f"{folder}/",)
+        tempfile.tempdir = None
+        for path, status in list(self._differences(self._root)):
+            if status is not None and stat.S_ISREG(status.st_mode):
+                self._remember(path, status, FROM_JOB)
+
+    def audit(self, event: str, arguments: tuple[Any, ...]) -> None:
+        """Note how a call uses a path. This is the audit hook."""
+        if event not in _AUDITED or self._is_scanning:
+            return
+        if event == "open" and not arguments[2] & (os.O_WRONLY | os.O_RDWR):
+            return
+        if event in ("os.rename", "os.remove") and arguments[-1] != -1:  # It has a `dir_fd`.
+            return
+        with suppress(TypeError, ValueError, OSError):  # The argument may be a descriptor.
+            path = os.path.realpath(os.fsdecode(arguments[event == "os.rename"]))
+            if event in ("os.listdir", "os.scandir"):
+                if path in HOLLOW and not self._pipe.is_inherited:
+                    HOLLOW.remove(path)
+                    name = self._relative(path)
+                    message = f"a call lists the folder {name}, whose files are not on the worker"
+                    self._pipe.send(FrameKind.WARNING, f"{message}; name it in `files`")
+            elif path.startswith(self._private) or "/__pycache__/" in path:
+                return
+            elif path.startswith(f"{self._root}/"):
+                self._note_write(path, arguments[2] if event == "open" else os.O_TRUNC)
+            elif len(self._outside) < NOTICES_MAX:
+                self._outside.setdefault(path, False)
+                self._has_outside = True
+
+    def _note_write(self, path: str, flags: int) -> None:
+        if flags & os.O_TRUNC:
+            self._replaced.add(path)
+        if flags & os.O_APPEND:
+            self._appending.add(path)
+        else:
+            self._appending.discard(path)
+
+    def send_changes(self, number: int | None) -> None:
+        """Send what has changed as the effects of a call, or of the initializer for None."""
+        if self._pipe.is_inherited:  # A forked child must leave the events to the worker.
+            return
+        if self._has_outside:
+            self._report_outside()
+        paths = self._inotify.changed()
+        if paths == []:
+            return
+        self._is_scanning = True
+        try:
+            for changed in sorted(set(paths or [self._root])):
+                for path, status in list(self._differences(changed)):
+                    self._send(number, path, status)
+        finally:
+            self._is_scanning = False
+            self._replaced.clear()
+
+    def _report_outside(self) -> None:
+        self._has_outside = False
+        for path, is_reported in list(self._outside.items()):
+            if not is_reported:
+                del self._outside[path]
+                with suppress(OSError):  # The call has removed the file again.
+                    self._pipe.send(FrameKind.OUTSIDE, (path, Path(path).stat().st_ino))
+                    self._outside[path] = True
+
+    def _differences(self, path: str) -> Iterator[tuple[str, os.stat_result | None]]:
+        """Yield each new or changed path at or below `path`, and with None each deleted one."""
+        if f"{path}/".startswith(self._private) or path.endswith("/__pycache__"):
+            return
+        status = None
+        with suppress(OSError):
+            status = os.lstat(path or "/")
+        is_folder = status is not None and stat.S_ISDIR(status.st_mode)
+        siblings = self._folders.get(path.rpartition("/")[0], set())
+        if path in self._folders and not is_folder:
+            for entry in sorted(self._folders.pop(path)):
+                yield from self._differences(entry)
+            yield f"{path}/", None
+        known = self._files.get(path)
+        if known is not None and (status is None or is_folder):
+            yield path, None
+        if status is None:
+            siblings.discard(path)
+            return
+        siblings.add(path)
+        if is_folder:
+            yield from self._differences_within(path, status)
+        elif known is None or known[:3] != (status.st_ino, status.st_size, status.st_mtime_ns):
+            yield path, status
+
+    def _differences_within(
+        self, folder: str, status: os.stat_result
+    ) -> Iterator[tuple[str, os.stat_result | None]]:
+        if folder not in self._folders:
+            if folder != self._root and not os.access(folder, os.W_OK):  # It is part of an image.
+                return
+            self._folders[folder] = set()
+            yield f"{folder}/", status
+        self._inotify.watch(folder)
+        with suppress(OSError), os.scandir(f"{folder}/") as listing:
+            self._folders[folder].update(entry.path for entry in listing)
+        for entry in sorted(self._folders[folder]):
+            yield from self._differences(entry)
+
+    def _send(self, number: int | None, path: str, status: os.stat_result | None) -> None:
+        known = self._files.pop(path, None)
+        version = f"{self._name}-{self._sent}"
+        if path.endswith("/"):
+            kind = "rmdir" if status is None else "mkdir"
+        elif status is None:
+            kind = "delete"
+        else:
+            try:
+                kind = self._send_contents(path, status, known)
+            except OSError as error:
+                message = f"{self._relative(path)}, which a call has saved, stays on the worker"
+                self._pipe.send(FrameKind.WARNING, f"{message}: {error.strerror or error}")
+                kind = "discard"
+            self._remember(path, status, version)
+        self._sent += 1
+        self._sent_as[path.rstrip("/")] = self._sent
+        mode = 0 if status is None else status.st_mode & 0o777
+        base = "" if known is None else known.version
+        change = FileChange(self._relative(path), kind, base, version, mode)
+        self._pipe.send(FrameKind.SAVED, (number, *change))
+
+    def _send_contents(self, path: str, status: os.stat_result, known: _Known | None) -> str:
+        """Send a file, or what has been appended to it, and return the kind of change."""
+        if not stat.S_ISREG(status.st_mode):
+            raise OSError("only ordinary files and folders come back, and no symbolic links")
+        kind = "replace" if path in self._replaced else "edit"
+        has_grown = known is None or (known.inode == status.st_ino and known.size < status.st_size)
+        with Path(path).open("rb") as file:
+            if kind == "edit" and path in self._appending and has_grown:
+                kind = "append"
+                file.seek(0 if known is None else known.size)
+            while part := file.read(max(0, min(FILE_PART_BYTES, status.st_size - file.tell()))):
+                self._pipe.send(FrameKind.FILE_PART, part)
+        return kind
+
+    def _remember(self, path: str, status: os.stat_result, version: str) -> None:
+        modified_at = status.st_mtime_ns
+        if version != FROM_JOB and stat.S_ISREG(status.st_mode):
+            # File times are coarse, so a write within the same tick would otherwise not show.
+            with suppress(OSError):
+                os.utime(path, ns=(status.st_atime_ns, modified_at - 1_000))
+                modified_at = os.lstat(path).st_mtime_ns
+        self._files[path] = _Known(status.st_ino, status.st_size, modified_at, version)
+
+    def _relative(self, path: str) -> str:
+        return path[len(self._root) + 1 :].rstrip("/")
+
+    def receive(self, seen: int, entries: list[tuple[str, str, bytes | bool | None]]) -> None:
+        """Take over the caller's folders and saved files, as `FrameKind.FILES` describes them."""
+        self._is_scanning = True
+        for name, version, contents in entries:
+            path = f"{self._root}/{name}"
+            if self._sent_as.get(path, 0) > seen:  # This worker has a later version.
+                continue
+            try:
+                self._receive(Path(path), version, contents)
+            except OSError as error:
+                self._pipe.send(FrameKind.WARNING, f"{name} did not reach a worker: {error}")
+        self._is_scanning = False
+
+    def _receive(self, path: Path, version: str, contents: bytes | bool | None) -> None:
+        if contents is None:
+            self._files.pop(str(path), None)
+            if path.is_dir():
+                path.rmdir()
+                self._folders.pop(str(path), None)
+            else:
+                path.unlink(missing_ok=True)
+            return
+        folders = [path, *path.parents] if isinstance(contents, bool) else path.parents
+        for folder in reversed(folders):
+            if not folder.exists():
+                folder.mkdir()
+                self._folders[str(folder)] = set()
+                self._folders.get(str(folder.parent), set()).add(str(folder))
+                self._inotify.watch(str(folder))
+                if contents is True and folder == path:
+                    HOLLOW.add(str(folder))
+        if isinstance(contents, bytes):
+            path.write_bytes(contents)
+            self._remember(str(path), path.stat(), version)
+            self._folders.get(str(path.parent), set()).add(str(path))
