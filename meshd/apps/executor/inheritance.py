@@ -8,6 +8,7 @@ import dis
 import itertools
 import logging
 import os
+import re
 import sys
 import threading
 import warnings
@@ -33,8 +34,14 @@ _NOT_THE_SCRIPTS = (
 )
 """The starts of the names of variables that Python, meshd, OpenMP, pytest and Jupyter set."""
 
+_ASSIGNMENT = re.compile(r"^(?!__)(\w+) *(?::[^=\n]+)?= *(.*(?:\n[ \t)\]}].*)*)", re.MULTILINE)
+"""An assignment at the top level of a module. Parsing a large package whole would take seconds."""
+
+_SEED = "numpy.random.seed"
+"""The function that seeds NumPy's global generator."""
+
 _named_variables: set[str] = set()
-"""The environment variables that this process has warned of."""
+"""The environment variables that this process has warned of, and `_SEED` once it has been named."""
 
 _log = logging.getLogger("meshd")
 
@@ -91,7 +98,8 @@ class Inheritance:
         ours = {**telemetry_environment(), **self._defaults}
         names = {
             name
-            for name in _assigned_variables() - {"TZ", "TERM", "PAGER", *self._given}
+            for name in _assigned_variables()
+            - {"TZ", "TERM", "PAGER", "LINES", "COLUMNS", *self._given}
             if not name.startswith(_NOT_THE_SCRIPTS) and os.environ.get(name) != ours.get(name)
         }
         if names := names - _named_variables:
@@ -99,8 +107,10 @@ class Inheritance:
             message = "the script has set environment variables that do not reach the workers"
             self.warn(f"{message}: {', '.join(sorted(names))}; pass those that calls need in env=")
         with suppress(AttributeError, KeyError):
-            if sys.modules["numpy.random.mtrand"]._rand._bit_generator._seed_seq is None:
-                message = "the seed of numpy.random.seed does not reach the workers"
+            generator = sys.modules["numpy.random.mtrand"]._rand._bit_generator
+            if generator._seed_seq is None and _SEED not in _named_variables:
+                _named_variables.add(_SEED)
+                message = f"the seed of {_SEED} does not reach the workers"
                 self.warn(f"{message}; pass a seed to each call that needs one")
 
     def suspect_variables(self, own_names: frozenset[str]) -> dict[str, list[str]]:
@@ -186,7 +196,7 @@ def _changed_globals(module: ModuleType) -> Iterator[str]:
     """Yield the globals that differ from their literal in the source, and context variables."""
     variables = dict(vars(module))
     yield from (name for name, value in variables.items() if type(value) is ContextVar)
-    with suppress(OSError, SyntaxError, ValueError):
+    with suppress(Exception):  # The file may be gone, and comparing runs the user's code.
         source = Path(variables.get("__file__") or "").read_bytes()
         for name, literal in _literals(source).items():
             value = variables.get(name)
@@ -198,12 +208,7 @@ def _changed_globals(module: ModuleType) -> Iterator[str]:
 def _literals(source: bytes) -> dict[str, Any]:
     """Return the literals that the top level of a module assigns, by their names."""
     literals = {}
-    with warnings.catch_warnings(action="ignore"):
-        statements = ast.parse(source).body
-    for statement in statements:
-        match statement:
-            case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(ast.Name(name), _, value):
-                with suppress(ValueError, TypeError):
-                    if value is not None and not name.startswith("__"):
-                        literals[name] = ast.literal_eval(value)
+    for name, text in _ASSIGNMENT.findall(source.decode(errors="replace")):
+        with suppress(SyntaxError, ValueError, TypeError), warnings.catch_warnings(action="ignore"):
+            literals[name] = ast.literal_eval(text)
     return literals

@@ -27,6 +27,9 @@ from meshd.apps.executor.worker.frames import FROM_JOB, FileChange
 FORWARDED_BYTES_MAX = 64 << 20
 """Total size of the files of other workers' calls that one worker holds."""
 
+FORWARDED_LOG_BYTES_MAX = 1 << 20
+"""Size up to which a file that calls append to is forwarded, which happens after each change."""
+
 MIRRORED_FOLDERS_MAX = 256
 """Maximum number of the script's subfolders, nearest first, that are created on workers."""
 
@@ -66,6 +69,8 @@ class _Saved(NamedTuple):
     """The name under which workers know these contents."""
     is_callers: bool = False
     """Whether the caller has changed the file since a call saved it."""
+    is_log: bool = False
+    """Whether the last call that changed the file has appended to it."""
 
 
 @dataclass
@@ -161,9 +166,12 @@ class ScriptFolder:
         self._folders.pop(name, None)
         self._journal.append(name)
 
-    def _record(self, name: str, version: str, *, is_callers: bool = False) -> None:
-        self._saved.pop(name, None)
-        self._saved[name] = _Saved(_signature(self.root / name), version, is_callers)
+    def _record(
+        self, name: str, version: str, *, is_callers: bool = False, is_log: bool = False
+    ) -> None:
+        before = self._saved.pop(name, None)
+        is_log |= is_callers and before is not None and before.is_log
+        self._saved[name] = _Saved(_signature(self.root / name), version, is_callers, is_log)
         self._journal.append(name)
 
     # --- from workers ---------------------------------------------------------------------------
@@ -234,7 +242,7 @@ class ScriptFolder:
             (self.root / change.path).unlink(missing_ok=True)
         else:
             _replace(self._contents(staged), target, change.mode)
-        self._record(change.path, version)
+        self._record(change.path, version, is_log=change.kind == "append")
         if change.path not in worker.sizes:  # Otherwise an older version may be on its way.
             worker.versions[change.path] = change.version
 
@@ -294,8 +302,12 @@ class ScriptFolder:
                 elif saved is None:
                     entries.append((name, "", None))
                 elif worker.versions.get(name) != saved.version:
-                    room += worker.sizes.get(name, 0)
-                    contents = self._read(name, room)
+                    available = room + worker.sizes.get(name, 0)
+                    limit = min(available, FORWARDED_LOG_BYTES_MAX) if saved.is_log else available
+                    contents = self._read(name, limit)
+                    if contents is None and saved.is_log and saved.signature is not None:
+                        continue  # The worker may have its copy open, and must keep it.
+                    room = available
                     worker.versions[name] = saved.version
                     worker.sizes[name] = len(contents or b"")
                     room -= worker.sizes[name]
@@ -308,9 +320,10 @@ class ScriptFolder:
             if path.stat().st_size <= room:
                 return path.read_bytes()
             self._warn(
-                f"calls have saved more than {FORWARDED_BYTES_MAX >> 20} MiB of files; all come "
-                "back, but later calls on other workers cannot read the rest, so pass such data "
-                "as results and arguments"
+                f"calls have saved more than {FORWARDED_BYTES_MAX >> 20} MiB of files, or appended "
+                f"to one beyond {FORWARDED_LOG_BYTES_MAX >> 20} MiB; all of it comes back, but "
+                "later calls on other workers cannot read the rest, so pass them such data as "
+                "arguments"
             )
         return None
 

@@ -267,6 +267,13 @@ class TestFolder:
         assert Path("huge").stat().st_size == 2 << 20 and "cannot read the rest" in caplog.text
         Path("huge").unlink()
 
+    def test_long_log_grows_without_being_forwarded(self, pool: MeshExecutor) -> None:
+        line = "x" * (script_folder.FORWARDED_LOG_BYTES_MAX + 1)
+        for worker in pool.workers:
+            worker.submit(save, "long", line, "a").result()
+        assert Path("long").read_text() == line * 2
+        assert pool.workers[0].submit(os.path.getsize, "long").result() == len(line)
+
     def test_writes_to_shared_arrays_come_back(
         self, pool: MeshExecutor, caplog: pytest.LogCaptureFixture
     ) -> None:

@@ -73,6 +73,9 @@ class _Inotify:
             if number < 0:  # The user's watches are used up.
                 self._descriptor = -1
 
+    def is_quiet(self) -> bool:
+        return self._descriptor >= 0 and not self._poll.poll(0)
+
     def changed(self) -> list[str] | None:
         """Return the paths that have changed since the last time, or None if any may have."""
         if self._descriptor < 0:
@@ -164,6 +167,8 @@ class WorkerFolder:
 
     def send_changes(self, number: int | None) -> None:
         """Send what has changed as the effects of a call, or of the initializer for None."""
+        if not self._has_outside and self._inotify.is_quiet():
+            return
         if self._pipe.is_inherited:  # A forked child must leave the events to the worker.
             return
         if self._has_outside:
