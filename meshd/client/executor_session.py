@@ -39,9 +39,8 @@ from meshd.apps.executor.inheritance import Inheritance
 from meshd.apps.executor.own_modules import OwnModules
 from meshd.apps.executor.pickling import Pickled, pickled
 from meshd.apps.executor.schema import ExecutorReport
-from meshd.apps.executor.worker.frames import NODE_VARIABLE, FrameKind, Outcome, frame
-
 from meshd.apps.executor.script_folder import ScriptFolder
+from meshd.apps.executor.worker.frames import NODE_VARIABLE, FrameKind, Outcome, frame
 from meshd.client.connection import Client
 from meshd.client.executor_monitor import ExecutorMonitor
 from meshd.client.worker_link import PendingCall, WorkerLink

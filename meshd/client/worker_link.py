@@ -153,7 +153,7 @@ class WorkerLink:
                 self._outbox.put(frame(FrameKind.SOURCE, (message, self._modules.source(message))))
             case FrameKind.PART:
                 self.parts.setdefault(message[0], bytearray()).extend(message[1])
-            case FrameKind.ANSWERS | FrameKind.HANDED_BACK | FrameKind.READY:
+            case FrameKind.ANSWERS | FrameKind.SPLIT | FrameKind.HANDED_BACK | FrameKind.READY:
                 self.is_state_known &= kind != FrameKind.ANSWERS
                 on_message(self, kind, message)
             case _:

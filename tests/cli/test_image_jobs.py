@@ -164,6 +164,8 @@ def test_an_executor_s_workers_run_in_an_image_with_the_caller_s_python(
     image = write_archive(Path("python.tar"), python_image())
     with Mesh(alice).executor(1, image=image, nodes="alice") as executor:
         assert executor.submit(Path("/marker").read_text).result() == "in"
+        executor.submit(Path("saved").write_text, "out").result()
+        assert Path("saved").read_text() == "out"
     monkeypatch.setattr(program, "IMAGE_COMMAND", (*program.IMAGE_COMMAND[:-1], "3.99"))
     reason = rf"the image has Python {python_version()}, but the caller .* 3\.99"
     with (

@@ -171,6 +171,15 @@ class TestFolder:
         assert not Path(path.parts[0]).exists()
         assert not writer.submit(os.path.exists, path.parts[0]).result()
 
+    def test_file_of_a_mapped_call_is_there_with_its_result(self, pool: MeshExecutor) -> None:
+        def touch(name: str) -> str:
+            time.sleep(0.2 * name.endswith("50"))  # The calls before it are answered meanwhile.
+            Path(name).touch()
+            return name
+
+        names = [f"mapped-{n}" for n in range(200)]
+        assert all(Path(name).exists() for name in pool.map(touch, names))
+
     def test_call_saves_into_a_folder_of_the_script(
         self, pool: MeshExecutor, caplog: pytest.LogCaptureFixture
     ) -> None:

@@ -105,6 +105,8 @@ class WorkerFolder:
         self._folders: dict[str, set[str]] = {}
         """The paths of the entries of each known folder."""
         self._private: tuple[str, ...] = _SYSTEM
+        self._image: tuple[str, ...] = ()
+        """The folders of a container image, if the worker's folder is that image's root."""
         self._replaced: set[str] = set()
         self._appending: set[str] = set()
         self._outside: dict[str, bool] = {}
@@ -129,6 +131,9 @@ class WorkerFolder:
             if not self._root.startswith(folder):
                 self._private += (f"{folder}/",)
         tempfile.tempdir = None
+        if not self._root:
+            own = {"in", "out", "files", *(entry.name for entry in Path("files").glob("*"))}
+            self._image = tuple(f"{x}/" for x in entries if x.is_dir() and x.name not in own)
         for path, status in list(self._differences(self._root)):
             if status is not None and stat.S_ISREG(status.st_mode):
                 self._remember(path, status, FROM_JOB)
@@ -151,7 +156,7 @@ class WorkerFolder:
                     self._pipe.send(FrameKind.WARNING, f"{message}; name it in `files`")
             elif path.startswith(self._private) or "/__pycache__/" in path:
                 return
-            elif path.startswith(f"{self._root}/"):
+            elif path.startswith(f"{self._root}/") and not path.startswith(self._image):
                 self._note_write(path, arguments[2] if event == "open" else os.O_TRUNC)
             elif len(self._outside) < NOTICES_MAX:
                 self._outside.setdefault(path, False)
@@ -165,9 +170,13 @@ class WorkerFolder:
         else:
             self._appending.discard(path)
 
+    def is_quiet(self) -> bool:
+        """Return whether the folder is known not to have changed since it was last sent."""
+        return self._inotify.is_quiet()
+
     def send_changes(self, number: int | None) -> None:
         """Send what has changed as the effects of a call, or of the initializer for None."""
-        if not self._has_outside and self._inotify.is_quiet():
+        if not self._has_outside and self.is_quiet():
             return
         if self._pipe.is_inherited:  # A forked child must leave the events to the worker.
             return
@@ -196,7 +205,7 @@ class WorkerFolder:
 
     def _differences(self, path: str) -> Iterator[tuple[str, os.stat_result | None]]:
         """Yield each new or changed path at or below `path`, and with None each deleted one."""
-        if f"{path}/".startswith(self._private) or path.endswith("/__pycache__"):
+        if f"{path}/".startswith(self._private + self._image) or path.endswith("/__pycache__"):
             return
         status = None
         with suppress(OSError):
@@ -223,8 +232,6 @@ class WorkerFolder:
         self, folder: str, status: os.stat_result
     ) -> Iterator[tuple[str, os.stat_result | None]]:
         if folder not in self._folders:
-            if folder != self._root and not os.access(folder, os.W_OK):  # It is part of an image.
-                return
             self._folders[folder] = set()
             yield f"{folder}/", status
         self._inotify.watch(folder)

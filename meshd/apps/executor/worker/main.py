@@ -27,10 +27,9 @@ from .inputs import RESULTS
 from .logs import RecordForwarder
 from .pipe import CapturedOutput, Pipe
 from .results import failure_of, pickle_result
-from .spans import RunningSpan, SpanItems, restored
-
 from .settings import apply_settings
 from .shared_memory import COPIES, take_writes
+from .spans import RunningSpan, SpanItems, restored
 from .state import SCRIPT, VALUES
 from .stopping import Interrupter
 from .variables import VariableReports
@@ -176,8 +175,9 @@ class CallRunner:
     def _end_span(self, span: RunningSpan) -> int:
         """Reduce a span that has returned or raised to its last call, and return that number."""
         with self._lock:
+            self._folder.send_changes(span.number)
             self._split_off_waiting(span)
-            self._split_off_finished(span)
+            self._split_off_finished(span, span.finished)
             self._span = None
         return span.number
 
@@ -190,9 +190,9 @@ class CallRunner:
         self._batches[0].calls.appendleft((number, span.function_index, SpanItems(items)))
         return [number]
 
-    def _split_off_finished(self, span: RunningSpan) -> None:
+    def _split_off_finished(self, span: RunningSpan, count: int) -> None:
         """Answer the finished part of a span, with a list of snapshots or with a single result."""
-        number, results = span.take_finished()
+        number, results = span.take_finished(count)
         if results:
             took_ns = (
                 (time.monotonic_ns() - self._call_begun_at) * len(results) // (len(results) + 1)
@@ -297,11 +297,22 @@ class CallRunner:
                 output.forward()
             with self._lock:
                 if self._span is not None:
-                    self._split_off_finished(self._span)
+                    self._report_span(self._span)
                 self._send_answers()
                 self._hand_back_if_overdue()
                 if not self._batches and self._latest == latest:
                     self._report_state()
+
+    def _report_span(self, span: RunningSpan) -> None:
+        """Answer the finished calls of a span, unless their files must be sent first.
+
+        The running call may have written half a file, so the span then ends after that call.
+        """
+        finished = span.finished
+        if self._folder.is_quiet():
+            self._split_off_finished(span, finished)
+        else:
+            self._split_off_waiting(span)
 
     def _report_state(self) -> None:
         """Tell the caller whether calls have left state, once for each pause between calls."""

@@ -118,13 +118,18 @@ class RunningSpan:
         self._end -= len(items)
         return self._end, items
 
-    def take_finished(self) -> tuple[int, list[Any]]:
-        """Remove the finished calls, and return their first number and their results' snapshots.
+    @property
+    def finished(self) -> int:
+        """The number of calls that have finished and have not been removed."""
+        return len(self._results)
+
+    def take_finished(self, count: int) -> tuple[int, list[Any]]:
+        """Remove `count` finished calls, and return their first number and results' snapshots.
 
         The last call always stays, because it is answered with the outcome of `run`.
         """
         first = self.number
-        results = self._results[: self._end - first - 1]
+        results = self._results[: min(count, self._end - first - 1)]
         del self._results[: len(results)]
         self.number += len(results)
         return first, results
