@@ -122,10 +122,11 @@ class EmbeddingsResponse(Response):
         calls = request.calls()
         with self._chats.counting(request.model, "embedding") as model:
             outputs, tokens = await self._embed(request.model, calls)
-            data = [
-                {"object": "embedding", "index": index, "embedding": _vector(output, request)}
-                for index, output in enumerate(outputs)
-            ]
+            data = []
+            for index, output in enumerate(outputs):
+                row = {"object": "embedding", "index": index, "embedding": _vector(output, request)}
+                data.append(msgspec.Raw(msgspec.json.encode(row)))
+                await trio.lowlevel.checkpoint()  # Encoding many vectors must not delay a query.
             model.statistics.outcomes["stop"] += 1
             model.statistics.tokens["prompt"] += tokens
         usage = {"prompt_tokens": tokens, "total_tokens": tokens}

@@ -8,6 +8,7 @@ from typing import Literal, NamedTuple, TypeAlias
 import trio
 from msgspec.structs import replace
 
+from meshd.apps.serving.logic.fair_queue import FairQueue
 from meshd.apps.serving.logic.kv_caches import ANSWERS_MAX, KvCache, KvCaches
 from meshd.apps.serving.logic.quota import RequestQuota
 from meshd.apps.serving.messenger import ModelMessenger
@@ -42,7 +43,7 @@ from protocols.serve import (
     Step,
     Unload,
 )
-from protocols.types import SECOND, Duration, Instant, NodeId
+from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
 REPLICAS_A_SLOT_MAX = 8
 """Maximum number of replicas that a node hosts for each of its job slots.
@@ -67,6 +68,9 @@ BATCH_MAX = 16
 
 BATCH_BYTES_MAX = 16 << 20
 """Maximum total input size of the frames in one batch."""
+
+EMBEDDING_BATCH_NS = 30 * MILLISECOND
+"""Time for which a batch of texts is sized, because a new request has to wait for its end."""
 
 COPY_TOKENS = 4
 """Number of tokens after which a stage copies its new KV cache rows to its standby.
@@ -102,7 +106,8 @@ class _Queued(NamedTuple):
 class LoadedPart:
     """A replica on this node: a whole model, or one stage of a model, loaded in a worker process.
 
-    The replica queues its requests and processes them in arrival order.
+    Frames are queued fairly among their sessions, so that a single query does not wait behind a
+    bulk request. The requests of a language model are processed in arrival order.
     """
 
     def __init__(
@@ -118,8 +123,11 @@ class LoadedPart:
         self._messenger = messenger
         self._spec = load.spec
         self._stage = load.stage
-        self._queue: deque[_Queued] = deque()
-        self._queued_bytes = 0
+        self._queue = FairQueue[_Queued]()
+        self._running: list[_Queued] = []
+        """The requests that have left the queue, which `abandon` rejects if the worker fails."""
+        self._batch_bytes = BATCH_BYTES_MAX if load.spec.vocabulary is None else 0
+        """The input size up to which a frame is joined by others in the next batch."""
         self._wakeup = trio.lowlevel.ParkingLot()
         self._quota = RequestQuota(load.spec.quota)
         self._caches = KvCaches()
@@ -157,7 +165,9 @@ class LoadedPart:
                 while not self._queue:
                     await self._wakeup.park()
                 self._busy_since = real_now()
+                self._running = [self._queue.pop()]
                 await self._work(worker)
+                self._running = []
                 self._busy_ns += real_now() - self._busy_since
                 self._busy_since = None
 
@@ -180,7 +190,8 @@ class LoadedPart:
         queued = _Queued(node, work, real_now())
         if self.state != "ready" or isinstance(work, Infer) != (self._spec.kind == "onnx"):
             return reject(self._messenger, node, work, "not-loaded", "the model is not loaded here")
-        if len(self._queue) >= QUEUED_MAX or self._queued_bytes + queued.size > QUEUED_BYTES_MAX:
+        is_full = len(self._queue) + len(self._running) >= QUEUED_MAX
+        if is_full or self._queue.size + queued.size > QUEUED_BYTES_MAX:
             return reject(self._messenger, node, work, "replica-busy", "the request queue is full")
         is_first_step = isinstance(work, Step) and _is_first(work)
         if (isinstance(work, Infer) or is_first_step) and (
@@ -190,8 +201,8 @@ class LoadedPart:
             return reject(
                 self._messenger, node, work, "over-quota", f"{message}{wait / SECOND:.3f} s"
             )
-        self._queue.append(queued)
-        self._queued_bytes += queued.size
+        flow = (node, work.session) if isinstance(work, Infer) else None
+        self._queue.push(flow, queued, queued.size)
         self._wakeup.unpark_all()
 
     def end_answer(self, node: NodeId, drop: DropCache) -> None:
@@ -207,23 +218,16 @@ class LoadedPart:
         """
         self.state = "failed"
         while self._queue:
-            self.take(*self._next()[:2])
-
-    def _next(self) -> _Queued:
-        queued = self._queue.popleft()
-        self._queued_bytes -= queued.size
-        return queued
+            self._running.append(self._queue.pop())
+        for node, work, _ in self._running:
+            self.take(node, work)
 
     async def _work(self, worker: ModelWorker) -> None:
-        """Process the request at the head of the queue.
-
-        The request is removed only when it is done, so that `abandon` rejects it if the worker
-        fails.
-        """
-        node, work, _ = self._queue[0]
+        """Process the request that has just left the queue."""
+        node, work, _ = self._running[0]
         match work:
             case Infer():
-                return await self._infer(worker)
+                await self._infer(worker)
             case Step() | CacheRows() if work.session in self._ended:
                 pass
             case Step():
@@ -237,23 +241,30 @@ class LoadedPart:
             case DropCache():
                 self._caches.end(work.session, real_now(), retain=bool(work.retain))
                 await self._free_caches(worker)
-        self._next()
+
+    def _fill_batch(self) -> int:
+        """Add frames from the queue to the running one, and return the size of all their inputs."""
+        size = self._running[0].size
+        frames_max = 1 if self._batches is False else BATCH_MAX
+        while self._queue and len(self._running) < frames_max:
+            if size + self._queue.next_size > self._batch_bytes:
+                break
+            size += self._queue.next_size
+            self._running.append(self._queue.pop())
+        return size
 
     async def _infer(self, worker: ModelWorker) -> None:
         """Run a batch of frames from the head of the queue, and send each client its result."""
         began = real_now()
-        frames = list[Infer]()
-        for queued in self._queue:
-            assert isinstance(queued.work, Infer)
-            is_full = sum(len(frame.inputs) for frame in frames) + queued.size > BATCH_BYTES_MAX
-            if frames and (self._batches is False or len(frames) == BATCH_MAX or is_full):
-                break
-            frames.append(queued.work)
+        size = self._fill_batch()
+        frames = [work for _, work, _ in self._running if isinstance(work, Infer)]
         reply = await worker.ask(RunFrames([frame.inputs for frame in frames]))
         self._batches = reply.batches
+        if self._spec.vocabulary is not None:
+            fitting = size * EMBEDDING_BATCH_NS // max(1, real_now() - began)
+            self._batch_bytes = min(BATCH_BYTES_MAX, fitting)
         before_ns = 0
-        for frame, result in zip(frames, reply.frames, strict=True):
-            node, _, at = self._next()
+        for (node, _, at), frame, result in zip(self._running, frames, reply.frames, strict=True):
             if result.code:
                 reject(self._messenger, node, frame, result.code, result.message)
                 continue
