@@ -16,6 +16,7 @@ from protocols import Codec
 from protocols.appended import LastFieldOptional
 from protocols.bounds import Cid_, Code, Count, Name, Nanoseconds, Node_, Text
 from protocols.features import MODEL_NAME_MAX
+from protocols.jobspec import Accelerator
 from protocols.stream import Number
 from protocols.types import Cid, NodeId
 
@@ -107,7 +108,7 @@ class ModelSpec(msgspec.Struct, frozen=True, array_like=True):
 # --- controller and replicas ----------------------------------------------------------------------
 
 
-class Load(msgspec.Struct, frozen=True, array_like=True, tag="load"):
+class Load(LastFieldOptional, frozen=True, array_like=True, tag="load"):
     """The controller's request that a node load one stage of a model and keep it loaded.
 
     The controller repeats the request to renew the replica's lease. The node answers each one with
@@ -118,6 +119,8 @@ class Load(msgspec.Struct, frozen=True, array_like=True, tag="load"):
     stage: StageIndex
     term: Number = 0
     """The number of the controller's term. One with a later term takes the replica over."""
+    accelerator: Accelerator | None = None
+    """The accelerator on which the model must run, or None for the node's best one."""
 
 
 class Unload(msgspec.Struct, frozen=True, array_like=True, tag="unload"):

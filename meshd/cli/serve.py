@@ -6,6 +6,7 @@ import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
@@ -61,7 +62,39 @@ On = Annotated[
     str,
     typer.Option(
         "--on",
-        help="Load the model only on these nodes, comma-separated and in order of preference.",
+        help="Load the model only on these nodes, comma-separated. Without --region, they are "
+        "in order of preference.",
+    ),
+]
+Labels = Annotated[
+    list[str] | None,
+    typer.Option("--label", help="Use only nodes that have this label. Can be repeated."),
+]
+Operator = Annotated[
+    str,
+    typer.Option("--operator", help="Use only nodes of the trusted operator with this name or id."),
+]
+Accelerator = Annotated[
+    str,
+    typer.Option(
+        "--accelerator",
+        help="Use only nodes that have this accelerator, such as cuda or cpu, and run the model on "
+        "it. Default: the best accelerator of each node.",
+    ),
+]
+Spread = Annotated[
+    Literal["planes", "operators"] | None,
+    typer.Option(
+        "--spread", help="Spread the replicas of each place over orbital planes or over operators."
+    ),
+]
+Sunlit = Annotated[bool, typer.Option("--sunlit", help="Use only nodes that are in sunlight.")]
+OnlyInRegion = Annotated[
+    bool,
+    typer.Option(
+        "--only-in-region",
+        help="Use only nodes that are over a --region, even if requests then have to wait. "
+        "Default: the nearest node serves while no satellite is overhead.",
     ),
 ]
 Name = Annotated[
@@ -143,6 +176,16 @@ Wait = Annotated[
 ]
 
 
+def _fixed_places(over: list[str], speed_km_h: float) -> list[str]:
+    """Return the places that `--region` names, which are none for "everywhere"."""
+    places = [place for place in over if place.lower() != EVERYWHERE]
+    if places and len(places) < len(over):
+        raise InputError("usage", "--region everywhere cannot be combined with other places")
+    if speed_km_h and not places:
+        raise InputError("usage", "--speed-km-h needs a starting point: add --region PLACE")
+    return places
+
+
 def _places_with_outlines(places: list[str], radius_km: float | None) -> dict[str, Any]:
     """Return the keys of a request that name its places, after reading their GeoJSON files."""
     radius_km = 1_000.0 if radius_km is None else radius_km
@@ -151,6 +194,11 @@ def _places_with_outlines(places: list[str], radius_km: float | None) -> dict[st
     if any(outline != outlines.get(name, "") for name, outline in read):
         raise InputError("usage", "two GeoJSON files of --region have the same name; rename one")
     return {"over": [name for name, _ in read], **({"outlines": outlines} if outlines else {})}
+
+
+def _default_name(model: str) -> str:
+    source = Path(model).expanduser().absolute()
+    return Path(os.path.normpath(source)).name.removesuffix(".onnx")
 
 
 def _memory_limit(text: str | None) -> dict[str, int]:
@@ -180,6 +228,12 @@ def serve(
     wait: Wait = True,
     home: Home = None,
     json: Json = False,
+    label: Labels = None,
+    operator: Operator = "",
+    accelerator: Accelerator = "",
+    spread: Spread = None,
+    sunlit: Sunlit = False,
+    only_in_region: OnlyInRegion = False,
 ) -> None:
     """Serve a model from the satellites over a place.
 
@@ -190,28 +244,34 @@ def serve(
     Example: meshd model serve digits.onnx --region London
     """
     client = Client(home)
-    source = Path(model).expanduser()
     limit = _memory_limit(memory)
-    places = [place for place in over or () if place.lower() != EVERYWHERE]
-    if places and len(places) < len(over or ()):
-        raise InputError("usage", "--region everywhere cannot be combined with other places")
-    if speed_km_h and not places:
-        raise InputError("usage", "--speed-km-h needs a starting point: add --region PLACE")
-    own_name = Path(os.path.normpath(source.absolute())).name.removesuffix(".onnx")
-    request = {"name": name or own_name, "on": split_names(on), "quota_hz": quota}
-    request |= _places_with_outlines(places, radius_km)
+    request = {"name": name or _default_name(model), "on": split_names(on), "quota_hz": quota}
+    request |= _places_with_outlines(_fixed_places(over or [], speed_km_h), radius_km)
     request |= {"radius_km": radius_km, "speed_km_h": speed_km_h, "heading_deg": heading_deg}
     request |= {"replicas": replicas, "replicas_max": replicas_max}
-    client.post("/v1/served/check", **request, kind="onnx", parts=[], memory_mb=1)
-    with scratch_folder(stages_parent()) as scratch:
-        package = package_model(model, scratch, stages, bits, context)
-        if package.fields["kind"] == "chat" and replicas > 1:
-            raise InputError("usage", "--replicas must be 1 for a language model")
-        with TransferProgress() as progress:
-            upload(client, package.blobs, progress.advance)
-    request |= package.fields | limit
+    constraints = {"labels": label, "operator": operator, "accelerator": accelerator}
+    wanted = {**constraints, "spread": spread, "sunlit": sunlit, "only_in_region": only_in_region}
+    request |= {key: value for key, value in wanted.items() if value}  # Old daemons refuse them.
+    package_in = partial(package_model, model, stages=stages, bits=bits, context=context)
+    request |= _upload_model(client, request, package_in) | limit
     answer = client.post("/v1/served", **request)
     _report(client, _wait_or_stop(client, answer) if wait else answer, json)
+
+
+def _upload_model(
+    client: Client, request: dict[str, Any], package_in: Callable[[Path], ModelPackage]
+) -> dict[str, Any]:
+    """Check a request, then package and upload its model, and return the keys that describe it."""
+    client.post("/v1/served/check", **request, kind="onnx", parts=[], memory_mb=1)
+    with scratch_folder(stages_parent()) as scratch:
+        package = package_in(scratch)
+        if package.fields["kind"] == "chat":
+            if request["replicas"] > 1:
+                raise InputError("usage", "--replicas must be 1 for a language model")
+            client.post("/v1/served/check", **request, kind="chat", parts=[], memory_mb=1)
+        with TransferProgress() as progress:
+            upload(client, package.blobs, progress.advance)
+    return package.fields
 
 
 def package_model(

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from meshd.apps.serving.logic.controller import Deployment, ModelController, Outgoing
 from meshd.apps.serving.logic.coverage import CoverageReader
 from meshd.apps.serving.logic.failover import ControllerGroup, SavedGroup
+from meshd.apps.serving.logic.host_rules import HostRules, ModelConstraints
 from meshd.apps.serving.logic.tombstones import (
     NAME_CONFLICT,
     REVOKED,
@@ -59,7 +60,8 @@ class ControllerGroups:
         self.on_ended: Callable[[Tombstone], None] = lambda tombstone: None
         """Callback for each model of whose end this daemon learns."""
         policy = context.plan_source.policy if context.plan_source else None
-        self.coverage_reader = CoverageReader(context.me, context.node.router, policy)
+        node = context.node
+        self.coverage_reader = CoverageReader(context.me, node.router, node.scheduler.loads, policy)
         self._context = context
         self._controllers = controllers
         failures = context.restore_failures
@@ -271,6 +273,10 @@ class _MeshView:
     deployment: Deployment
     controllers: Mapping[str, ModelController]
 
+    @property
+    def _rules(self) -> HostRules:
+        return self.coverage_reader.rules(self.deployment.constraints or ModelConstraints(), ())
+
     def may_control(self) -> bool:
         if self.coverage_reader.is_drained(self.context.me):
             return False
@@ -280,7 +286,7 @@ class _MeshView:
         return running.deployment.spec.id == self.deployment.spec.id
 
     def can_stand_by(self, node: NodeId) -> bool:
-        if not self.coverage_reader.among([node], ()).delays:
+        if not (self.coverage_reader.is_able(node) and self._rules.may_control(node)):
             return False
         return JOBS_3 in self.context.node.router.directory.members[node].presence.features
 
@@ -296,7 +302,8 @@ class _MeshView:
             yield from self.deployment.nodes
         else:
             here = Place(context.me, node=context.me)
-            yield from self.coverage_reader.coverage(here, (), context.clock.now()).delays
+            now = context.clock.now()
+            yield from self.coverage_reader.coverage(here, self._rules.may_control, now).delays
 
     def round_trip_ns(self, node: NodeId) -> Duration | None:
         context = self.context

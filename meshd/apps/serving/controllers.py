@@ -11,11 +11,13 @@ from typing import Literal
 
 import msgspec
 import trio
+from msgspec.structs import replace
 
 from meshd.apps.serving.controller_groups import ControllerGroups
 from meshd.apps.serving.controller_lookups import ControllerLookups
 from meshd.apps.serving.logic.controller import Deployment, ModelController, Outgoing
 from meshd.apps.serving.logic.failover import ControllerGroup
+from meshd.apps.serving.logic.host_rules import ModelConstraints
 from meshd.apps.serving.logic.tombstones import REVOKED, explanation_of, new_model_id
 from meshd.apps.serving.messenger import ModelMessenger
 from meshd.apps.serving.model_names import MODELS_FILE, MODELS_MAX, published_models
@@ -24,6 +26,7 @@ from meshd.apps.serving.schema import ClientRow, HandOverRow, ReplicaRow, Served
 from meshd.core import ModelsChanged, Note
 from meshd.core.refusals import refusal
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.job_admission import find_operator
 from meshd.daemon.saved_files import SavedFile
 from meshd.orbits.sky.places import place_in
 from meshd.orbits.sky.regions import RADIUS_KM, find_region
@@ -34,6 +37,7 @@ from meshd.queries.region import RegionQuery
 from meshd.scheduler.placement.succession import Place
 from protocols import cid as cids
 from protocols.errors import InputError, MeshError, NotFound, ProtocolError
+from protocols.jobspec import ANY_ACCELERATOR, CPU, PlacementSpec
 from protocols.serve import ControlState, Directory, Locate, ModelSpec, ReplicaState
 from protocols.types import MILLISECOND, NodeId
 
@@ -175,10 +179,12 @@ class ModelControllers:
         for cid in spec.blobs:
             if not self._context.blobs.has(cids.check(cid, InputError)):
                 raise NotFound("blob-missing", f"the blob {cid} is not in this daemon's store")
-        nodes = tuple(map(self._context.names.find, request.on))
+        nodes = () if request.over else tuple(map(self._context.names.find, request.on))
         counts = request.replicas, max(request.replicas, request.replicas_max)
         places = self._places(request)
         deployment = Deployment(spec, now, places, nodes, *counts, request.avoids_old_nodes)
+        if (constraints := self._constraints(request)) != ModelConstraints():
+            deployment = replace(deployment, constraints=constraints)
         self._save([*(group.deployment for group in self.groups.own()), deployment])
         self.groups.found(deployment)
         self._follow_terms()
@@ -189,8 +195,10 @@ class ModelControllers:
         Raises:
             InputError: "bad-service" if the name or the placement is invalid.
             MeshError: "service-exists" if the name is taken, "services-full" if this daemon already
-                serves `MODELS_MAX` models, "node-too-old" if a named node lacks streams, or
-                "revoked" if this node's certificate is.
+                serves `MODELS_MAX` models, "node-too-old" if a named node lacks streams,
+                "no-candidates" if no node meets the constraints, or "revoked" if this node's
+                certificate is.
+            NotFound: "unknown-node" or "unknown-operator" if the request names an unknown one.
         """
         name = request.name
         context = self._context
@@ -212,11 +220,48 @@ class ModelControllers:
             raise MeshError("service-exists", message)
         if len(self.kept) >= MODELS_MAX:
             raise MeshError("services-full", f"this daemon already serves {MODELS_MAX} models")
-        if request.over and request.on:
-            raise InputError("bad-service", "a model is served over places or on nodes, not both")
         self._places(request)
         for node in request.on:
             self._messenger.streams.check_node(context.names.find(node))
+        self._check_hosts(request)
+
+    def _constraints(self, request: ServeRequest) -> ModelConstraints:
+        """Return the constraints of a request with their names resolved, or raise `MeshError`."""
+        context = self._context
+        if request.only_in_region and not request.over:
+            raise InputError("bad-service", "--only-in-region needs a place: add --region PLACE")
+        if request.sunlit and context.plan_source is None:
+            message = "--sunlit needs orbits; omit it, or start the daemon with --constellation"
+            raise InputError("bad-service", message)
+        if request.kind == "chat" and request.spread:
+            raise InputError("bad-service", "a language model has one replica; omit --spread")
+        if request.kind == "chat" and request.accelerator not in (ANY_ACCELERATOR, CPU):
+            raise InputError("bad-service", "a language model runs on the CPU; omit --accelerator")
+        operator = request.operator and find_operator(request.operator, context.node.trust.policy)
+        placement = PlacementSpec(
+            labels=tuple(request.labels),
+            operator=operator,
+            nodes=tuple(map(context.names.find, request.on)) if request.over else (),
+            spread=request.spread,
+            sunlit=request.sunlit,
+        )
+        return ModelConstraints(placement, request.accelerator, request.only_in_region)
+
+    def _check_hosts(self, request: ServeRequest) -> None:
+        """Raise "no-candidates" if the constraints rule out every node that could host a replica.
+
+        In a lattice, a node that meets them may still be found over a far place.
+        """
+        context = self._context
+        reader = self.groups.coverage_reader
+        constraints = self._constraints(request)
+        if constraints == ModelConstraints() or (context.node.roll_calls and not request.on):
+            return
+        rules = reader.rules(constraints, ())
+        hosts = reader.hosts([context.names.find(node) for node in request.on])
+        if hosts and all(map(rules.permanent_refusal, hosts)):
+            reasons = rules.explain(hosts, rules.permanent_refusal)
+            raise MeshError("no-candidates", f"no node known here may host the model ({reasons})")
 
     def stop(self, name: str) -> bool:
         """Stop a model for good: unload its replicas, notify its clients and release its blobs.
@@ -351,7 +396,8 @@ class ModelControllers:
             query = RegionQuery(point, radius_km, *motion, outline=outline)
             region = query.region(self._context.clock.now())
             name = region.area.name if region.area else (station and station.name) or text
-            places.append(Place(name, region, request.radius_km is not None or station is None))
+            has_radius = request.radius_km is not None or station is None or request.only_in_region
+            places.append(Place(name, region, has_radius))
         return tuple(places)
 
 

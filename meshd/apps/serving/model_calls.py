@@ -11,6 +11,7 @@ from typing import Any, Literal, TypeAlias
 import msgspec
 
 from meshd.apps.serving.logic.grammar import OutputRules
+from protocols.jobspec import ANY_ACCELERATOR
 from protocols.serve import MESSAGE_BYTES_MAX, Sampling
 
 CALL_BYTES_MAX = 4 * MESSAGE_BYTES_MAX
@@ -37,6 +38,8 @@ class OpenModel(_Call, frozen=True):
     """The accelerators that the daemon offers. Only the kind "onnx" uses them."""
     takes_tokens: bool = False
     """Whether a model of the kind "onnx" is an embedding model."""
+    accelerator: str = ANY_ACCELERATOR
+    """The accelerator on which the model must run, or "any" for the best of `accelerators`."""
 
 
 class RunFrames(_Call, frozen=True):

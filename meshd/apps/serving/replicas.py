@@ -30,6 +30,7 @@ from meshd.host.workers.accelerators import serving_accelerators
 from protocols.bounds import TEXT_MAX
 from protocols.errors import MeshError
 from protocols.features import accelerators_in
+from protocols.jobspec import ANY_ACCELERATOR
 from protocols.serve import (
     CacheMiss,
     CacheRows,
@@ -84,6 +85,14 @@ ENDED_ANSWERS_MAX = 256
 A `DropCache` message can overtake the session's last step, which must not recreate the cache.
 """
 
+_REFUSALS = {
+    "draining": "it is drained",
+    "remote-not-allowed": "it does not accept remote jobs",
+    "kind-not-allowed": "it does not run models",
+    "no-slots": "it has no slots",
+}
+"""The explanation of each code with which a node declines work whatever its load."""
+
 Work: TypeAlias = Infer | Step | CacheRows | DropCache
 """Any message that a replica processes through its request queue."""
 
@@ -123,6 +132,7 @@ class LoadedPart:
         self._messenger = messenger
         self._spec = load.spec
         self._stage = load.stage
+        self._accelerator = load.accelerator or ANY_ACCELERATOR
         self._queue = FairQueue[_Queued]()
         self._running: list[_Queued] = []
         """The requests that have left the queue, which `abandon` rejects if the worker fails."""
@@ -156,9 +166,10 @@ class LoadedPart:
         async with model_worker_with(self._context, files, self.controller) as worker:
             path = str(worker.folder / MODEL_FILE)
             takes_tokens = spec.vocabulary is not None
-            await worker.ask(
-                OpenModel(spec.kind, path, spec.memory_bytes, spec.context, offered, takes_tokens)
+            call = OpenModel(
+                spec.kind, path, spec.memory_bytes, spec.context, offered, takes_tokens
             )
+            await worker.ask(replace(call, accelerator=self._accelerator))
             self.state = "ready"
             self.report()
             while True:
@@ -354,8 +365,8 @@ def reject(messenger: ModelMessenger, node: NodeId, work: Work, code: str, messa
 class ReplicaHost:
     """Loads and unloads the replicas on this node, and passes each request to the right one.
 
-    The node hosts replicas under the same conditions as jobs: it needs slots, and it must accept
-    remote jobs if the controller is another node.
+    The node takes replicas under the same conditions as shards, and another operator gets the
+    same share of them as of its slots.
     """
 
     def __init__(
@@ -378,7 +389,6 @@ class ReplicaHost:
         controller.
         """
         part = self._parts.get((load.spec.id, load.stage))
-        config = self._context.config
         if self._context.node.trust.is_revoked(controller):
             return
         if part is not None:
@@ -390,15 +400,8 @@ class ReplicaHost:
                 part.term = load.term
                 part.lease.deadline = trio.current_time() + LEASE_S
                 part.report()
-        elif self._context.node.is_drained:
-            self._fail(controller, load, MeshError("draining", "it is drained"))
-        elif controller != self._context.me and not config.accepts_remote_jobs:
-            self._fail(
-                controller, load, MeshError("remote-not-allowed", "it does not accept remote jobs")
-            )
-        elif (others := self._other_models(load.spec.id)) >= REPLICAS_A_SLOT_MAX * config.slots:
-            message = f"it holds {others} replicas; the limit is {REPLICAS_A_SLOT_MAX} per slot"
-            self._fail(controller, load, MeshError("replicas-full", message))
+        elif (error := self._refusal(controller, load.spec.id)) is not None:
+            self._fail(controller, load, error)
         elif load.stage < len(load.spec.parts):
             part = LoadedPart(self._context, self._messenger, controller, load)
             self._parts[load.spec.id, load.stage] = part
@@ -408,9 +411,23 @@ class ReplicaHost:
                 self._nursery.start_soon(self._meter)
             part.report()
 
-    def _other_models(self, model: int) -> int:
-        """Return the number of models besides `model` of which this node hosts a stage."""
-        return len({other for other, _ in self._parts} - {model})
+    def _refusal(self, controller: NodeId, model: int) -> MeshError | None:
+        """Return the reason why this node takes no new replica of a model, or None if it does."""
+        node = self._context.node
+        runner = node.scheduler.runner
+        if code := runner.policy_refusal(controller, "onnx"):
+            return MeshError(code, _REFUSALS.get(code, "it does not trust the model's controller"))
+        others = {other: p.controller for (other, _), p in self._parts.items() if other != model}
+        if len(others) >= REPLICAS_A_SLOT_MAX * self._context.config.slots:
+            limit = f"the limit is {REPLICAS_A_SLOT_MAX} per slot"
+            return MeshError("replicas-full", f"it holds {len(others)} replicas; {limit}")
+        operator = node.trust.operator_of(controller)
+        theirs = sum(node.trust.operator_of(each) == operator for each in others.values())
+        quota = runner.foreign_quota(controller)
+        if quota is not None and theirs >= REPLICAS_A_SLOT_MAX * quota:
+            message = f"it holds {theirs} replicas of this operator, which is the operator's share"
+            return MeshError("replicas-full", message)
+        return None
 
     def on_unload(self, controller: NodeId, unload: Unload) -> None:
         """Stop a replica, provided that the request comes from its present controller."""

@@ -11,7 +11,8 @@ import msgspec
 from msgspec import Meta
 
 from meshd.daemon.api.schema import NonEmpty, Request
-from protocols.jobspec import Outline
+from protocols.bounds import Name
+from protocols.jobspec import ANY_ACCELERATOR, Accelerator, Outline
 
 WINDOW_MAX = 64
 """Maximum number of inference frames that one client may have in flight."""
@@ -54,9 +55,7 @@ class ServeRequest(Request, frozen=True):
     over: Annotated[list[NonEmpty], Meta(max_length=PLACES_MAX)] = msgspec.field(
         default_factory=list
     )
-    """The places that the model is served over: cities, coordinates or named regions. Cannot be
-    combined with `on`.
-    """
+    """The places that the model is served over: cities, coordinates or named regions."""
     outlines: dict[str, Outline] = msgspec.field(default_factory=dict)
     """The polygons of those names in `over` that the user defines, encoded as in a job."""
     radius_km: float | None = None
@@ -68,8 +67,8 @@ class ServeRequest(Request, frozen=True):
     heading_deg: float = 0.0
     """Direction in which the places move, clockwise from north."""
     on: Annotated[list[NonEmpty], Meta(max_length=64)] = msgspec.field(default_factory=list)
-    """The nodes on which the model is loaded, by name, site or id. Cannot be combined
-    with `over`.
+    """The only nodes on which the model may be loaded, by name, site or id. Without `over`, they
+    are in order of preference.
     """
     replicas: Replicas = 1
     """Minimum number of replicas for each place."""
@@ -78,6 +77,22 @@ class ServeRequest(Request, frozen=True):
     avoids_old_nodes: bool = False
     """Whether nodes before release 0.3.0 host replicas only if no other node can, because the
     model's sampling defaults need a newer one.
+    """
+    labels: Annotated[list[Name], Meta(max_length=32)] = msgspec.field(default_factory=list)
+    """The labels that a node must all have in order to host a replica."""
+    operator: Name = ""
+    """Name or id of the operator that must have certified a replica's node; empty for any."""
+    spread: Literal["", "planes", "operators"] = ""
+    """Whether the replicas of a place are spread over orbital planes or over operators."""
+    sunlit: bool = False
+    """Whether a replica's node must be in sunlight."""
+    only_in_region: bool = False
+    """Whether a replica's node must be over one of the places in `over`. Otherwise the nearest
+    node serves while no satellite is overhead.
+    """
+    accelerator: Accelerator = ANY_ACCELERATOR
+    """The accelerator that a node must have and runs the model on, such as `cuda` or `cpu`. With
+    `any`, each node uses its best one.
     """
 
 

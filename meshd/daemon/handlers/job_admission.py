@@ -297,6 +297,20 @@ def _resolve_nodes(raw: JsonObject, context: DaemonContext) -> JsonObject:
     return resolved
 
 
+def find_operator(name: str, policy: TrustPolicy) -> NodeId:
+    """Return the id of the trusted operator with this name or id.
+
+    Raises:
+        NotFound: "unknown-operator" unless exactly one trusted operator matches.
+    """
+    ids = {each.id for each in policy.operators if name == each.name or in_base58(name) == each.id}
+    if len(ids) != 1:
+        known = ", ".join(each.name or each.id for each in policy.operators) or "none"
+        message = f"no operator {name!r} is trusted here; trusted operators: {known}"
+        raise NotFound("unknown-operator", message)
+    return ids.pop()
+
+
 def _resolve_placement(spec: JobSpec, policy: TrustPolicy, now: Instant) -> JobSpec:
     """Resolve a job's operator name to an id, and start an undated moving region at `now`.
 
@@ -305,16 +319,7 @@ def _resolve_placement(spec: JobSpec, policy: TrustPolicy, now: Instant) -> JobS
     """
     placement = spec.placement
     if name := placement.operator:
-        ids = {
-            operator.id
-            for operator in policy.operators
-            if name == operator.name or in_base58(name) == operator.id
-        }
-        if len(ids) != 1:
-            known = ", ".join(each.name or each.id for each in policy.operators) or "none"
-            message = f"no operator {name!r} is trusted here; trusted operators: {known}"
-            raise NotFound("unknown-operator", message)
-        placement = replace(placement, operator=ids.pop())
+        placement = replace(placement, operator=find_operator(name, policy))
     region = placement.region
     if region is not None and region.speed_km_h and not region.at:
         placement = replace(placement, region=replace(region, at=now))

@@ -557,8 +557,8 @@ class ShardRunner:
 
     # --- one shard ------------------------------------------------------------------------------
 
-    def _refusal(self, scheduler: NodeId, kind: str) -> str:
-        """Return the code with which this node now declines such work, or "" if it accepts it."""
+    def policy_refusal(self, scheduler: NodeId, kind: str) -> str:
+        """Return the code with which this node declines such work whatever its load, or ""."""
         if self._draining:
             return "draining"
         if not self.policy.remote and scheduler != self._me:
@@ -567,8 +567,19 @@ class ShardRunner:
             return "kind-not-allowed"
         if self.policy.slots == 0:
             return "no-slots"
-        if distrusted := self._trust.distrust_reason(scheduler):
-            return distrusted
+        return self._trust.distrust_reason(scheduler)
+
+    def foreign_quota(self, scheduler: NodeId) -> int | None:
+        """Return the number of slots that a node's operator may use, or None if it has no limit."""
+        trust = self._trust
+        if trust.policy.open or trust.operator_of(scheduler) == trust.operator_of(self._me):
+            return None
+        return self._foreign_quota
+
+    def _refusal(self, scheduler: NodeId, kind: str) -> str:
+        """Return the code with which this node now declines such work, or "" if it accepts it."""
+        if code := self.policy_refusal(scheduler, kind):
+            return code
         if self._is_share_full(scheduler):
             return "foreign-share"
         busy = self.schedule.running + self.schedule.waiting
@@ -579,13 +590,13 @@ class ShardRunner:
         """Return whether the coordinator belongs to a foreign operator that has used up
         its quota.
         """
+        if (quota := self.foreign_quota(scheduler)) is None:
+            return False
         trust = self._trust
         operator = trust.operator_of(scheduler)
-        if trust.policy.open or scheduler == self._me or operator == trust.operator_of(self._me):
-            return False
         busy = (shard for shard in self.held.values() if shard.state is not RunState.DONE)
         theirs = sum(trust.operator_of(shard.scheduler) == operator for shard in busy)
-        return theirs >= self._foreign_quota
+        return theirs >= quota
 
     def _start(self, now: Instant) -> list[Effect]:
         """Queue the shards whose inputs have arrived, and start as many as slots and

@@ -83,10 +83,11 @@ class PlacementConstraints:
     def _spread(
         self, request: PlacementRequest, candidates: list[Candidate]
     ) -> list[EligibleGroup]:
+        placement = request.spec.placement
         groups: dict[object, list[Candidate]] = {}
         for candidate in sorted(candidates, key=lambda c: (_begin_ns(c), c.node)):
-            groups.setdefault(self._group(request, candidate.node), []).append(candidate)
-        used = Counter(self._group(request, node) for node in request.busy_nodes)
+            groups.setdefault(self.group_of(placement, candidate.node), []).append(candidate)
+        used = Counter(self.group_of(placement, node) for node in request.busy_nodes)
         queue = [(used[group], place, group) for place, group in enumerate(groups)]
         heapq.heapify(queue)
         shards_of: dict[object, list[int]] = {}
@@ -132,13 +133,22 @@ class PlacementConstraints:
 
         `work` is the stage whose shards the nodes are to run. The default is the first.
         """
-        checks = list(self._fixed_checks(spec, work or spec))
-        reasons = {node: _first_reason(checks, node, 0, 0) for node in nodes}
-        return {node: reason for node, reason in reasons.items() if reason}
+        check = self.permanent_check(spec, work)
+        return {node: reason for node in nodes if (reason := check(node))}
 
-    def _group(self, request: PlacementRequest, node: NodeId) -> object:
+    def permanent_check(
+        self, spec: JobSpec, work: JobSpec | StageSpec | None = None
+    ) -> Callable[[NodeId], str]:
+        """Return a function that gives one node's reason as in `permanent_reasons`, or ""."""
+        return partial(_first_reason, list(self._fixed_checks(spec, work or spec)), start=0, end=0)
+
+    def position_reason(self, spec: PlacementSpec, node: NodeId, now: Instant, end: Instant) -> str:
+        """Return why a node violates the region or sunlight constraint before `end`, or ""."""
+        return _first_reason(list(self._position_checks(spec, now)), node, now, end)
+
+    def group_of(self, spec: PlacementSpec, node: NodeId) -> object:
         """Return the node's orbital plane or operator for `spread`, or the node if it has none."""
-        if request.spec.placement.spread == "operators":
+        if spec.spread == "operators":
             return self._operator_of(node) or node
         return plane_of(self._router, node)
 

@@ -304,6 +304,11 @@ class LoadTable:
         entry = self._idle(node)
         return entry[0] if entry else None
 
+    def lacks_power(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a node has reported that its battery or heat lets no shard start now."""
+        beacon, _ = self._current(node, now)
+        return beacon is not None and beacon.power is not None and beacon.power.begins_at > now
+
     def trip_ns(self, node: NodeId, now: Instant) -> Duration:
         """Return the one-way delay to a node, or 0 if no route is known."""
         trip_ns: Duration = self._router.delays_from(self._me, now).get(node, 0)

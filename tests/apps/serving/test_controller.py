@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from types import SimpleNamespace
 
 from meshd.apps.serving.logic.controller import CLIENTS_MAX, MISSED_MAX, Deployment, ModelController
-from meshd.apps.serving.logic.coverage import PlaceCoverage
+from meshd.apps.serving.logic.coverage import IsAllowed, PlaceCoverage
 from meshd.base.waits import REAL_TIME
 from meshd.scheduler.placement.succession import Place
 from protocols.serve import Directory, Load, ModelPart, ModelSpec, ReplicaState, Unload, Usage
@@ -31,15 +31,29 @@ class Hosts:
         deployment = Deployment(SPEC, 0, replicas_max=replicas_max, avoids_old_nodes=bool(old))
         self.old_nodes = lambda: set(old)
         self.controller = ModelController(ME, deployment, self, REAL_TIME)  # type: ignore[arg-type]
+        self.refusals: dict[NodeId, str] = {}
+        self.unfit: set[NodeId] = set()
+        self.groups: dict[NodeId, str] = {}
         self.now = 0
         self.load = 0.0
         self.loaded: set[NodeId] = set()
         self.faults: dict[NodeId, str] = {}
         self.directories: list[Directory] = []
 
-    def coverage(self, place: Place, excluded: Container[NodeId], now: Instant) -> PlaceCoverage:
+    def coverage(self, place: Place, is_allowed: IsAllowed, now: Instant) -> PlaceCoverage:
         nodes = (C, B, A) if place.node == SHIP else (A, B, C)
-        return PlaceCoverage({}, {node: 0 for node in nodes if node not in excluded})
+        return PlaceCoverage({}, {node: 0 for node in nodes if is_allowed(node)})
+
+    def hosts(self, named: object) -> list[NodeId]:
+        return [A, B, C]
+
+    def rules(self, *_: object) -> SimpleNamespace:
+        return SimpleNamespace(
+            refusal=lambda node, now: self.refusals.get(node, ""),
+            is_unfit=lambda node, now, lead_ns: node in self.unfit,
+            spread_groups=lambda nodes: {n: self.groups[n] for n in nodes if n in self.groups},
+            explain=lambda nodes, refusal: "".join(map(refusal, nodes)),
+        )
 
     def is_drained(self, node: NodeId | None) -> bool:
         return False
@@ -88,6 +102,41 @@ def test_old_nodes_are_avoided_unless_there_are_no_others() -> None:
     assert Hosts(old=(A, B, C)).run(2) == [A]
     hosts = Hosts(old=(A, B))
     assert hosts.run(2) == [C] and hosts.loaded == {C}
+
+
+def test_a_node_that_violates_a_constraint_loses_its_replica_even_if_it_is_the_last() -> None:
+    hosts = Hosts()
+    hosts.refusals = {A: "a"}
+    assert hosts.run(2) == [B]
+    hosts.refusals = {A: "a", B: "b", C: "c"}
+    assert hosts.run(1) == [None] and not hosts.loaded
+    assert hosts.controller.diagnosis() == "no node in reach meets its constraints (abc)"
+    del hosts.refusals[C]
+    assert hosts.run(1) == [C] and hosts.controller.diagnosis() == ""
+
+
+def test_a_replica_leaves_an_unfit_node_only_for_one_that_works() -> None:
+    hosts = Hosts()
+    assert hosts.run(2) == [A]
+    hosts.unfit = {A, B, C}
+    assert hosts.run(2) == [A]
+    hosts.unfit = {A, B}
+    assert hosts.run(4) == [C] and hosts.loaded == {C}
+    assert hosts.controller.handovers[-1].why == "left"
+    hosts.faults[C] = "refuses"
+    assert hosts.run(3) == [A] and hosts.controller.is_ready
+
+
+def test_spread_replicas_share_a_group_only_while_no_other_is_available() -> None:
+    hosts = Hosts(replicas_max=2)
+    hosts.groups = {A: "one", B: "one", C: "two"}
+    hosts.load = 9.0
+    assert hosts.run(5) == [A, C]
+    hosts.refusals = {C: "c"}
+    assert hosts.run(5) == [A, B]
+    hosts.refusals = {}
+    assert set(hosts.run(5)) == hosts.loaded == {B, C}
+    assert [change.why for change in hosts.controller.handovers][2:] == ["left", "left"]
 
 
 def test_a_model_that_no_node_loads_says_why() -> None:

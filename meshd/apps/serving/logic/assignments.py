@@ -76,7 +76,8 @@ class ReplicaAssigner:
     ) -> None:
         self.assignments = [ReplicaAssignment(place, stage) for stage in stages]
         self._keeps_standbys = keeps_standbys
-        self._ahead_ns = max(AHEAD_NS, pace.stretch(LOADING_NS))
+        self.ahead_ns = max(AHEAD_NS, pace.stretch(LOADING_NS))
+        """Time before a handover at which the successor is chosen."""
         self._margin_ns = pace.stretch(MARGIN_NS)
 
     def advance(self, coverage: PlaceCoverage, is_ready: IsReady, now: Instant) -> list[Handover]:
@@ -90,15 +91,17 @@ class ReplicaAssigner:
         """
         changes = []
         for index, assignment in enumerate(self.assignments):
-            if assignment.successor not in coverage.delays:
+            allowed = self._spread(coverage, index)
+            if assignment.successor not in allowed.delays:
                 assignment = replace(assignment, successor=None, switch_at=None)
-            new_holder, why = self._next_holder(assignment, coverage, is_ready, now)
+            new_holder, why = self._next_holder(assignment, allowed, is_ready, now)
             if new_holder is not None:
                 at = (
                     assignment.switch_at
                     if why == "left" and assignment.switch_at is not None
                     else now
                 )
+                why = "left" if assignment.holder in coverage.delays else why
                 changes.append(
                     Handover(
                         at, assignment.place, assignment.stage, assignment.holder, new_holder, why
@@ -108,8 +111,16 @@ class ReplicaAssigner:
             self.assignments[index] = assignment
         for index, assignment in enumerate(self.assignments):
             if assignment.holder is not None:
-                self.assignments[index] = self._with_successor(assignment, coverage, now)
+                allowed = self._spread(coverage, index)
+                self.assignments[index] = self._with_successor(assignment, allowed, now)
         return changes
+
+    def _spread(self, coverage: PlaceCoverage, index: int) -> PlaceCoverage:
+        """Return the nodes that keep one assignment apart from the others, if they are spread."""
+        others = self.assignments[:index] + self.assignments[index + 1 :]
+        return coverage.apart_from(
+            {n for each in others for n in (each.holder, each.successor) if n}
+        )
 
     def _next_holder(
         self,
@@ -191,7 +202,7 @@ class ReplicaAssigner:
         The choice is the free satellite that stays longest after `leaves_at`, or else the next one
         to rise. Return None if there is no such satellite, or if it is too early to choose.
         """
-        if leaves_at - now > self._ahead_ns:
+        if leaves_at - now > self.ahead_ns:
             return None
         stays = coverage.stays(leaves_at)
         early = coverage.stays(leaves_at - 2 * self._margin_ns)
@@ -201,7 +212,7 @@ class ReplicaAssigner:
         if node is not None and (span := coverage.pass_at(node, leaves_at)):
             return max(span[0], leaves_at - self._margin_ns, now), node
         rise = coverage.next_to_rise(leaves_at, taken)
-        return rise if rise is not None and rise[0] - now <= self._ahead_ns else None
+        return rise if rise is not None and rise[0] - now <= self.ahead_ns else None
 
     def _least_used(self, coverage: PlaceCoverage, excluded: Container[object]) -> NodeId | None:
         """Return the node with the fewest assignments, for when there are too few nodes to go

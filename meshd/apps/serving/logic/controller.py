@@ -20,10 +20,12 @@ from msgspec.structs import replace
 
 from meshd.apps.serving.logic.assignments import Handover, ReplicaAssigner
 from meshd.apps.serving.logic.coverage import CoverageReader, PlaceCoverage
+from meshd.apps.serving.logic.host_rules import ModelConstraints
 from meshd.base.waits import Pace
 from meshd.network.forwarding.liveness import Liveness
 from meshd.scheduler.placement.succession import Place
 from protocols.bounds import TEXT_MAX
+from protocols.jobspec import ANY_ACCELERATOR
 from protocols.serve import (
     ASSIGNMENTS_MAX,
     Directory,
@@ -36,7 +38,7 @@ from protocols.serve import (
     Unload,
     Usage,
 )
-from protocols.types import SECOND, Instant, NodeId
+from protocols.types import SECOND, Duration, Instant, NodeId
 
 RENEW_NS = SECOND
 """Interval at which the controller repeats its load request to each replica, as a heartbeat."""
@@ -96,6 +98,8 @@ class Deployment(msgspec.Struct, frozen=True):
     """Whether nodes before release 0.3.0 host replicas only if no other node can."""
     origin_certificate: tuple[NodeId, int] | None = None
     """The operator and serial number of the origin's latest known certificate, if it has one."""
+    constraints: ModelConstraints | msgspec.UnsetType = msgspec.UNSET
+    """The placement constraints, which are stored and sent only if there are any."""
 
 
 @dataclass(slots=True)
@@ -157,6 +161,12 @@ class ModelController:
         self._coverage_reader = coverage_reader
         self._pace = pace
         self._spec = deployment.spec
+        constraints = deployment.constraints or ModelConstraints()
+        self._rules = coverage_reader.rules(constraints, deployment.places)
+        is_free = constraints.accelerator == ANY_ACCELERATOR
+        self._accelerator = None if is_free else constraints.accelerator
+        self._refusals = ""
+        """The constraints that some nodes violate, while the model has no replica."""
         self._assigners: dict[Place, ReplicaAssigner] = {}
         self._resized_at: dict[Place, Instant] = {}
         self._excluded: dict[NodeId, Instant] = {}
@@ -196,6 +206,8 @@ class ModelController:
             return self.failure[1].message
         if self.replicas:
             return "it is being loaded"
+        if self._refusals:
+            return f"no node in reach meets its constraints ({self._refusals})"
         return "no node in reach offers a slot for it; see: meshd nodes"
 
     # --- messages ---------------------------------------------------------------------------------
@@ -269,13 +281,35 @@ class ModelController:
         changes: list[Handover] = []
         for place, assigner in self._assigners.items():
             self._autoscale(place, assigner, now)
-            changes += assigner.advance(self._coverage(place, now), self.is_loaded, now)
-        is_drained = self._coverage_reader.is_drained
-        # A drained node serves until its successor is ready, so this is a planned handover.
-        changes = [c._replace(why="left") if is_drained(c.before) else c for c in changes]
+            for change in assigner.advance(self._coverage(place, now), self.is_loaded, now):
+                has_left = self._has_left(change.before, assigner.ahead_ns, now)
+                changes.append(change._replace(why="left") if has_left else change)
         self.handovers += changes
         self.handover_count += sum(change.why != "begun" for change in changes)
-        return self._renew(now) + self._notify_clients(), changes
+        outgoing = self._evict(now) + self._renew(now)
+        hosts = [] if self.replicas else self._coverage_reader.hosts(self.deployment.nodes)
+        self._refusals = self._rules.explain(hosts, partial(self._rules.refusal, now=now))
+        return outgoing + self._notify_clients(), changes
+
+    def _has_left(self, node: NodeId | None, lead_ns: Duration, now: Instant) -> bool:
+        """Return whether a former holder has given up its replica without having failed."""
+        if node is None:
+            return False
+        if self._coverage_reader.is_drained(node):
+            return True
+        is_ruled_out = self._rules.refusal(node, now) or self._rules.is_unfit(node, now, lead_ns)
+        return bool(is_ruled_out) and node not in self._excluded
+
+    def _evict(self, now: Instant) -> Outgoing:
+        """Unload the replicas on nodes that violate a constraint, even if none can replace them."""
+        for assigner in self._assigners.values():
+            for index, each in enumerate(assigner.assignments):
+                if each.holder and self._rules.refusal(each.holder, now):
+                    assigner.assignments[index] = ReplicaAssignment(each.place, each.stage)
+        evicted = [key for key in self.replicas if self._rules.refusal(key[0], now)]
+        for key in evicted:
+            del self.replicas[key]
+        return [(node, Unload(self._spec.id, stage)) for node, stage in evicted]
 
     def searches(self, now: Instant) -> Iterator[tuple[Hashable, Callable[[], list[int]]]]:
         """Yield the purpose of a `Scout` search for each place, with the sites that it wants.
@@ -298,21 +332,30 @@ class ModelController:
     def _coverage(self, place: Place, now: Instant) -> PlaceCoverage:
         """Return the nodes that may serve a place.
 
-        If all are excluded, the one whose last failure is longest ago gets another chance. Old
-        nodes that the deployment avoids come only after that.
+        Unfit nodes are used only if all others are excluded. If all nodes are excluded, the one
+        whose last failure is longest ago gets another chance. Old nodes that the deployment avoids
+        come only after that. A node that violates a constraint is never used.
         """
+        rules = self._rules
+        lead_ns = self._assigners[place].ahead_ns
 
-        def without(excluded: Container[NodeId]) -> PlaceCoverage:
+        def without(excluded: Container[NodeId], *, only_fit: bool = False) -> PlaceCoverage:
+            def is_allowed(node: NodeId) -> bool:
+                if node in excluded or rules.refusal(node, now):
+                    return False
+                return not (only_fit and rules.is_unfit(node, now, lead_ns))
+
             if self.deployment.nodes:
-                return self._coverage_reader.among(self.deployment.nodes, excluded)
-            return self._coverage_reader.coverage(place, excluded, now)
+                return self._coverage_reader.among(self.deployment.nodes, is_allowed)
+            return self._coverage_reader.coverage(place, is_allowed, now)
 
         old = self._coverage_reader.old_nodes() if self.deployment.avoids_old_nodes else set()
         avoided = old if old and without(old).delays else set()
         excluded = sorted(self._excluded, key=lambda node: (self._excluded[node], node))
-        while not (coverage := without({*avoided, *excluded})).delays and excluded:
-            del excluded[0]
-        return coverage
+        if not (coverage := without({*avoided, *excluded}, only_fit=True)).delays:
+            while not (coverage := without({*avoided, *excluded})).delays and excluded:
+                del excluded[0]
+        return PlaceCoverage(coverage.passes, coverage.delays, rules.spread_groups(coverage.delays))
 
     def _places(self) -> list[Place]:
         """Return the places to serve: the configured ones, or else the location of each client."""
@@ -384,7 +427,7 @@ class ModelController:
                 replica.renew_at = now + self._pace.stretch(RENEW_NS)
                 if self._liveness.on_heartbeat_due((node, stage)):
                     self._excluded[node] = now + self._pace.stretch(EXCLUSION_NS)
-                outgoing.append((node, Load(self._spec, stage, self.term)))
+                outgoing.append((node, Load(self._spec, stage, self.term, self._accelerator)))
         self._liveness.retain(self.replicas)
         return outgoing
 

@@ -4,12 +4,16 @@ near nodes.
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping, Sequence
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
+from dataclasses import dataclass, field
 from itertools import islice
+from typing import TypeAlias
 
+from meshd.apps.serving.logic.host_rules import HostRules, ModelConstraints
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.routing.router import Router
+from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.succession import (
     PassFinder,
     Place,
@@ -25,6 +29,9 @@ NEAREST_MAX = 64
 over it.
 """
 
+IsAllowed: TypeAlias = Callable[[NodeId], bool]
+"""Predicate that tells whether a node may be considered for a replica."""
+
 
 @dataclass(frozen=True, slots=True)
 class PlaceCoverage(PlacePasses):
@@ -34,6 +41,18 @@ class PlaceCoverage(PlacePasses):
 
     delays: Mapping[NodeId, Duration]
     """One-way delay from the place to every candidate node, ordered nearest first."""
+    groups: Mapping[NodeId, object] = field(default_factory=dict)
+    """The plane or operator of every candidate node if replicas are spread, otherwise empty."""
+
+    def apart_from(self, others: Collection[NodeId]) -> PlaceCoverage:
+        """Return the coverage of the free nodes in the groups that the `others` use least."""
+        free = {node: group for node, group in self.groups.items() if node not in others}
+        if not free:
+            return self
+        used = Counter(self.groups[node] for node in others if node in self.groups)
+        least = min(used[group] for group in free.values())
+        delays = {n: ns for n, ns in self.delays.items() if n in free and used[free[n]] == least}
+        return PlaceCoverage({n: spans for n, spans in self.passes.items() if n in delays}, delays)
 
     def nearest(self, taken: Container[NodeId]) -> NodeId | None:
         """Return the nearest candidate node that is not in `taken`, or None if there is none."""
@@ -46,34 +65,47 @@ class CoverageReader:
     The reader accesses the router's state directly, so call it only between the node's events.
     """
 
-    def __init__(self, me: NodeId, router: Router, policy: LinkPolicy | None) -> None:
+    def __init__(
+        self, me: NodeId, router: Router, loads: LoadTable, policy: LinkPolicy | None
+    ) -> None:
         self._me = me
         self._router = router
+        self._loads = loads
         self.finder = PassFinder(router, policy)
 
-    def coverage(self, place: Place, excluded: Container[NodeId], now: Instant) -> PlaceCoverage:
-        """Return the reachable nodes that can serve a place, leaving out those in `excluded`.
+    def rules(self, constraints: ModelConstraints, places: Sequence[Place]) -> HostRules:
+        """Return the rules that apply a model's constraints to the nodes that this reader sees."""
+        return HostRules(constraints, places, self._router, self._loads)
+
+    def hosts(self, named: Sequence[NodeId]) -> list[NodeId]:
+        """Return the nodes that can host a replica, among the `named` ones if there are any."""
+        return [node for node in named or self._router.directory.members if self.is_able(node)]
+
+    def coverage(self, place: Place, is_allowed: IsAllowed, now: Instant) -> PlaceCoverage:
+        """Return the reachable nodes that can serve a place and are allowed to.
 
         If any of the nearest eligible nodes is a satellite, only satellites are candidates. Other
         nodes are used when no satellite qualifies, for example without a constellation.
         """
         router = self._router
         known = self.finder.passes(place, now).passes
-        passes = {node: spans for node, spans in known.items() if self._is_able(node, excluded)}
+        passes = {
+            node: spans for node, spans in known.items() if self.is_able(node) and is_allowed(node)
+        }
         centre = place.node or longest_stay(PlacePasses(passes).stays(now)) or self._me
         delays = router.peek_delays_from(centre, now)
-        able = (node for node in delays.nearest() if self._is_able(node, excluded))
+        able = (node for node in delays.nearest() if self.is_able(node) and is_allowed(node))
         near = list(islice(able, NEAREST_MAX))
         near = [node for node in near if router.directory.satellite(node) is not None] or near
         nodes = [node for node in (*near, *passes) if node in delays]
         passes = {node: spans for node, spans in passes.items() if node in delays}
         return PlaceCoverage(passes, {node: delays[node] for node in nodes})
 
-    def among(self, nodes: Sequence[NodeId], excluded: Container[NodeId]) -> PlaceCoverage:
+    def among(self, nodes: Sequence[NodeId], is_allowed: IsAllowed) -> PlaceCoverage:
         """Return a coverage of the eligible `nodes`, in the given order and regardless of
         location.
         """
-        return PlaceCoverage({}, {node: 0 for node in nodes if self._is_able(node, excluded)})
+        return PlaceCoverage({}, {n: 0 for n in nodes if self.is_able(n) and is_allowed(n)})
 
     def old_nodes(self) -> set[NodeId]:
         """Return the members that run a release before 0.3.0."""
@@ -84,12 +116,12 @@ class CoverageReader:
         """Return whether a node has announced that it is drained, or is about to have an outage."""
         return self._router.outages.is_leaving(node) or is_drained(self._router, node)
 
-    def _is_able(self, node: NodeId, excluded: Container[NodeId]) -> bool:
+    def is_able(self, node: NodeId) -> bool:
         """Return whether a node can host a replica: it is alive, offers slots and
         supports streams.
         """
         member = self._router.directory.members.get(node)
-        if member is None or node in excluded or node in self._router.directory.suspects:
+        if member is None or node in self._router.directory.suspects:
             return False
         if self._router.outages.is_leaving(node):
             return False

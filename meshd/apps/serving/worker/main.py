@@ -30,7 +30,7 @@ from meshd.apps.serving.model_calls import (
 from meshd.host.workers.child import limits
 from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MeshError
-from protocols.jobspec import ANY_ACCELERATOR, CPU
+from protocols.jobspec import CPU
 
 if TYPE_CHECKING:
     from meshd.apps.serving.worker.conversation import Conversation
@@ -115,7 +115,7 @@ class _ModelHost:
         from meshd.host.workers.child.onnx import choose_accelerators, first_session
 
         offered = call.accelerators if call.kind == "onnx" else ()  # KV caches live in CPU memory
-        choices = choose_accelerators(ANY_ACCELERATOR, offered)
+        choices = choose_accelerators(call.accelerator, offered)
         if choices == (CPU,):  # GPU drivers map far more than they use, so they get no rlimit
             self._limits.enter_context(limits.memory(call.memory_bytes))
         session = first_session(path, choices)

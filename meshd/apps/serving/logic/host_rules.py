@@ -1,0 +1,106 @@
+"""Decide which nodes may host a model's replicas, with the checks that place the shards of jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
+
+import msgspec
+
+from meshd.routing.router import Router
+from meshd.scheduler.placement.constraints import PlacementConstraints, advertised_by
+from meshd.scheduler.placement.node_loads import LoadTable
+from meshd.scheduler.placement.succession import Place
+from protocols.features import V5
+from protocols.jobspec import ANY_ACCELERATOR, Accelerator, JobSpec, PlacementSpec, ShardSpec
+from protocols.types import Duration, Instant, NodeId
+
+REFUSALS_SHOWN_MAX = 3
+"""Maximum number of nodes that one message names as violating a model's constraints."""
+
+
+class ModelConstraints(msgspec.Struct, frozen=True):
+    """The placement constraints of a served model, which releases before 0.5.0 do not know."""
+
+    placement: PlacementSpec = PlacementSpec()
+    """The constraints that a job has too. A model has places instead of its region."""
+    accelerator: Accelerator = ANY_ACCELERATOR
+    """The accelerator that a node must have and runs the model on."""
+    only_in_region: bool = False
+    """Whether a node must be over one of the model's places, even if then no node serves it."""
+
+
+class HostRules:
+    """Applies one model's constraints to the nodes of the mesh, as this node knows them.
+
+    The rules read the router's state directly, so call them only between the node's events.
+    """
+
+    def __init__(
+        self,
+        constraints: ModelConstraints,
+        places: Sequence[Place],
+        router: Router,
+        loads: LoadTable,
+    ) -> None:
+        self._constraints = constraints
+        self._router = router
+        self._loads = loads
+        self._checks = PlacementConstraints(router)
+        is_free = constraints.accelerator == ANY_ACCELERATOR
+        accelerator = msgspec.UNSET if is_free else constraints.accelerator
+        job = JobSpec(
+            "", "onnx", (ShardSpec(),), placement=constraints.placement, accelerator=accelerator
+        )
+        self._fixed_check = self._checks.permanent_check(job)
+        confined = places if constraints.only_in_region else ()
+        self._regions = [PlacementSpec(region=place.region) for place in confined]
+
+    def permanent_refusal(self, node: NodeId) -> str:
+        """Return why a node may not hold the model wherever it is, or "" if it may."""
+        is_old = V5 not in advertised_by(self._router, node)
+        if is_old and self._constraints.accelerator != ANY_ACCELERATOR:
+            return "its release of meshd cannot choose a served model's accelerator; upgrade it"
+        return self._fixed_check(node)
+
+    def refusal(self, node: NodeId, now: Instant) -> str:
+        """Return why a node may not host a replica now, or "" if it may or is unknown."""
+        if node not in self._router.directory.members:
+            return ""
+        position_reason = self._checks.position_reason
+        outside = [position_reason(region, node, now, now) for region in self._regions]
+        return (
+            self.permanent_refusal(node)
+            or position_reason(self._constraints.placement, node, now, now)
+            or (outside[0] if outside and all(outside) else "")
+        )
+
+    def is_unfit(self, node: NodeId, now: Instant, lead_ns: Duration) -> bool:
+        """Return whether a replica should leave a node, provided that another node can take it.
+
+        That is so if the node lacks the power or cooling to start a shard, if its results were
+        recently outvoted, or if it must be in sunlight and will not be within `lead_ns`.
+        """
+        if self._loads.lacks_power(node, now) or not self._loads.reputation.trusts(node, now):
+            return True
+        placement = self._constraints.placement
+        return bool(self._checks.position_reason(placement, node, now, now + lead_ns))
+
+    def may_control(self, node: NodeId) -> bool:
+        """Return whether a node may keep a copy of the model, and would enforce its constraints."""
+        is_old = V5 not in advertised_by(self._router, node)
+        if is_old and self._constraints != ModelConstraints():
+            return False
+        return not self.permanent_refusal(node)
+
+    def spread_groups(self, nodes: Iterable[NodeId]) -> dict[NodeId, object]:
+        """Return the orbital plane or the operator of each node, or nothing without `spread`."""
+        placement = self._constraints.placement
+        return {n: self._checks.group_of(placement, n) for n in nodes} if placement.spread else {}
+
+    def explain(self, nodes: Iterable[NodeId], refusal: Callable[[NodeId], str]) -> str:
+        """Return the names of the first few nodes that `refusal` rules out, with the reasons."""
+        members = self._router.directory.members
+        reasons = ((members[n].presence.name or n, refusal(n)) for n in nodes if n in members)
+        refused = (f"{name}: {reason}" for name, reason in reasons if reason)
+        return "; ".join(islice(refused, REFUSALS_SHOWN_MAX))

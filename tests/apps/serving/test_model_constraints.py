@@ -1,0 +1,184 @@
+"""Served models obey the placement constraints of jobs, on real daemons and in the simulator."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+from test_served_models import serve, star
+
+from meshd.apps.serving import replicas
+from meshd.apps.serving.models.package import package_onnx
+from meshd.apps.serving.schema import ServeRequest
+from meshd.daemon.daemon import Daemon
+from meshd.examples import DIGITS
+from meshd.host.config import Config
+from protocols.errors import MeshError
+from protocols.types import SECOND
+from sim.drivers import application_users
+from sim.drivers.discrete_event import NodeMesh, run_mesh
+from sim.experiment import ScenarioRunner
+from sim.outcomes.outcome import Outcome
+from sim.scenario.actions import Action, Infer, ServeModel
+from sim.scenario.schema import Cable, LinkRules, NodeRules, Scenario
+from sim.scenario.topology import build_topology
+from tests.daemon.conftest import until
+
+pytestmark = pytest.mark.long
+
+REFUSED: list[tuple[dict[str, Any], str]] = [
+    ({"labels": ["eu", "big"], "on": ["a"]}, r"host the model \(a: it is not labelled big\)"),
+    ({"accelerator": "rocm"}, "plain: it has no accelerator 'rocm'"),
+    ({"operator": "acme"}, "no operator 'acme' is trusted here"),
+    ({"sunlit": True}, "--sunlit needs orbits"),
+    ({"only_in_region": True}, "add --region"),
+    ({"kind": "chat", "spread": "planes"}, "omit --spread"),
+    ({"kind": "chat", "accelerator": "cuda"}, "omit --accelerator"),
+]
+"""Constraints that cannot be met, each with a pattern for its error."""
+
+
+def ready_on(daemon: Daemon) -> list[str]:
+    rows = [row for model in daemon.api.models.served() for row in model.replicas]
+    return [row.node_name for row in rows if row.state == "ready"]
+
+
+async def test_labels_hold_through_failures_and_restarts(tmp_path: Path) -> None:
+    package = package_onnx(DIGITS / "digits.onnx")
+    async with star(tmp_path, "plain") as (group, station):
+        for name, accelerator in (("a", ()), ("b", ("cuda",))):
+            config = Config(name=name, label=("eu",), accelerator=accelerator, emulate_light=True)
+            group.join(station, await group.up(name, config))
+        await until(lambda: len(station.node.router.directory.members) == 4)
+        for wrong, why in REFUSED:
+            fields = {"name": "x", "kind": "onnx", "parts": [], "memory_mb": 1} | wrong
+            with pytest.raises(MeshError, match=why):
+                station.api.models.check_serving(ServeRequest(**fields))
+
+        await serve(station, package, "digits", labels=["eu"], on=["plain", "a", "b"])
+        assert ready_on(station) == ["a"]
+        (own,) = station.api.models.serving.controllers.groups.own()
+        await until(lambda: len(own.term.standbys) == 2)
+        assert sorted(map(station.context.names.name_of, own.term.standbys)) == ["a", "b"]
+
+        await group.kill("station")
+        await group.kill("a")
+        await group.fleet.wait_ended("a")
+        station = await group.fleet.restart("station", station)
+        unlabelled = await group.up("a", Config(name="a", emulate_light=True))
+        for daemon in (unlabelled, group.fleet.daemons["b"], group.fleet.daemons["plain"]):
+            group.join(station, daemon)
+        await until(lambda: ready_on(station) == ["b"], 60)
+        assert not group.fleet.daemons["plain"].api.models.replica_controllers()
+
+        # This node only claims to have CUDA, and the model must not fall back to its CPU.
+        await station.api.models.serve(ServeRequest("gpu", **package.fields, accelerator="cuda"))
+        await until(lambda: station.api.models.served_model("gpu").status == "failed", 60)
+        assert "cuda" in station.api.models.served_model("gpu").message.lower()
+
+
+def hosts_of(mesh: NodeMesh) -> list[str]:
+    running = sorted(mesh.users.world.running.items())
+    return [name for name, each in running if each.is_serving and each.serving.host.controllers()]
+
+
+def simulate(
+    timeline: tuple[Action, ...], seconds: int, look: Callable[[NodeMesh], Any], **setting: Any
+) -> tuple[Outcome, list[Any]]:
+    """Run a timeline, and return its outcome and what `look` returned at each second."""
+    scenario = Scenario("constrained", "", "", "", f"{seconds}s", timeline=timeline, **setting)
+    topology = build_topology(scenario, Path())
+
+    async def body(mesh: NodeMesh) -> tuple[Outcome, list[Any]]:
+        runner = ScenarioRunner(scenario, topology, mesh)
+        seen = []
+        for second in range(seconds):
+            await runner.run_until(scenario.start + second * SECOND)
+            seen.append(look(mesh))
+        return await runner.run_to_end(), seen
+
+    return run_mesh(scenario, topology, 1, body)
+
+
+def constrain(monkeypatch: pytest.MonkeyPatch, **constraints: Any) -> None:
+    monkeypatch.setattr(application_users, "ServeRequest", partial(ServeRequest, **constraints))
+
+
+RING: dict[str, Any] = {
+    "constellation": "D:1200:0:20/1/0",
+    "stations": ("Origin=0,110", "Place=0,2"),
+    "link": LinkRules(min_elevation_deg=39.5),
+    "sample_every": "1m",
+    "mode": "full",
+}
+"""Twenty satellites over the equator. They are 2,000 km apart along the ground."""
+
+
+@pytest.mark.extended
+def test_only_in_region_unloads_the_model_while_no_satellite_is_there(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    timeline = (ServeModel(source="Origin", over=("Place",), at="10s"),)
+    constrain(monkeypatch, radius_km=667.0, only_in_region=True)
+    _, hosts = simulate(timeline, 45, hosts_of, **RING)
+    assert len(hosts[15]) == 1 and hosts[-1] == []
+
+
+@pytest.mark.extended
+def test_a_sunlit_model_is_not_loaded_on_the_dark_satellite_overhead(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def look(mesh: NodeMesh) -> list[bool]:
+        geometry = mesh.world.node("Origin").router.geometry
+        lights = (geometry.sunlight(geometry.site_of(name)) for name in hosts_of(mesh))
+        return [light.share(mesh.now) > 0 for light in lights]
+
+    timeline = (ServeModel(source="Origin", over=("0,0", "0,90", "0,180", "0,-90"), at="10s"),)
+    assert False in simulate(timeline, 14, look, **RING)[1][-1]
+    constrain(monkeypatch, sunlit=True)
+    assert set(simulate(timeline, 14, look, **RING)[1][-1]) == {True}
+
+
+def triangle(**rules: Any) -> dict[str, Any]:
+    cables = tuple(map(Cable, (("origin", "a"), ("origin", "b"), ("a", "b"))))
+    return {"members": ("origin", "a", "b"), "cables": cables, "node": NodeRules(**rules)}
+
+
+def test_a_replica_leaves_a_node_that_cannot_afford_a_shard_without_losing_a_request(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def look(mesh: NodeMesh) -> list[str]:
+        if mesh.now == mesh.start + 10 * SECOND:
+            supply = mesh.world.node("a").scheduler.runner.supply
+            monkeypatch.setattr(supply, "earliest", lambda estimate_ns, now: now + 600 * SECOND)
+        return hosts_of(mesh)
+
+    timeline = (
+        ServeModel(source="origin", on=("a", "b"), compute="100ms", at="3s"),
+        Infer(source="origin", count=40, rate_hz=2, at="5s"),
+    )
+    outcome, hosts = simulate(timeline, 30, look, **triangle(craft="cubesat"))
+    assert (hosts[9], hosts[-1]) == (["a"], ["b"])
+    assert all(not r.code and r.ended_at - r.sent_at < SECOND // 2 for r in outcome.requests)
+
+
+def test_another_operator_gets_only_its_share_of_replicas(monkeypatch: pytest.MonkeyPatch) -> None:
+    def look(mesh: NodeMesh) -> dict[bool, int]:
+        running = mesh.users.world.running
+        trust = mesh.world.node("origin").trust
+        operators = {
+            name: trust.operator_of(mesh.world.host(name).id) for name in ("origin", *"ab")
+        }
+        hosts = {name: running[name].serving.host for name in hosts_of(mesh)}
+        return {operators[n] == operators["origin"]: len(h.controllers()) for n, h in hosts.items()}
+
+    monkeypatch.setattr(replicas, "REPLICAS_A_SLOT_MAX", 1)
+    timeline = tuple(
+        ServeModel(source="origin", name=f"m{n}", on=("a", "b"), replicas=2, at="3s")
+        for n in range(2)
+    )
+    _, counts = simulate(timeline, 7, look, **triangle(operators=2, slots=2))
+    assert counts[-1] == {True: 2, False: 1}
