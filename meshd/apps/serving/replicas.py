@@ -8,9 +8,9 @@ from typing import Literal, NamedTuple, TypeAlias
 import trio
 from msgspec.structs import replace
 
-from meshd.apps.serving.logic.fair_queue import FairQueue
 from meshd.apps.serving.logic.kv_caches import ANSWERS_MAX, KvCache, KvCaches
 from meshd.apps.serving.logic.quota import RequestQuota
+from meshd.apps.serving.logic.request_queue import RequestQueue
 from meshd.apps.serving.messenger import ModelMessenger
 from meshd.apps.serving.model_calls import (
     ForkCache,
@@ -133,7 +133,7 @@ class LoadedPart:
         self._spec = load.spec
         self._stage = load.stage
         self._accelerator = load.accelerator or ANY_ACCELERATOR
-        self._queue = FairQueue[_Queued]()
+        self._queue = RequestQueue[_Queued]()
         self._running: list[_Queued] = []
         """The requests that have left the queue, which `abandon` rejects if the worker fails."""
         self._batch_bytes = BATCH_BYTES_MAX if load.spec.vocabulary is None else 0

@@ -9,12 +9,13 @@ from typing import Generic, TypeVar
 Item = TypeVar("Item")
 
 
-class FairQueue(Generic[Item]):
+class RequestQueue(Generic[Item]):
     """A queue in which flows take turns, and the items of each flow keep their order.
 
     A flow that has only one item is sparse. Such items overtake the item whose turn it is, as long
     as all that overtake it are together smaller than it. A short query therefore does not wait for
-    a turn of every bulk request, and yet queries cannot starve those.
+    a turn of every bulk request, and yet queries cannot starve those. In the `FairQueue` of
+    packets, a new flow may have to wait for one item of every other.
     """
 
     def __init__(self) -> None:

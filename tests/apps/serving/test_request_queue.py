@@ -14,7 +14,7 @@ import trio
 from trio.testing import MockClock
 
 from meshd.apps.serving import replicas
-from meshd.apps.serving.logic.fair_queue import FairQueue
+from meshd.apps.serving.logic.request_queue import RequestQueue
 from meshd.apps.serving.model_calls import Call, Reply, RunFrames
 from meshd.host.config import Config
 from protocols.errors import MeshError
@@ -27,7 +27,7 @@ CLIENT = NodeId("client")
 
 @pytest.mark.parametrize("bulks", [1, 8])
 def test_a_query_is_next_however_long_the_bulk_requests_have_run(bulks: int) -> None:
-    queue = FairQueue[int]()
+    queue = RequestQueue[int]()
     for flow in list(range(bulks)) * 16:
         queue.push(flow, flow, 6_000)
     for query in range(100, 1_100):
@@ -39,7 +39,7 @@ def test_a_query_is_next_however_long_the_bulk_requests_have_run(bulks: int) -> 
 
 def test_endless_queries_leave_a_bulk_request_its_share() -> None:
     """Two queries of 100 bytes are always waiting, and nine of them may overtake a document."""
-    queue = FairQueue[str]()
+    queue = RequestQueue[str]()
     for _ in range(100):
         queue.push("bulk", "bulk", 1_000)
     served = {"bulk": 0, "query": 0}
@@ -53,7 +53,7 @@ def test_endless_queries_leave_a_bulk_request_its_share() -> None:
 
 def test_each_flow_keeps_its_order_and_nothing_is_lost() -> None:
     rng = Random(0)
-    queue = FairQueue[tuple[int, int]]()
+    queue = RequestQueue[tuple[int, int]]()
     pushed = [(rng.randrange(5), number) for number in range(2_000)]
     popped = []
     for item in pushed:
