@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from msgspec.structs import replace
 
+from meshd.base.intake.columns import is_harmless
 from meshd.base.intake.tables import read_table
 from meshd.base.names import did_you_mean, fold
 from meshd.host.adapters.user_files import read_user_text
@@ -106,7 +107,8 @@ def read_trace_list(path: Path) -> list[ListedTrace]:
         for row in read_table(text, lambda header: "SITE" in header, has_numbers=False):
             with reading("bad-measurements", f"line {row.line}"):
                 cells = {name: cell.strip() for name, cell in cells_of(row).items() if cell.strip()}
-                if unknown := [name for name in cells if name not in _REQUIRED + _OPTIONAL]:
+                extra = [name for name in cells if name not in _REQUIRED + _OPTIONAL]
+                if unknown := [n for n in extra if not is_harmless(n, row.header.index(n))]:
                     known = [name.lower() for name in _REQUIRED + _OPTIONAL]
                     name = unknown[0].lower()
                     raise ValueError(f"unknown column {name!r}{did_you_mean(name, known)}")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from numbers import Real
 from pathlib import Path
@@ -15,6 +15,8 @@ from typing import Any
 
 import numpy as np
 
+from meshd.base.intake.columns import UnreadColumns, unit_beside
+from meshd.base.intake.no_readings import SkippedRows, doubtful_values, invalid_value, is_missing
 from meshd.base.intake.tables import TableRow, read_table
 from meshd.base.names import fold
 from meshd.host.adapters.terminal import print_warning
@@ -28,7 +30,6 @@ from protocols.types import SECOND, Instant
 from sim.research.inputs import (
     cells_of,
     column_like,
-    is_missing,
     only_column_like,
     parse_id,
     parse_number,
@@ -160,9 +161,11 @@ def read_demand(path: Path) -> Demand:
         InputError: "bad-demand" if the content is invalid.
     """
     with reading("bad-demand", path):
-        written = list(_rows(read_user_text(path)))
+        written, notes = _rows(read_user_text(path))
         rows = [row for row in written if not any(map(_is_total, row[:2]))]
         demand = demand_of(rows)
+    for note in notes:
+        print_warning(f"{path}: {note}")
     if totals := len(written) - len(rows):
         print_warning(f"{path}: rates in a row or column of totals, left out: {totals:,}")
     if repeats := sum(rate > 0 for _, _, rate in rows) - demand.source.size:
@@ -170,15 +173,25 @@ def read_demand(path: Path) -> Demand:
     return demand
 
 
-def _rows(text: str) -> Iterator[tuple[str, str, float]]:
+def _rows(text: str) -> tuple[list[tuple[str, str, float]], list[str]]:
+    """Return the (source, target, bit/s) of each rate in a table, and the warnings about it."""
     try:
         table = read_table(text, _is_header)
     except InputError as error:
         raise ValueError(f"{error.message}; {_FORMS}") from None
+    rows = []
+    numbers = []
+    skipped = SkippedRows()
+    unread = UnreadColumns()
     for row in table:
         with reading("bad-demand", f"line {row.line}"):
-            rows = _rows_in(row)
-        yield from rows
+            entries, unit_bps = _entries_in(row, unread)
+        for source, target, cell, what in entries:
+            with skipped.row(f"line {row.line}"):
+                number, size_bps = _rate(cell, unit_bps, what)
+                rows.append((source, target, number * size_bps))
+                numbers.append(number)
+    return rows, [*skipped.notes(len(rows)), *doubtful_values(numbers, "the rate"), *unread.notes()]
 
 
 def _is_total(label: str) -> bool:
@@ -190,39 +203,47 @@ def _is_header(names: list[str]) -> bool:
     return has_pairs or bool(column_like(names, _RATE))
 
 
-def _rows_in(row: TableRow) -> list[tuple[str, str, float]]:
-    """Convert one CSV row, in either the pair or the matrix layout, to (source, target, bit/s)."""
+def _entries_in(
+    row: TableRow, unread: UnreadColumns
+) -> tuple[list[tuple[str, str, str, str]], float | None]:
+    """Split one CSV row, in either the pair or the matrix layout.
+
+    Returns:
+        The source, target, cell and description of each rate, and the bit/s in their unit.
+    """
     cells = cells_of(row)
     source = only_column_like(cells, _SOURCE, "the source")
     target = only_column_like(cells, _TARGET, "the target")
     rate = only_column_like(cells, _RATE, "the rate") or column_like(cells, _BARE_RATE)
     unit = rate_unit_bps(row.headings[rate])
     if source and target:
+        written, unit_column = unit_beside(row, rate, rate_unit_bps) if unit is None else ("", "")
+        unread.add(row, (source, target, rate, unit_column))
         if cells[source] and cells[target]:
             ends = parse_id(cells[source], "the source"), parse_id(cells[target], "the target")
         elif _is_total(label := (cells[source] + cells[target]).rpartition(" ")[2]):
             ends = label, label  # a spreadsheet labels a subtotal as in "London Total"
         else:
             raise ValueError("a row needs a source and a target")
-        return [(*ends, _rate_bps(cells[rate], unit, "the rate"))]
+        return [(*ends, cells[rate], "the rate")], unit or rate_unit_bps(written)
     if source or target:
         raise ValueError(_FORMS)
     sender = parse_id(cells[rate], "the source")
     return [
-        (sender, row.headings[name], _rate_bps(cell, unit, f"the rate to {row.headings[name]}"))
+        (sender, row.headings[name], cell, f"the rate to {row.headings[name]}")
         for name, cell in cells.items()
         if name not in (rate, "") and cell and not (is_missing(cell) and fold(name) == fold(sender))
-    ]
+    ], unit
 
 
-def _rate_bps(cell: str, unit_bps: float | None, what: str) -> float:
-    """Parse a rate in the unit that the cell names, or else in its column's `unit_bps`."""
+def _rate(cell: str, unit_bps: float | None, what: str) -> tuple[float, float]:
+    """Return a rate's number, and the bit/s in the cell's own unit or else `unit_bps`."""
     found = _WITH_UNIT.fullmatch(cell)
     if found and (own_bps := rate_unit_bps(found[2])):
-        return own_bps * parse_number(found[1], what, 0)
+        return parse_number(found[1], what, 0), own_bps
     if unit_bps is None:
-        raise ValueError(f"{what} is {cell!r}, without a unit; {_FORMS}")
-    return unit_bps * parse_number(cell, what, 0)
+        raise invalid_value(cell, f"{what} is {cell!r}, without a unit; {_FORMS}")
+    return parse_number(cell, what, 0), unit_bps
 
 
 def stations_of(demand: Demand, sky: Sky) -> list[GroundStation]:

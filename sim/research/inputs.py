@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
+from meshd.base.intake.columns import unit_beside
+from meshd.base.intake.no_readings import invalid_value, is_missing
 from meshd.base.intake.tables import AmbiguousNumber, TableRow
 from meshd.host.adapters.user_files import read_user_function
 from meshd.orbits.sky.timescale import parse_ccsds_time
@@ -34,9 +36,6 @@ _GROUPED = re.compile(r"([+-]?[1-9]\d{0,2}([ ',.])\d{3}(?:\2\d{3})*)(?:(?!\2)[.,
 _NUMBER_AND_UNIT = re.compile(r"(.*\d) ?([^\W\d_][^\d]*)")
 """Pattern for a cell such as `23.5 ms`. It captures the number and the unit."""
 
-_MISSING = frozenset(("", "-", "na", "n/a", "#n/a", "nan", "null", "none", "\\n"))
-"""The texts, in lower case, that spreadsheets, R, pandas and databases write for no value."""
-
 _LOCAL_DATE = re.compile(
     r"(?<![\w./])(\d\d?)([./])(\d\d?)\2(\d{4})(?![\w./])(?: +(\d\d?)(:[\d:.]+)(?: ?([AP]M))?)?"
 )
@@ -61,6 +60,10 @@ class Units(NamedTuple):
     """The size of each unit, by its name in lower case."""
     advice: str
     """The usual units, for error messages."""
+
+    def has(self, word: str) -> bool:
+        """Return whether a word names one of the units."""
+        return word.casefold() in self.sizes
 
 
 IN_MS = Units(
@@ -105,7 +108,7 @@ def parse_number(text: str, what: str, least: float = -math.inf, most: float = m
 
     Raises:
         ValueError: If the text is not such a number. Wrap the call in `reading` to add the
-            location.
+            location. It is a `NoReading` if the text is a sentinel, such as -999 or NaN.
     """
     word = re.sub(r"(?<=[\d.])[dD](?=[+-]\d)", "e", text.replace("\u2212", "-"))  # as in Fortran
     if not _DECIMAL.fullmatch(word) and (grouped := _GROUPED.fullmatch(word)):
@@ -115,10 +118,10 @@ def parse_number(text: str, what: str, least: float = -math.inf, most: float = m
     if isinstance(text, AmbiguousNumber) and least <= float(word.replace(".", "")) <= most:
         raise _ambiguous(word, what)
     if not _DECIMAL.fullmatch(word) or not math.isfinite(value := float(word)):
-        raise ValueError(f"{what} is {text!r}, which is not a number")
+        raise invalid_value(text, f"{what} is {text!r}, which is not a number")
     if not least <= value <= most:
         bound = f"less than {least:g}" if value < least else f"more than {most:g}"
-        raise ValueError(f"{what} is {text}, which is {bound}")
+        raise invalid_value(text, f"{what} is {text}, which is {bound}")
     return value
 
 
@@ -128,11 +131,6 @@ def _ambiguous(word: str, what: str) -> ValueError:
         f"{what} is ambiguous: it may be {small:g} or {small * 1000:.0f}; "
         "omit thousands separators, or add a fourth decimal"
     )
-
-
-def is_missing(cell: str) -> bool:
-    """Return whether a cell is empty, or holds a placeholder such as NA, NaN or null."""
-    return cell.lower() in _MISSING
 
 
 def unit_of(heading: str, units: Units, default: str) -> float:
@@ -152,13 +150,19 @@ def unit_of(heading: str, units: Units, default: str) -> float:
     return sizes.pop() if sizes else units.sizes[default]
 
 
+def heading_with_unit(row: TableRow, column: str, units: Units) -> str:
+    """Return a column's heading, followed in brackets by a unit that another column gives it."""
+    unit, _ = unit_beside(row, column, units.has)
+    return f"{row.headings[column]} ({unit})" if unit else row.headings[column]
+
+
 def parse_quantity(
     row: TableRow, column: str, units: Units, default: str, most: float = math.inf
 ) -> float:
-    """Parse a cell in the unit that the cell (`23 ms`) or else its heading (`rtt_us`) names.
+    """Parse a cell in the unit that the cell (`23 ms`), its heading or a column of units names.
 
     Args:
-        default: The unit if neither names one.
+        default: The unit if none of them names one.
         most: The largest plausible magnitude of the result.
 
     Returns:
@@ -168,7 +172,7 @@ def parse_quantity(
         ValueError: If the number or the unit is invalid.
     """
     cell = row.cells[column]
-    heading = row.headings[column]
+    heading = heading_with_unit(row, column, units)
     found = _NUMBER_AND_UNIT.fullmatch(cell)
     if found and found[2].casefold() in units.sizes:
         cell = found[1]
@@ -231,7 +235,7 @@ def parse_instant(text: str) -> Instant:
         advice = "write 2026-06-28T12:00:00Z, or all digits of the seconds since 1970"
         if _LOCAL_DATE.match(text):
             advice = f"the file does not show whether the day or the month comes first; {advice}"
-        raise ValueError(f"not a time: {text!r}; {advice}") from None
+        raise invalid_value(text, f"not a time: {text!r}; {advice}") from None
 
 
 def with_iso_dates(table: str) -> str:

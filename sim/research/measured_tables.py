@@ -10,7 +10,7 @@ import math
 import re
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from decimal import Decimal
 from functools import partial
 from itertools import chain, islice
@@ -19,6 +19,8 @@ from typing import NamedTuple, TypeVar
 
 import numpy as np
 
+from meshd.base.intake.columns import is_unit_column, unit_beside, used_unit_columns
+from meshd.base.intake.no_readings import NoReading, SkippedRows, is_missing, is_sentinel
 from meshd.base.intake.tables import TableRow
 from meshd.base.names import fold
 from meshd.orbits.contacts.trajectory import FloatArray
@@ -27,7 +29,6 @@ from sim.research.inputs import (
     IN_MS,
     cells_of,
     column_like,
-    is_missing,
     parse_instant,
     parse_number,
     parse_quantity,
@@ -37,6 +38,13 @@ from sim.research.inputs import (
 from sim.research.round_trips import DISH, Notes, Probe, lost_between, packet_probe
 from sim.research.study import EPOCH
 from sim.research.table_layout import Table, open_table
+from sim.research.time_columns import (
+    TimeColumns,
+    find_time,
+    has_no_negative_times,
+    is_zone_column,
+    second_column,
+)
 
 RTT_MS_MAX = 3_600_000
 """Largest round-trip time that a table may contain, in milliseconds."""
@@ -114,9 +122,9 @@ def table_probes(text: str, columns: str | None, notes: Notes) -> tuple[str, lis
 
     if has(_DISH_TIME, _DISH_RTT):
         _note_other_round_trips(table.header, notes)
-        return DISH, _dish_probes(_parsed(table.rows, lambda row: _dish_row(row.cells)), notes)
+        return DISH, _dish_probes(_timed(table.rows, _DISH_TIME, _dish_row, notes), notes)
     if has(_WETLINKS_TIME, _WETLINKS_RTT):
-        return "WetLinks", _known(_parsed(table.rows, _wetlinks_row), notes)
+        return "WetLinks", _known(_timed(table.rows, _WETLINKS_TIME, _wetlinks_row, notes), notes)
     is_lens = not columns and set(table.header) - {"UPLINK", "DOWNLINK"} in _LENS
     probes = _any_table(table, columns, notes, is_lens=is_lens)
     if "UPLINK" not in table.header and not any(probe.loss for probe in probes):
@@ -124,14 +132,30 @@ def table_probes(text: str, columns: str | None, notes: Notes) -> tuple[str, lis
     return "LENS" if is_lens else "table", probes
 
 
-def _parsed(rows: Iterable[TableRow], parse: Callable[[TableRow], T]) -> Iterator[T]:
-    """Yield the result of `parse` for each row, and add the line number to its errors."""
+def _parsed(rows: Iterable[TableRow], parse: Callable[[TableRow], T], notes: Notes) -> list[T]:
+    """Return the result of `parse` for each row, but for a few rows without a reading."""
+    skipped = SkippedRows()
+    results = []
     for row in rows:
-        try:
+        with skipped.row(f"line {row.line}"):
             cells_of(row)
-            yield parse(row)
-        except ValueError as error:
-            raise ValueError(f"line {row.line}: {error}") from None
+            results.append(parse(row))
+    notes.update(skipped.notes(len(results)))
+    return results
+
+
+def _timed(
+    rows: Iterator[TableRow],
+    pattern: str,
+    parse: Callable[[Mapping[str, str], TimeColumns], T],
+    notes: Notes,
+) -> list[T]:
+    """Parse the rows of a known format, in which the name of the time column matches `pattern`."""
+    sample = list(islice(rows, _SAMPLE_ROWS))
+    if not (valid := _parsed(sample, cells_of, notes)):
+        return []
+    time = find_time(column_like(valid[0], pattern), valid)
+    return _parsed(chain(sample, rows), lambda row: parse(row.cells, time), notes)
 
 
 def _known(probes: Iterable[Probe | None], notes: Notes) -> list[Probe]:
@@ -141,7 +165,7 @@ def _known(probes: Iterable[Probe | None], notes: Notes) -> list[Probe]:
     return [probe for probe in found if probe is not None]
 
 
-def _number(cells: Mapping[str, str], pattern: str, most: float = math.inf) -> float:
+def _number(cells: Mapping[str, str], pattern: str, most: float = RTT_MS_MAX) -> float:
     """Parse the cell whose column matches `pattern`, or return NaN if it is missing."""
     column = column_like(cells, pattern)
     if not column or is_missing(cells[column]):
@@ -149,21 +173,26 @@ def _number(cells: Mapping[str, str], pattern: str, most: float = math.inf) -> f
     return parse_number(cells[column], column.lower(), -1, most)
 
 
+def _loss(cells: Mapping[str, str], pattern: str, whole: float) -> float:
+    """Return the lost fraction from a column in which `whole` means all, or NaN if unknown."""
+    loss = _number(cells, pattern, whole)
+    return loss / whole if loss >= 0 else math.nan
+
+
 # --- WetLinks -------------------------------------------------------------------------------------
 
 
-def _wetlinks_row(row: TableRow) -> Probe | None:
+def _wetlinks_row(cells: Mapping[str, str], time: TimeColumns) -> Probe | None:
     """Convert one WetLinks row to a probe, or return None if it has no RTT and is not a total loss.
 
     This handles the files net_ping, net_traceroute, starlink and analysis_data, which give loss in
     percent.
     """
-    cells = row.cells
     mean_ms = _number(cells, _WETLINKS_RTT)
-    loss = _number(cells, "(PING_)?PACKET_LOSS|PING_DROP", 100) / 100
+    loss = _loss(cells, "(PING_)?PACKET_LOSS|PING_DROP", 100)
     if not (mean_ms > 0 or loss == 1):
         return None
-    at = parse_instant(cells[column_like(cells, _WETLINKS_TIME)])
+    at = parse_instant(time.text_in(cells))
     best_ms = _number(cells, "PING_BEST")
     target = cells.get("TARGET") or cells.get("PING_TARGET")
     series = "@".join(filter(None, (cells.get("SITE_NAME"), target, cells.get("HOP"))))
@@ -194,11 +223,11 @@ def _note_other_round_trips(header: list[str], notes: Notes) -> None:
         notes[f"{used}; to use {_listed(others)} instead, give --columns"] += 1
 
 
-def _dish_row(cells: Mapping[str, str]) -> Probe | None:
+def _dish_row(cells: Mapping[str, str], time: TimeColumns) -> Probe | None:
     """Convert one second of a dish's history or status to a probe, or None if it has no values."""
-    at = parse_instant(cells[column_like(cells, _DISH_TIME)])
+    at = parse_instant(time.text_in(cells))
     mean_ms = _number(cells, _DISH_RTT)
-    loss = _number(cells, "POP_?PING_?DROP_?RATE", 1)
+    loss = _loss(cells, "POP_?PING_?DROP_?RATE", 1)
     series = cells.get("ID", "")
     if loss == 1 or mean_ms < 0:  # during an outage, the status may keep an earlier latency
         return packet_probe(at, None, series)
@@ -222,15 +251,20 @@ def database_probes(path: Path, notes: Notes) -> list[Probe]:
         ValueError: If the file is not such a database.
     """
     columns = ("TIME", "ID", "POP_PING_DROP_RATE", "POP_PING_LATENCY_MS")
-    rows = []
+    rows: list[Probe | None] = []
+    skipped = SkippedRows()
     try:
         with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True)) as database:
             for table in ("history", "status"):
-                for values in database.execute(f"SELECT {', '.join(columns)} FROM {table}"):
+                found = database.execute(f"SELECT {', '.join(columns)} FROM {table}")
+                for number, values in enumerate(found, start=1):
                     cells = dict(zip(columns, map(str, values), strict=True))
-                    rows.append(_dish_row(cells | {"ID": f"{table}@{cells['ID']}"}))
+                    cells["ID"] = f"{table}@{cells['ID']}"
+                    with skipped.row(f"row {number} of {table}"):
+                        rows.append(_dish_row(cells, TimeColumns("TIME")))
     except sqlite3.Error as error:
         raise ValueError(f"not a database of starlink-grpc-tools: {error}") from None
+    notes.update(skipped.notes(len(rows)))
     return _dish_probes(rows, notes)
 
 
@@ -240,37 +274,40 @@ def database_probes(path: Path, notes: Notes) -> list[Probe]:
 class _Columns(NamedTuple):
     """The columns of a table that are read, by normalised name."""
 
-    time: str
+    time: TimeColumns
     rtt: str
     unit: str = ""
     """The unit of the RTTs that `--columns` gives, which overrides the heading's."""
     sequence: str = ""
-    date: str = ""
-    """The column with the date, if `time` has only the time of day."""
     is_relative: bool = False
     """Whether the times count from the start of the measurement instead of from 1970."""
+    is_from_zero: bool = False
+    """Whether no time is negative, apart from sentinels."""
 
 
 def _any_table(table: Table, wanted: str | None, notes: Notes, *, is_lens: bool) -> list[Probe]:
     """Parse a table with one packet per row, and note how it was understood."""
     sample = list(islice(table.rows, _SAMPLE_ROWS))
-    valid = list(_parsed(sample, cells_of))
+    valid = _parsed(sample, cells_of, notes)
     if not valid:
         return []
     values = {
         name: [row[name] for row in valid if not _is_lost(row.get(name, ""))]
         for name in table.header
     }
-    columns = _choose_columns(table, values, wanted)
+    columns = _choose_columns(table, valid, values, wanted)
     labels = [name for name in table.header if re.fullmatch(_SERIES, name)]
     by_series: dict[str, list[tuple[Probe, int]]] = {}
-    for probe, number in _parsed(chain(sample, table.rows), partial(_any_row, columns, labels)):
+    logged: dict[str, set[int]] = {}
+    parse = partial(_any_row, columns, labels, logged, notes)
+    for probe, number in _parsed(chain(sample, table.rows), parse, notes):
         by_series.setdefault(probe.series, []).append((probe, number))
     if not is_lens:
-        _note_columns(table, columns, labels, notes)
-    _check_magnitude(sample[0].headings[columns.rtt], columns, values[columns.rtt])
+        _note_columns(table, sample, columns, labels, notes)
+    if not any(unit_beside(row, columns.rtt, IN_MS.has)[0] for row in sample):
+        _check_magnitude(sample[0].headings[columns.rtt], columns, values[columns.rtt])
     probes = []
-    for rows in by_series.values():
+    for series, rows in by_series.items():
         own, numbers = zip(*sorted(rows, key=lambda row: row[0].sent_at), strict=True)
         # LENS has send times in the files from irtt, which are those with an uplink column.
         is_arrival = "UPLINK" not in table.header if is_lens else _is_stamped_on_arrival(own)
@@ -278,7 +315,7 @@ def _any_table(table: Table, wanted: str | None, notes: Notes, *, is_lens: bool)
             own = tuple(_with_send_times(own))
             if not is_lens:
                 notes["the times are those of the replies, so the round trip is subtracted"] += 1
-        probes += [*own, *_missing_packets(own, numbers, notes)]
+        probes += [*own, *_missing_packets(own, numbers, logged[series], notes)]
     return probes
 
 
@@ -292,25 +329,61 @@ def _is_lost(cell: str) -> bool:
     return is_missing(cell) or bool(_LOST.fullmatch(cell))
 
 
-def _any_row(columns: _Columns, labels: list[str], row: TableRow) -> tuple[Probe, int]:
-    """Return a row's probe and its sequence number, which is 0 if the table has none."""
+def _any_row(
+    columns: _Columns, labels: list[str], logged: dict[str, set[int]], notes: Notes, row: TableRow
+) -> tuple[Probe, int]:
+    """Return a row's probe and its sequence number, which is 0 if the table has none.
+
+    The number is first added to those `logged` for its series, so that a row which is left out does
+    not count as a lost packet.
+    """
     cells = row.cells
+    series = "@".join(cells[name] for name in labels)
+    number = 0
+    if columns.sequence:
+        with suppress(NoReading):
+            number = int(parse_number(cells[columns.sequence], "the sequence", -1, 1e15))
+    logged.setdefault(series, set()).add(number)
+    at = _any_time(columns, row)
     if columns.is_relative:
-        at = parse_instant(EPOCH) + round(parse_quantity(row, columns.time, IN_MS, "s", 1e11) * 1e6)
-    else:
-        date = f"{cells[columns.date]} " if columns.date else ""
-        at = _parse_time(date + cells[columns.time])
+        row = _without_units_of(columns.time.time, columns.rtt, row)
     if columns.unit:
         row = row._replace(headings={columns.rtt: f"the round trip in {columns.unit}"})
     is_lost = _is_lost(cells[columns.rtt])
     rtt_ms = 0 if is_lost else parse_quantity(row, columns.rtt, IN_MS, "ms", RTT_MS_MAX)
-    has_number = columns.sequence and not is_missing(cells[columns.sequence])
-    number = parse_number(cells[columns.sequence], "the sequence", -1, 1e15) if has_number else 0
-    series = "@".join(cells[name] for name in labels)
-    return packet_probe(at, rtt_ms if rtt_ms > 0 else None, series), int(number)
+    if rtt_ms < 0 and rtt_ms != -1:  # -1 is the usual sign of a lost packet
+        notes["negative round trips, counted as lost: {}"] += 1
+    return packet_probe(at, rtt_ms if rtt_ms > 0 else None, series), number
 
 
-def _choose_columns(table: Table, values: Mapping[str, list[str]], wanted: str | None) -> _Columns:
+def _without_units_of(other: str, column: str, row: TableRow) -> TableRow:
+    """Hide the columns named `unit` that follow `other`, since both columns hold durations."""
+    begin = row.header.index(other)
+    end = row.header.index(column)
+    hidden = range(begin, end if end > begin else len(row.header))
+    names = enumerate(row.header)
+    return row._replace(
+        header=["" if at in hidden and re.match("UNIT", n) else n for at, n in names]
+    )
+
+
+def _any_time(columns: _Columns, row: TableRow) -> Instant:
+    text = columns.time.text_in(row.cells)
+    if not columns.is_relative:
+        return _parse_time(text)
+    if columns.is_from_zero and text.startswith("-") and is_sentinel(text):
+        raise NoReading(f"the time is {text}")
+    name = columns.time.time
+    row = _without_units_of(columns.rtt, name, row)._replace(cells={name: text})
+    return parse_instant(EPOCH) + round(parse_quantity(row, name, IN_MS, "s", 1e11) * 1e6)
+
+
+def _choose_columns(
+    table: Table,
+    sample: list[Mapping[str, str]],
+    values: Mapping[str, list[str]],
+    wanted: str | None,
+) -> _Columns:
     """Find the columns of a table from `--columns`, or else from their names and first values."""
     counters = [name for name, cells in values.items() if _is_counter(cells)]
     if wanted:
@@ -321,18 +394,20 @@ def _choose_columns(table: Table, values: Mapping[str, list[str]], wanted: str |
         unit = ""
     unnamed = [] if table.has_header else [name for name in counters if name not in (time, rtt)]
     sequence = column_like(values, _SEQUENCE) or next(iter(unnamed), "")
-    first = next(iter(values[time]), "")
-    date = column_like(values, "DATE|DAY") if re.match(r"\d\d?:", first) else ""
+    parts = find_time(time, sample, (rtt, sequence))
+    first = next((cell for cell in values[time] if not is_sentinel(cell)), "")
     # A spreadsheet's serial dates, which count days since 1900, must not pass as seconds.
-    is_relative = _mostly(float, [first]) and abs(float(first)) < 20_000
-    return _Columns(time, rtt, unit, sequence, date, is_relative)
+    is_relative = not parts.clock and _mostly(float, [first]) and abs(float(first)) < 20_000
+    return _Columns(parts, rtt, unit, sequence, is_relative, has_no_negative_times(values[time]))
 
 
 def _time_candidates(values: Mapping[str, list[str]]) -> Iterator[list[str]]:
     """Yield the columns that may hold the time, from the most likely group to the least."""
     yield [name for name, cells in values.items() if _mostly(_parse_time, cells)]
     named = [name for name in values if _TIME.search(name) and not _RTT.search(name)]
-    yield [name for name in named if name != "DATE"] or named
+    named = [name for name in named if not (is_zone_column(name) or is_unit_column(name))]
+    yield [name for name in named if name != "DATE"]
+    yield list(filter(None, [second_column(values)])) or named
 
 
 def _rtt_candidates(
@@ -421,15 +496,21 @@ def _check_magnitude(heading: str, columns: _Columns, cells: list[str]) -> None:
         return
     numbers = [float(cell) for cell in cells if _mostly(float, [cell]) and float(cell) > 0]
     if numbers and not 1 <= (median := float(np.median(numbers))) <= 10_000:
-        example = f"{columns.time},{columns.rtt}:{'s' if median < 1 else 'us'}".lower()
+        example = f"{columns.time.time},{columns.rtt}:{'s' if median < 1 else 'us'}".lower()
         problem = f"round trips of about {median:g} do not seem to be in ms"
         raise ValueError(f"{problem}: give their unit, such as --columns {example}")
 
 
-def _note_columns(table: Table, columns: _Columns, labels: list[str], notes: Notes) -> None:
-    roles = {"time": columns.time, "round trip": columns.rtt, "sequence": columns.sequence}
+def _note_columns(
+    table: Table, sample: list[TableRow], columns: _Columns, labels: list[str], notes: Notes
+) -> None:
+    time = columns.time
+    roles = {"time": time.time, "round trip": columns.rtt, "sequence": columns.sequence}
     used = ", ".join(f"{role} in {_listed([name])}" for role, name in roles.items() if name)
-    unused = [name for name in table.header if name not in (*roles.values(), columns.date, *labels)]
+    parts = [time.fraction] if columns.is_relative else list(time.names)
+    with_units = [time.time] * columns.is_relative + [columns.rtt] * (not columns.unit)
+    parts += [each for name in with_units for each in used_unit_columns(sample, name, IN_MS.has)]
+    unused = [name for name in table.header if name not in (*roles.values(), *parts, *labels)]
     notes[f"{used}; not used: {_listed(unused)}" if unused else used] += 1
     if columns.is_relative:
         notes[f"the times have no date, so they count from {EPOCH}, and slots are arbitrary"] += 1
@@ -473,17 +554,22 @@ def _with_send_times(probes: tuple[Probe, ...]) -> Iterator[Probe]:
 
 
 def _missing_packets(
-    probes: tuple[Probe, ...], numbers: tuple[int, ...], notes: Notes
+    probes: tuple[Probe, ...], numbers: tuple[int, ...], logged: set[int], notes: Notes
 ) -> Iterator[Probe]:
-    """Yield a lost packet for each sequence number that the table skips."""
+    """Yield a lost packet for each sequence number that the table skips, and has not `logged`."""
     order = np.argsort([probe.sent_at for probe in probes], kind="stable")
     sent_at = np.array([probes[row].sent_at for row in order])
     steps = np.diff(np.array(numbers)[order])
     if 2 * (steps == 1).sum() < max(steps.size, 1):
         return
+    left_out = logged - set(numbers)
     usual_ns = np.median(np.diff(sent_at)[steps == 1])
     # A jump for which too little time has passed is a new run of the tool, not a loss.
     for row in np.flatnonzero((steps > 1) & (np.diff(sent_at) > steps * usual_ns / 2)).tolist():
         count = int(steps[row]) - 1
+        start = numbers[order[row]]
+        count -= sum(start < number <= start + count for number in left_out)
+        if not count:
+            continue
         notes["missing sequence numbers, counted as lost: {}"] += count
         yield from lost_between(int(sent_at[row]), int(sent_at[row + 1]), count, probes[0].series)

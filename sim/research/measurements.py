@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 import numpy as np
 
+from meshd.base.intake.no_readings import NoReading, SkippedRows, doubtful_values, is_sentinel
 from meshd.base.intake.text import describe
 from meshd.host.adapters.user_files import read_user_text
 from protocols.types import MILLISECOND
@@ -51,6 +52,8 @@ def read_measurements(
         if columns and name != "table":
             raise ValueError(f"--columns is for tables, but the format is {name}")
         chosen = sorted(_one_series(list(probes), series), key=lambda probe: probe.sent_at)
+        answered = [probe.rtt_ms for probe in chosen if probe.rtt_ms > 0]
+        notes.update(doubtful_values(answered, "the round trip"))
         warnings = tuple(note.replace("{}", f"{count:,}") for note, count in notes.items())
         if all(probe.rtt_ms != probe.rtt_ms for probe in chosen):
             unread = "; ".join((*warnings, f"supported formats: {_FORMATS}"))
@@ -161,7 +164,9 @@ def _atlas(results: Iterable[_AtlasResult], notes: Notes) -> Iterator[Probe]:
 
     All packets of one result share its timestamp, which has a resolution of one second.
     """
-    for result in results:
+    skipped = SkippedRows()
+    kept = 0
+    for number, result in enumerate(results, start=1):
         if result.type != "ping":
             notes["results that are not pings, left out: {}"] += 1
             continue
@@ -172,5 +177,10 @@ def _atlas(results: Iterable[_AtlasResult], notes: Notes) -> Iterator[Probe]:
         for reply in replies:
             if reply.dup or reply.error is not None:
                 notes["duplicates and errors of the probe, left out: {}"] += 1
-            else:
+                continue
+            with skipped.row(f"result {number}"):
+                if reply.rtt and reply.rtt < 0 and is_sentinel(str(reply.rtt)):
+                    raise NoReading(f"the round trip is {reply.rtt:g}")
+                kept += 1
                 yield packet_probe(parse_instant(str(result.timestamp)), reply.rtt, series)
+    notes.update(skipped.notes(kept))

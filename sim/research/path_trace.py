@@ -12,8 +12,10 @@ from pathlib import Path
 
 import numpy as np
 
+from meshd.base.intake.columns import UnreadColumns
+from meshd.base.intake.no_readings import SkippedRows, doubtful_values
 from meshd.base.intake.tables import read_table
-from meshd.host.adapters.user_files import read_user_text
+from meshd.host.adapters.user_files import read_user_text, warn_once
 from meshd.orbits.contacts.access_profile import AccessLink, AccessProfile, one_way_loss
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from meshd.queries.rule_answers import timeline_by_rule
@@ -228,20 +230,43 @@ def trace_findings(trace: PathTrace, timeline: Timeline) -> Findings:
 def read_trace(path: Path) -> PathTrace:
     """Read a `trace.csv` file in the format that `meshsim path` writes.
 
+    A step whose row has no reading keeps the values of the step before it, with a warning.
+
     Raises:
         InputError: "bad-path-trace" if a value is invalid, or the times do not start at 0 and
             increase in equal steps.
     """
-    rows = []
+    rows = {}
+    skipped = SkippedRows()
+    unread = UnreadColumns()
+    count = 0
     with reading("bad-path-trace", path):
         for row in read_table(read_user_text(path), lambda header: set(_BOUNDS) <= set(header)):
-            with reading("bad-path-trace", f"line {row.line}"):
+            with skipped.row(f"line {row.line}"):
                 cells = cells_of(row)
-                rows.append(
-                    [parse_number(cells[n], n.lower(), *ends) for n, ends in _BOUNDS.items()]
-                )
-        time_s, delay_ms, rate_mbps, loss = np.array(rows).reshape(-1, len(_BOUNDS)).T
-        steps_ms = np.unique(np.diff(np.round(time_s * 1e3)))
-        if steps_ms.size != 1 or steps_ms[0] <= 0 or time_s[0]:
+                unread.add(row, _BOUNDS)
+                rows[count] = [
+                    parse_number(cells[n], n.lower(), *ends) for n, ends in _BOUNDS.items()
+                ]
+            count += 1
+        notes = [*skipped.notes(len(rows)), *unread.notes()]
+        steps = np.array(list(rows), dtype=np.int64)
+        values = np.array(list(rows.values())).reshape(-1, len(_BOUNDS))
+        time_ms = np.round(values[:, 0] * 1e3)
+        steps_ms = np.unique(np.diff(time_ms) / np.diff(steps))
+        if steps_ms.size != 1 or steps_ms[0] < 1 or time_ms[0] != steps[0] * steps_ms[0]:
             raise ValueError("time_s must begin at 0 and rise in even steps")
+    _, delay_ms, rate_mbps, loss = values[held_rows(steps, count)].T
+    notes += doubtful_values(delay_ms.tolist(), "delay_ms")
+    notes += doubtful_values(rate_mbps.tolist(), "rate_mbps")
+    for note in notes:
+        warn_once(note, path)
     return PathTrace(int(steps_ms[0]) * MILLISECOND, delay_ms, rate_mbps, loss)
+
+
+def held_rows(steps: IntArray, count: int) -> IntArray:
+    """Return, for each of `count` steps, the index in `steps` of the latest one with a reading.
+
+    This is a zero-order hold. The steps before the first reading take that reading.
+    """
+    return np.maximum(np.searchsorted(steps, np.arange(count), "right") - 1, 0)

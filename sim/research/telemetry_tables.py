@@ -4,12 +4,20 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
 
+from meshd.base.intake.columns import is_unit_column, unit_beside, used_unit_columns
+from meshd.base.intake.no_readings import (
+    NoReading,
+    SkippedRows,
+    doubtful_values,
+    is_missing,
+    is_sentinel,
+)
 from meshd.base.intake.tables import TableRow
 from meshd.base.names import fold
 from meshd.host.adapters.user_files import read_user_text
@@ -19,7 +27,7 @@ from protocols.types import SECOND
 from sim.research.inputs import (
     Units,
     cells_of,
-    is_missing,
+    heading_with_unit,
     parse_instant,
     parse_number,
     reading,
@@ -27,6 +35,13 @@ from sim.research.inputs import (
     with_iso_dates,
 )
 from sim.research.table_layout import open_table
+from sim.research.time_columns import (
+    TimeColumns,
+    find_time,
+    has_no_negative_times,
+    is_zone_column,
+    second_column,
+)
 
 SHORTEST_S = 60
 """Shortest run that is accepted, in seconds. The times of a shorter one are usually days."""
@@ -73,6 +88,13 @@ _ROLES = {
 }
 """The three columns in the order of `--columns`, each with a pattern for its usual names."""
 
+_IS_UNIT: dict[str, Callable[[str], bool]] = {
+    "time": _IN_S.has,
+    "load": lambda word: word.casefold() in _IN_W | _IN_A,
+    "temperature": lambda word: word.lstrip("°º").casefold() in _SCALES,
+}
+"""The test of whether a word is a unit of each of the three columns."""
+
 _ADVICE = "give --columns TIME,LOAD,TEMPERATURE by name or number, such as --columns 1,3:W,2:C"
 """The remedy for a table whose columns or units are not clear."""
 
@@ -116,20 +138,42 @@ def read_telemetry(path: Path, columns: str | None, volts: float | None) -> Tele
         chosen = list(_named(table.header, columns) if columns else _detected(table.header))
         if len({column.name for column in chosen}) < len(_ROLES):
             raise ValueError(f"one column cannot have two meanings: {_ADVICE}")
-        values = list(_values(rows, chosen, volts))
-        used = ", ".join(f"{r} in {c.name.lower()}" for r, c in zip(_ROLES, chosen, strict=True))
-        unused = [name for name in table.header if name and name not in dict(chosen)]
-        notes = [f"{used}; not used: {', '.join(unused).lower()}" if unused else used]
+        for row in rows:
+            with reading("bad-telemetry", f"line {row.line}"):
+                cells_of(row)
+        time = find_time(chosen[0].name, [row.cells for row in rows], dict(chosen))
+        notes = [_describe_columns(rows, chosen, time)]
         if table.lines_above:
             notes.append(f"lines above the table, left out: {table.lines_above}")
-        if len(values) < len(rows):
-            notes.append(f"rows that lack a value, left out: {len(rows) - len(values)}")
+        full = [r for r in rows if not any(is_missing(r.cells.get(c.name, "")) for c in chosen)]
+        if len(full) < len(rows):
+            notes.append(f"rows that lack a value, left out: {len(rows) - len(full)}")
+        values = _values(full, chosen, time, volts, notes)
         return _in_order(str(path), values, notes)
 
 
+def _describe_columns(rows: list[TableRow], chosen: list[_Column], time: TimeColumns) -> str:
+    """Return the note that names the columns of each value, and those that are not used."""
+    is_elapsed = not time.clock and _ELAPSED.fullmatch(rows[0].cells[time.time])
+    parts = [[column.name] for column in chosen]
+    parts[0] = [time.time, time.fraction] if is_elapsed else list(time.names)
+    for names, column, is_unit in zip(parts, chosen, _IS_UNIT.values(), strict=True):
+        if not column.unit:
+            names += used_unit_columns(rows, column.name, is_unit)
+    listed = (" and ".join(filter(None, names)) for names in parts)
+    used = ", ".join(f"{role} in {names}" for role, names in zip(_ROLES, listed, strict=True))
+    unused = [name for name in rows[0].cells if name and not any(name in each for each in parts)]
+    return (f"{used}; not used: {', '.join(unused)}" if unused else used).lower()
+
+
 def _detected(header: list[str]) -> Iterator[_Column]:
+    plain = [name for name in header if not (is_unit_column(name) or is_zone_column(name))]
     for role, pattern in _ROLES.items():
-        names = [name for name in header if re.search(pattern, name.replace("PAYLOAD", ""))]
+        names = [name for name in plain if re.search(pattern, name.replace("PAYLOAD", ""))]
+        if role == "time":
+            second = second_column(header)
+            times = [name for name in names if name not in ("DATE", "HOURS", "MINUTES", second)]
+            names = times or ([second] if second else names)
         if len(names) != 1:
             problem = f"{' and '.join(names).lower()} may each" if names else "no column seems to"
             raise ValueError(f"{problem} be the {role}: {_advice(header)}")
@@ -154,29 +198,43 @@ def _advice(header: list[str]) -> str:
 
 
 def _values(
-    rows: list[TableRow], columns: list[_Column], volts: float | None
-) -> Iterator[tuple[int, float, float]]:
-    """Yield the nanoseconds, watts and kelvins of each row that has all three."""
+    rows: list[TableRow],
+    columns: list[_Column],
+    parts: TimeColumns,
+    volts: float | None,
+    notes: list[str],
+) -> list[tuple[int, float, float]]:
+    """Return the nanoseconds, watts and kelvins of each row, and add notes on sentinels."""
     time, load, temperature = columns
-    for row in rows:
-        try:
-            cells = cells_of(row)
-            if not any(is_missing(cells.get(column.name, "")) for column in columns):
-                yield _time_ns(row, time), _load_w(row, load, volts), _kelvin(row, temperature)
-        except ValueError as error:
-            raise ValueError(f"line {row.line}: {error}") from None
+    times = [row.cells[time.name] for row in rows]
+    # A sentinel would pass as an elapsed time, even in a column of dates or of Unix times.
+    has_dates = any(re.search(r":|^\d{10}", cell) for cell in times if not is_sentinel(cell))
+    is_from_zero = has_no_negative_times(times)
+    skipped = SkippedRows()
+    values = []
+    loads = []
+    for row, cell in zip(rows, times, strict=True):
+        with skipped.row(f"line {row.line}"):
+            if is_sentinel(cell) and (has_dates or (is_from_zero and cell.startswith("-"))):
+                raise NoReading(f"the time is {cell}")
+            at = _time_ns(row, time, parts)
+            values.append((at, _load_w(row, load, volts), _kelvin(row, temperature)))
+            loads.append(parse_number(_with_unit(row, load, "load")[0], "the load", 0, 1e9))
+    notes += [*skipped.notes(len(values)), *doubtful_values(loads, "the load")]
+    return values
 
 
-def _with_unit(row: TableRow, column: _Column) -> tuple[str, str]:
+def _with_unit(row: TableRow, column: _Column, role: str) -> tuple[str, str]:
     """Return a cell's number and its unit in lower case, which is "" if nothing names one.
 
-    The unit stands in the cell, in `--columns`, or at the end of the heading, as in `load_w` and
-    `Temperature (°C)`. A last word that is no unit is a part of the name, unless it is in brackets.
+    The unit stands in the cell, in `--columns`, in a column of its own, or at the end of the
+    heading, as in `load_w` and `Temperature (°C)`. A last word that is no unit is a part of the
+    name, unless it is in brackets.
     """
     cell = row.cells[column.name]
     found = _NUMBER_AND_UNIT.fullmatch(cell)
-    if found or column.unit:
-        unit = found[2] if found else column.unit
+    unit = found[2] if found else column.unit or unit_beside(row, column.name, _IS_UNIT[role])[0]
+    if unit:
         return found[1] if found else cell, unit.lstrip("°º").casefold()
     heading = row.headings[column.name].casefold()
     if bracketed := re.search(r"[(\[] ?(?:[°º]|deg(?:rees)? )?(.*?) ?[)\]]", heading):
@@ -185,19 +243,19 @@ def _with_unit(row: TableRow, column: _Column) -> tuple[str, str]:
     return cell, last if last in (*_IN_W, *_IN_A, *_SCALES) else ""
 
 
-def _time_ns(row: TableRow, column: _Column) -> int:
-    cell = row.cells[column.name]
+def _time_ns(row: TableRow, column: _Column, parts: TimeColumns) -> int:
+    cell = parts.text_in(row.cells)
     found = _NUMBER_AND_UNIT.fullmatch(cell)
     if found and (size_s := _IN_S.sizes.get(found[2].casefold())) and _ELAPSED.fullmatch(found[1]):
         return round(parse_number(found[1], "the time") * size_s * SECOND)
     if not _ELAPSED.fullmatch(cell):
         return parse_instant(cell)
-    heading = f"time ({column.unit})" if column.unit else row.headings[column.name]
+    heading = f"time ({column.unit})" if column.unit else heading_with_unit(row, column.name, _IN_S)
     return round(parse_number(cell, "the time") * unit_of(heading, _IN_S, "s") * SECOND)
 
 
 def _load_w(row: TableRow, column: _Column, volts: float | None) -> float:
-    number, unit = _with_unit(row, column)
+    number, unit = _with_unit(row, column, "load")
     what = f"the load in {column.name.lower()}"
     if unit not in _IN_W | _IN_A:
         # A bare "power" or "load" is as often a setting or a percentage as it is watts.
@@ -210,7 +268,7 @@ def _load_w(row: TableRow, column: _Column, volts: float | None) -> float:
 
 
 def _kelvin(row: TableRow, column: _Column) -> float:
-    number, unit = _with_unit(row, column)
+    number, unit = _with_unit(row, column, "temperature")
     if (unit or "c") not in _SCALES:
         raise ValueError(f"the temperature's unit is {unit!r}, not C, K or F: {_ADVICE}")
     size, zero_k = _SCALES[unit or "c"]

@@ -18,6 +18,15 @@ import msgspec
 import numpy as np
 from defusedxml import DefusedXmlException, ElementTree
 
+from meshd.base.intake.columns import UnreadColumns, is_unit_column, unit_beside
+from meshd.base.intake.coordinates import CoordinateColumns, find_coordinates
+from meshd.base.intake.no_readings import (
+    NoReading,
+    SkippedRows,
+    doubtful_values,
+    is_missing,
+    is_sentinel,
+)
 from meshd.base.intake.places import parse_point
 from meshd.base.intake.tables import TableRow, read_table
 from meshd.host.adapters.terminal import print_warning
@@ -30,7 +39,7 @@ from sim.research.inputs import (
     IN_KM,
     cells_of,
     column_like,
-    is_missing,
+    heading_with_unit,
     only_column_like,
     parse_id,
     parse_instant,
@@ -40,6 +49,7 @@ from sim.research.inputs import (
     unit_of,
     with_iso_dates,
 )
+from sim.research.time_columns import TimeColumns, find_time, second_column
 from sim.research.tracks import Track
 
 FIXES_MAX = 2_000_000
@@ -56,6 +66,9 @@ OUTLIERS_ONE_IN = 20
 
 _AIRCRAFT_CEILING_KM = 20.0
 """Altitude above which a column without a unit is more likely to be in feet than in metres."""
+
+_ALTITUDES_KM = (-0.5, 50.0)
+"""Range outside which a sentinel is no altitude. The shore of the Dead Sea is at -0.43 km."""
 
 _TIME = r"(BASE_?)?(DATE_?)?TIME(_?STAMP)?(_UTC)?|UTC|TSTAMP"
 """Pattern for the usual names of the time column."""
@@ -110,6 +123,9 @@ _OPENSKY_STATE = {
 _OPENSKY_WAYPOINT = {0: "TIME", 1: "LAT", 2: "LON", 3: "BARO_ALTITUDE"}
 """The column that each position of a waypoint of OpenSky's REST API corresponds to."""
 
+_SAMPLE_ROWS = 1_000
+"""Number of positions in which a table's unread columns are looked for, unless it has units."""
+
 _NO_POSITION = "rows without a position, left out"
 """The warning for rows whose coordinates are empty, or are AIS's 91 and 181 for "not available"."""
 
@@ -146,8 +162,10 @@ def read_tracks(path: Path) -> list[Track]:
         if len(fixes) > FIXES_MAX:
             raise ValueError(f"more than {FIXES_MAX:,} positions: keep only those that you need")
         vehicles = _plausible(_by_vehicle(fixes), notes)
+    heights_m = [round(fix.place.altitude_km * 1e3, 3) for fix in fixes if fix.has_altitude]
+    notes.update(dict.fromkeys(doubtful_values(heights_m, "the altitude in metres"), 0))
     for note, count in notes.items():
-        print_warning(f"{path}: {note}: {count:,}")
+        print_warning(f"{path}: {note}: {count:,}" if count else f"{path}: {note}")
     return [
         _track(f"{path.stem}-{vehicle}" if len(vehicles) > 1 else path.stem, own)
         for vehicle, own in vehicles.items()
@@ -232,8 +250,29 @@ def _place(latitude: str, longitude: str, altitude_km: float | None) -> GroundSt
     except InputError:
         point = None
     if point is None or point.height_m:
-        raise ValueError(f"{latitude!r} and {longitude!r} are not a latitude and a longitude")
-    return check_station(GroundStation(*point[:3], altitude_km or 0.0))
+        message = f"{latitude!r} and {longitude!r} are not a latitude and a longitude"
+        _skip_sentinel(latitude, -90, 90, message)
+        _skip_sentinel(longitude, -180, 360, message)
+        raise ValueError(message)
+    try:
+        return check_station(GroundStation(*point[:3], altitude_km or 0.0))
+    except InputError as error:
+        raise ValueError(error.message) from None
+
+
+def _skip_sentinel(cell: str, least: float, most: float, message: str) -> None:
+    """Raise `NoReading` if a cell is a sentinel, and is not a number from `least` to `most`."""
+    if is_sentinel(cell):
+        try:
+            parse_number(cell, "", least, most)
+        except NoReading:
+            raise NoReading(message) from None
+
+
+def _checked_altitude(cell: str, altitude_km: float) -> float:
+    if is_sentinel(cell) and not _ALTITUDES_KM[0] <= altitude_km <= _ALTITUDES_KM[1]:
+        raise NoReading(f"the altitude is {cell}")
+    return altitude_km
 
 
 # --- GPX ------------------------------------------------------------------------------------------
@@ -256,10 +295,16 @@ def _gpx_fixes(text: str, notes: Counter[str]) -> list[Fix]:
         notes["planned routes beside the recorded tracks, left out"] = len(routes)
     legs = []
     count = 0
-    for points in filter(None, tracks if any(tracks) else routes):
-        fixes = [_gpx_fix(point, number) for number, point in enumerate(points, start=count + 1)]
-        legs.append(sorted(fixes, key=lambda fix: fix.at))
+    skipped = SkippedRows()
+    for points in tracks if any(tracks) else routes:
+        fixes = []
+        for number, point in enumerate(points, start=count + 1):
+            with skipped.row(f"point {number}"):
+                fixes.append(_gpx_fix(point, f"point {number}"))
+        if fixes:
+            legs.append(sorted(fixes, key=lambda fix: fix.at))
         count += len(points)
+    notes.update(dict.fromkeys(skipped.notes(sum(map(len, legs))), 0))
     joints = ((a[-1], b[0]) for a, b in pairwise(sorted(legs, key=lambda leg: leg[0].at)))
     is_one = all(end.at <= start.at and _is_possible(end, start) for end, start in joints)
     return [
@@ -269,17 +314,18 @@ def _gpx_fixes(text: str, notes: Counter[str]) -> list[Fix]:
     ]
 
 
-def _gpx_fix(point: Element, number: int) -> Fix:
-    with reading("bad-track", f"point {number}"):
-        for tag in ("time", "ele"):
-            if len({each.text for each in point.findall(f"{{*}}{tag}")}) > 1:
-                raise ValueError(f"it has more than one <{tag}>")
-        time, altitude = (point.findtext(f"{{*}}{tag}", "").strip() for tag in ("time", "ele"))
-        if not time:
-            raise ValueError("it has no time; for a route without times, use --flight or --ship")
-        altitude_km = parse_number(altitude, "the altitude") / 1e3 if altitude else None
-        place = _place(point.get("lat", ""), point.get("lon", ""), altitude_km)
-        return Fix(parse_instant(time), place, altitude_km is not None, f"point {number}")
+def _gpx_fix(point: Element, where: str) -> Fix:
+    for tag in ("time", "ele"):
+        if len({each.text for each in point.findall(f"{{*}}{tag}")}) > 1:
+            raise ValueError(f"it has more than one <{tag}>")
+    time, altitude = (point.findtext(f"{{*}}{tag}", "").strip() for tag in ("time", "ele"))
+    if not time:
+        raise ValueError("it has no time; for a route without times, use --flight or --ship")
+    altitude_km = None
+    if altitude:
+        altitude_km = _checked_altitude(altitude, parse_number(altitude, "the altitude") / 1e3)
+    place = _place(point.get("lat", ""), point.get("lon", ""), altitude_km)
+    return Fix(parse_instant(time), place, altitude_km is not None, where)
 
 
 # --- tables ---------------------------------------------------------------------------------------
@@ -288,18 +334,17 @@ def _gpx_fix(point: Element, number: int) -> Fix:
 class _Layout(NamedTuple):
     """The names of a table's columns by their meaning; "" for one that the table lacks."""
 
-    time: str
-    latitude: str
-    """The latitude column, or "" if the column POSITION has both coordinates."""
-    longitude: str
+    time: TimeColumns
+    axes: tuple[CoordinateColumns, ...]
+    """The columns of the latitude and the longitude, or none if the column POSITION has both."""
     altitudes: tuple[str, ...]
     altitude_unit: str
     """The unit of altitudes whose heading names none."""
     vehicle: str
 
 
-def _layout_of(header: Iterable[str]) -> _Layout:
-    names = list(header)
+def _layout_of(row: TableRow) -> _Layout:
+    names = [name for name in row.cells if not is_unit_column(name)]
 
     def matching(patterns: Iterable[str]) -> tuple[str, ...]:
         return tuple(filter(None, (column_like(names, pattern) for pattern in patterns)))
@@ -307,10 +352,14 @@ def _layout_of(header: Iterable[str]) -> _Layout:
     # Flightradar24, and OpenSky as the library `traffic` saves it, give feet without saying so.
     in_feet = ({"POSITION", "CALLSIGN"}, {"GSPEED", "CALLSIGN"}, {"ICAO24", "GROUNDSPEED"})
     is_in_feet = any(columns <= {*names} for columns in in_feet)
+    only_column_like(names, _LATITUDE, "the latitude")
+    only_column_like(names, _LONGITUDE, "the longitude")
+    axes = find_coordinates(tuple(row.header)) or ()
+    taken = {row.header[position] for axis in axes for position in axis.positions}
+    time = next(iter(matching(_TIMES)), "") or only_column_like(names, _OTHER_TIME, "the time")
     return _Layout(
-        time=next(iter(matching(_TIMES)), "") or only_column_like(names, _OTHER_TIME, "the time"),
-        latitude=only_column_like(names, _LATITUDE, "the latitude"),
-        longitude=only_column_like(names, _LONGITUDE, "the longitude"),
+        time=find_time(time or second_column(names), [row.cells], taken),
+        axes=axes,
         altitudes=matching(_ALTITUDES),
         altitude_unit="ft" if is_in_feet else "m",
         vehicle=next(iter(matching((*_IDS, _LABELS))), ""),
@@ -318,9 +367,8 @@ def _layout_of(header: Iterable[str]) -> _Layout:
 
 
 def _is_header(names: list[str]) -> bool:
-    has_both = column_like(names, _LATITUDE) and column_like(names, _LONGITUDE)
-    has_time = column_like(names, "|".join((*_TIMES, _OTHER_TIME)))
-    return bool((has_both or "POSITION" in names) and has_time)
+    has_time = column_like(names, "|".join((*_TIMES, _OTHER_TIME))) or second_column(names)
+    return bool(has_time and (find_coordinates(tuple(names)) or "POSITION" in names))
 
 
 def _csv_fixes(text: str, notes: Counter[str]) -> list[Fix]:
@@ -346,6 +394,7 @@ def _opensky_fixes(text: str, notes: Counter[str]) -> list[Fix]:
             {n: str(v[at]) if at < len(v) else "" for at, n in columns.items()},
             "",
             headings,
+            list(headings),
         )
         for number, v in enumerate(answer.path or answer.states or (), start=1)
     )
@@ -361,38 +410,64 @@ def _fixes_of(rows: Iterable[TableRow], unit: str, notes: Counter[str]) -> list[
     """Convert rows to fixes, stopping just past `FIXES_MAX`. `unit` is what rows are counted in."""
     fixes: list[Fix] = []
     headings = layout = None
+    skipped = SkippedRows()
+    unread = UnreadColumns()
     for row in rows:
         where = f"{unit} {row.line}"
-        with reading("bad-track", where):
-            cells = cells_of(row)
+        with skipped.row(where):
+            cells_of(row)
             if layout is None or row.headings is not headings:
                 headings = row.headings
-                layout = _layout_of(cells)
-            fix = _fix_in(row, layout, where, notes)
-        if fix is None:
-            notes[_NO_POSITION] += 1
-        else:
-            fixes.append(fix)
+                layout = _layout_of(row)
+            if len(fixes) < _SAMPLE_ROWS or "UNIT" in row.cells or "UNITS" in row.cells:
+                _record_columns(row, layout, unread)
+            if fix := _fix_in(row, layout, where, notes):
+                fixes.append(fix)
+            else:
+                notes[_NO_POSITION] += 1
         if len(fixes) > FIXES_MAX:
             break
+    notes.update(dict.fromkeys((*skipped.notes(len(fixes)), *unread.notes()), 0))
     is_label = layout is not None and re.fullmatch(_LABELS, layout.vehicle)
     if is_label and 2 * len({fix.vehicle for fix in fixes}) > len(fixes):  # it names the points
         return [fix._replace(vehicle="") for fix in fixes]
     return fixes
 
 
+def _record_columns(row: TableRow, layout: _Layout, unread: UnreadColumns) -> None:
+    units = [unit_beside(row, name, IN_KM.has)[1] for name in layout.altitudes]
+    place = [axis.degrees for axis in layout.axes] or ["POSITION"]
+    parts = [position for axis in layout.axes for position in axis.positions]
+    unread.add(row, (*layout.time.names, *place, *layout.altitudes, *units, layout.vehicle), parts)
+
+
+def _coordinates_in(row: TableRow, layout: _Layout) -> Sequence[str] | None:
+    """Return the latitude and the longitude of a row as words, or None if it has no position."""
+    cells = [row.cells[axis.degrees] for axis in layout.axes]
+    latitude, longitude = cells or row.cells["POSITION"].partition(",")[::2]
+    if is_missing(latitude) or re.fullmatch(r"91(\.0*)?", latitude):
+        return None
+    if (layout.axes and is_missing(longitude)) or re.fullmatch(r"181(\.0*)?", longitude):
+        return None
+    _skip_sentinel(latitude, -90, 90, f"the latitude is {latitude}")
+    if longitude:
+        _skip_sentinel(longitude, -180, 360, f"the longitude is {longitude}")
+    for position in (position for axis in layout.axes for position in axis.parts):
+        if cell := "".join(row.values[position : position + 1]).strip("-"):
+            _skip_sentinel(cell, 0, 60, f"a part of the position is {row.values[position]}")
+    try:
+        return [axis.text_in(row) for axis in layout.axes] or (latitude, longitude)
+    except InputError as error:
+        raise ValueError(error.message) from None
+
+
 def _fix_in(row: TableRow, layout: _Layout, where: str, notes: Counter[str]) -> Fix | None:
     """Convert a row to a fix, or return None if it has no position."""
     cells = row.cells
-    if layout.latitude and layout.longitude:
-        latitude = cells[layout.latitude]
-        longitude = cells[layout.longitude]
-    else:
-        latitude, _, longitude = cells["POSITION"].partition(",")
-    if is_missing(latitude) or re.fullmatch(r"91(\.0*)?", latitude):
+    coordinates = _coordinates_in(row, layout)
+    if coordinates is None:
         return None
-    if (layout.longitude and is_missing(longitude)) or re.fullmatch(r"181(\.0*)?", longitude):
-        return None
+    latitude, longitude = coordinates
     altitude_km = _altitude_km(row, layout, notes)
     place = _place(latitude, longitude, altitude_km)
     vehicle = cells[layout.vehicle] if layout.vehicle else ""
@@ -405,16 +480,15 @@ def _fix_in(row: TableRow, layout: _Layout, where: str, notes: Counter[str]) -> 
 
 
 def _instant_in(cells: Mapping[str, str], layout: _Layout, notes: Counter[str]) -> Instant:
-    time = cells[layout.time]
-    if is_missing(time):
-        time = cells.get(column_like(cells, _TIME), time)
-    if "DATE" in cells and re.match(r"\d\d:", time):
-        time = f"{cells['DATE']} {time}"
+    columns = layout.time
+    if is_missing(cells[columns.time]):
+        columns = columns._replace(time=column_like(cells, _TIME) or columns.time)
+    time = columns.text_in(cells)
     if "TYPE_OF_MOBILE" in cells:  # the Danish Maritime Authority's AIS files put the day first
         time = re.sub(r"^(\d\d)/(\d\d)/(\d{4})", r"\3-\2-\1", time)
-    if re.fullmatch(r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d", time):
+    if re.fullmatch(r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d([+-]\d\d:?\d\d)?", time):
         notes["times without seconds, read as whole minutes"] += 1
-        time += ":00"
+        time = f"{time[:16]}:00{time[16:]}"
     return parse_instant(time.removesuffix(" GMT"))
 
 
@@ -424,7 +498,8 @@ def _altitude_km(row: TableRow, layout: _Layout, notes: Counter[str]) -> float |
     if column is None:
         return None
     altitude_km = parse_quantity(row, column, IN_KM, layout.altitude_unit, most=100.0)
-    heading = row.headings[column]
+    _checked_altitude(row.cells[column], altitude_km)
+    heading = heading_with_unit(row, column, IN_KM)
     has_no_unit = unit_of(heading, IN_KM, "m") != unit_of(heading, IN_KM, "ft")
     if altitude_km > _AIRCRAFT_CEILING_KM and has_no_unit:
         advice = "name the column altitude_ft or altitude_m"

@@ -26,6 +26,19 @@ def test_each_line_lets_one_packet_through_in_the_millisecond_that_it_ends(tmp_p
     assert read_link_trace(tmp_path / "capacity.txt.xz").delays_ns == (0,)
 
 
+@pytest.mark.parametrize("capacity", ["bw_7.txt", "capacity.txt"])
+def test_a_folder_of_leocc_opens_and_unused_files_are_named(capacity, tmp_path, capsys) -> None:
+    (tmp_path / capacity).write_text("1\n")
+    (tmp_path / "delay_7.txt").write_text("24\n")
+    for name in (".DS_Store", *(f"loss_{number}.txt" for number in range(9))):
+        (tmp_path / name).touch()
+    assert read_link_trace(tmp_path).delays_ns == (24 * MILLISECOND,)
+    assert "loss_6.txt, loss_7.txt and 1 more" in " ".join(capsys.readouterr().err.split())
+    for name in (capacity, "delay_7.txt"):
+        assert read_link_trace(tmp_path / name).delays_ns == (0,)
+        assert "folder" in capsys.readouterr().err.rpartition(name)[2]
+
+
 @pytest.mark.parametrize("time", ["time_s", "Time S"])
 def test_a_trace_of_meshsim_path_keeps_its_steps_and_losses(time: str, tmp_path: Path) -> None:
     (tmp_path / "trace.csv").write_text(
@@ -48,6 +61,9 @@ def test_a_trace_of_meshsim_path_keeps_its_steps_and_losses(time: str, tmp_path:
         ({"capacity.txt": f"{TRACE_MS_MAX + 1}\n"}, "more than"),
         ({"capacity.txt": "1\n", "delay.txt": f"{ONE_WAY_MS_MAX + 1}\n"}, "delay.txt.*more than"),
         ({"capacity.txt": "1\n", "capacity.old": "1\n"}, "remove all but one"),
+        ({"bw_1.txt": "1\n", "bw_2.txt": "1\n"}, "bw_1.txt, bw_2.txt: remove"),
+        ({"bw_1.txt": "1\n", "delay_2.txt": "1\n"}, "different traces"),
+        ({"A_statistics.txt": ""}, "one trace .it holds A_statistics.txt"),
     ],
 )
 def test_a_malformed_trace_is_refused(files: dict[str, str], said: str, tmp_path: Path) -> None:

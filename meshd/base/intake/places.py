@@ -8,10 +8,13 @@ height such as `Esrange=67.88N,21.07E,340`. Coordinates may be followed by an ob
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 from unicodedata import normalize
 
+from meshd.base.intake.columns import UnreadColumns, is_unit_column, unit_beside
+from meshd.base.intake.coordinates import decimal_degrees, find_coordinates
+from meshd.base.intake.no_readings import is_sentinel
 from meshd.base.intake.tables import DELIMITERS, AmbiguousNumber, TableRow, read_table, split_row
 from meshd.base.intake.text import plain_blanks
 from protocols.errors import InputError
@@ -29,15 +32,17 @@ _FORM = "write LATITUDE,LONGITUDE or NAME=LATITUDE,LONGITUDE,METRES, and put ; b
 
 _COLUMNS = (
     r"((GROUND_)?STATION_|SITE_)?NAME|(GROUND_)?STATION|SITE|CITY|LOCATION|ANTENNA|PLACE",
-    r"LAT(ITUDE)?(_DEG(REES?)?)?(_N)?",
-    r"(LON(G(ITUDE)?)?|LNG)(_DEG(REES?)?)?(_E)?",
     r"(ALT(ITUDE)?|H(EIGHT)?|ELEV(ATION)?)(_(?!MASK|DEG|MIN)\w+)?",
     r"OBSTRUCTION_?MAP",
 )
-"""Patterns for the normalised headings of the name, latitude, longitude, height and map columns."""
+"""Patterns for the normalised headings of the name, height and map columns."""
 
-_METRES_IN = {"": 1.0, "M": 1.0, "METERS": 1.0, "METRES": 1.0, "KM": 1e3, "FT": 0.3048}
-"""Number of metres in each unit that the heading of a height column may name."""
+_METRES_IN = (
+    dict.fromkeys(("M", "METER", "METERS", "METRE", "METRES"), 1.0)
+    | dict.fromkeys(("FT", "FEET"), 0.3048)
+    | {"KM": 1e3}
+)
+"""Number of metres in each unit that a table may give for its heights."""
 
 
 class Point(NamedTuple):
@@ -112,11 +117,12 @@ def name_of_place(text: str) -> str:
     return text if point is None else point.name
 
 
-def parse_station_table(text: str) -> list[Point]:
+def parse_station_table(text: str, warn: Callable[[str], None]) -> list[Point]:
     """Parse a CSV-like table of ground stations.
 
     Columns are identified by their headings. A table without a header must have the columns name,
-    latitude, longitude and optionally height, in that order.
+    latitude, longitude and optionally height, in that order. `warn` receives the warnings about
+    unread columns and doubtful heights.
 
     Raises:
         InputError: "bad-station" if a row is invalid, with its line number, or if there are no
@@ -130,30 +136,54 @@ def parse_station_table(text: str) -> list[Point]:
         text = delimiter.join(Point._fields[: len(cells)]) + "\n" + text
         added = 1
     points = []
-    for row in read_table(text, lambda header: all(_find_columns(header)[1:3])):
+    unread = UnreadColumns()
+    for row in read_table(text, lambda header: bool(find_coordinates(tuple(header)))):
         try:
-            points.append(_point_in(row))
+            points.append(_point_in(row, unread))
         except InputError as error:
             raise InputError("bad-station", f"line {row.line - added}: {error.message}") from None
     if not points:
         raise InputError("bad-station", "the table has a header but no stations")
+    for note in unread.notes():
+        warn(note)
+    if doubtful := [
+        p for p in points if not -500 < p.height_m < 9e3 and is_sentinel(str(p.height_m))
+    ]:
+        height = f"the height of {doubtful[0].name} is taken as {doubtful[0].height_m:g} m"
+        warn(f"{height}; if that means unknown, leave such cells empty")
     return points
 
 
-def _find_columns(header: Iterable[str]) -> list[str | None]:
-    """Return the heading of each of `_COLUMNS`, or None for a column that is absent."""
+def _find_columns(header: Iterable[str]) -> list[str]:
+    """Return the heading of each of `_COLUMNS`, or "" for a column that is absent."""
+    names = [name for name in header if not is_unit_column(name)]
     # Prefer unambiguous names: ELEVATION, for example, may also be an angle.
-    header = sorted(header, key=lambda name: not re.search("NAME|^ALT|^HEIGHT", name))
-    return [next((name for name in header if re.fullmatch(form, name)), None) for form in _COLUMNS]
+    names.sort(key=lambda name: not re.search("NAME|^ALT|^HEIGHT", name))
+    return [next((name for name in names if re.fullmatch(form, name)), "") for form in _COLUMNS]
 
 
-def _point_in(row: TableRow) -> Point:
+def _height_unit(row: TableRow, column: str) -> tuple[float, str]:
+    """Return the metres in the unit of a row's height, and the column that names it, if any."""
+    if not column or row.cells[column].upper().endswith("M"):
+        return 1.0, ""
+    unit, source = unit_beside(row, column, lambda word: word.upper() in _METRES_IN)
+    words = [unit.upper()] if unit else column.split("_")[1:] or ["M"]
+    metres = _METRES_IN.get(words[0], _METRES_IN.get(words[-1]))
+    if metres is None:
+        raise InputError("bad-station", f"the unit of {column} is not m, km or ft")
+    return metres, source
+
+
+def _point_in(row: TableRow, unread: UnreadColumns) -> Point:
+    axes = find_coordinates(tuple(row.header))
+    if axes is None:
+        raise InputError("bad-station", row.fault)
     columns = _find_columns(row.cells)
-    units = (columns[3] or "").split("_")[1:] or [""]
-    metres = _METRES_IN.get(units[0], _METRES_IN.get(units[-1]))
-    if row.fault or metres is None:
-        raise InputError("bad-station", row.fault or f"the unit of {columns[3]} is not m, km or ft")
-    name, *words, obstruction_map = (row.cells[column] if column else "" for column in columns)
+    metres, unit_column = _height_unit(row, columns[1])
+    name, height, obstruction_map = (row.cells[column] if column else "" for column in columns)
+    words = [*(axis.text_in(row) for axis in axes), height]
+    used = (*columns, unit_column, *(axis.degrees for axis in axes))
+    unread.add(row, used, axes[0].positions + axes[1].positions)
     if name.lower() in ("total", "sum"):
         raise InputError("bad-station", f"{name!r} looks like a row of sums: remove or rename it")
     if (
@@ -192,6 +222,8 @@ def _point(name: str, words: list[str]) -> Point:
 def _coordinate(word: str, letters: str) -> float:
     """Parse a coordinate or height that may end in one of `letters`. S and W negate the value."""
     found = _NUMBER.fullmatch(word)
+    if found is None and letters != "M":
+        found = _NUMBER.fullmatch(decimal_degrees(word))
     if found is None or found[3].upper() not in letters:
         what = {"NS": "latitude", "EW": "longitude", "M": "height in metres"}[letters]
         raise InputError("bad-station", f"{word!r} is not a {what}; {_FORM}")

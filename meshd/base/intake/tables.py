@@ -9,7 +9,7 @@ from __future__ import annotations
 import csv
 import io
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from itertools import chain, islice
 from typing import NamedTuple
@@ -60,6 +60,10 @@ class TableRow(NamedTuple):
     """The reason why the row is malformed, or "" if it is valid."""
     headings: Mapping[str, str] = {}
     """Each column's heading as written, keyed like `cells`. Case tells Gb/s from GB/s."""
+    header: Sequence[str] = ()
+    """The normalised headings in order, including those that are repeated or empty."""
+    values: Sequence[str] = ()
+    """The text of each cell, in the order of `header`. Empty cells at the end may be absent."""
 
 
 def read_table(
@@ -123,7 +127,7 @@ def _rows(
                 width = _width(header)
                 continue
             if len(cells) >= width and not any(cells[len(header) :]):
-                yield TableRow(begin, _by_column(header, cells), "", headings)
+                yield TableRow(begin, _by_column(header, cells), "", headings, header, cells)
             elif line > begin + 1:
                 raise InputError("bad-csv", f"line {begin}: not CSV: a quote is not closed")
             else:

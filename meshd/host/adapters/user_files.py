@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator, Mapping
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -90,7 +90,7 @@ def _read_only_member(path: Path, bytes_max: int) -> bytes:
 def _text_of(data: bytes, path: Path) -> str:
     document = decode(data, str(path))
     if document.warning:
-        _warn_once(document.warning)
+        warn_once(document.warning)
     return document.text
 
 
@@ -119,7 +119,8 @@ def expand_station_files(places: Iterable[str], folder: Path = Path()) -> Iterat
         path = folder / Path(place).expanduser()
         text = plain_exponents(read_user_text(path, SETTINGS_BYTES_MAX))
         try:
-            yield from (_with_embedded_map(each, path.parent) for each in parse_station_table(text))
+            points = parse_station_table(text, partial(warn_once, path=path))
+            yield from (_with_embedded_map(each, path.parent) for each in points)
         except InputError as error:
             form = "; the expected columns are name, latitude_deg, longitude_deg and altitude_m"
             advice = form * error.message.startswith("no row")
@@ -173,5 +174,6 @@ def with_user_functions(rules: Mapping[str, Any], folder: Path = Path()) -> dict
 
 
 @cache
-def _warn_once(warning: str) -> None:
-    print_warning(warning)
+def warn_once(warning: str, path: Path | None = None) -> None:
+    """Print a warning about a file only once, although a command may read the file repeatedly."""
+    print_warning(f"{path}: {warning}" if path else warning)

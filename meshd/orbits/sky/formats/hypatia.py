@@ -229,6 +229,9 @@ def _station(line: str) -> GroundStation:
     The Cartesian coordinates that follow in the extended file are ignored.
     """
     words = split_row(line)
+    if {"N", "S", "E", "W"}.intersection(word.upper() for word in words[2:]):
+        message = f"{line!r} must give signed decimal degrees, as in 0,Lima,-12.04,-77.03,0"
+        raise InputError("bad-hypatia", message)
     _, name, latitude, longitude, height_m = words[:5]
     height_km = float(height_m) / 1_000
     return check_station(GroundStation(name, float(latitude), float(longitude), height_km))
