@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -22,12 +22,14 @@ from meshd.cli.output import (
     print_fields,
     write_file,
 )
-from meshd.host.adapters.terminal import print_bytes, print_json, working
+from meshd.host.adapters.terminal import print_bytes, print_json, print_warning, working
 from protocols.errors import InputError, MeshError
+from protocols.types import SECOND, Instant
 
 if TYPE_CHECKING:
     from meshd.host.offline import OfflineContext
     from meshd.orbits.contacts import ContactPlan
+    from meshd.queries.interchange.exported import Warn
 
 LINES_PER_WRITE = 1_000
 """Number of lines that are batched into one write to stdout."""
@@ -46,13 +48,18 @@ FORMAT_HELP = f"Output format: {', '.join(f'{name} ({text})' for name, text in F
 """Help text of the FORMAT argument of `meshd export`."""
 
 Span = Annotated[
-    str, typer.Option("--for", help="Length of the period to export, such as 200s or 1h.")
+    str | None,
+    typer.Option(
+        "--for",
+        help="Length of the period to export, such as 200s or 1h. Default: 10m, or all of a "
+        "--plan.",
+    ),
 ]
 Step = Annotated[
-    str,
+    str | None,
     typer.Option(
         "--step",
-        help="Interval between forwarding states, such as 100ms. Only for the hypatia format.",
+        help="Interval between forwarding states. Only for the hypatia format. Default: 100ms.",
     ),
 ]
 Output = Annotated[
@@ -66,10 +73,11 @@ Output = Annotated[
 
 
 def export(
+    command: typer.Context,
     format_: Annotated[str, typer.Argument(metavar="FORMAT", help=FORMAT_HELP)],
     start: Start = None,
-    duration: Span = "10m",
-    step: Step = "100ms",
+    duration: Span = None,
+    step: Step = None,
     stations: Stations = None,
     output: Output = "-",
     constellation: Constellation = None,
@@ -81,40 +89,106 @@ def export(
     """Export a contact plan or its routes for another tool.
 
     No daemon is needed. With --stations, only those ground stations are exported, even if the
-    constellation comes with its own.
+    constellation comes with its own. A --plan keeps its node numbers and its times.
 
     Example: meshd export ion --constellation iridium --stations London,Sydney -o plan.ionrc
 
     Example: meshd export hypatia --constellation starlink-1 --stations London,Tokyo --for 200s -o x
     """
-    if format_ not in FORMATS:
-        known = ", ".join(FORMATS)
-        raise InputError("bad-format", f"there is no format {format_!r}; use one of {known}")
     from meshd.host.offline import OfflineSource
-    from meshd.queries.answer import links_span
 
+    unused = _check_options(command.params)
     context = OfflineSource(constellation, catalog, plan, link).open(split_places(stations))
     context = context.with_named_stations()
-    begin = context.at(start)
-    length = links_span(duration)
-    about = context.report_source(begin, length)
-    contacts = context.plan(begin, context.end_of(begin, length))
+    begin, end = _period(format_, context, start, duration)
+    about = context.report_source(begin, end - begin)
+    contacts = _contacts(context, begin, end)
+    warnings: list[str] = []
     with working(f"writing {format_}"):
         if format_ == "hypatia":
-            written = _write_folder(contacts, context, step, output)
+            written = _write_folder(contacts, context, step or "100ms", output)
         else:
-            written = _write_file(_lines(format_, contacts, context), output)
+            written = _write_file(_lines(format_, contacts, context, warnings.append), output)
+    for line in warnings:
+        print_warning(line)
     if output == "-":
         return
     if json:
         head = {"format": format_, "output": output, "contacts": contacts.n_contacts}
+        about["warnings"] += [*unused, *warnings]
         print_json({**head, **written, **about})
     else:
         size = format_bytes(written.pop("bytes"))
         print_fields([("written", output), *written.items(), ("size", size)])
 
 
-def _lines(format_: str, plan: ContactPlan, context: OfflineContext) -> Iterable[str]:
+def _check_options(options: dict[str, Any]) -> list[str]:
+    """Check the format, and print and return a warning for each option that has no effect.
+
+    Raises:
+        InputError: "bad-format" for an unknown format, or "usage" for such an option with --plan.
+    """
+    if (format_ := options["format_"]) not in FORMATS:
+        known = ", ".join(FORMATS)
+        raise InputError("bad-format", f"there is no format {format_!r}; use one of {known}")
+    unused = list(_unused_options(options))
+    if options["plan"] and unused:
+        raise InputError("usage", f"{unused[0]}: omit it")
+    for line in unused:
+        print_warning(line)
+    return unused
+
+
+def _unused_options(options: dict[str, Any]) -> Iterator[str]:
+    """Yield a sentence for each given option that cannot take effect on this format and source."""
+    format_ = options["format_"]
+    if options["plan"] and options["stations"]:
+        yield "--stations changes nothing, because a --plan does not tell stations from satellites"
+    if options["plan"] and options["link"]:
+        yield "--link changes nothing, because a --plan has fixed contacts"
+    elif any(rule.partition("=")[0].strip() == "routing" for rule in options["link"] or ()):
+        yield "--link routing changes nothing, because no format holds a routing rule"
+    if options["step"] and format_ != "hypatia":
+        yield "--step changes nothing, because only the hypatia format has steps"
+    if options["duration"] and format_ == "graphml":
+        yield "--for changes nothing, because graphml holds the links of one instant"
+    if options["json"] and options["output"] == "-" and format_ != "hypatia":
+        yield "--json changes nothing without -o FILE, because the export itself goes to stdout"
+
+
+def _period(
+    format_: str, context: OfflineContext, start: str | None, duration: str | None
+) -> tuple[Instant, Instant]:
+    """Parse --at and --for. In an imported plan they count from its zero, as its contacts do."""
+    from meshd.orbits.sky import parse_time
+    from meshd.queries.answer import links_span
+
+    if context.imported is None:
+        begin = context.at(start)
+        return begin, begin + links_span(duration or "10m")
+    zero = context.imported.notation.zero
+    default = context.now if format_ == "graphml" else zero
+    begin = parse_time(start, zero) if start else default
+    end = context.end_of(begin, links_span(duration)) if duration else context.imported.plan.end
+    return begin, end
+
+
+def _contacts(context: OfflineContext, begin: Instant, end: Instant) -> ContactPlan:
+    """Return the contacts of a period, or raise InputError if an imported plan has none in it."""
+    from meshd.orbits.sky import format_time
+    from meshd.queries.interchange.exported import plan_during
+
+    plan = context.plan(begin, end)
+    if context.imported is None:
+        return plan
+    part = plan_during(plan, begin, end)
+    if not part.n_contacts:
+        period = f"from {format_time(begin)} to {format_time(end)}"
+        raise InputError("bad-window", f"the plan has no contacts {period}: change --at or --for")
+    return part
+
+
+def _lines(format_: str, plan: ContactPlan, context: OfflineContext, warn: Warn) -> Iterable[str]:
     from meshd.queries.interchange.czml import write_czml
     from meshd.queries.interchange.graph_files import write_gexf, write_graphml
     from meshd.queries.interchange.hdtn import write_hdtn
@@ -126,7 +200,12 @@ def _lines(format_: str, plan: ContactPlan, context: OfflineContext) -> Iterable
         return write_czml(plan, context.loaded.sky)
     if format_ == "graphml":
         return write_graphml(plan, plan.start)
-    return {"ion": write_ion, "hdtn": write_hdtn, "gexf": write_gexf}[format_](plan)
+    if format_ == "gexf":
+        return write_gexf(plan)
+    notation = context.imported.notation if context.imported else None
+    if notation and plan.start < notation.zero:  # Times count from an earlier --at.
+        notation = notation._replace(zero=plan.start // SECOND * SECOND, times="dated")
+    return (write_ion if format_ == "ion" else write_hdtn)(plan, notation, warn)
 
 
 def _write_file(lines: Iterable[str], output: str) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from meshd.base.escaping import for_xml
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky.timescale import format_time
-from meshd.queries.interchange.imported import without_overlaps
+from meshd.queries.interchange.imported import joined_spans, without_overlaps
 from protocols.types import MILLISECOND, SECOND, Instant
 
 _KEYS = (
@@ -54,7 +54,8 @@ def write_graphml(plan: ContactPlan, at: Instant) -> Iterator[str]:
 def write_gexf(plan: ContactPlan) -> Iterator[str]:
     """Yield the lines of a dynamic GEXF graph, with one edge per link and one spell per contact.
 
-    Times are in seconds after the start of the plan, which the document's description states.
+    Contacts that overlap or touch share a spell. Times are in seconds after the start of the plan,
+    which the document's description states.
     """
     end = (plan.end - plan.start) / SECOND
     yield '<?xml version="1.0" encoding="UTF-8"?>'
@@ -72,10 +73,11 @@ def write_gexf(plan: ContactPlan) -> Iterator[str]:
     yield "    </nodes>"
     yield "    <edges>"
     for number, ((a, b), intervals) in enumerate(plan.intervals_by_pair().items()):
+        spans = joined_spans((begin, finish, None) for begin, finish in intervals)
         spells = "".join(
             f'<spell start="{(begin - plan.start) / SECOND!r}" '
             f'end="{(finish - plan.start) / SECOND!r}"/>'
-            for begin, finish in intervals
+            for begin, finish, _ in spans
         )
         edge = f'<edge id="{number}" source="{a}" target="{b}">'
         yield f"      {edge}<spells>{spells}</spells></edge>"

@@ -2,7 +2,7 @@
 
 A plan is an object whose list `contacts` holds one-way contacts. Each has the node numbers `source`
 and `dest`, the times `startTime` and `endTime` in seconds, `rateBitsPerSec`, and the one-way light
-time `owlt` in whole seconds. Contacts of one pair may overlap.
+time `owlt` in whole seconds. meshd reads contacts that overlap, but writes none.
 
 HDTN ignores keys that it does not know. meshd adds three, so that it can read back what the format
 lacks: the plan's `epoch`, the `names` of its nodes, and each contact's exact `lightTime`.
@@ -21,11 +21,14 @@ import msgspec
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky.elements import RejectedEntry
 from meshd.orbits.sky.timescale import format_time, parse_ccsds_time
+from meshd.queries.interchange.exported import Warn, check_nodes, default_notation, whole_contacts
 from meshd.queries.interchange.imported import (
     LIGHT_MAX_S,
     DirectedContact,
     ImportedPlan,
+    Notation,
     first_few,
+    nodes_of,
     one_way_cautions,
     plan_of_directed,
 )
@@ -44,8 +47,11 @@ UNIX_FROM_S = 1_000_000_000
 _END_MAX_NS = 1 << 62
 """The instant, in 2116, at which contacts that last even longer are taken to end."""
 
+INTEGER_MAX = (1 << 31) - 1
+"""Highest node number and time that HDTN's router reads. It takes a higher one for 0."""
+
 _NUMBER = re.compile(r"0|[1-9][0-9]{0,8}")
-"""Pattern of a name that can serve as a node number, which HDTN's router reads into 32 bits."""
+"""Pattern of a name that can serve as a node number."""
 
 _Node: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 _Amount: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=1e18)]
@@ -131,7 +137,12 @@ def read_hdtn(text: str, reference: Instant) -> ImportedPlan:
     cautions = one_way_cautions(plan)
     if unlimited := [str(number) for number, each in entries.items() if not each.rate_bps]:
         cautions += (f"contacts without a rate get 1 Gb/s: entries {first_few(unlimited)}",)
-    return ImportedPlan(plan if is_unix else replace(plan, start=zero), tuple(refused), cautions)
+    if is_unix:
+        notation = Notation(nodes_of(contacts), plan.start // SECOND * SECOND, "absolute")
+    else:
+        notation = Notation(nodes_of(contacts), zero, "dated" if file.epoch else "undated")
+        plan = replace(plan, start=zero)
+    return ImportedPlan(plan, notation, tuple(refused), cautions)
 
 
 def _ns(seconds: float) -> Duration:
@@ -169,37 +180,50 @@ def _consistent(entries: dict[int, _Contact], reasons: dict[int, str]) -> dict[i
     return kept
 
 
-def write_hdtn(plan: ContactPlan) -> Iterator[str]:
-    """Yield the lines of a contact plan as HDTN's JSON.
+def write_hdtn(
+    plan: ContactPlan, notation: Notation | None = None, warn: Warn = lambda text: None
+) -> Iterator[str]:
+    """Yield the lines of a contact plan as HDTN's JSON, with the contacts of `whole_contacts`.
 
-    Site `s` becomes node `s + 1`, unless all sites are named by node numbers. HDTN counts whole
-    seconds, so each contact is shortened by up to a second at both ends. Its light time is that of
-    its midpoint.
+    Contacts are listed in time order. HDTN handles the events of one second in the order of the
+    file, so a link stays up where one contact ends and the next begins.
+
+    Args:
+        notation: The node numbers and the time base, by default those of `default_notation`.
+            Sites whose names are all numbers then keep those.
+
+    Raises:
+        InputError: "bad-plan" if a node's number or a contact's start exceeds `INTEGER_MAX`.
     """
-    zero = plan.start // SECOND * SECOND
-    is_numbered = all(_NUMBER.fullmatch(name) for name in plan.names)
-    nodes = [int(name) if is_numbered else site + 1 for site, name in enumerate(plan.names)]
-    names = dict(zip(nodes, plan.names, strict=True))
-    yield f'{{"epoch": "{format_time(zero)}",'
-    yield f' "names": {json.dumps(names)},'
+    if notation is None:
+        notation = default_notation(plan)
+        if all(map(_NUMBER.fullmatch, plan.names)):
+            notation = notation._replace(nodes=tuple(map(int, plan.names)))
+    nodes, zero, times = notation
+    check_nodes(notation, "HDTN", range(INTEGER_MAX + 1))
+    by_ends = whole_contacts(plan, 0 if times == "absolute" else zero, warn)
+    rows = [(each, ends) for ends, own in by_ends.items() for each in own]
+    rows.sort(key=lambda row: (row[0].start, sorted(row[1]), row[1]))
+    limit = f"HDTN reads times up to {INTEGER_MAX:,} s"
+    if rows and rows[-1][0].start >= INTEGER_MAX:
+        raise InputError("bad-plan", f"{limit}, but a contact starts later: shorten it with --for")
+    if any(each.stop > INTEGER_MAX for each, _ in rows):
+        warn(f"{limit}, so contacts that last longer end then")
+    if times == "absolute":
+        warn("the plan has dates, which become Unix times: start HDTN with --use-unix-timestamp")
+    yield f'{{"epoch": "{format_time(zero)}",' if times == "dated" else "{"
+    yield f' "names": {json.dumps(dict(zip(nodes, plan.names, strict=True)))},'
     yield ' "contacts": ['
-    count = 0
-    for sender, receiver, begin, finish, rate_bps in plan.directed_contacts():
-        first = -(-(begin - zero) // SECOND)
-        last = (finish - zero) // SECOND
-        if first >= last:
-            continue
-        light_s = plan.light_time_ns(sender, receiver, (begin + finish) // 2) / SECOND
+    for count, (each, (sender, receiver)) in enumerate(rows):
         contact = {
             "contact": count,
             "source": nodes[sender],
             "dest": nodes[receiver],
-            "startTime": first,
-            "endTime": last,
-            "rateBitsPerSec": max(1, round(rate_bps)),
-            "owlt": round(light_s),
-            "lightTime": light_s,
+            "startTime": each.start,
+            "endTime": min(each.stop, INTEGER_MAX),
+            "rateBitsPerSec": max(1, round(each.rate_bps)),
+            "owlt": round(each.light_ns / SECOND),
+            "lightTime": each.light_ns / SECOND,
         }
         yield f" {',' if count else ' '}{json.dumps(contact)}"
-        count += 1
     yield "]}"

@@ -11,7 +11,7 @@ import hashlib
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import NamedTuple, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias, TypeVar
 
 import numpy as np
 
@@ -33,6 +33,20 @@ _Rates: TypeAlias = dict[tuple[int, int, Instant, Instant], list[float]]
 """The rates from a to b and from b to a of each contact (a, b, begin, finish), where a < b."""
 
 
+T = TypeVar("T")
+
+
+class Notation(NamedTuple):
+    """The node numbers and the time base of a plan's file, which a conversion keeps."""
+
+    nodes: tuple[int, ...]
+    """The number of each site. ION's writer needs them in ascending order."""
+    zero: Instant
+    """The whole second from which times count, at or before the first contact."""
+    times: Literal["undated", "dated", "absolute"]
+    """Whether times count from the loading of the file or from a date, or are dates themselves."""
+
+
 class DirectedContact(NamedTuple):
     """An interval [begin, finish) in which one numbered node can send to another."""
 
@@ -48,6 +62,7 @@ class ImportedPlan:
     """An imported contact plan, with its rejected entries and one-line warnings."""
 
     plan: ContactPlan
+    notation: Notation
     refused: tuple[RejectedEntry, ...]
     cautions: tuple[str, ...] = ()
 
@@ -63,7 +78,7 @@ def plan_of_directed(
         names: The names of some nodes. Others are named by their numbers, and so are all nodes if
             two would have the same name.
     """
-    nodes = sorted({node for contact in contacts for node in contact[:2]})
+    nodes = list(nodes_of(contacts))
     site = {node: number for number, node in enumerate(nodes)}
     rates: _Rates = {}
     for sender, receiver, begin, finish, rate_bps in contacts:
@@ -87,6 +102,22 @@ def plan_of_directed(
     unique = named if len(set(named)) == len(named) else tuple(map(str, nodes))
     header = PlanHeader("given", "given", digest, unique, kinds, *window)
     return _assembled(header, rates, light_time_ns)
+
+
+def nodes_of(contacts: Iterable[DirectedContact]) -> tuple[int, ...]:
+    """Return the numbers of the nodes that have contacts, in the order of a plan's sites."""
+    return tuple(sorted({node for contact in contacts for node in contact[:2]}))
+
+
+def joined_spans(spans: Iterable[tuple[int, int, T]]) -> list[tuple[int, int, T]]:
+    """Sort spans (begin, finish, value), and join those of one value that overlap or touch."""
+    joined: list[tuple[int, int, T]] = []
+    for begin, finish, value in sorted(spans, key=lambda span: span[:2]):
+        if joined and begin <= joined[-1][1] and value == joined[-1][2]:
+            joined[-1] = joined[-1][0], max(finish, joined[-1][1]), value
+        else:
+            joined.append((begin, finish, value))
+    return joined
 
 
 def one_way_cautions(plan: ContactPlan) -> tuple[str, ...]:

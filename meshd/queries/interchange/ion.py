@@ -26,17 +26,26 @@ from meshd.base.names import nearest
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky.elements import RejectedEntry
 from meshd.orbits.sky.timescale import format_time, parse_ccsds_time
+from meshd.queries.interchange.exported import (
+    Warn,
+    WholeContact,
+    check_nodes,
+    default_notation,
+    whole_contacts,
+)
 from meshd.queries.interchange.imported import (
     LIGHT_MAX_S,
     DirectedContact,
     ImportedPlan,
+    Notation,
     first_few,
+    joined_spans,
+    nodes_of,
     one_way_cautions,
     plan_of_directed,
-    without_overlaps,
 )
 from protocols.errors import InputError
-from protocols.types import SECOND, Instant
+from protocols.types import SECOND, Duration, Instant
 
 LINES_MAX = 2_000_000
 """Maximum number of lines in an imported contact plan."""
@@ -46,6 +55,9 @@ RANGE_STEP_NS = 60 * SECOND
 
 RATE_MAX = (1 << 32) - 1
 """Highest rate that ION can store in its 32 bits, in bytes per second."""
+
+TIME_MAX_S = (1 << 31) - 1
+"""The Unix time, in 2038, that ION takes for "never" (its `MAX_POSIX_TIME`)."""
 
 HEAD = (
     f"# ION keeps 32 bits of a rate, so higher ones are written as {RATE_MAX} bytes/s.",
@@ -66,7 +78,7 @@ _UNCERTAIN = "contacts with a confidence below 1 are taken as certain"
 _SURPLUS = "fields after the last one that ION defines are ignored"
 """Warning for contacts and ranges with too many fields."""
 
-_NAMED = re.compile(r"# node (\d{1,9}): (\S.{0,767})")
+_NAMED = re.compile(r"# node (\d{1,20}): (\S.{0,767})")
 """Pattern of the comment that gives a node a name, such as `# node 7: London`."""
 
 
@@ -102,13 +114,14 @@ def read_ion(text: str, reference: Instant) -> ImportedPlan:
     if text.count("\n") > LINES_MAX:
         message = f"the plan has more than {LINES_MAX:,} lines: trim it to the period that you need"
         raise InputError("plan-too-large", message)
+    reference -= reference % SECOND
     read = _Commands(reference, reference)
     for number, line in enumerate(plain_exponents(plain_blanks(text)).split("\n"), start=1):
         read.add(number, line.strip())
     refused = read.refused
     contacts, ranges = (_disjoint(table, refused) for table in (read.contacts, read.ranges))
     turned = {(b, a): rows for (a, b), rows in ranges.items() if a > b and (b, a) not in ranges}
-    ranges |= turned
+    ranges = _by_direction(ranges | turned)
     pieces = list(_usable(contacts, ranges, refused))
     refused.sort(key=lambda item: item.line)
     if not pieces:
@@ -128,7 +141,7 @@ def read_ion(text: str, reference: Instant) -> ImportedPlan:
             "ION applies a range with the higher node first to one direction, "
             f"but meshd applies it to both: lines {lines}",
         )
-    return ImportedPlan(plan, tuple(refused), warnings)
+    return ImportedPlan(plan, read.notation(nodes_of(pieces), plan.start), tuple(refused), warnings)
 
 
 @dataclass(slots=True)
@@ -146,6 +159,17 @@ class _Commands:
     refused: list[RejectedEntry] = field(default_factory=list)
     notes: dict[str, list[str]] = field(default_factory=dict)
     """The numbers of the lines that each warning concerns."""
+    zeros: set[Instant] = field(default_factory=set)
+    """The reference times from which the starts of contacts count."""
+    has_dates: bool = False
+    """Whether an `@` line or a contact gives a calendar time."""
+
+    def notation(self, nodes: tuple[int, ...], start: Instant) -> Notation:
+        """Return the notation of the lines that were read, whose first contact is at `start`."""
+        if not self.has_dates:
+            return Notation(nodes, self.now, "undated")
+        zero = min([start, *self.zeros]) // SECOND * SECOND
+        return Notation(nodes, zero, "dated" if self.zeros else "absolute")
 
     def add(self, number: int, line: str) -> None:
         """Parse one line. An invalid line is added to `refused`, but an invalid `@` line raises."""
@@ -170,6 +194,7 @@ class _Commands:
         if words[0].startswith("@"):
             time = " ".join(words)[1:].strip()
             self.reference = self.now if time == "0" else _instant(time, self.reference)
+            self.has_dates |= time != "0" and not time.startswith("+")
         elif words[:2] == ["a", "range"]:
             row = _row(words[2:], self.reference, number)
             if row.value > LIGHT_MAX_S:
@@ -188,6 +213,9 @@ class _Commands:
             self._note_if(len(words) > 7 and _confidence(words[7]) < 1, _UNCERTAIN, number)
             self._note_if(len(words) > 8, _SURPLUS, number)
             self.contacts.setdefault((row.a, row.b), []).append(row)
+            self.has_dates |= not all(word.startswith("+") for word in words[2:4])
+            if words[2].startswith("+"):
+                self.zeros.add(self.reference)
 
     def _note_if(self, applies: bool, note: str, number: int) -> None:
         if applies:
@@ -284,6 +312,26 @@ def _disjoint(table: _Table, refused: list[RejectedEntry]) -> _Table:
     return by_time
 
 
+def _by_direction(ranges: _Table) -> _Table:
+    """Return the ranges of both directions of each pair of nodes.
+
+    A range from the lower node also applies to the way back, except while that has its own.
+    """
+    both = dict(ranges)
+    for (low, high), rows in ranges.items():
+        if low < high:
+            own = ranges.get((high, low), [])
+            edges = [-(1 << 63), *(edge for row in own for edge in row[:2]), 1 << 63]
+            spans = zip(edges[::2], edges[1::2], strict=True)
+            gaps = [IonLine(begin, end, high, low, 0, 0) for begin, end in spans if begin < end]
+            imputed = (
+                row._replace(begin=max(row.begin, gap.begin), finish=min(row.finish, gap.finish))
+                for row, gap in _overlaps(rows, gaps)
+            )
+            both[high, low] = sorted([*own, *imputed])
+    return both
+
+
 def _usable(
     contacts: _Table, ranges: _Table, refused: list[RejectedEntry]
 ) -> Iterator[DirectedContact]:
@@ -292,7 +340,7 @@ def _usable(
         if a == b:
             continue
         low, high = sorted((a, b))
-        usable = list(_overlaps(rows, ranges.get((low, high), [])))
+        usable = list(_overlaps(rows, ranges.get((a, b), [])))
         for row, light in usable:
             span = max(row.begin, light.begin), min(row.finish, light.finish)
             yield DirectedContact(a, b, *span, 8 * row.value)
@@ -312,39 +360,104 @@ def _overlaps(left: list[IonLine], right: list[IonLine]) -> Iterator[tuple[IonLi
         i, j = (i + 1, j) if row.finish <= other.finish else (i, j + 1)
 
 
-def write_ion(plan: ContactPlan) -> Iterator[str]:
-    """Yield the lines of a contact plan as ION commands. Site `s` becomes node `s + 1`.
+def write_ion(
+    plan: ContactPlan, notation: Notation | None = None, warn: Warn = lambda text: None
+) -> Iterator[str]:
+    """Yield the lines of a contact plan as ION commands, with the contacts of `whole_contacts`.
 
-    ION counts whole seconds, so each contact is shortened by up to a second at both ends. A range
-    line states the light time at its midpoint. If the plan has orbits, each range line covers at
-    most one minute.
+    Args:
+        notation: The node numbers and the time base, by default those of `default_notation`.
+
+    Raises:
+        InputError: "bad-plan" if a node has a number that ION refuses, such as 0.
     """
-    reference = plan.start // SECOND * SECOND
+    notation = notation or default_notation(plan)
+    nodes, zero, times = notation
+    check_nodes(notation, "ION", range(1, 1 << 64))
+    by_ends = whole_contacts(plan, zero, warn)
+    if any(zero // SECOND + own[-1].stop > TIME_MAX_S for own in by_ends.values()):
+        warn("contacts last beyond January 2038, the end of ION's times: shorten them with --for")
+
+    def span(*seconds: int) -> str:
+        is_absolute = times == "absolute"
+        return " ".join(_written(zero + s * SECOND) if is_absolute else f"+{s}" for s in seconds)
+
     yield f"# meshd {plan.digest}"
     yield from HEAD
-    yield from (f"# node {site + 1}: {for_plan(name)}" for site, name in enumerate(plan.names))
-    yield f"@ {_written(reference)}"
+    for node, name in zip(nodes, plan.names, strict=True):
+        yield f"# node {node}: {for_plan(name)}"
+    if times == "dated":
+        yield f"@ {_written(zero)}"
     true_rate = RATE_MAX
-    plan = without_overlaps(plan)
-    contacts = zip(plan.all_contacts(), plan.back_bps.tolist(), strict=True)
-    for (a, b, begin, finish, there_bps), back_bps in contacts:
-        first = -(-(begin - reference) // SECOND)
-        last = (finish - reference) // SECOND
-        if first >= last:
-            continue
-        for sender, receiver, rate_bps in ((a + 1, b + 1, there_bps), (b + 1, a + 1, back_bps)):
-            rate = max(1, round(rate_bps / 8))
-            if rate >= RATE_MAX and rate != true_rate:
-                true_rate = rate
-                yield f"# true rate {rate} bytes/s where {RATE_MAX} stands below"
-            if rate_bps:
-                yield f"a contact +{first} +{last} {sender} {receiver} {min(rate, RATE_MAX)}"
-        step = RANGE_STEP_NS // SECOND if plan.trajectory else last - first
-        edges = [*range(first, last, step), last]
-        for start, stop in pairwise(edges):
-            middle = reference + (start + stop) * SECOND // 2
-            light = plan.light_time_ns(a, b, middle) / SECOND
-            yield f"a range +{start} +{stop} {a + 1} {b + 1} {light:.9f}"
+    gaps: list[str] = []
+    for a, b in dict.fromkeys((min(ends), max(ends)) for ends in by_ends):
+        for sender, receiver in ((a, b), (b, a)):
+            contacts, touches = _apart(by_ends.get((sender, receiver), []))
+            gaps += (f"{nodes[sender]} to {nodes[receiver]} at {span(at)}" for at in touches)
+            for start, stop, rate in contacts:
+                if rate >= RATE_MAX and rate != true_rate:
+                    true_rate = rate
+                    yield f"# true rate {rate} bytes/s where {RATE_MAX} stands below"
+                ends = f"{nodes[sender]} {nodes[receiver]}"
+                yield f"a contact {span(start, stop)} {ends} {min(rate, RATE_MAX)}"
+        both = by_ends.get((a, b), []), by_ends.get((b, a), [])
+        for start, stop, (there_ns, back_ns) in _ranges(plan, zero, (a, b), both):
+            yield f"a range {span(start, stop)} {nodes[a]} {nodes[b]} {there_ns / SECOND:.9f}"
+            if back_ns != there_ns:
+                yield f"a range {span(start, stop)} {nodes[b]} {nodes[a]} {back_ns / SECOND:.9f}"
+    if gaps:
+        reason = "ION up to 4.1.3 ignores a contact that touches another"
+        warn(f"{reason}, so the slower one loses a second: {first_few(gaps)}")
+
+
+def _apart(contacts: list[WholeContact]) -> tuple[list[tuple[int, int, int]], list[int]]:
+    """Join or separate the contacts of one direction that touch.
+
+    ION up to 4.1.3 ignores a contact that starts in the second in which another stops
+    (`rfx_insert_contact`). Contacts of one rate are joined, and otherwise the slower one gives way.
+
+    Returns:
+        The contacts as (start, stop, bytes per second), and the times at which two were separated.
+    """
+    joined = joined_spans((c.start, c.stop, max(1, round(c.rate_bps / 8))) for c in contacts)
+    kept: list[tuple[int, int, int]] = []
+    touches = []
+    for start, stop, rate in joined:
+        first = start
+        if kept and kept[-1][1] == start:
+            touches.append(start)
+            last_start, _, last_rate = kept[-1]
+            if rate < last_rate:
+                first += 1
+            else:
+                kept[-1:] = [(last_start, start - 1, last_rate)] if last_start < start - 1 else []
+        if first < stop:
+            kept.append((first, stop, rate))
+    return kept, touches
+
+
+def _ranges(
+    plan: ContactPlan, zero: Instant, ends: tuple[int, int], both: Sequence[list[WholeContact]]
+) -> list[tuple[int, int, tuple[Duration, Duration]]]:
+    """Return the ranges that cover the contacts of two sites, as (start, stop, (there, back)).
+
+    Both directions share their times, because ION accepts a range for the way back only in place of
+    one with the same start. With orbits, a range states the light time in the middle of a minute.
+    """
+    edges = sorted({edge for own in both for each in own for edge in each[:2]})
+    lights: dict[tuple[int, int], list[Duration]] = {}
+    for each in (*both[0], *both[1]):
+        cuts = edges[bisect_right(edges, each.start) - 1 : bisect_right(edges, each.stop)]
+        for span in pairwise(cuts):
+            lights.setdefault(span, []).append(each.light_ns)
+    if plan.trajectory is None:
+        return joined_spans((*span, (own[0], own[-1])) for span, own in lights.items())
+    ranges = []
+    for first, last in lights:
+        for start, stop in pairwise([*range(first, last, RANGE_STEP_NS // SECOND), last]):
+            light_ns = plan.light_time_ns(*ends, zero + (start + stop) * SECOND // 2)
+            ranges.append((start, stop, (light_ns, light_ns)))
+    return ranges
 
 
 def _written(at: Instant) -> str:
