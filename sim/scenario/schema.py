@@ -182,7 +182,8 @@ class ContactWindow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     between: NodePair
     begin: str = msgspec.field(name="from", default="0s")
-    finish: str = msgspec.field(name="to", default="1h")
+    finish: str = msgspec.field(name="to", default="10000d")
+    """End of the contact, after the start of the run. By default the contact outlasts the run."""
     rate_bps: LinkRate | UnsetType = UNSET
     """Data rate from the first node to the second, in bits per second. Default: 10 Gb/s."""
     back_rate_bps: LinkRate | UnsetType = UNSET

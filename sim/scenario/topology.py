@@ -23,6 +23,7 @@ from meshd.orbits.contacts.link_policy import routing_of
 from meshd.orbits.sky import Kind, Sky, parse_duration, sky_from_preset
 from meshd.orbits.sky.rules import SKY_RULES
 from meshd.orbits.sky.sources import LoadedSky, sky_from_documents
+from meshd.queries.interchange.imported import joined_spans
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.own_rule import check_rule
 from protocols.errors import MeshError
@@ -278,14 +279,15 @@ def _check_size(scenario: Scenario, nodes: int) -> None:
 def _topology_of_members(scenario: Scenario) -> Topology:
     """Build the topology of named nodes without orbits, from their explicit contacts and cables.
 
-    All members count as satellites, so all of them relay packets.
+    All members count as satellites, so all of them relay packets. Contacts of one pair that overlap
+    or touch become one, because a link closes at the end of its contact unless the rate changes.
     """
     names = scenario.members
     start = scenario.start
     if len(set(names)) < len(names):
         raise ScenarioError("two members have the same name", "members")
     index = {name: site for site, name in enumerate(names)}
-    rows = []
+    spans: dict[tuple[int, int], list[tuple[Instant, Instant, tuple[float, float]]]] = {}
     for number, window in enumerate(scenario.contacts):
         a, b = (_member(n, index, f"contacts[{number}].between") for n in window.between)
         begin = parse_duration(window.begin)
@@ -293,7 +295,9 @@ def _topology_of_members(scenario: Scenario) -> Topology:
         if not begin < finish or a == b:
             message = "a contact must join two different members, and end after it begins"
             raise ScenarioError(message, f"contacts[{number}]")
-        rows.append((a, b, start + begin, start + finish))
+        there_bps, back_bps = rates_of(window)
+        rates = (there_bps, back_bps) if a < b else (back_bps, there_bps)
+        spans.setdefault((min(a, b), max(a, b)), []).append((start + begin, start + finish, rates))
     cables = []
     for number, cable in enumerate(scenario.cables):
         for name in cable.between:
@@ -301,11 +305,13 @@ def _topology_of_members(scenario: Scenario) -> Topology:
         cables.append((*cable.between, parse_duration(cable.light)))
     kinds: tuple[Kind, ...] = tuple("satellite" for _ in names)
     plan = None
-    if rows:
+    if spans:
         light = parse_duration(scenario.contact_light)
         window_ns = scenario.end + PLAN_MARGIN_NS
-        rates = [rates_of(window) for window in scenario.contacts]
-        plan = plan_from_contacts(kinds, rows, light, (start, window_ns), names, rates)
+        links = [(pair, span) for pair, own in spans.items() for span in joined_spans(own)]
+        rows = [(a, b, begin, finish) for (a, b), (begin, finish, _) in links]
+        rates_bps = [span[2] for _, span in links]
+        plan = plan_from_contacts(kinds, rows, light, (start, window_ns), names, rates_bps)
     _check_rates(scenario)
     cable_rates = {cable.between: rates_of(cable) for cable in scenario.cables}
     return Topology(names, kinds, plan, cables=tuple(cables), cable_rates_bps=cable_rates)
