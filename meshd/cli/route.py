@@ -305,19 +305,13 @@ def _print_path(answer: dict[str, Any]) -> None:
     if not answer["path"]:
         print_status(answer["why"])
         return
-    beyond = "beyond the end of the plan"
-    if answer.get("basis") == "lattice":
-        beyond = "more than an hour later"
-    until = answer["valid_until"] or beyond
-    if until == answer["at"] and "arrive" not in answer:  # as under a user's routing rule
-        until = "not predicted; --timeline shows when the path changes"
     rows: list[tuple[str, object]] = [
         ("path", " > ".join(answer["path"])),
         ("hops", answer["hops"]),
         ("at", answer["at"]),
         ("one way", format_ms(answer["one_way_ms"])),
         ("round trip", format_ms(answer["rtt_ms"])),
-        ("holds until", until),
+        ("holds until", _holds_until(answer)),
     ]
     if "arrive" in answer:
         rows += [("arrives", answer["arrive"]), ("why", answer["why"])]
@@ -327,6 +321,16 @@ def _print_path(answer: dict[str, Any]) -> None:
             ("light over ground", f"{format_ms(ground_ms)} round trip, along the great circle")
         )
     print_fields(rows)
+
+
+def _holds_until(answer: dict[str, Any]) -> str:
+    """Say when a path ends, or else how far the search for its end went."""
+    until: str | None = answer["valid_until"]
+    if until == answer["at"] and "arrive" not in answer:  # as under a user's routing rule
+        return "not predicted; --timeline shows when the path changes"
+    if searched := answer.get("searched_until"):
+        return f"at least {searched}, where the search ended"
+    return until or "not predicted; no link of the path has a known end"
 
 
 def _print_transfer(transfer: dict[str, Any]) -> None:

@@ -51,7 +51,7 @@ from meshd.routing.table import TableRequest
 from meshd.scheduler.zones.directory import ZoneSummary
 from meshd.scheduler.zones.layout import layout_of
 from protocols.errors import InputError, MeshError, NotFound
-from protocols.types import MILLISECOND, SECOND, SPEED_OF_LIGHT_KM_S, Instant, NodeId
+from protocols.types import MILLISECOND, SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant, NodeId
 
 MEMORY_SHARE = 0.25
 """Largest fraction of the machine's memory that a query may need, so it cannot kill the daemon."""
@@ -87,6 +87,8 @@ class Predictions(ABC):
 
     region_remarks: tuple[str, ...] = ()
     """Remarks for the plan of a job that asks for a region or for sunlight."""
+    lookahead_ns: Duration | None = None
+    """How far `_valid_until` searches, or None if it finds the end of every planned link."""
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
@@ -161,6 +163,7 @@ class Predictions(ABC):
         if there is None or back is None:
             raise MeshError("no-route", f"no route: {self._why_no_route(source, target, at)}")
         until = self._valid_until(there)
+        searched_ns = self.lookahead_ns if until is None else None
         return {
             "basis": "members",
             "from": name(source),
@@ -172,6 +175,7 @@ class Predictions(ABC):
             "path": [name(node) for node in there.path],
             "path_ids": list(there.path),
             "valid_until": format_time(until) if until is not None else None,
+            "searched_until": format_time(at + searched_ns) if searched_ns else None,
             "legs": [
                 {
                     "from": name(node),
@@ -388,6 +392,7 @@ class LatticePredictions(Predictions):
         "in a lattice, only the known nodes are considered here and no start is predicted; "
         "`meshd region show` has the capacity of the whole region",
     )
+    lookahead_ns = LOOKAHEAD_NS
 
     def __init__(self, context: DaemonContext, lattice: Lattice) -> None:
         super().__init__(context)

@@ -226,7 +226,7 @@ class FleetProbe:
             excess_ms=round(statistics.median(excess), 6),
             measured_ms=tuple(measured),
             never_less_than_predicted=min(excess) >= 0,
-            valid_until=route.valid_until or "the end of the plan",
+            valid_until=route.valid_until or f"at least {route.searched_until}",
         )
 
     # --- the job --------------------------------------------------------------------------------

@@ -42,6 +42,12 @@ Json: TypeAlias = dict[str, Any]
 ROUTE_WINDOW_NS = 5 * MINUTE
 """How far ahead to search for the moment at which a route stops being the best."""
 
+ROUTE_EDGES_MAX = 200
+"""Maximum number of later starts and ends of contacts at which a route is also checked.
+
+This extends the search in a plan without orbits, whose paths change only at those instants.
+"""
+
 LINKS_NS = 20 * MINUTE
 """Default period for which contacts are listed. A daemon's plan reaches at least this far."""
 
@@ -80,6 +86,8 @@ class RouteAnswer:
     """Round-trip time of light in a vacuum along the Earth's surface, between the points below the
     two ends. NaN if the plan has no positions.
     """
+    searched_until: str | None = None
+    """ISO time at which the search for a change ended. It is set only if `valid_until` is None."""
 
 
 def plan_route(
@@ -108,20 +116,22 @@ def route_answer(
     source: int,
     target: int,
     at: Instant,
-    horizon: Duration = ROUTE_WINDOW_NS,
+    horizon: Duration | None = None,
     objective: Objective = DELAY,
 ) -> RouteAnswer | None:
     """Return the best route over the links that are open at `at`, or None if there is none.
 
     Args:
         at: An instant inside the plan's window.
-        horizon: How far ahead to search for the next change of path.
+        horizon: How far ahead to search for the next change of path. By default it is five minutes,
+            and in a plan without orbits `ROUTE_EDGES_MAX` starts and ends of contacts more.
         objective: The cost that the route minimises.
     """
     route = snapshot_route(plan, source, target, at, objective)
     if route is None:
         return None
-    until = valid_until(plan, (source, target), at, at + horizon, objective)
+    end = min(plan.end, _end_of_search(plan, at) if horizon is None else at + horizon)
+    until = valid_until(plan, (source, target), at, end, objective)
     back = snapshot_route(plan, target, source, at, objective) if plan.has_one_way else route
     return RouteAnswer(
         from_=plan.names[source],
@@ -132,9 +142,20 @@ def route_answer(
         hops=len(route.path) - 1,
         path=tuple(plan.names[site] for site in route.path),
         legs=tuple(_leg(plan, a, b, at) for a, b in pairwise(route.path)),
-        valid_until=format_time(until) if until < min(plan.end, at + horizon) else None,
+        valid_until=format_time(until) if until < end else None,
         great_circle_rtt_ms=great_circle_rtt_ms(plan, source, target, at),
+        searched_until=None if until < end else format_time(end),
     )
+
+
+def _end_of_search(plan: ContactPlan, at: Instant) -> Instant:
+    """Return the instant up to which a route of the time `at` is checked for a change."""
+    end = at + ROUTE_WINDOW_NS
+    if plan.trajectory is not None:
+        return end
+    edges = np.union1d(plan.begin, plan.finish)
+    later = edges[edges >= end]
+    return int(later[ROUTE_EDGES_MAX]) if later.size > ROUTE_EDGES_MAX else plan.end
 
 
 def waiting_route(plan: ContactPlan, source: int, target: int, at: Instant) -> RouteAnswer | None:
@@ -216,6 +237,7 @@ def route_json(answer: RouteAnswer) -> Json:
         "hops": answer.hops,
         "path": list(answer.path),
         "valid_until": answer.valid_until,
+        "searched_until": answer.searched_until,
         "great_circle_rtt_ms": rounded(answer.great_circle_rtt_ms),
         "legs": [
             {

@@ -208,6 +208,7 @@ class LatticePredictor(Predictor):
             RouteLeg(a, b, km, round(km * NS_PER_KM) / MILLISECOND)
             for (a, b), km in zip(pairwise(names), lengths_km, strict=True)
         ]
+        end = at + LOOKAHEAD_NS
         route = RouteAnswer(
             from_=names[0],
             to=names[-1],
@@ -217,8 +218,9 @@ class LatticePredictor(Predictor):
             hops=path.hops,
             path=names,
             legs=tuple(legs),
-            valid_until=format_time(path.until) if path.until < at + LOOKAHEAD_NS else None,
+            valid_until=format_time(path.until) if path.until < end else None,
             great_circle_rtt_ms=ground_rtt_ms(self.lattice.positions(ends, at)),
+            searched_until=None if path.until < end else format_time(end),
         )
         return {**route_json(route), "by": query.by}
 

@@ -99,6 +99,10 @@ class RoutesApi:
         it is a prediction over all sites, and `without_node` lists those on it that have no known
         live node.
 
+        `valid_until` is when the best path changes. Between nodes and on a lattice, it is when the
+        first planned link of the path ends. If it is null, `searched_until` is the time at which
+        the search ended, or null if no link of the path is planned.
+
         With `explain`, and without `at` or `timeline`, `full_links` lists the links whose queues
         persist: this daemon's own, and those that its packets have just met. Each has `from`, `to`,
         `priority`, `wait_ms` and `on_path`. For a node without a site, nothing else is explained.
