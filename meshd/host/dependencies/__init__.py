@@ -2,8 +2,8 @@
 
 `resolve` has uv choose and fetch the packages for one platform, and caches the result.
 `index_settings` passes the user's pip settings on to uv, and `wheels` packs what uv has installed.
-`script_header` reads a script's inline metadata (PEP 723). `meshd/host/workers/environments.py`
-builds the environment on a node.
+`shebangs` handles the first lines of a wheel's scripts. `script_header` reads a script's inline
+metadata (PEP 723). `meshd/host/workers/environments.py` builds the environment on a node.
 
 Everything except `script_header` imports with only the standard library and msgspec.
 """

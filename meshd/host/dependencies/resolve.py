@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import unquote
@@ -34,7 +35,7 @@ RESOLVED_S = 3_600
 UNUSED_S = 14 * 86_400
 """Time after which a wheel that has not been used is removed from the user's cache."""
 
-_FORMAT = 2
+_FORMAT = 3
 """Version of the layout of packed wheels. A cached resolution of another layout is not reused."""
 
 _NAMED = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*)\s*(?:\[[^\]]*\])?\s*([<>=!~(@][^;]*)?(?:;.*)?")
@@ -105,8 +106,7 @@ def resolve(requirements: Sequence[str], python: str, platform: str) -> list[Res
     try:
         cache.mkdir(mode=0o700, parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=cache) as folder:
-            target = ["--python-version", python, "--python-platform", platform]
-            wheels = _fetch(requirements, installed, target, settings, Path(folder))
+            wheels = _fetch(requirements, installed, python, platform, settings, Path(folder))
         write_atomically(entry, msgspec.json.encode(wheels))
     except OSError as error:
         message = f"cannot keep wheels in {cache}: {error}; XDG_CACHE_HOME selects another folder"
@@ -150,11 +150,13 @@ def _normalised(name: str) -> str:
 def _fetch(
     requirements: Sequence[str],
     installed: dict[str, str],
-    target: list[str],
+    python: str,
+    platform: str,
     settings: IndexSettings,
     folder: Path,
 ) -> list[ResolvedWheel]:
     """Have uv resolve and install the requirements in a temporary folder, and pack the result."""
+    target = ["--python-version", python, "--python-platform", platform]
     named = [match for match in map(_NAMED.fullmatch, requirements) if match]
     versioned = {_normalised(match[1]) for match in named if match[2]}
     bare = {_normalised(match[1]) for match in named} - versioned
@@ -178,8 +180,10 @@ def _fetch(
     if len(distributions) > WHEELS_MAX:
         message = f"they need {len(distributions)} packages, and the limit is {WHEELS_MAX}"
         raise InputError("bad-requirement", message)
+    # A node of release 0.3.0, which has no installer, counts as having patch release 0.
+    pack = partial(pack_wheel, cache=folder.parent, has_launchers=python.endswith(".0"))
     with ThreadPoolExecutor(os.cpu_count()) as threads:  # zlib releases the interpreter's lock.
-        return list(threads.map(lambda each: _packed(each, folder.parent), distributions))
+        return list(threads.map(lambda each: _stored(each, pack(each)), distributions))
 
 
 def _lock(
@@ -210,8 +214,7 @@ def _lock(
             return lock.read_text()
 
 
-def _packed(dist_info: Path, cache: Path) -> ResolvedWheel:
-    path = pack_wheel(dist_info, cache)
+def _stored(dist_info: Path, path: Path) -> ResolvedWheel:
     os.utime(path)
     content = Content.of(path)
     if content.size > BLOB_BYTES_MAX:

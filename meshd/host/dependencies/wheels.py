@@ -9,33 +9,38 @@ from __future__ import annotations
 
 import hashlib
 import os
-import re
 import shutil
 import zipfile
 from importlib.metadata import Distribution
 from pathlib import Path
 
 from meshd.host.adapters.atomic_file import replacing_file
+from meshd.host.dependencies.shebangs import PLACEHOLDER, script_body, with_launcher
 
 _LOCAL_FILES = ("INSTALLER", "REQUESTED", "RECORD", "direct_url.json", "uv_cache.json")
 """The files in a `.dist-info` folder that describe one installation, and not the package."""
 
-_SHEBANG = re.compile(rb"\A#!(?:/bin/sh\n'''exec' .*\n' '''|.*/python[^/\n]*)\n")
-"""Pattern of the lines with which uv makes a script start the caller's Python."""
 
-_RELOCATABLE = b"""#!/bin/sh\n'''exec' "$(dirname -- "$0")/python" "$0" "$@"\n' '''\n"""
-"""The lines that make a script start the Python in its own folder."""
+def pack_wheel(dist_info: Path, cache: Path, *, has_launchers: bool = False) -> Path:
+    """Return the wheel of a distribution in a prefix, packing it unless `cache` already has it.
 
+    Scripts get their `#!python` back, and those of entry points are left out, so that the node's
+    installer treats them as in the original wheel.
 
-def pack_wheel(dist_info: Path, cache: Path) -> Path:
-    """Return the wheel of a distribution in a prefix, packing it unless `cache` already has it."""
-    local = {f"{dist_info.name}/{name}" for name in _LOCAL_FILES}
-    files = {str(file) for file in Distribution.at(dist_info).files or ()} - local
-    paths = (Path(os.path.normpath(dist_info.parent / file)) for file in files)
-    members = sorted((_member_name(path, dist_info), path) for path in paths)
+    Args:
+        has_launchers: Pack all scripts ready to run instead, for a node without an installer.
+    """
+    dist_info = dist_info.resolve()
+    distribution = Distribution.at(dist_info)
+    scripts = dist_info.parents[3] / "bin"
+    local = {dist_info / name for name in _LOCAL_FILES}
+    for group in () if has_launchers else ("console_scripts", "gui_scripts"):
+        local |= {scripts / point.name for point in distribution.entry_points.select(group=group)}
+    paths = {Path(os.path.normpath(dist_info.parent / file)) for file in distribution.files or ()}
+    members = sorted((_member_name(path, dist_info), path) for path in paths - local)
     # The hashes in a RECORD are the package's own claim, and may be missing.
     contents = [(name, file_digest(path)) for name, path in members]
-    key = hashlib.sha256(repr(contents).encode()).hexdigest()[:32]
+    key = hashlib.sha256(repr((has_launchers, contents)).encode()).hexdigest()[:32]
     wheel = cache / f"{dist_info.stem}.{key}.zip"
     if wheel.exists():
         return wheel
@@ -45,11 +50,12 @@ def pack_wheel(dist_info: Path, cache: Path) -> Path:
         zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive,
     ):
         for name, source in members:
-            if name.startswith(f"{dist_info.stem}.data/scripts/"):
-                with archive.open(name, "w") as packed:
-                    packed.write(_SHEBANG.sub(_RELOCATABLE, source.read_bytes()))
-            else:
+            body = script_body(source) if source.parent == scripts else None
+            if body is None:
                 _add_file(archive, name, source)
+            else:
+                with archive.open(name, "w") as packed:
+                    packed.write(with_launcher(body) if has_launchers else PLACEHOLDER + body)
         record = f"{dist_info.name}/RECORD"
         with archive.open(record, "w") as packed:
             for name in (*dict(members), record):
@@ -62,7 +68,7 @@ def _member_name(path: Path, dist_info: Path) -> str:
     if path.is_relative_to(dist_info.parent):
         return str(path.relative_to(dist_info.parent))
     inner = path.relative_to(dist_info.parents[3])
-    if inner.parent == Path("bin"):
+    if inner.parent == Path("bin") and path.stat().st_mode & 0o100:
         return f"{dist_info.stem}.data/scripts/{inner.name}"
     if inner.parts[:3] == ("include", "site", dist_info.parents[1].name):
         return "/".join((f"{dist_info.stem}.data/headers", *inner.parts[4:]))

@@ -28,6 +28,7 @@ import trio
 
 from meshd.host.adapters.disk_space import check_space
 from meshd.host.dependencies.resolve import uv_program
+from meshd.host.dependencies.shebangs import repair_scripts
 from meshd.host.images.paths import remove_tree
 from meshd.host.workers.interpreters import Interpreter
 from protocols.errors import MeshError
@@ -174,6 +175,7 @@ async def _build_environment(
     await reserve(await trio.to_thread.run_sync(_unpacked_bytes, wheels))
     await trio.to_thread.run_sync(_create, target, python)
     await _install(target, wheels)
+    await trio.to_thread.run_sync(repair_scripts, target / "bin")
     await _compile(target, python)
     return await trio.to_thread.run_sync(_seal, target)
 

@@ -137,7 +137,8 @@ def test_requirements_suit_the_oldest_patch_release_that_can_meet_them(index: Pa
         warnings: list[str] = []
         add_requirements(client, job, [requirement], warn=warnings.append)
         (cid,) = job.spec["environments"][python_platform()]
-        known = {resolve([f"lib=={n}"], f"{minor}.4", python_platform())[0].cid: n for n in "12"}
+        oldest = {"1": f"{minor}.0", "2": f"{minor}.4"}
+        known = {resolve([f"lib=={n}"], oldest[n], python_platform())[0].cid: n for n in "12"}
         return known[cid], job.spec["placement"]["nodes"], warnings
 
     assert added("lib", ann=".4", ben=".10") == ("2", [], [])

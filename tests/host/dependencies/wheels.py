@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import zipfile
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from importlib.metadata import distribution
 from pathlib import Path
 
@@ -17,6 +17,7 @@ def make_wheel(
     requires: str = "",
     python: str = ">=3",
     tag: str = "py3-none-any",
+    executable: Collection[str] = (),
 ) -> Path:
     """Write a wheel. By default it has one module, which knows its version and tag."""
     info = f"{name}-{version}.dist-info"
@@ -26,13 +27,17 @@ def make_wheel(
         **(files or {f"{name}.py": f"VERSION = {version!r}\nTAG = {tag!r}\nmain = print\n"}),
         f"{info}/METADATA": metadata + f"Requires-Dist: {requires}\n" * bool(requires),
         f"{info}/WHEEL": f"Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: {tag}\n",
-        f"{info}/entry_points.txt": f"[console_scripts]\n{name}-tool = {name}:main\n",
     }
+    members.setdefault(
+        f"{info}/entry_points.txt", f"[console_scripts]\n{name}-tool = {name}:main\n"
+    )
     members[f"{info}/RECORD"] = "".join(f"{path},,\n" for path in [*members, f"{info}/RECORD"])
     path = folder / f"{name}-{version}-{tag}.whl"
     with zipfile.ZipFile(path, "w") as wheel:
         for member, content in members.items():
             wheel.writestr(member, content)
+            if member in executable:
+                wheel.getinfo(member).external_attr = 0o100755 << 16
     return path
 
 
