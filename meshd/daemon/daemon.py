@@ -78,6 +78,7 @@ from meshd.host.config import Config
 from meshd.host.workers.accelerators import detect_accelerators
 from meshd.host.workers.environments import ENVIRONMENTS_FOLDER, EnvironmentCache
 from meshd.host.workers.interpreters import find_interpreters
+from meshd.host.workers.node_images import own_platforms
 from meshd.host.workers.pool import ShardWorkers, WorkerPool
 from meshd.host.workers.pythons import NodePythons
 from meshd.host.workers.sandbox.policy import Sandbox
@@ -96,7 +97,6 @@ from protocols.errors import MeshError
 from protocols.features import ACCELERATOR, IMAGE, PLATFORM, PYTHON
 from protocols.jobspec import CPU
 from protocols.link import Instance
-from protocols.platforms import image_platform_of
 from protocols.types import SECOND, NodeId
 
 if TYPE_CHECKING:
@@ -395,7 +395,7 @@ class Daemon:
             features.append(PLATFORM + python_platform())
             features += [f"{PYTHON}{key}.{each.patch}" for key, each in self.interpreters.items()]
             if not self.shared.pool.sandbox.image_obstacle:
-                features.append(IMAGE + image_platform_of(os.uname().machine))
+                features += [IMAGE + platform for platform in own_platforms()]
         return features + [ACCELERATOR + name for name in self.accelerators]
 
     def _make_recorder(self, node_config: NodeConfig, seed: str | int) -> Recorder | None:

@@ -80,7 +80,7 @@ def test_an_image_that_cannot_run_is_refused_with_the_reason(alice: Path) -> Non
     Path("in").mkdir()
     Path("in/0").touch()
     refusals = {
-        ("--image", "foreign.tar", "true"): f"for {OWN}, and this one is for linux/s390x",
+        ("--image", "foreign.tar", "true"): f"{OWN}, and this one is for linux/s390x",
         ("--image", "app.tar", "--on", "bob"): "bob: it runs no container images",
         ("--image", "foreign.tar"): "no entrypoint or command",
         ("--image", "app.tar", "-f", "in"): "would hide the folder in/",

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from tarfile import TarInfo
+from typing import NamedTuple
 
 from meshd.host.images.tar_stream import decompressed, read_data, read_entries, reporting_damage
 from meshd.host.jobfiles.content import READ_BYTES, Content
@@ -33,22 +34,37 @@ class Layer:
     """The digest of the uncompressed archive, such as "sha256:9f86...", or "" if it is unknown."""
 
 
-class ImageBudget:
-    """Counts the entries and bytes of an image, and refuses it as soon as it exceeds a limit."""
+class AppliedLayer(NamedTuple):
+    """The totals of an unpacked image, from its lowest layer up to and including one layer."""
 
-    def __init__(self, bytes_max: int, check: Callable[[], None] = lambda: None) -> None:
-        self.size = 0
+    size: int
+    entries: int
+
+
+class ImageBudget:
+    """Counts the entries and bytes of an image, and refuses it as soon as it exceeds a limit.
+
+    The count begins with the totals of the `kept` layers, which are unpacked already.
+    """
+
+    def __init__(
+        self,
+        bytes_max: int,
+        check: Callable[[], None] = lambda: None,
+        kept: Sequence[AppliedLayer] = (),
+    ) -> None:
+        self.size = kept[-1].size if kept else 0
+        self.entries = kept[-1].entries if kept else 0
         self.check = check
         """Is called between steps of the work, and may raise an exception to cancel it."""
-        self._entries = 0
         self._bytes_max = min(bytes_max, IMAGE_BYTES_MAX)
 
     def spend(self, size: int, entries: int = 0) -> None:
         """Count bytes and entries before they are used, or raise "image-too-large"."""
         self.check()
         self.size += size + entries * ENTRY_BYTES
-        self._entries += entries
-        if self._entries > IMAGE_ENTRIES_MAX:
+        self.entries += entries
+        if self.entries > IMAGE_ENTRIES_MAX:
             message = f"the image has more than the limit of {IMAGE_ENTRIES_MAX:,} files"
             raise InputError("image-too-large", message)
         if self.size > self._bytes_max:
@@ -91,18 +107,20 @@ def measure_layers(
     layers: Sequence[Layer],
     bytes_max: int = IMAGE_BYTES_MAX,
     check: Callable[[], None] = lambda: None,
+    kept: Sequence[AppliedLayer] = (),
 ) -> int:
     """Verify layers without writing anything, and return the disk space that their entries need.
 
     Args:
         check: Is called often, and may raise an exception to cancel the work.
+        kept: The totals of the lowest layers if they are unpacked already. They are not read.
 
     Raises:
         InputError: "image-too-large" as soon as a header shows that a limit would be exceeded, or
             "bad-image" if a layer is damaged.
     """
-    budget = ImageBudget(bytes_max, check)
-    for number, layer in enumerate(layers, 1):
+    budget = ImageBudget(bytes_max, check, kept)
+    for number, layer in enumerate(layers[len(kept) :], len(kept) + 1):
         with reporting_damage(f"layer {number} of the image"):
             for _ in layer_entries(layer, budget):
                 pass

@@ -44,8 +44,8 @@ def resolve_inside(root: Path, path: str) -> str:
     return resolved
 
 
-def remove_tree(path: Path) -> list[Path]:
-    """Remove a file or a whole folder, whatever its modes, and return the folders removed."""
+def remove_tree(path: Path) -> None:
+    """Remove a file or a whole folder, whatever its modes."""
     waiting = [path]
     folders = []
     while waiting:
@@ -59,7 +59,6 @@ def remove_tree(path: Path) -> list[Path]:
             path.unlink()
     for folder in reversed(folders):
         folder.rmdir()
-    return folders
 
 
 def normalised(name: str) -> str:

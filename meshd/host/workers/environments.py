@@ -16,9 +16,9 @@ import subprocess
 import tempfile
 import time
 import zipfile
-from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import TypeAlias
@@ -26,7 +26,8 @@ from weakref import WeakValueDictionary
 
 import trio
 
-from meshd.host.adapters.disk_space import check_space
+from meshd.host.adapters.atomic_file import fsync_path
+from meshd.host.adapters.disk_space import ROWS_RESERVE_BYTES, check_space, free_bytes
 from meshd.host.dependencies.resolve import uv_program
 from meshd.host.dependencies.shebangs import repair_scripts
 from meshd.host.images.paths import remove_tree
@@ -49,6 +50,9 @@ ENVIRONMENTS_BYTES = 8 << 30
 
 BYTECODE_S_MAX = 600
 """Time limit for compiling an environment to bytecode. The rest is compiled on import."""
+
+_REPLACED_ENTRIES = 256
+"""Number of entries that the cache remembers after it has turned them into others."""
 
 _BLOCK_BYTES = 4_096
 """Disk space that is counted for each file in addition to its contents."""
@@ -82,6 +86,7 @@ class EnvironmentCache:
         self._reserved: dict[str, int] = {}
         """The expected size of each entry that is being built."""
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
+        self._replaced: deque[str] = deque(maxlen=_REPLACED_ENTRIES)
 
     def using(
         self, python: Interpreter, wheels: Mapping[Cid, Path]
@@ -109,15 +114,51 @@ class EnvironmentCache:
                 entry, or "disk-full".
         """
         key = hashlib.sha256(os.fsencode("\n".join(identity))).hexdigest()[:32]
-        self._users[key] += 1
-        try:
+        with self._in_use(key):
             async with self._locks.setdefault(key, trio.Lock()):
-                stamp = self.folder / key / _SIZE_FILE
-                if not os.access(stamp, os.F_OK):
+                if not is_complete(self.folder / key):
                     await self._build(noun, key, build)
                 with suppress(OSError):  # The file system's own clock is too coarse to order uses.
-                    os.utime(stamp, ns=(time.time_ns(),) * 2)
+                    os.utime(self.folder / key / _SIZE_FILE, ns=(time.time_ns(),) * 2)
             yield self.folder / key
+
+    async def derive(self, noun: str, source: Path, target: Path, size: int, added: int) -> bool:
+        """Begin an entry with the files of another, and return whether that was possible.
+
+        A `Build` calls this in place of `Reserve`. The source is moved, which takes no time and no
+        space. It is copied if it is in use, or if the target was itself replaced earlier, so that
+        two entries that are used in turn both stay in the cache.
+
+        Args:
+            noun: What error messages call the entry.
+            source: The folder of the other entry, which may have been evicted meanwhile.
+            target: The folder of the entry that is being built.
+            size: The size that the entry will have.
+            added: The number of bytes that the build will write.
+        """
+        if size > self._bytes_max or free_bytes(self.folder) < added + ROWS_RESERVE_BYTES:
+            return False  # The build will probably fail, which must not cost the source.
+        async with self._locks.setdefault(source.name, trio.Lock()):
+            is_spare = source.name not in self._users and target.name not in self._replaced
+            is_moved = is_spare and is_complete(source)
+            if is_moved:
+                self._replaced.append(source.name)
+                with self._in_use(source.name):
+                    await trio.to_thread.run_sync(_move, source, target)
+        await self._make_room(noun, target.name, size)
+        if is_moved:
+            return True
+        check_space(self.folder, size)
+        with self._in_use(source.name):
+            async with self._locks.setdefault(source.name, trio.Lock()):
+                is_present = is_complete(source)
+            return is_present and await _copy(source, target)
+
+    @contextmanager
+    def _in_use(self, key: str) -> Iterator[None]:
+        self._users[key] += 1
+        try:
+            yield
         finally:
             self._users -= Counter([key])
 
@@ -139,7 +180,7 @@ class EnvironmentCache:
             message = f"the node cannot build the {noun}: {why}"
             raise MeshError("environment-failed", message) from None
         finally:
-            if not os.access(target / _SIZE_FILE, os.F_OK):
+            if not is_complete(target):
                 with trio.CancelScope(shield=True):
                     await trio.to_thread.run_sync(_remove, target)
             self._reserved.pop(key, None)
@@ -169,6 +210,11 @@ class EnvironmentCache:
                         await trio.to_thread.run_sync(_remove, path)
 
 
+def is_complete(entry: Path) -> bool:
+    """Return whether all of an entry of the cache is on disk."""
+    return os.access(entry / _SIZE_FILE, os.F_OK)
+
+
 async def _build_environment(
     python: Interpreter, wheels: list[Path], target: Path, reserve: Reserve
 ) -> int:
@@ -178,6 +224,29 @@ async def _build_environment(
     await trio.to_thread.run_sync(repair_scripts, target / "bin")
     await _compile(target, python)
     return await trio.to_thread.run_sync(_seal, target)
+
+
+def _move(source: Path, target: Path) -> None:
+    """Rename an entry, which first ceases to count as complete, even after a power cut."""
+    (source / _SIZE_FILE).unlink()
+    fsync_path(source)
+    source.rename(target)
+
+
+async def _copy(source: Path, target: Path) -> bool:
+    """Copy an entry without its mark of completeness, or leave nothing and return False.
+
+    `cp -a` keeps hard links, modes and times, and shares the data where the file system can. It
+    fails on a file that even its owner may not read.
+    """
+    parts = [path for path in await trio.Path(source).iterdir() if path.name != _SIZE_FILE]
+    with suppress(OSError, subprocess.CalledProcessError):
+        await trio.Path(target).mkdir(mode=0o700)
+        command = ["cp", "-a", "--", *map(str, parts), str(target)]
+        await trio.run_process(command, stderr=subprocess.DEVNULL)
+        return True
+    await trio.to_thread.run_sync(_remove, target)
+    return False
 
 
 def _remove(entry: Path) -> None:

@@ -5,11 +5,14 @@ The configuration is converted as the OCI image specification describes in conve
 
 from __future__ import annotations
 
+import json
 import os
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+import re
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from itertools import takewhile
 from pathlib import Path
 
 import msgspec
@@ -17,23 +20,44 @@ import trio
 
 from meshd.core import RunShard
 from meshd.host.images.config import DOCUMENT_BYTES_MAX, ImageConfig, parse_config
-from meshd.host.images.layers import Layer, measure_layers, stored_layers
+from meshd.host.images.layers import (
+    IMAGE_BYTES_MAX,
+    AppliedLayer,
+    Layer,
+    measure_layers,
+    stored_layers,
+)
 from meshd.host.images.paths import resolve_inside
-from meshd.host.images.unpack import unpack_layers
-from meshd.host.workers.environments import EnvironmentCache, Reserve
+from meshd.host.images.unpack import applied_layers, unpack_layers
+from meshd.host.workers.environments import EnvironmentCache, Reserve, is_complete
 from meshd.host.workers.sandbox.image_root import ImageRoot
 from meshd.host.workers.sandbox.syscalls import call
 from protocols.errors import MeshError
+from protocols.platforms import machine_platforms
 from protocols.types import Cid
 
 _TREE = "rootfs"
 """Name of the folder, in an entry of the cache, that holds an image's files."""
+
+_UNDO_LOG = "undo"
+"""Name of the folder, in an entry of the cache, with which an image's upper layers are undone."""
+
+_LAYER_NAMES = "layers"
+"""Name of the file, in an entry of the cache, that lists the CID and digest of each layer."""
 
 _DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """The PATH of an image that sets none, as in Docker."""
 
 _ACCOUNTS_BYTES = 1 << 20
 """Number of bytes at the start of an image's /etc/passwd and /etc/group that are searched."""
+
+
+def own_platforms() -> list[str]:
+    """Return the platforms whose images this machine's processor runs, the most demanding first."""
+    flags = None
+    with suppress(OSError):
+        flags = re.search(rb"^flags\s*:(.*)", Path("/proc/cpuinfo").read_bytes(), re.MULTILINE)
+    return machine_platforms(os.uname().machine, flags[1].decode().split() if flags else ())
 
 
 @asynccontextmanager
@@ -56,7 +80,9 @@ async def unpacked_image(
     parts = shard.options.parts
     paths = [[Path(files[part]) for part in parts.get(cid, (cid,))] for cid in image.layers]
     config = await trio.to_thread.run_sync(_read_config, Path(files[image.config]))
-    build = partial(trio.to_thread.run_sync, _unpack, stored_layers(paths, config.diff_ids))
+    layers = stored_layers(paths, config.diff_ids)
+    names = [f"{cid} {digest}" for cid, digest in zip(image.layers, config.diff_ids, strict=True)]
+    build = partial(_build, cache, layers, names)
     async with cache.holding("image", ["image", *image.layers, *config.diff_ids], build) as entry:
         yield await trio.to_thread.run_sync(_configure, shard, config, entry / _TREE)
 
@@ -66,12 +92,44 @@ def _read_config(path: Path) -> ImageConfig:
         return parse_config(file.read(DOCUMENT_BYTES_MAX + 1))
 
 
-def _unpack(layers: Sequence[Layer], entry: Path, reserve: Reserve) -> int:
+async def _build(
+    cache: EnvironmentCache, layers: list[Layer], names: list[str], entry: Path, reserve: Reserve
+) -> int:
+    """Unpack an image, from a cached one with the same lower layers if possible."""
+    measure = partial(measure_layers, layers, IMAGE_BYTES_MAX, trio.from_thread.check_cancelled)
+    if relative := await trio.to_thread.run_sync(_closest_image, cache.folder, names):
+        source, kept = relative
+        size = await trio.to_thread.run_sync(measure, kept)
+        if await cache.derive("image", source, entry, size, size - kept[-1].size):
+            return await trio.to_thread.run_sync(_unpack, layers, names, entry, kept)
+    await reserve(await trio.to_thread.run_sync(measure))
+    return await trio.to_thread.run_sync(_unpack, layers, names, entry, [])
+
+
+def _closest_image(cache: Path, names: list[str]) -> tuple[Path, list[AppliedLayer]] | None:
+    """Return the cached image that shares most with these layers, and the totals of those shared.
+
+    An image that would lose more than it keeps is left alone, and so is one without an undo log,
+    as release 0.4.0 unpacked it. An incomplete entry may still list the layers of its source.
+    """
+    found = []
+    for entry in filter(is_complete, cache.iterdir()):
+        with suppress(OSError, ValueError):
+            theirs = json.loads((entry / _LAYER_NAMES).read_bytes())
+            applied = applied_layers(entry / _UNDO_LOG)
+            pairs = zip(names, theirs, strict=False)
+            kept = applied[: len(list(takewhile(lambda pair: pair[0] == pair[1], pairs)))]
+            if kept and applied[-1].size <= 2 * kept[-1].size:
+                found.append((kept[-1].size, -applied[-1].size, entry, kept))
+    return max(found)[2:] if found else None
+
+
+def _unpack(layers: list[Layer], names: list[str], entry: Path, kept: list[AppliedLayer]) -> int:
     """Unpack an image in a thread, make it safe from a power cut, and return its size."""
     check = trio.from_thread.check_cancelled
-    trio.from_thread.run(reserve, measure_layers(layers, check=check))
-    entry.mkdir(mode=0o700)
-    size = unpack_layers(layers, entry / _TREE, check=check)
+    entry.mkdir(mode=0o700, exist_ok=True)
+    size = unpack_layers(layers, entry / _TREE, check=check, undo_log=entry / _UNDO_LOG, kept=kept)
+    (entry / _LAYER_NAMES).write_text(json.dumps(names))
     folder = os.open(entry, os.O_RDONLY)
     try:
         call("syncfs", folder)  # One call is far faster than an fsync for each file.

@@ -19,7 +19,7 @@ from meshd.host.images import layers as layers_module
 from meshd.host.images.layers import Layer, measure_layers, stored_layers
 from meshd.host.images.paths import IMAGE_PATH_BYTES_MAX, remove_tree
 from meshd.host.images.tar_stream import HEADER_BYTES_MAX
-from meshd.host.images.unpack import unpack_layers
+from meshd.host.images.unpack import applied_layers, unpack_layers
 from meshd.host.jobfiles.content import Content
 from protocols.errors import InputError
 from tests.host.images.image_builder import (
@@ -136,8 +136,8 @@ WITHOUT_ROOT = """
 import os, pickle, sys
 from pathlib import Path
 from meshd.host.images.paths import remove_tree
-from meshd.host.images.unpack import unpack_layers
-images = pickle.load(sys.stdin.buffer)
+from meshd.host.images.unpack import applied_layers, unpack_layers
+images, detours = pickle.load(sys.stdin.buffer)
 os.chdir(sys.argv[1])
 if os.geteuid() == 0:
     os.chown(".", 65534, 65534)
@@ -148,14 +148,24 @@ for name, layers in images.items():
     remove_tree(Path(name))
     assert not Path(name).exists()
     unpack_layers(layers, Path(name))
+    for count in range(1, len(layers) + 1):
+        tree, log = Path(f"{name} {count}"), Path(f"{name} {count} log")
+        unpack_layers(layers, tree, undo_log=log)
+        for wanted in (layers[:count] + detours, layers):
+            unpack_layers(wanted, tree, undo_log=log, kept=applied_layers(log)[:count])
 """
 
 
 @pytest.fixture(scope="module")
 def unpacked(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder in which a user without root has unpacked, removed and unpacked every image."""
+    """A folder in which a user without root has unpacked, removed and unpacked every image.
+
+    The folder "NAME N" has the same image after its layers above N were replaced and put back.
+    """
     place = tmp_path_factory.mktemp("unpacked")
-    images = pickle.dumps({name: stored(*layers) for name, layers in SPECIFIED.items()})
+    specified = {name: stored(*layers) for name, layers in SPECIFIED.items()}
+    detours = stored(layer(folder("a", 0o500), file("a/f"), whiteout("top")), layer(opaque(".")))
+    images = pickle.dumps((specified, detours))
     subprocess.run([sys.executable, "-c", WITHOUT_ROOT, place], input=images, check=True)
     return place
 
@@ -172,7 +182,10 @@ def test_tree_equals_that_of_umoci(name: str, unpacked: Path, tmp_path: Path) ->
     command = ["umoci", "unpack", "--rootless", "--image", f"{layout}:latest", tmp_path / "umoci"]
     run = subprocess.run(command, capture_output=True, text=True, umask=0o022)
     assert run.returncode == 0, run.stderr
-    assert tree_of(unpacked / name) == tree_of(tmp_path / "umoci" / "rootfs")
+    expected = tree_of(tmp_path / "umoci" / "rootfs")
+    assert tree_of(unpacked / name) == expected
+    for count in range(1, len(SPECIFIED[name]) + 1):
+        assert tree_of(unpacked / f"{name} {count}") == expected
 
 
 @pytest.mark.parametrize("compression", ["", "gzip", "zstd"])
@@ -256,6 +269,28 @@ def test_random_layers_change_nothing_outside(tmp_path_factory, entries: list) -
     # The box is four folders deep, and further ones leave room for every ".." of a broken resolver.
     box = tmp_path_factory.mktemp("box").joinpath(*"d" * 30)
     assert_confined(box, lambda out: [layer(*each, compression="") for each in entries])
+
+
+LAYERS = st.lists(ENTRIES, max_size=6).map(lambda each: layer(*each, compression=""))
+
+
+@pytest.mark.long
+@settings(max_examples=60)
+@given(LAYERS, st.lists(LAYERS, max_size=2), st.lists(LAYERS, max_size=2))
+def test_replacing_upper_layers_equals_unpacking_anew(tmp_path_factory, lowest, old, new) -> None:
+    box = tmp_path_factory.mktemp("box")
+    tree, log = box / "tree", box / "log"
+    layers = stored(BASE, lowest, *new)
+    try:
+        size = unpack_layers(layers, box / "anew")
+        unpack_layers(stored(BASE, lowest, *old), tree, undo_log=log)
+    except InputError:
+        return
+    layers[:2] = [Layer(Content.of(b"not to be read"))] * 2
+    assert unpack_layers(layers, tree, undo_log=log, kept=applied_layers(log)[:2]) == size
+    for path in tree_of(box / "anew"):
+        assert (tree / path).lstat().st_mtime == (box / "anew" / path).lstat().st_mtime
+    assert tree_of(tree) == tree_of(box / "anew")
 
 
 GOOD = tar_of(file("a", bytes(2000)), file("b"))
