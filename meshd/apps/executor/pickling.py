@@ -130,6 +130,19 @@ def _dump(value: object, buffers: list[Any] | None) -> tuple[io.BytesIO, _CallPi
         return file, pickler
     except _DecoratorFound as found:
         name = found.args[0]
+    try:
+        return _dump_decorated(value, buffers, imports_globals=False)
+    except (pickle.PicklingError, TypeError):
+        try:
+            return _dump_decorated(value, buffers, imports_globals=True)
+        except (pickle.PicklingError, TypeError) as error:
+            error.add_note(f"If the decorator of {name} holds it, define {name} in a module.")
+            raise error from None
+
+
+def _dump_decorated(
+    value: object, buffers: list[Any] | None, *, imports_globals: bool
+) -> tuple[io.BytesIO, _CallPickler]:
     file = io.BytesIO()
     file.write(_MEMOIZE_GLOBALS)
     if buffers is not None:
@@ -138,11 +151,8 @@ def _dump(value: object, buffers: list[Any] | None) -> tuple[io.BytesIO, _CallPi
     script = vars(sys.modules["__main__"])
     pickler.memo = {id(script): (0, script)}
     pickler.has_globals = True
-    try:
-        pickler.dump(value)
-    except (pickle.PicklingError, TypeError) as error:
-        error.add_note(f"If the decorator of {name} holds that object, define {name} in a module.")
-        raise
+    pickler.imports_globals = imports_globals
+    pickler.dump(value)
     return file, pickler
 
 

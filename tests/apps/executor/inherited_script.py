@@ -53,6 +53,11 @@ def managed():
     yield FACTOR
 
 
+@np.errstate(divide="ignore")
+def quiet():
+    return np.geterr()["divide"]
+
+
 def on_alarm(number, frame):
     raise TimeoutError("the script's handler")
 
@@ -87,7 +92,7 @@ QUESTIONS = {
     "optimization": lambda: sys.flags.optimize,
     "signal handlers": lambda: signal.raise_signal(signal.SIGALRM),
     "resource limits": lambda: resource.getrlimit(resource.RLIMIT_FSIZE)[0],
-    "decorators": lambda: (doubled("3"), managed().__enter__()),
+    "decorators": lambda: (doubled("3"), managed().__enter__(), quiet()),
     "passed variable": lambda: os.environ["PASSED"],
     "working directory": lambda: Path("own/saved").write_text("saved"),
     "threads": lambda: "the script's" in [each.name for each in threading.enumerate()],

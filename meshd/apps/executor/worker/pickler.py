@@ -94,6 +94,11 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Whether exceptions are sent with their cause and context."""
     trusts_exceptions = True
     """Whether an exception's own `__reduce__` is used."""
+    imports_globals = False
+    """Whether a module's inner function, such as a decorator's wrapper, gets the module's globals.
+
+    By default it gets a copy of those that it uses, so that the other process needs no import.
+    """
 
     def __init__(
         self,
@@ -107,6 +112,8 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._script = script
         self.uses = ScriptUses([], {})
         """The parts of the script that have been pickled so far."""
+        self._imported: list[Any] = []
+        """The modules whose globals a function in the pickle gets by an import."""
         self._open_classes = 0
         """The number of classes whose methods are being pickled."""
         self._waiting: dict[str, Any] = {}
@@ -183,9 +190,14 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         cells = function.__closure__ or ()
         closure = tuple(self._cell(cell, function, is_lasting) for cell in cells) or None
         used = slots["__globals__"]
+        module = sys.modules.get(function.__globals__.get("__name__", ""))
         if function.__globals__ is self._script:
             names = function.__globals__.get("__package__")
             used = self._due(used)
+        elif self.imports_globals and getattr(module, "__dict__", None) is function.__globals__:
+            names = _Step(vars, module)
+            used = {}
+            self._imported.append(module)
         elif not is_lasting and not any(type(cell) is _Step for cell in closure or ()):
             return build, (code, names, None, None, closure), reduced[2], *rest
         contents = {
@@ -229,10 +241,14 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         return *made, (attributes, registry), None, None, definitions.finish_wrapper
 
     def _reduce_object(self, value: object) -> Any:
-        """Reduce a plain `object()`, which must stay one object if it is a global of the script."""
+        """Reduce a plain `object()`, which must stay one object if it is a global."""
         for name, each in list((self._script or {}).items()):
             if each is value:
                 return definitions.sentinel, (name,)
+        for module in self._imported:
+            for name, each in list(vars(module).items()):
+                if each is value:
+                    return getattr, (module, name)
         return NotImplemented
 
     # --- classes --------------------------------------------------------------------------------
