@@ -42,3 +42,26 @@ def test_a_program_uses_the_daemon_of_the_other_release(
             command, env=variables, capture_output=True, text=True, timeout=HUNG_S, check=False
         )
     assert run.stdout.split() == ["328350", "2000000"], run.stderr
+
+
+SAVING = """
+import decimal, pathlib
+from meshd.client import Mesh
+
+decimal.getcontext().prec = 2
+with Mesh().executor(1) as pool:
+    pool.submit(lambda: pathlib.Path("third").write_text(str(decimal.Decimal(1) / 3))).result()
+"""
+"""A program whose call needs a setting and saves a file."""
+
+
+@pytest.mark.parametrize("version", since("0.4.0"))
+def test_settings_and_files_need_nothing_from_a_daemon(tmp_path: Path, version: str) -> None:
+    folder = tmp_path / "script"
+    folder.mkdir()
+    with closing(MixedMesh(tmp_path, version)) as mesh:
+        mesh.start("a", "--allow-command", released=True)
+        variables = os.environ | {"MESHD_HOME": str(tmp_path / "a"), "PYTHONPATH": str(ROOT)}
+        command = [sys.executable, "-c", SAVING]
+        subprocess.run(command, cwd=folder, env=variables, timeout=HUNG_S, check=True)
+    assert (folder / "third").read_text() == "0.33"

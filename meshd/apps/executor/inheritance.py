@@ -163,7 +163,7 @@ def _assigned_by_script() -> Iterator[tuple[str, str]]:
         if frame.f_globals is script:
             codes.append(frame.f_code)
         frame = frame.f_back
-    for first, *rest in {target for code in codes for target in _attribute_targets(code)}:
+    for first, *rest in itertools.chain.from_iterable(map(_attribute_targets, codes)):
         holder = script.get(first)
         if isinstance(holder, type):
             module = holder.__module__

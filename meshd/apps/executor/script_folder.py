@@ -46,7 +46,7 @@ _TICK_NS = 10_000_000
 """An upper bound on the tick of the clock from which Linux takes the times of files."""
 
 _COARSE_CLOCK = 5 if sys.platform == "linux" else time.CLOCK_REALTIME
-"""That clock, CLOCK_REALTIME_COARSE, which the `time` module does not name."""
+"""The clock of file times, CLOCK_REALTIME_COARSE, which the `time` module does not name."""
 
 _Signature: TypeAlias = tuple[int, int, int, int] | None
 """The inode, size, modification time and change time of a file, or None if it is missing."""

@@ -121,6 +121,22 @@ def test_workers_follow_python_optimize() -> None:
         assert inheritance.interpreter_environment(0)["PYTHONOPTIMIZE"] == "2"
 
 
+@pytest.mark.extended
+def test_settings_of_plots_and_estimators_arrive(home: Path) -> None:
+    import matplotlib
+    import sklearn
+
+    def settings() -> tuple[float, bool]:
+        return matplotlib.rcParams["font.size"], sklearn.get_config()["assume_finite"]
+
+    with (
+        matplotlib.rc_context({"font.size": 7}),
+        sklearn.config_context(assume_finite=True),
+        Mesh(home).executor(1) as executor,
+    ):
+        assert executor.submit(settings).result() == (7, True)
+
+
 def write(name: str, text: str, mode: str = "w") -> None:
     with Path(name).open(mode) as file:
         file.write(text)

@@ -112,8 +112,8 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._script = script
         self.uses = ScriptUses([], {})
         """The parts of the script that have been pickled so far."""
-        self._imported: list[Any] = []
-        """The modules whose globals a function in the pickle gets by an import."""
+        self._imported: dict[int, tuple[Any, str]] = {}
+        """The module and name of each global that is imported, which keeps sentinels unique."""
         self._open_classes = 0
         """The number of classes whose methods are being pickled."""
         self._waiting: dict[str, Any] = {}
@@ -141,6 +141,8 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
             return self._reduce_exception(value)
         if issubclass(kind, enum.Enum) and not _is_importable(kind):
             return self._reduce_member(value)
+        if id(value) in self._imported and kind is not ModuleType:
+            return getattr, self._imported[id(value)]
         reducer = _REDUCERS.get(id(kind))
         return NotImplemented if reducer is None else reducer(self, value)
 
@@ -197,7 +199,7 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         elif self.imports_globals and getattr(module, "__dict__", None) is function.__globals__:
             names = _Step(vars, module)
             used = {}
-            self._imported.append(module)
+            self._imported |= {id(v): (module, key) for key, v in list(vars(module).items())}
         elif not is_lasting and not any(type(cell) is _Step for cell in closure or ()):
             return build, (code, names, None, None, closure), reduced[2], *rest
         contents = {
@@ -241,14 +243,10 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         return *made, (attributes, registry), None, None, definitions.finish_wrapper
 
     def _reduce_object(self, value: object) -> Any:
-        """Reduce a plain `object()`, which must stay one object if it is a global."""
+        """Reduce a plain `object()`, which must stay one object if it is a global of the script."""
         for name, each in list((self._script or {}).items()):
             if each is value:
                 return definitions.sentinel, (name,)
-        for module in self._imported:
-            for name, each in list(vars(module).items()):
-                if each is value:
-                    return getattr, (module, name)
         return NotImplemented
 
     # --- classes --------------------------------------------------------------------------------

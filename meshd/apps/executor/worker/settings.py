@@ -198,8 +198,8 @@ def _read_pandas(pandas: Any) -> dict[str, Any]:
 def _read_matplotlib(matplotlib: Any) -> dict[str, Any]:
     # Reading the backend through `rcParams` would choose one, and a worker has no screen.
     values = dict(dict.items(matplotlib.rcParams))
-    kept = {name: values[name] for name in values.keys() - {"backend", "interactive"}}
-    return _changed(dict(sorted(kept.items())), dict(dict.items(matplotlib.rcParamsDefault)))
+    kept = {name: values[name] for name in values if name not in ("backend", "interactive")}
+    return _changed(kept, dict(dict.items(matplotlib.rcParamsDefault)))
 
 
 def _accessors(module: str, getter: str, setter: str) -> ProcessSetting:
