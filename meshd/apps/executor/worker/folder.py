@@ -211,7 +211,7 @@ class WorkerFolder:
         with suppress(OSError):
             status = os.lstat(path or "/")
         is_folder = status is not None and stat.S_ISDIR(status.st_mode)
-        siblings = self._folders.get(path.rpartition("/")[0], set())
+        siblings = self._folders.get(path.rpartition("/")[0], set()) if path else set()
         if path in self._folders and not is_folder:
             for entry in sorted(self._folders.pop(path)):
                 yield from self._differences(entry)
