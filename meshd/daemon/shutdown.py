@@ -15,6 +15,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.restart import Restarter
 from meshd.scheduler.jobs.shard_runner import RunState
 from protocols.errors import MeshError
+from protocols.jobspec import STOP_GRACE_S
 from protocols.types import SECOND, NodeId
 
 DRAIN_S = 10.0
@@ -83,6 +84,8 @@ class Shutdown:
     async def drain(self) -> DrainAnswer:
         """Stop accepting work, wait up to `DRAIN_S` for current work, and hand back the rest.
 
+        The commands that are handed back then get their grace period, if they need it.
+
         Returns:
             The numbers of shards, packets and model replicas that this node still holds.
         """
@@ -95,6 +98,8 @@ class Shutdown:
         if node.is_drained:  # Another client may have undrained the node meanwhile.
             with trio.move_on_after(GOODBYE_S):
                 await self._driver.submit(Draining(0))
+            with trio.move_on_after(STOP_GRACE_S):
+                await self._driver.wait_until(lambda: not node.scheduler.runner.schedule.stopping)
         return DrainAnswer(
             shards=len(node.scheduler.runner.view()),
             packets=len(node.forwarder.view()),
@@ -130,12 +135,10 @@ class Shutdown:
 
     def _is_busy(self) -> bool:
         """Return whether a drain should keep waiting for a shard, a packet or a model replica."""
-        runner = self._node.scheduler.runner
-        states = (run.state for _, run in runner.view())
+        states = (run.state for _, run in self._node.scheduler.runner.view())
         return (
             any(custody.sent_to is not None for custody in self._node.forwarder.view())
             or any(state in (RunState.RUNNING, RunState.DONE) for state in states)
-            or bool(runner.schedule.stopping)
             or self._can_move_replicas()
         )
 
