@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from typing import Any
 
 from .frames import PLAIN_TYPES, FrameKind, LogSettings
 from .pipe import Pipe
@@ -19,13 +20,21 @@ class RecordForwarder(logging.Handler):
         super().__init__()
         self._pipe = pipe
         self._levels: dict[str, int] = {}
+        self._waiting: dict[str, int] = {}
+        """The caller's levels for loggers that do not exist here yet."""
 
     def configure(self, settings: LogSettings) -> None:
         """Apply the levels that the caller has changed, and keep any others that calls have set."""
         levels, disabled_level, has_root_handler = settings
+        manager: Any = logging.root.manager
+        manager.getLogger = self._get_logger
         for name in levels.keys() | self._levels.keys():
             if levels.get(name) != self._levels.get(name):
-                logging.getLogger(name).setLevel(levels.get(name, logging.NOTSET))
+                level = levels.get(name, logging.NOTSET)
+                if name == logging.root.name or name in manager.loggerDict:
+                    logging.getLogger(name).setLevel(level)
+                else:
+                    self._waiting[name] = level
         self._levels = levels
         logging.disable(disabled_level)
         logging.lastResort = self
@@ -33,6 +42,18 @@ class RecordForwarder(logging.Handler):
             logging.root.addHandler(self)
         else:
             logging.root.removeHandler(self)
+
+    def _get_logger(self, name: str) -> logging.Logger:
+        """Return a logger, and give it and its ancestors the levels that have waited for them.
+
+        A logger must not be created sooner, because a library such as Astropy chooses its class.
+        """
+        logger = logging.Manager.getLogger(logging.root.manager, name)
+        while name and self._waiting:
+            if (level := self._waiting.pop(name, None)) is not None:
+                logging.Manager.getLogger(logging.root.manager, name).setLevel(level)
+            name = name.rpartition(".")[0]
+        return logger
 
     def emit(self, record: logging.LogRecord) -> None:
         """Send a record with its message and traceback as text, since objects may not pickle."""
