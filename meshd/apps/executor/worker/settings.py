@@ -249,6 +249,11 @@ SETTINGS = {
     "Matplotlib style": ProcessSetting(
         "matplotlib", _read_matplotlib, lambda own, values: own.rcParams.update(values)
     ),
+    "mpmath precision": ProcessSetting(
+        "mpmath",
+        lambda own: _changed({"prec": own.mp.prec}, {"prec": sys.float_info.mant_dig}),
+        lambda own, values: setattr(own.mp, "prec", values["prec"]),
+    ),
     "warning filters": ProcessSetting("warnings", _read_filters, _apply_filters),
 }
 """The settings that reach workers, by the name that messages use, in the order of application."""
