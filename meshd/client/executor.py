@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, ClassVar, NamedTuple, NoReturn, ParamSpec, TypeVar
+from typing import Any, ClassVar, NamedTuple, NoReturn, ParamSpec, TypeVar, cast
 
 from meshd.apps.executor.errors import BrokenMeshExecutor
 from meshd.apps.executor.pickling import (
@@ -29,6 +29,7 @@ from meshd.apps.executor.pickling import (
 )
 from meshd.apps.executor.worker.frames import is_plain
 from meshd.client.connection import CHUNK_BYTES
+from meshd.client.dask_shuffle import is_dask_batch, submit_dask_batch
 from meshd.client.executor_futures import MeshFuture, pickle_arguments
 from meshd.client.executor_map import SPAN_CALLS_MAX, ChunkFunction, MapResults, MapSubmitter
 from meshd.client.executor_session import ExecutorSession
@@ -181,6 +182,8 @@ class MeshExecutor(Executor):
             RuntimeError: If the executor has been shut down.
             BrokenMeshExecutor: If it can run no more calls.
         """
+        if is_dask_batch(fn):
+            return cast("MeshFuture[T]", submit_dask_batch(self.submit, fn, args))
         return self._submit(fn, args, kwargs, None)
 
     def map(
