@@ -62,6 +62,14 @@ class WorkerOptions(TypedDict, total=False):
     """Packages for the workers, as pip takes them. The workers then see no other packages."""
     image: str | os.PathLike[str]
     """A container image for the workers, whose `python3` must have the caller's minor version."""
+    user: str | int
+    """The user in the image, as USER or USER:GROUP."""
+    entrypoint: str | Sequence[str]
+    """A program that starts `python3` in the image. By default the image's own is not used."""
+    shm_mb: int
+    """The size of /dev/shm in the image, in mebibytes."""
+    network: str
+    """With "none", each worker has only a loopback interface of its own. The default is "host"."""
     name: str
     """The start of the names of the workers' jobs. The default is the name of the script."""
     labels: Sequence[str]

@@ -285,6 +285,12 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit("data sent with a package", "meshd.apps.executor:PACKAGE_DATA_BYTES_MAX", "bytes"),
         Limit("files sent with a package", "meshd.apps.executor:PACKAGE_FILES_MAX"),
         Limit(
+            "files of other workers' calls that a worker holds",
+            "meshd.apps.executor:FORWARDED_BYTES_MAX",
+            "bytes",
+        ),
+        Limit("subfolders that a worker mirrors", "meshd.apps.executor:MIRRORED_FOLDERS_MAX"),
+        Limit(
             "workers that one call may kill", "meshd.apps.executor:KILLS_MAX", "", "worker-killed"
         ),
     ),
@@ -540,6 +546,16 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "meshd.queries.interchange:LINES_MAX",
             "",
             "plan-too-large",
+        ),
+        Limit(
+            "node number or time in an exported HDTN plan",
+            "meshd.queries.interchange:INTEGER_MAX",
+            "",
+            "bad-plan",
+        ),
+        Limit(
+            "starts and ends of contacts at which a route on an imported plan is checked",
+            "meshd.queries:ROUTE_EDGES_MAX",
         ),
         Limit("time span of one query", "meshd.orbits.contacts:SPAN_MAX_NS", "ns", "bad-duration"),
         Limit(

@@ -14,9 +14,6 @@ from protocols.errors import MALFORMED, InputError
 DOCUMENT_BYTES_MAX = 4 << 20
 """Maximum size of an image's index, manifest or configuration, as in most registries."""
 
-_BASE_VARIANTS = ("amd64/v1", "arm64/v8")
-"""The variants that every processor of their architecture has, which platform names omit."""
-
 _Document = TypeVar("_Document")
 
 
@@ -24,8 +21,6 @@ _Document = TypeVar("_Document")
 class ImageConfig:
     """The settings with which a command runs in an image, and the digests of its layers."""
 
-    platform: str
-    """The operating system, architecture and variant, such as "linux/amd64" or "linux/arm/v7"."""
     entrypoint: tuple[str, ...]
     cmd: tuple[str, ...]
     env: tuple[str, ...]
@@ -42,9 +37,7 @@ def parse_config(data: bytes) -> ImageConfig:
     """Parse an image's configuration, or raise the `InputError` "bad-image"."""
     stored = parse_document(data, _StoredConfig, "the image's configuration")
     run = stored.config or _Execution()
-    processor = f"{stored.architecture}/{stored.variant or ''}".rstrip("/")
     config = ImageConfig(
-        platform=f"{stored.os}/{stored.architecture if processor in _BASE_VARIANTS else processor}",
         entrypoint=run.entrypoint or (),
         cmd=run.cmd or (),
         env=run.env or (),
@@ -83,5 +76,4 @@ class _StoredConfig(msgspec.Struct):
     os: str
     architecture: str
     rootfs: _RootFs
-    variant: str | None = None
     config: _Execution | None = None

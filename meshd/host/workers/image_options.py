@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import signal
 from collections.abc import Mapping
@@ -12,7 +11,7 @@ from pathlib import Path
 import msgspec
 
 from meshd.core import RunShard
-from meshd.host.workers.node_images import _configure, _read_config
+from meshd.host.workers.node_images import configure, read_config
 from meshd.host.workers.sandbox.image_root import ImageRoot
 from protocols.jobspec import SHM_MB
 from protocols.types import Cid
@@ -22,7 +21,7 @@ _SIGNAL = re.compile(r"(?:SIG)?([A-Z][A-Z0-9]*)([+-][0-9]{1,2})?|([0-9]{1,2})")
 
 
 def with_image_options(
-    shard: RunShard, files: Mapping[Cid, str], root: ImageRoot
+    shard: RunShard, files: Mapping[Cid, str], tree: Path
 ) -> tuple[RunShard, ImageRoot, str]:
     """Configure a shard for its unpacked image, with the job's options in place of the image's.
 
@@ -36,12 +35,12 @@ def with_image_options(
     """
     options = shard.options
     assert options.own_image is not None
-    config = _read_config(Path(files[options.own_image.config]))
+    config = read_config(Path(files[options.own_image.config]))
     config = replace(config, user=options.user or config.user)
     if options.entrypoint is not None:
         config = replace(config, entrypoint=(), cmd=())
         shard = replace(shard, command=(*options.entrypoint, *shard.command))
-    shard, root = _configure(shard, config, Path(os.fsdecode(root.tree)))
+    shard, root = configure(shard, config, tree)
     root = msgspec.structs.replace(root, shm_mb=options.shm_mb or SHM_MB)
     if number := parse_signal(config.stop_signal or "SIGTERM"):
         return shard, msgspec.structs.replace(root, stop_signal=number), ""

@@ -63,8 +63,8 @@ def own_platforms() -> list[str]:
 @asynccontextmanager
 async def unpacked_image(
     cache: EnvironmentCache, shard: RunShard, files: Mapping[Cid, str]
-) -> AsyncIterator[tuple[RunShard, ImageRoot]]:
-    """Yield the shard with its full command and environment, and its image, which stays cached.
+) -> AsyncIterator[Path]:
+    """Yield the folder with the files of a shard's image, which stays cached meanwhile.
 
     Args:
         cache: The cache, in which images that differ only in their configuration share an entry.
@@ -79,15 +79,15 @@ async def unpacked_image(
     assert image is not None
     parts = shard.options.parts
     paths = [[Path(files[part]) for part in parts.get(cid, (cid,))] for cid in image.layers]
-    config = await trio.to_thread.run_sync(_read_config, Path(files[image.config]))
+    config = await trio.to_thread.run_sync(read_config, Path(files[image.config]))
     layers = stored_layers(paths, config.diff_ids)
     names = [f"{cid} {digest}" for cid, digest in zip(image.layers, config.diff_ids, strict=True)]
     build = partial(_build, cache, layers, names)
     async with cache.holding("image", ["image", *image.layers, *config.diff_ids], build) as entry:
-        yield await trio.to_thread.run_sync(_configure, shard, config, entry / _TREE)
+        yield entry / _TREE
 
 
-def _read_config(path: Path) -> ImageConfig:
+def read_config(path: Path) -> ImageConfig:
     with path.open("rb") as file:
         return parse_config(file.read(DOCUMENT_BYTES_MAX + 1))
 
@@ -138,7 +138,7 @@ def _unpack(layers: list[Layer], names: list[str], entry: Path, kept: list[Appli
     return size
 
 
-def _configure(shard: RunShard, config: ImageConfig, tree: Path) -> tuple[RunShard, ImageRoot]:
+def configure(shard: RunShard, config: ImageConfig, tree: Path) -> tuple[RunShard, ImageRoot]:
     """Apply an image's entrypoint, command, environment, working directory and user to a shard."""
     try:
         working_dir = resolve_inside(tree, config.working_dir)

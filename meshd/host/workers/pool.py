@@ -436,9 +436,9 @@ class _Run:
             with trio.CancelScope() as self.scope:
                 if self.shard.options.image and not self.stopped:
                     unpacked = unpacked_image(self.pythons.environments, self.shard, task.files)
-                    _, image = await in_use.enter_async_context(unpacked)
+                    tree = await in_use.enter_async_context(unpacked)
                     shard, image, note = await trio.to_thread.run_sync(
-                        with_image_options, self.shard, task.files, image
+                        with_image_options, self.shard, task.files, tree
                     )
                     self._log(note)
                 elif not self.stopped:

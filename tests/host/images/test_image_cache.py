@@ -73,7 +73,6 @@ class Node:
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     """Return a node that does not flush the whole disk, and runs no commands."""
     monkeypatch.setattr(node_images, "call", lambda *_: None)
-    monkeypatch.setattr(node_images, "_configure", lambda shard, config, tree: tree)
     return Node(tmp_path)
 
 
