@@ -446,7 +446,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Use a smaller, positive `--speed`.",
         ),
         "bad-plan": (
-            "The file is not a contact plan, is corrupt, or has a number that an export cannot hold.",
+            "The file is not a contact plan, is corrupt, or has a number too large to export.",
             "Regenerate it with `meshd topology --out`, or correct the contact that is named.",
         ),
         "other-sky": (

@@ -71,7 +71,7 @@ class Node:
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
-    """Return a node that does not flush the whole disk, and runs no commands."""
+    """Return a node that does not flush the whole disk."""
     monkeypatch.setattr(node_images, "call", lambda *_: None)
     return Node(tmp_path)
 
