@@ -71,7 +71,13 @@ class MapResults:
         """Yield the results in order, and cancel the calls that were not sent when it is closed."""
         try:
             while self.unread:
-                yield from self._next_results(deadline)
+                results = self._next_results(deadline)
+                if isinstance(results, list):  # A result is released as soon as it is yielded.
+                    results.reverse()
+                    while results:
+                        yield results.pop()
+                else:
+                    yield from results
         except KeyboardInterrupt:
             self.stop()
             raise
