@@ -173,6 +173,8 @@ class WorkerLink:
                 self._folder.stage(self.files, message)
             case FrameKind.SAVED:
                 self.files.on_saved(message[0], FileChange(*message[1:]))
+            case FrameKind.MISSED:
+                self._folder.on_missed(message)
             case FrameKind.OUTSIDE:
                 self._check_shared(*message)
 

@@ -176,6 +176,12 @@ class ScriptFolder:
 
     # --- from workers ---------------------------------------------------------------------------
 
+    def on_missed(self, name: str) -> None:
+        """Warn if a call has looked in vain for a file that only the caller has."""
+        with suppress(OSError):
+            if name not in self._saved and self._inside(name).is_file():
+                self._warn(f"a call looked for {name}, which workers lack; name it in `files`")
+
     def stage(self, worker: WorkerFiles, part: bytes) -> None:
         """Write the next piece of the file that is arriving. An error waits for the commit."""
         staged = worker.arriving

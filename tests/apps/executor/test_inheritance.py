@@ -15,7 +15,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import chdir, closing
+from contextlib import chdir, closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -246,6 +246,31 @@ class TestFolder:
         assert (insert("new.db"), insert("old.db"), insert("old.db")) == (5, 1, 2)
         pool.submit(insert, "old.db").result()
         assert insert("old.db") == 3 and "old.db is kept" in caplog.text
+
+    @pytest.mark.parametrize("probe", ["open", "exists", "is_file"])
+    def test_call_that_missed_a_file_does_not_replace_it(
+        self, pool: MeshExecutor, caplog: pytest.LogCaptureFixture, probe: str
+    ) -> None:
+        def count(name: str) -> None:
+            text = ""
+            with suppress(FileNotFoundError):
+                has_file = {"open": bool, "exists": os.path.exists}.get(probe)
+                if has_file(name) if has_file else Path(name).is_file():
+                    text = Path(name).read_text()
+            Path(name).write_text(f"{text}+")
+
+        ledger = Path(f"ledger-{probe}")
+        ledger.write_text("+++")
+        pool.submit(count, ledger.name).result()
+        assert ledger.read_text() == "+++"
+        assert f"a call looked for {ledger}, which workers lack" in caplog.text
+
+    def test_listing_of_the_working_directory_is_reported(
+        self, pool: MeshExecutor, caplog: pytest.LogCaptureFixture
+    ) -> None:
+        Path("only-here.csv").touch()
+        assert pool.submit(lambda: list(Path().glob("only-*.csv"))).result() == []
+        assert "a call lists the working directory" in caplog.text
 
     def test_nothing_leaves_the_folder(
         self, pool: MeshExecutor, tmp_path: Path, caplog: pytest.LogCaptureFixture

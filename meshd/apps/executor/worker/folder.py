@@ -19,9 +19,13 @@ from typing import Any, NamedTuple
 
 from .frames import FILE_PART_BYTES, FROM_JOB, FileChange, FrameKind
 from .pipe import Pipe
+from .probes import is_called_by_user, watch_probes
 
 NOTICES_MAX = 100
 """Maximum number of paths outside its folder that a worker reports."""
+
+MISSED_MAX = 65_536
+"""Maximum number of paths that a worker remembers as looked for in vain, oldest forgotten first."""
 
 HOLLOW: set[str] = set()
 """The absolute paths of the caller's folders that exist on this worker without their files."""
@@ -109,6 +113,9 @@ class WorkerFolder:
         """The folders of a container image, if the worker's folder is that image's root."""
         self._replaced: set[str] = set()
         self._appending: set[str] = set()
+        self._missed: dict[str, None] = {}
+        """The paths that calls have looked for in vain, and which the caller may have."""
+        self._is_root_listed = False
         self._outside: dict[str, bool] = {}
         """Whether each file that calls have written outside the folder has been reported."""
         self._has_outside = False
@@ -137,23 +144,21 @@ class WorkerFolder:
         for path, status in list(self._differences(self._root)):
             if status is not None and stat.S_ISREG(status.st_mode):
                 self._remember(path, status, FROM_JOB)
+        watch_probes(self._note_search)
 
     def audit(self, event: str, arguments: tuple[Any, ...]) -> None:
         """Note how a call uses a path. This is the audit hook."""
         if event not in _AUDITED or self._is_scanning:
             return
         if event == "open" and not arguments[2] & (os.O_WRONLY | os.O_RDWR):
+            self._note_search(arguments[0])
             return
         if event in ("os.rename", "os.remove") and arguments[-1] != -1:  # It has a `dir_fd`.
             return
         with suppress(TypeError, ValueError, OSError):  # The argument may be a descriptor.
             path = os.path.realpath(os.fsdecode(arguments[event == "os.rename"]))
             if event in ("os.listdir", "os.scandir"):
-                if path in HOLLOW and not self._pipe.is_inherited:
-                    HOLLOW.remove(path)
-                    name = self._relative(path)
-                    message = f"a call lists the folder {name}, whose files are not on the worker"
-                    self._pipe.send(FrameKind.WARNING, f"{message}; name it in `files`")
+                self._note_listing(path)
             elif path.startswith(self._private) or "/__pycache__/" in path:
                 return
             elif path.startswith(f"{self._root}/") and not path.startswith(self._image):
@@ -161,6 +166,32 @@ class WorkerFolder:
             elif len(self._outside) < NOTICES_MAX:
                 self._outside.setdefault(path, False)
                 self._has_outside = True
+
+    def _note_listing(self, path: str) -> None:
+        if self._pipe.is_inherited:
+            return
+        if path in HOLLOW:
+            HOLLOW.remove(path)
+            message = f"a call lists the folder {self._relative(path)}, whose files are not on"
+            self._pipe.send(FrameKind.WARNING, f"{message} the worker; name it in `files`")
+        elif path.rstrip("/") == self._root and not self._is_root_listed and is_called_by_user():
+            self._is_root_listed = True
+            message = "a call lists the working directory, which on a worker has only the `files`"
+            self._pipe.send(FrameKind.WARNING, f"{message} and what calls have saved")
+
+    def _note_search(self, name: Any) -> None:
+        """Report a missing file that a call wants to read, in case the caller has it."""
+        with suppress(TypeError, ValueError, OSError):  # The name may be a descriptor.
+            path = os.path.abspath(os.fsdecode(name))  # noqa: PTH100 (`Path` would be slower)
+            is_inside = path.startswith(f"{self._root}/") and not path.startswith(self._private)
+            if not is_inside or path in self._missed or path in self._files:
+                return
+            if "/__pycache__/" in path or os.path.lexists(path) or self._pipe.is_inherited:
+                return
+            self._missed[path] = None
+            if len(self._missed) > MISSED_MAX:
+                del self._missed[next(iter(self._missed))]
+            self._pipe.send(FrameKind.MISSED, self._relative(path))
 
     def _note_write(self, path: str, flags: int) -> None:
         if flags & os.O_TRUNC:
@@ -266,7 +297,10 @@ class WorkerFolder:
         """Send a file, or what has been appended to it, and return the kind of change."""
         if not stat.S_ISREG(status.st_mode):
             raise OSError("only ordinary files and folders come back, and no symbolic links")
-        kind = "replace" if path in self._replaced else "edit"
+        # A call that had looked for the file would have built on it, had it been there.
+        is_unaware = known is None and path in self._missed
+        self._missed.pop(path, None)
+        kind = "replace" if path in self._replaced and not is_unaware else "edit"
         has_grown = known is None or (known.inode == status.st_ino and known.size < status.st_size)
         with Path(path).open("rb") as file:
             if kind == "edit" and path in self._appending and has_grown:

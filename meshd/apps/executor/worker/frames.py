@@ -81,8 +81,6 @@ class FrameKind(IntEnum):
     """A list of (call number, run time in nanoseconds, `Outcome`, value)."""
     PART = 18
     """A call's number, and the next piece of its large pickled result."""
-    SPLIT = 31
-    """Pairs of a span's number and the number of calls that it keeps. The rest is a new span."""
     HANDED_BACK = 19
     """The numbers of calls that will not run here, and the run time of the current call."""
     OUTPUT = 20
@@ -105,6 +103,10 @@ class FrameKind(IntEnum):
     """A call's number, or None for the initializer, followed by the fields of a `FileChange`."""
     OUTSIDE = 29
     """The path and the inode of a file that a call has written outside the worker's folder."""
+    SPLIT = 30
+    """Pairs of a span's number and the number of calls that it keeps. The rest is a new span."""
+    MISSED = 31
+    """The relative path of a file that a call has looked for, and which the worker lacks."""
 
 
 class FileChange(NamedTuple):
