@@ -1,8 +1,9 @@
-"""Loads user-written Python functions, which settings refer to as in `mine.py:four_nearest`.
+"""Loads users' Python functions and classes, which settings refer to as in `mine.py:greedy`.
 
 A `UserFunction` holds the source text of its file, so it can be sent to other processes and
-compared by content. None of the user's code runs until `load` is called. Call that code inside
-`UserFunction.running`, which reports its exceptions and keeps its output off standard output.
+compared by content. None of the user's code runs until `load`, `load_factory` or `is_class` is used.
+Call that code inside `UserFunction.running`, which reports its exceptions and keeps its output off
+standard output.
 """
 
 from __future__ import annotations
@@ -16,8 +17,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from functools import lru_cache
+from random import Random
 from types import ModuleType
-from typing import Any
+from typing import Any, TypeGuard
 
 from meshd.base.names import did_you_mean
 from protocols.errors import InputError
@@ -31,7 +34,7 @@ _IN_USER_CODE = ContextVar("in_user_code", default=False)
 
 @dataclass(frozen=True, slots=True)
 class UserFunction:
-    """A function in a user's Python file, together with the source text of that file.
+    """A function or class in a user's Python file, together with the source text of that file.
 
     Two instances are equal if their names and source texts are equal, whatever their paths.
     """
@@ -48,6 +51,11 @@ class UserFunction:
         """A 16-digit hexadecimal hash of the function's name and the file's source text."""
         return hashlib.sha256(f"{self.name}\n{self.source}".encode()).hexdigest()[:16]
 
+    @property
+    def is_class(self) -> bool:
+        """Whether the name is that of a class with `__call__`. The first use executes the file."""
+        return _names_a_class(self)
+
     def load(self, *parameters: str) -> Callable[..., Any]:
         """Execute the file in a new module, and return the function.
 
@@ -58,6 +66,45 @@ class UserFunction:
             InputError: "bad-function" if the file raises an exception, or if the function is
                 missing or has the wrong signature.
         """
+        function = self._execute()
+        if not _accepts(function, *parameters):
+            only_rules = ": only a routing or placement rule may be a class"
+            reason = only_rules if _is_rule_class(function) else ""
+            raise self.error(f"must take ({', '.join(parameters)}){reason}")
+        return function
+
+    def load_factory(self, *parameters: str) -> Callable[[Random], Any]:
+        """Execute the file in a new module, and return a function that makes one node's rule.
+
+        The factory takes the node's random generator. For a class it returns a new instance, whose
+        constructor gets the generator if it requires an argument or has one named `rng`. For a
+        plain function it returns that function.
+
+        Args:
+            *parameters: The names of the positional arguments that the rule must accept.
+
+        Raises:
+            InputError: "bad-function" as for `load`. The factory raises it too, if the constructor
+                fails or the instance has the wrong signature.
+        """
+        found = self._execute()
+        listed = ", ".join(parameters)
+        if not _is_rule_class(found):
+            if _accepts(found, *parameters):
+                return lambda rng: found
+            method = f"needs a method __call__(self, {listed})"
+            raise self.error(method if isinstance(found, type) else f"must take ({listed})")
+
+        def make(rng: Random) -> Any:
+            rule = self._construct(found, rng)
+            if not _accepts(rule, *parameters):
+                raise self.error(f"needs a method __call__(self, {listed})")
+            return rule
+
+        return make
+
+    def _execute(self) -> Callable[..., Any]:
+        """Execute the file in a new module, and return the callable that has this name."""
         module = ModuleType(f"meshd_user_{self.digest}")
         module.__file__ = self.file
         sys.modules[module.__name__] = module  # `dataclass` looks up the defining module here
@@ -67,11 +114,17 @@ class UserFunction:
         if not callable(function):
             hint = did_you_mean(self.name, functions_in(self.file, self.source))
             raise InputError(CODE, f"{self.file} has no function {self.name!r}{hint}")
-        try:
-            inspect.signature(function).bind(*parameters)
-        except (TypeError, ValueError):
-            raise self.error(f"must take ({', '.join(parameters)})") from None
         return function
+
+    def _construct(self, kind: type, rng: Random) -> Any:
+        with self.running("while an instance was made"):
+            if "rng" in inspect.signature(kind).parameters and _accepts(kind, rng=rng):
+                return kind(rng=rng)
+            if _accepts(kind):
+                return kind()
+            if _accepts(kind, rng):
+                return kind(rng)
+        raise self.error("needs a constructor __init__(self, rng), or one without parameters")
 
     def error(self, message: str) -> InputError:
         """Return a "bad-function" error whose message starts with this function's file and name."""
@@ -100,6 +153,24 @@ class UserFunction:
             where = f"{self.file}:{lines[-1]}" if lines else self.file
             when = when if isinstance(when, str) else when()
             raise InputError(CODE, f"{where}: {what} ({when})") from error
+
+
+@lru_cache(maxsize=64)
+def _names_a_class(function: UserFunction) -> bool:
+    return _is_rule_class(function._execute())
+
+
+def _is_rule_class(found: object) -> TypeGuard[type]:
+    """Return whether `found` is a class whose instances can be called."""
+    return isinstance(found, type) and any("__call__" in vars(base) for base in found.__mro__)
+
+
+def _accepts(function: Callable[..., Any], *arguments: object, **keywords: object) -> bool:
+    try:
+        inspect.signature(function).bind(*arguments, **keywords)
+    except (TypeError, ValueError):
+        return False
+    return True
 
 
 @contextmanager
@@ -142,7 +213,8 @@ def split_function_name(text: str) -> tuple[str, str]:
 def functions_in(file: str, source: str) -> dict[str, tuple[str, ...]]:
     """Map each public top-level function in Python source to its required positional parameters.
 
-    The source is parsed but not executed.
+    A class that defines `__call__`, or inherits it within the file, counts as a function with the
+    parameters of that method. The source is parsed but not executed.
 
     Raises:
         InputError: "bad-function" if the source has a syntax error.
@@ -153,9 +225,19 @@ def functions_in(file: str, source: str) -> dict[str, tuple[str, ...]]:
         line = getattr(error, "lineno", 1)
         what = getattr(error, "msg", error)
         raise InputError(CODE, f"{file}:{line}: SyntaxError: {what}") from None
-    found = {}
+    found: dict[str, tuple[str, ...]] = {}
     for node in body:
-        if isinstance(node, ast.FunctionDef) and not node.name.startswith("_"):
-            names = [each.arg for each in (*node.args.posonlyargs, *node.args.args)]
-            found[node.name] = tuple(names[: len(names) - len(node.args.defaults)])
-    return found
+        if isinstance(node, ast.FunctionDef):
+            found[node.name] = _required_parameters(node)
+        elif isinstance(node, ast.ClassDef):
+            methods = [each for each in node.body if isinstance(each, ast.FunctionDef)]
+            calls = [_required_parameters(each)[1:] for each in methods if each.name == "__call__"]
+            calls += [found[base] for base in map(ast.unparse, node.bases) if base in found]
+            if calls:
+                found[node.name] = calls[0]
+    return {name: parameters for name, parameters in found.items() if not name.startswith("_")}
+
+
+def _required_parameters(node: ast.FunctionDef) -> tuple[str, ...]:
+    names = [each.arg for each in (*node.args.posonlyargs, *node.args.args)]
+    return tuple(names[: len(names) - len(node.args.defaults)])
