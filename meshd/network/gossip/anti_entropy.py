@@ -91,6 +91,8 @@ class AntiEntropy:
         roster = ours if peer.roster in (None, ours) else ""
         index = self._table.index(whole=not roster)
         sums = tuple(index.span(low, bits) for low, bits in spans)
+        if spans is EVERYTHING:
+            peer.sent_checksum = self._table.checksum
         slices = range(0, len(sums), DIGEST_SPANS_MAX)
         return [_frame(peer, Digest(sums[i : i + DIGEST_SPANS_MAX], roster)) for i in slices]
 
@@ -106,9 +108,12 @@ class AntiEntropy:
         peer.roster = digest.roster
         if digest.roster not in ("", self._table.roster.digest):
             return self.digest(peer)  # the rosters differ, so compare all statements instead
+        index = self._table.index(whole=not digest.roster)
+        if digest.spans == (index.span(0, 0),):
+            peer.agreed_checksum = self._table.checksum
+            return []
         if peer.busy and opened_with is None:
             return []  # digests are bound to differ while statements are queued for this peer
-        index = self._table.index(whole=not digest.roster)
         pairs = [(index.span(theirs.low, theirs.bits), theirs) for theirs in digest.spans]
         effects: list[Effect] = []
         parts: list[tuple[int, int]] = []

@@ -38,6 +38,7 @@ from meshd.core.refusals import refusal
 from meshd.core.roster import Roster, StatementEntry, decode_entry
 from meshd.core.trust.trust import Trust
 from meshd.network.gossip.anti_entropy import AntiEntropy
+from meshd.network.gossip.digest_schedule import DigestSchedule
 from meshd.network.gossip.link_state_pacing import LinkStatePacing
 from meshd.network.gossip.peer import BEACON_WAIT_MAX_NS, FLUSH_NS, GossipPeer
 from meshd.network.gossip.pending_statements import PendingStatement, PendingStatements
@@ -76,16 +77,7 @@ from protocols.record import (
     verify,
 )
 from protocols.tag import tag_of
-from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
-
-ANTI_ENTROPY_NS = 10 * SECOND
-"""Interval at which a node sends an anti-entropy digest to one randomly chosen neighbour."""
-
-CALM_NS = 5 * MINUTE
-"""Time without any change or mismatch after which digests are sent only at this interval.
-
-As in Trickle (RFC 6206), any inconsistency restores the short interval.
-"""
+from protocols.types import SECOND, Duration, Instant, NodeId
 
 FUTURE_MAX_NS = CLOCK_TOLERANCE_NS
 """Tolerated clock skew: a statement issued further than this in the future is rejected."""
@@ -143,7 +135,6 @@ class Gossip:
         self._scope = scope
         self._me = me
         self._own_tags = tuple(tag_of(me, kind) for kind in sorted(KINDS.values()))
-        self._rng = rng
         self._signer = signer
         self._verifier = verifier
         self._trust = trust
@@ -164,13 +155,7 @@ class Gossip:
         self._duplicate_after: Instant = 0
         self._overtaken: set[int] = set()
         """Tags of our own statements that a received statement has superseded since startup."""
-        self._compare_at: Instant | None = None
-        self._is_alone = False
-        """Whether this node has had no neighbour since its last anti-entropy round."""
-        self._stirred_at: Instant = 0
-        """The last time at which the digested statements changed or differed from a neighbour's."""
-        self._digest_at: Instant = 0
-        """Time before which a calm node sends no periodic digest; 0 while it is not calm."""
+        self._digests = DigestSchedule(self._table, self._peers, rng)
         self._renew_at: Instant | None = None
         """A lower bound on the time at which one of this node's statements must be renewed."""
         self._schedules: dict[NodeId, int] = {}
@@ -215,8 +200,8 @@ class Gossip:
             case Started(rows=rows):
                 self._sequence = max((int(v) for k, v in rows if k == SEQUENCE_ROW), default=0)
                 self._first_sequence = self._sequence
-                self._duplicate_after = self._stirred_at = now
-                self._compare_at = now + self._rng.randrange(ANTI_ENTROPY_NS)
+                self._duplicate_after = now
+                self._digests.start(now)
                 records, outdated = self._saved.restore(rows, now)
                 self._rows += outdated
                 return [*self._reserve(), *self._receive(self._me, records, now)]
@@ -253,10 +238,10 @@ class Gossip:
             case Digest():
                 answer = self._anti_entropy.answer(node, peer, message, now)
                 if answer:
-                    self._stir(now)
+                    self._digests.on_mismatch(peer, now)
                 return answer
             case Listing(held=held):
-                self._stir(now)
+                self._digests.on_mismatch(peer, now)
                 for tag in self._anti_entropy.missing_there(message):
                     peer.queue(tag, now)
                 effects = peer.flush(self._table, now) if peer.to_announce else []
@@ -266,7 +251,11 @@ class Gossip:
 
     def next_deadline(self) -> Instant | None:
         earliest = self._round_at()
-        times = [self._wants.next_deadline(), self._anti_entropy.next_deadline()]
+        times = [
+            self._wants.next_deadline(),
+            self._anti_entropy.next_deadline(),
+            self._digests.check_at,
+        ]
         for peer in self._peers.values():
             times.append(peer.due_at)
         for at in times:
@@ -275,49 +264,20 @@ class Gossip:
         return earliest
 
     def _round_at(self) -> Instant | None:
-        """Return the time of the next anti-entropy round that has something to do.
-
-        A round sends a digest, and renews and expires statements. A node that is calm, or that has
-        no neighbour, sleeps through the rounds in which none of that is due.
-        """
-        if not self._is_alone and not self._digest_at:
-            return self._compare_at
-        times = [self._renew_at, self._table.earliest_expiry]
-        times.append(None if self._is_alone else self._digest_at)
-        due = min((at for at in times if at is not None), default=None)
-        return None if due is None else self._first_round_from(due)
-
-    def _stir(self, now: Instant) -> None:
-        """Send a digest in every round again, because tables have changed or differ."""
-        self._stirred_at = now
-        self._resume_rounds(now)
-
-    def _resume_rounds(self, now: Instant) -> None:
-        if self._is_alone or self._digest_at:
-            self._compare_at = self._first_round_from(now)
-            self._is_alone = self._is_alone and not self._peers
-            self._digest_at = 0
-
-    def _first_round_from(self, at: Instant) -> Instant | None:
-        """Return the first time on this node's schedule of rounds that is not before `at`."""
-        if self._compare_at is None:
-            return None
-        return max(self._compare_at, at + (self._compare_at - at) % ANTI_ENTROPY_NS)
+        """Return the time of the next round that has a digest, a renewal or an expiry."""
+        return self._digests.round_at(self._renew_at, self._table.earliest_expiry)
 
     def _wake(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
-        peers = sorted(self._peers.items())
-        for _, peer in peers:
+        for _, peer in sorted(self._peers.items()):
             effects += peer.due(self._table, now)
-        if self._compare_at is not None and self._compare_at <= now:
-            self._compare_at = now + ANTI_ENTROPY_NS
-            self._is_alone = not self._peers
+        chosen = []
+        if any(at is not None and at <= now for at in (self._round_at(), self._renew_at)):
             effects += self._renew(now)  # before expiry: a long suspend can outlast our own TTLs
             self._forget_expired(now)
-            idle = [peer for _, peer in peers if not peer.busy]
-            if idle and self._digest_at <= now:
-                effects += self._anti_entropy.digest(self._rng.choice(idle))
-                self._digest_at = now + CALM_NS if now >= self._stirred_at + CALM_NS else 0
+            chosen = self._digests.hold_round(now)
+        for peer in self._digests.check(now) or chosen:
+            effects += self._anti_entropy.digest(peer)
         return [*effects, *self._ask(now)]
 
     def _forget_expired(self, now: Instant) -> None:
@@ -577,10 +537,10 @@ class Gossip:
         wait_ns = self._pacing.delay_for(author, body)
         is_beacon = isinstance(body, Beacon)
         self._table.put(entry)
-        if not is_beacon:
-            self._stir(now)
-            if author == self._me:
-                self._renew_at = min(_half_life_at(entry), self._renew_at or _half_life_at(entry))
+        if not isinstance(body, self._scope.kinds):
+            self._digests.on_change(now)
+        if author == self._me and not is_beacon:
+            self._renew_at = min(_half_life_at(entry), self._renew_at or _half_life_at(entry))
         if isinstance(body, OutageSchedule):
             self._schedules[body.node] = entry.tag
         if give := isinstance(body, self._scope.kinds) or author == self._me:
@@ -619,7 +579,7 @@ class Gossip:
     def _connect(self, ready: LinkReady, now: Instant) -> list[Effect]:
         node = ready.node
         peer = self._peers[node] = GossipPeer(ready.link, ready.delay_ns, planned=ready.planned)
-        self._resume_rounds(now)
+        self._digests.on_link(now)
         self._wants.remove_peer(node)
         self._wants.add_peer(node, ready.delay_ns)
         self._anti_entropy.disconnect(node)

@@ -70,6 +70,10 @@ class GossipPeer:
     """
     opened_with: int | None = None
     """Statement count in our initial digest on this link; None once the peer's digest arrives."""
+    sent_checksum: int | None = None
+    """The checksum of our table when we last sent the neighbour a digest of all of it."""
+    agreed_checksum: int | None = None
+    """The checksum of our table when it last equalled a digest of all of the neighbour's."""
     planned: bool = False
     """Whether the link is a planned one, as opposed to a standing link."""
 

@@ -42,6 +42,11 @@ class StatementTable:
         """Return the number of received statements, not counting those in the roster."""
         return len(self._received)
 
+    @property
+    def checksum(self) -> int:
+        """A number that changes whenever the received statements that digests cover do."""
+        return self._index.total
+
     def get(self, tag: int) -> StatementEntry | None:
         return self._received.get(tag) or self.roster.entries.get(tag)
 
@@ -152,18 +157,18 @@ class TagIndex:
     def __init__(self, marks: Iterable[tuple[int, int]] = ()) -> None:
         self._marks = dict(marks)
         self._tags: list[int] | None = None
-        self._total = sum(self._marks.values())
+        self.total = sum(self._marks.values())
         """The sum of all marks, which nearly every digest asks for."""
 
     def put(self, tag: int, mark: int) -> None:
         if tag not in self._marks:
             self._tags = None
-        self._total += mark - self._marks.get(tag, 0)
+        self.total += mark - self._marks.get(tag, 0)
         self._marks[tag] = mark
 
     def drop(self, tag: int) -> None:
         if tag in self._marks:
-            self._total -= self._marks.pop(tag)
+            self.total -= self._marks.pop(tag)
             self._tags = None
 
     def between(self, low: int, high: int) -> list[int]:
@@ -179,6 +184,6 @@ class TagIndex:
         The checksum is the sum of their content hashes modulo 2^63.
         """
         if low == bits == 0:
-            return Span(0, 0, len(self._marks), self._total & TAG_MAX)
+            return Span(0, 0, len(self._marks), self.total & TAG_MAX)
         tags = self.between(low, low | (TAG_MAX >> bits))
         return Span(low, bits, len(tags), sum(map(self._marks.__getitem__, tags)) & TAG_MAX)

@@ -26,6 +26,7 @@ from meshd.core import (
 )
 from meshd.network.gossip import anti_entropy, peer, want_list
 from meshd.network.gossip import gossip as limits
+from meshd.network.gossip.digest_schedule import ANTI_ENTROPY_NS
 from meshd.network.gossip.gossip import Gossip
 from meshd.network.gossip.peer import ADDED_NS, CLOSED_NS, RELAY_NS
 from meshd.routing.local_health import LocalHealth
@@ -531,36 +532,6 @@ def test_a_node_without_neighbours_wakes_only_to_renew_and_expire_statements() -
     wakes = []
     while (at := machine.next_deadline()) < T0 + 6 * HOUR:
         machine.handle(TimerFired(), at)
-        wakes.append((at - T0) // limits.ANTI_ENTROPY_NS)
-    assert wakes == [0, 360, 1_800]
+        wakes.append((at - T0) // ANTI_ENTROPY_NS)
+    assert wakes == [360, 1_800]
     assert known(machine) == {A: 2}
-
-
-def test_anti_entropy_resumes_on_its_schedule_at_the_next_contact() -> None:
-    machine = gossip(A)
-    first = machine.next_deadline()
-    machine.handle(TimerFired(), first)
-    machine.handle(LinkReady(LINK, B, True, 0), first + HOUR - SECOND)
-    assert machine.next_deadline() == first + HOUR
-    (sent,) = machine.handle(TimerFired(), first + HOUR)
-    assert isinstance(protocols.LINK.decode(sent.frame), Digest)
-
-
-def digest_times(machine: Gossip, until: int) -> list[int]:
-    """Fire a node's timer up to a time, and return the times at which it sent a digest."""
-    times = []
-    while (at := machine.next_deadline()) < until:
-        frames = [e.frame for e in machine.handle(TimerFired(), at) if isinstance(e, SendFrame)]
-        times += [at for frame in frames if isinstance(protocols.LINK.decode(frame), Digest)]
-    return times
-
-
-@pytest.mark.parametrize("stir", [Records((record(C, 1),)), Digest((Span(0, 0, 1, 7),), "")])
-def test_digests_are_rare_until_a_table_changes_or_differs(stir: Records | Digest) -> None:
-    machine = gossip(A)
-    machine.handle(LinkReady(LINK, B, True, 0), T0)
-    assert len(digest_times(machine, T0 + limits.CALM_NS)) == 30
-    assert len(digest_times(machine, T0 + 4 * limits.CALM_NS)) == 3
-    now = T0 + 4 * limits.CALM_NS
-    machine.handle(MessageReceived(LINK, B, stir), now)
-    assert len(digest_times(machine, now + limits.CALM_NS)) == 30
