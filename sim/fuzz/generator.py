@@ -198,6 +198,8 @@ def _node_rules(
         faults["slow node"] += 1
     slots = 3 if operators > 1 else 1  # operators share a node's slots
     node = NodeRules(beats="frames", operators=operators, slots=slots, craft=craft)
+    if "subset" in mesh.fields:  # Discovery by gossip is under test too.
+        node = replace(node, roster="neighbours")
     return replace(node, whole=mesh.whole), timeline
 
 

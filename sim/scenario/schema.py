@@ -129,7 +129,7 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The nodes whose signed presence record each node already has when it starts.
 
     `neighbours` means the nodes that it has contacts with. The default is `neighbours`, or `all` in
-    a large mesh (see `roster_of` in topology.py).
+    a constellation or a large mesh (see `roster_of` in topology.py).
     """
     operators: Annotated[int, Meta(ge=0, le=8)] = 0
     """Number of operators, to which nodes are assigned round-robin (heap driver only).

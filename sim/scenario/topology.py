@@ -51,7 +51,7 @@ GOSSIPING_MAX = 5_000
 """Maximum number of nodes that discover each other by gossip, whose cost is quadratic."""
 
 LARGE_MESH_NODES = 250
-"""Node count above which all nodes know each other from the start, unless `node.roster` is set.
+"""Number of `members` above which they know each other from the start, unless `roster` is set.
 
 Discovery by gossip costs about ten seconds of CPU time for 250 nodes, and nine minutes for 1,600.
 """
@@ -253,15 +253,17 @@ def sky_and_policy(scenario: Scenario, folder: Path) -> tuple[LoadedSky, LinkPol
 def roster_of(scenario: Scenario, nodes: int) -> RosterKind:
     """Return which other nodes each node knows at the start, in a mesh of `nodes` nodes.
 
-    An explicit `node.roster` takes precedence. Otherwise large meshes get `all`, unless the
-    scenario expects a `known_*` metric, which measures discovery by gossip.
+    An explicit `node.roster` takes precedence. Otherwise constellations of any size and large
+    meshes of members get `all`, because discovery by gossip has a quadratic cost. A scenario that
+    expects a `known_*` metric measures that discovery, and so keeps it.
     """
     if scenario.node.roster is not None:
         return scenario.node.roster
     if scenario.link.isl == "lattice":
         return "neighbours"
     is_asked = any(clause.startswith("known_") for clause in scenario.expect)
-    return "all" if nodes > LARGE_MESH_NODES and not is_asked else "neighbours"
+    is_launched_together = not scenario.members or nodes > LARGE_MESH_NODES
+    return "all" if is_launched_together and not is_asked else "neighbours"
 
 
 def _check_size(scenario: Scenario, nodes: int) -> None:

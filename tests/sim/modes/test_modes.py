@@ -128,6 +128,11 @@ def test_invariants_can_be_left_out_and_the_trace_is_the_same() -> None:
     assert run_in("full", {**LINE, "invariants": False}) == run_in("full", LINE)
 
 
+def test_a_constellation_of_any_size_has_the_roster() -> None:
+    shell = scenario_with({"constellation": "D:780:53:12/2/1", "duration": "1m"})
+    assert {roster_of(shell, nodes) for nodes in (12, 250, 251)} == {"all"}
+
+
 def test_a_large_mesh_has_the_roster_unless_it_is_asked_how_it_learns() -> None:
     large = LARGE_MESH_NODES + 1
     assert roster_of(scenario_with(LINE), LARGE_MESH_NODES) == "neighbours"
