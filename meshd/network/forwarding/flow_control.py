@@ -157,16 +157,21 @@ class FlowControl:
 
         While a slow link is still acknowledging packets that were sent earlier, this packet is
         presumed to be queued behind them rather than lost. Nor is it lost while a standing link
-        is still transmitting it, at a rate that may have been measured only since it was sent.
+        is still transmitting it, at a rate that may have been measured only since it was sent. On
+        such a link, the packets of other priorities may be ahead of it too.
         """
         if custody.sent_to is None:
             return 0
         lane = self._custody.lane(custody.sent_to, custody.packet.priority)
+        byte_ns = self._router.measured_byte_times_ns(custody.sent_to)[0]
+        lanes = self._custody.link(custody.sent_to).lanes
+        others_ns = round(byte_ns * (sum(each.flight_bytes for each in lanes) - lane.flight_bytes))
         if lane.answered is None or lane.answered[0] > custody.sent_at:
-            byte_ns = self._router.measured_byte_times_ns(custody.sent_to)[0]
             sending_ns = round((custody.ahead_bytes + frame_bytes(custody.packet)) * byte_ns)
-            return sending_ns and min(custody.sent_at + 2 * sending_ns, expiry(custody.packet))
-        next_at = lane.answered[1] + round(frame_bytes(custody.packet) * lane.byte_ns)
+            sent_by = custody.sent_at + 2 * sending_ns + others_ns
+            return sending_ns and min(sent_by, expiry(custody.packet))
+        since = max(lane.answered[1], custody.sent_at) if others_ns else lane.answered[1]
+        next_at = since + 2 * others_ns + round(frame_bytes(custody.packet) * lane.byte_ns)
         return min(next_at + self._router.pace.stretch(ACK_MARGIN_NS), expiry(custody.packet))
 
 
