@@ -430,7 +430,7 @@ class LazyWorld(World):
             self.checker.on_dormant(host)
         self.power.on_node_ended(host.running, self.now)
         links = dict(host.links)
-        host.crash()
+        self.crash(host)
         host.links.update(links)
         host.is_dormant = True
         self.links.release(host)
@@ -456,7 +456,7 @@ class LazyWorld(World):
             return
         if host.is_dormant:
             self.links.host_died(host)
-            host.crash()
+            self.crash(host)
             host.is_dormant = False
             if self.checker:
                 self.checker.on_killed(host)

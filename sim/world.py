@@ -457,7 +457,7 @@ class World(Simulator):
         self.sometimes("a crash lost rows that were not yet on disk", lost)
         self.sometimes("rows on their way to disk survived a crash", survived)
         self.links.host_died(host)
-        host.crash()
+        self.crash(host)
         if self.checker:
             self.checker.on_killed(host)
 

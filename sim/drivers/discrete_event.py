@@ -35,6 +35,7 @@ from sim.history.log import HistoryLog
 from sim.invariants.packets import packets_so_far
 from sim.lazy_world import LazyWorld
 from sim.outcomes.lazy_census import LazyCensus
+from sim.outcomes.node_census import NodeCensus
 from sim.outcomes.outcome import (
     FLOW_BYTES_COUNTER,
     WHOLE_PEAK_COUNTER,
@@ -44,7 +45,7 @@ from sim.outcomes.outcome import (
 )
 from sim.outcomes.power import power_counters
 from sim.outcomes.recorder import job_outcome
-from sim.outcomes.samples import NodeCensus, SampleLog
+from sim.outcomes.samples import SampleLog
 from sim.outcomes.traffic import TrafficSampler, link_totals
 from sim.scenario.actions import (
     Action,
@@ -113,7 +114,13 @@ class NodeMesh:
         self._log = SampleLog(scenario.start)
         self._service_nodes: set[str] = set()
         """Names of the nodes at which `serve` actions have started services."""
-        self._traffic = TrafficSampler(scenario.start, parse_duration(scenario.sample_every))
+        self._traffic = TrafficSampler(
+            world.links.all_links,
+            world.hosts_by_index,
+            world.medium.changed_links,
+            scenario.start,
+            parse_duration(scenario.sample_every),
+        )
         self._out: set[str] = set()
         self._job_client = JobClient(world)
         self._operator = MeshOperator(world)
@@ -173,11 +180,9 @@ class NodeMesh:
 
     def sample_now(self) -> None:
         """Do what `sample` does, for a caller that is not a coroutine."""
-        world = self.world
-        world.settle()
+        self.world.settle()
         self._log.add(self._census.take(self.now), self.now)
-        links = world.links.all_links
-        self._log.samples += self._traffic.sample(links, world.hosts_by_index, self.now)
+        self._log.samples += self._traffic.sample(self.now)
 
     async def busiest_holder(self) -> str:
         views = map(self.world.job, self.world.recorder.jobs)
@@ -354,10 +359,8 @@ def _census_of(world: World, setting: Topology, mode: Mode) -> PlannedCensus | N
     if isinstance(world, PlannedWorld):
         return PlannedCensus(world)
     if isinstance(world, LazyWorld):
-        return LazyCensus(world.hosts_by_index, world.fleet)
-    return NodeCensus(
-        world.hosts_by_index, world.plan, setting.cabled, has_work=mode in WHOLE_MODES
-    )
+        return LazyCensus(world, world.fleet)
+    return NodeCensus(world, setting.cabled, has_work=mode in WHOLE_MODES)
 
 
 def _hash_of(packets: tuple[PacketOutcome, ...]) -> str:

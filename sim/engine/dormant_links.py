@@ -51,7 +51,8 @@ class DormantLinks(LinkLayer):
             ends = dialler.index, listener.index
             link = Link(LinkId(len(self.all_links) + 1), ends, channel, self._simulator.now)
             self.all_links.append(link)
-            host.links[link.id] = other.links[link.id] = link
+            self._attach(host, link)
+            self._attach(other, link)
 
     def adopt(
         self, host: Host, link: Link, local_time: Instant, light_ns: Duration
@@ -70,9 +71,9 @@ class DormantLinks(LinkLayer):
         for link in list(host.links.values()):
             other = self.peer_of(host, link)
             if other.is_dormant:
-                other.links.pop(link.id, None)
+                self._detach(other, link.id)
             if other.is_dormant or not link.channel.open_at(self._simulator.now):
-                del host.links[link.id]
+                self._detach(host, link.id)
 
     def answer(self, host: Host, event: Event) -> None:
         """Answer a new link, a hello or a heartbeat as a dormant host's node would."""

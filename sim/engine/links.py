@@ -63,6 +63,17 @@ class LinkLayer:
         self.all_links: list[Link] = []
         """Every link that has ever been up, in the order in which the handshakes completed."""
 
+    def _attach(self, host: Host, link: Link) -> None:
+        """Bring up a host's end of a link, without telling its node."""
+        host.links[link.id] = link
+        self._medium.changed_links.add(link.id)
+
+    def _detach(self, host: Host, link: LinkId) -> Link | None:
+        """Take down a host's end of a link and return the link, or None if that end is not up."""
+        if link in host.links:
+            self._medium.changed_links.add(link)
+        return host.links.pop(link, None)
+
     # --- opening --------------------------------------------------------------------------------
 
     def open(self, host: Host, effect: OpenLink) -> None:
@@ -101,7 +112,7 @@ class LinkLayer:
             LinkId(len(self.all_links) + 1), (host.index, other.index), channel, simulator.now
         )
         self.all_links.append(link)
-        other.links[link.id] = link
+        self._attach(other, link)
         self._schedule_end(other, link)
         if self._medium.dropped_share and not self._heartbeat_ns:
             self._schedule_false_silence(other, link)
@@ -122,7 +133,7 @@ class LinkLayer:
         if not self._passes(dial):
             self._fail(host, dial.effect, max(dial.timeout, simulator.now))
             return
-        host.links[link.id] = link
+        self._attach(host, link)
         self._schedule_end(host, link)
         simulator.deliver(host, LinkUp(link.id, other.id, True, other.address))
 
@@ -285,7 +296,7 @@ class LinkLayer:
         """
         if host.backlog is not None:
             host.backlog.drop_frames_of(effect.link)
-        link = host.links.pop(effect.link, None)
+        link = self._detach(host, effect.link)
         if link is None:
             return
         transmitter = link.transmitters[link.side(host.index)]
@@ -300,6 +311,7 @@ class LinkLayer:
         A reachable peer sees the connection closed by the host's kernel; an unreachable one times
         out.
         """
+        self._medium.changed_links.update(host.links)
         for link in host.links.values():
             self._close_other_end(host, link)
 
@@ -378,7 +390,7 @@ class LinkLayer:
         self._simulator.schedule(at, self._on_link_down, (host, host.incarnation, link, code))
 
     def _on_link_down(self, host: Host, incarnation: int, link: Link, code: str) -> None:
-        if host.incarnation == incarnation and host.links.pop(link.id, None) is not None:
+        if host.incarnation == incarnation and self._detach(host, link.id) is not None:
             self._simulator.deliver(host, LinkDown(link.id, code))
 
     def hosts_at(self, link: Link) -> tuple[Host, Host]:

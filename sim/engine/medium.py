@@ -87,6 +87,8 @@ class Medium:
         """The access link of each host that is a user terminal. It affects all the host's links."""
         self.bytes_carried = 0
         """Total bytes transmitted on all links in both directions, including lost frames."""
+        self.changed_links: set[LinkId] = set()
+        """The links that have sent, come up or gone down since the last sample of the traffic."""
 
     def set_site(self, end: int, site: int) -> None:
         """Place a host at a site (satellite or ground station) of the contact plan."""
@@ -160,6 +162,7 @@ class Medium:
             return "outbox-full"
         if not channel.open_at(depart):
             return "contact-ended"
+        self.changed_links.add(link.id)
         self.bytes_carried += size + LENGTH_BYTES
         transmitter.free_at = depart + round((size + LENGTH_BYTES) * 8 * SECOND / rate)
         transmitter.taken_bytes += size + LENGTH_BYTES
@@ -178,6 +181,7 @@ class Medium:
     def count_flow(self, link: Link, side: int, size: int, now: Instant) -> None:
         """Count `size` bytes that flows have sent from one side of a link until now."""
         transmitter = link.transmitters[side]
+        self.changed_links.add(link.id)
         self.bytes_carried += size
         transmitter.taken_bytes += size
         transmitter.free_at = max(transmitter.free_at, now)

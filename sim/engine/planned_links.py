@@ -106,6 +106,8 @@ class PlannedLinks(FastPath):
         now = self._simulator.now
         begin = self._counted
         self._counted = int(np.searchsorted(self._computed.ready, now, "right"))
+        if self._counted == begin:
+            return
         hops = Hops(*(column[begin : self._counted] for column in self._computed))
         senders = np.concatenate([hops.a, hops.b])
         receivers = np.concatenate([hops.b, hops.a])
@@ -116,6 +118,7 @@ class PlannedLinks(FastPath):
             transmitter = link.transmitters[side]
             transmitter.taken_bytes += int(size)
             transmitter.free_at = max(transmitter.free_at, now)
+            self._medium.changed_links.add(link.id)
 
     def computed_in_custody(self) -> list[int]:
         """Return the sending site of each computed packet that is awaiting its acknowledgement."""
@@ -178,12 +181,12 @@ class PlannedLinks(FastPath):
         return sent.arrive if isinstance(sent, Transmission) else at
 
     def _on_ready(self, host: Host, other: Host, link: Link) -> None:
-        host.links[link.id] = link
+        self._attach(host, link)
         self.up_count += link.id in other.links
         self._simulator.deliver(host, LinkUp(link.id, other.id, link.ends[0] == host.index))
 
     def _on_contact_end(self, host: Host, link: Link) -> None:
-        del host.links[link.id]
+        self._detach(host, link.id)
         self.up_count -= link.id in self._host_at(link, 1 - link.side(host.index)).links
         self._simulator.deliver(host, LinkDown(link.id, "contact-ended"))
 

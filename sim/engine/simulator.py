@@ -138,6 +138,8 @@ class Simulator(ABC):
         self.hosts: dict[str, Host] = {}
         self.hosts_by_index: list[Host] = []
         self._hosts_by_id: dict[NodeId, Host] = {}
+        self.changed_hosts: set[int] = set()
+        """The indices of the hosts whose node or clock may have changed since the last census."""
         self.destroyed: set[str] = set()
         """The names of the hosts that are permanently lost, and never start again."""
         self.revoked: set[str] = set()
@@ -198,6 +200,11 @@ class Simulator(ABC):
         """Return a node's name, or its id if the node is unknown."""
         host = self._hosts_by_id.get(node)
         return host.name if host else node
+
+    def crash(self, host: Host) -> None:
+        """Discard a host's node and all its volatile state, without telling any other host."""
+        self.changed_hosts.add(host.index)
+        host.crash()
 
     def replace_rows(self, host: Host, rows: dict[str, bytes]) -> None:
         """Replace the database of a node that is down with an older or empty one."""
@@ -316,7 +323,11 @@ class Simulator(ABC):
 
         A new wake-up is queued only if it is earlier than the pending one. A wake-up that comes too
         early reschedules itself, and superseded ones are ignored.
+
+        Every change of a running node or of its clock must end with this call, which therefore
+        also marks the host for the next census.
         """
+        self.changed_hosts.add(host.index)
         host.deadline = deadline
         if deadline is None:
             return

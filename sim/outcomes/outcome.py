@@ -262,7 +262,7 @@ class TimelineEvent(msgspec.Struct, frozen=True):
     nodes: tuple[str, ...] = ()
 
 
-class Sample(msgspec.Struct, frozen=True, array_like=True):
+class Sample(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One measurement of one metric at one instant, which is a row of `samples.csv`."""
 
     at: Instant

@@ -1,8 +1,7 @@
 """Periodic measurements of nodes and links, from which metrics over time are computed.
 
-`samples_of` turns a `Census` into samples, and `SampleLog` keeps those. `NodeCensus` takes the
-census of the nodes in this process, and `census_of` combines `NodeSnapshot`s from several
-processes.
+`samples_of` turns a `Census` into samples, and `SampleLog` keeps those. `census_of` combines
+`NodeSnapshot`s from several processes into a census. A simulator's is in `node_census.py`.
 """
 
 from __future__ import annotations
@@ -12,18 +11,13 @@ from typing import NamedTuple, TypeAlias
 
 import msgspec
 
-from meshd.core.roster import Roster
 from meshd.node.node import Node
 from meshd.orbits.contacts import ContactPlan
 from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
 from protocols.types import Instant, NodeId, PacketId
-from sim.engine.host import Host
 from sim.outcomes.outcome import Sample
 from sim.outcomes.recorder import packets_held_by
-
-_NOBODY: frozenset[NodeId] = frozenset()
-"""The empty set of nodes, shared to avoid an allocation for each node in a census."""
 
 Pair: TypeAlias = tuple[str, str]
 """The names of the nodes at the two ends of a link."""
@@ -112,9 +106,14 @@ def _supply(node: Node, now: Instant) -> dict[str, float]:
     supply = node.scheduler.runner.supply
     if not isinstance(supply, SolarSupply):
         return {}
+    charge, temperature_k = charge_and_temperature(supply, now)
+    return {"charge": charge, "temperature_k": temperature_k}
+
+
+def charge_and_temperature(supply: SolarSupply, now: Instant) -> tuple[float, float]:
+    """Return a spacecraft's state of charge, from 0 to 1, and its temperature in kelvins."""
     state = supply.view(now)
-    charge = state.charge_j / supply.craft.battery_j
-    return {"charge": charge, "temperature_k": state.temperature_k}
+    return state.charge_j / supply.craft.battery_j, state.temperature_k
 
 
 def census_of(snapshots: Sequence[NodeSnapshot], planned: Sequence[Pair]) -> Census:
@@ -132,78 +131,6 @@ def census_of(snapshots: Sequence[NodeSnapshot], planned: Sequence[Pair]) -> Cen
         },
         learned_at=max((each.learned_at for each in snapshots), default=0),
     )
-
-
-class NodeCensus:
-    """Takes the census of simulated hosts directly, in time linear in their nodes and links.
-
-    If `has_work` is false, shards and batteries are not read.
-    """
-
-    def __init__(
-        self,
-        hosts: Sequence[Host],
-        plan: ContactPlan | None,
-        cables: Sequence[Pair] = (),
-        *,
-        has_work: bool,
-    ) -> None:
-        self._hosts = hosts
-        self._plan = plan
-        self._cables = cables
-        self._has_work = has_work
-
-    def take(self, now: Instant) -> Census:
-        nodes = {host.config.name: host.node for host in self._hosts if host.node}
-        held = {name: len(node.forwarder.tables().custody.packets) for name, node in nodes.items()}
-        workers = nodes if self._has_work else {}
-        shards = {name: len(node.scheduler.runner.view()) for name, node in workers.items()}
-        supplies = {name: _supply(node, now) for name, node in workers.items()}
-        return Census(
-            len(nodes),
-            *self._count_links(nodes, now),
-            self._known_share(),
-            held={name: count for name, count in held.items() if count},
-            shards={name: count for name, count in shards.items() if count},
-            supplies={n: (s["charge"], s["temperature_k"]) for n, s in supplies.items() if s},
-            learned_at=max(map(_learned_at, self._hosts), default=0),
-        )
-
-    def _count_links(self, nodes: Mapping[str, Node], now: Instant) -> tuple[int, int]:
-        planned = up = 0
-        for a, b in planned_pairs(self._plan, self._cables, now):
-            near = nodes.get(a)
-            far = nodes.get(b)
-            if near is not None and far is not None:
-                planned += 1
-                if near.neighbours.ready_link(far.config.node):
-                    up += far.neighbours.ready_link(near.config.node) is not None
-        return planned, up
-
-    def _known_share(self) -> float:
-        everyone = frozenset(host.config.node for host in self._hosts)
-        is_whole: dict[Roster, bool] = {}
-        unknown: dict[NodeId, frozenset[NodeId]] = {}
-        for node in (host.node for host in self._hosts if host.node):
-            roster = node.router.directory.roster
-            me = node.config.node
-            if roster not in is_whole:
-                is_whole[roster] = everyone <= roster.members.keys()
-            lacking = (
-                _NOBODY
-                if is_whole[roster]
-                else node.router.directory.unknown_among(everyone) - {me}
-            )
-            unknown[me] = lacking
-        return known_share(unknown)
-
-
-def _learned_at(host: Host) -> Instant:
-    """Return the true time at which a host's node last learned of another; 0 if it is down."""
-    if host.node is None:
-        return 0
-    at = host.node.router.directory.grew_at
-    return at if host.clock is None else host.clock.true_time_of(at)
 
 
 def samples_of(census: Census, now: Instant) -> Iterator[Sample]:
@@ -235,8 +162,8 @@ def samples_of(census: Census, now: Instant) -> Iterator[Sample]:
         heats = {name: kelvins - ZERO_CELSIUS_K for name, (_, kelvins) in census.supplies.items()}
         yield Sample(now, "charge_share_least", "", min(charges.values()))
         yield Sample(now, "temperature_c_most", "", max(heats.values()))
-        yield from (Sample(now, "charge_share", name, value) for name, value in charges.items())
-        yield from (Sample(now, "temperature_c", name, value) for name, value in heats.items())
+        yield from [Sample(now, "charge_share", name, value) for name, value in charges.items()]
+        yield from [Sample(now, "temperature_c", name, value) for name, value in heats.items()]
 
 
 def count_links(snapshots: Mapping[str, NodeSnapshot], pairs: Sequence[Pair]) -> tuple[int, int]:
@@ -290,7 +217,7 @@ class SampleLog:
 
     def add(self, census: Census, now: Instant) -> None:
         """Add the samples of a census. They replace those of a census at the same instant."""
-        if any(sample.at == now for sample in self.samples[self._latest]):
+        if self._latest.stop and self.samples[self._latest.start].at == now:
             del self.samples[self._latest]
         self.observe(census, now)
         begin = len(self.samples)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from heapq import heappop, heappush
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -37,16 +38,37 @@ _IDLE = _Totals()
 
 
 class TrafficSampler:
-    """Measures throughput and link utilisation from the bytes sent since the previous sample."""
+    """Measures throughput and link utilisation from the bytes sent since the previous sample.
 
-    def __init__(self, start: Instant, interval_ns: Duration) -> None:
+    A sample reads only the links that have changed, so idle links cost nothing.
+
+    Args:
+        links: The growing list of all links, in the order of their ids, which start at 1.
+        hosts: The hosts by index.
+        changed: The set to which the simulator adds each link that sends, comes up or goes down.
+            The sampler removes the links that it has no need to read again.
+    """
+
+    def __init__(
+        self,
+        links: Sequence[Link],
+        hosts: Sequence[Host],
+        changed: set[LinkId],
+        start: Instant,
+        interval_ns: Duration,
+    ) -> None:
+        self._links = links
+        self._hosts = hosts
+        self._changed = changed
         self._at = start
         self._window_min_ns = min(WINDOW_MIN_NS, interval_ns)
         self._totals: dict[LinkId, _Totals] = {}
+        self._up: set[LinkId] = set()
+        """The links that are up at their dialler and whose contact has not ended."""
+        self._finishes: list[tuple[Instant, LinkId]] = []
+        """A min-heap of the times at which the contacts of the links in `_up` end."""
 
-    def sample(
-        self, links: Iterable[Link], hosts: Sequence[Host], now: Instant
-    ) -> Iterator[Sample]:
+    def sample(self, now: Instant) -> Iterator[Sample]:
         """Yield the mesh's throughput and link utilisation since the previous sample.
 
         The samples are `traffic_bytes_s`, `link_utilisation_mean` and `link_utilisation_worst`. A
@@ -63,33 +85,54 @@ class TrafficSampler:
         bytes_sent = 0.0
         shares = []
         busy: dict[str, float] = {}
-        for link in links:
-            added = self._added_since(link, since, now)
-            if added != _IDLE:
-                bytes_sent += added.sent
-                both = self._utilisation(link, added, since, now)
-                shares.append(max(both))
-                for side in (side for side in (0, 1) if both[side] >= RECORDED_SHARE_MIN):
+        hosts = self._hosts
+        changed = self._take_changed(now)
+        idle_count = len(self._up)
+        for link in changed:
+            added = self._added(link, now)
+            if added == _IDLE:
+                continue
+            idle_count -= link.id in self._up
+            bytes_sent += added.sent
+            both = self._utilisation(link, added, since, now)
+            shares.append(max(both))
+            for side in (0, 1):
+                if both[side] >= RECORDED_SHARE_MIN:
                     # A pair of nodes has several links in one interval if it has reconnected.
                     name = f"{hosts[link.ends[side]].name}>{hosts[link.ends[1 - side]].name}"
                     busy[name] = max(both[side], busy.get(name, 0.0))
-            elif link.id in hosts[link.ends[0]].links and link.channel.open_at(now):
-                shares.append(0.0)
+        mean = sum(shares) / max(1, len(shares) + idle_count)
         yield Sample(now, "traffic_bytes_s", "", bytes_sent * SECOND / (now - since))
-        yield Sample(now, "link_utilisation_mean", "", sum(shares) / max(1, len(shares)))
-        yield Sample(now, "link_utilisation_worst", "", max(shares, default=0.0))
+        yield Sample(now, "link_utilisation_mean", "", mean)
+        yield Sample(now, "link_utilisation_worst", "", max([0.0, *shares]))
         yield from (Sample(now, DIRECTION_UTILISATION, name, busy[name]) for name in sorted(busy))
 
-    def _added_since(self, link: Link, since: Instant, now: Instant) -> _Totals:
+    def _take_changed(self, now: Instant) -> list[Link]:
+        """Return the changed links in the order of their ids, and bring `_up` up to date."""
+        while self._finishes and self._finishes[0][0] <= now:
+            self._up.discard(heappop(self._finishes)[1])
+        links = [self._links[number - 1] for number in sorted(self._changed)]
+        self._changed.clear()
+        for link in links:
+            out, back = link.transmitters
+            if out.free_at >= now or back.free_at >= now:
+                self._changed.add(link.id)  # It goes on sending after this sample.
+            if not (link.id in self._hosts[link.ends[0]].links and link.channel.open_at(now)):
+                self._up.discard(link.id)
+            elif link.id not in self._up:
+                self._up.add(link.id)
+                if link.channel.finish is not None:
+                    heappush(self._finishes, (link.channel.finish, link.id))
+        return links
+
+    def _added(self, link: Link, now: Instant) -> _Totals:
         """Return how much a link's totals have grown since the previous sample."""
-        out, back = link.transmitters
-        if out.free_at < since and back.free_at < since and link.id in self._totals:
-            return _IDLE  # Most links of a large mesh are idle.
         before = self._totals.get(link.id, _IDLE)
         sent = link.sent_bytes(0, now) + link.sent_bytes(1, now)
-        totals = _Totals(sent, link.busy_bytes(0, now), link.busy_bytes(1, now))
-        self._totals[link.id] = totals
-        return _Totals(*(new - old for new, old in zip(totals, before, strict=True)))
+        out = link.busy_bytes(0, now)
+        back = link.busy_bytes(1, now)
+        self._totals[link.id] = _Totals(sent, out, back)
+        return _Totals(sent - before.sent, out - before.busy_out, back - before.busy_back)
 
     def _utilisation(
         self, link: Link, added: _Totals, since: Instant, now: Instant
@@ -98,11 +141,13 @@ class TrafficSampler:
         channel = link.channel
         finish = now if channel.finish is None else min(now, channel.finish)
         begin = min(max(since, link.up_at), finish - self._window_min_ns)
-        edges = (begin, *(at for at, _ in channel.later_rates if begin < at < finish), finish)
-        out_bits, back_bits = (
-            sum(channel.rate_at(a, side) * (b - a) for a, b in pairwise(edges)) / SECOND
-            for side in (0, 1)
-        )
+        changes = [at for at, _ in channel.later_rates if begin < at < finish]
+        out_bits = back_bits = 0.0
+        for a, b in pairwise((begin, *changes, finish)):
+            out_bits += channel.rate_at(a, 0) * (b - a)
+            back_bits += channel.rate_at(a, 1) * (b - a)
+        out_bits /= SECOND
+        back_bits /= SECOND
         # The last frame of a contact may end a little after it.
         return min(1.0, 8 * added.busy_out / out_bits), min(1.0, 8 * added.busy_back / back_bits)
 
