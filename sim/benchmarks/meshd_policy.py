@@ -117,7 +117,7 @@ class SubmitterBroker(ResourceBroker):
     """The daemon's broker at a node that submits jobs, fed with the benchmark's beacons."""
 
     def __init__(
-        self, run: PlacementRun, home: int, router: Router, rule: OwnPlacement | None
+        self, run: PlacementRun, home: int, router: Router, rule: UserFunction | None
     ) -> None:
         self._run = run
         self._home = home
@@ -128,8 +128,9 @@ class SubmitterBroker(ResourceBroker):
         rng = random_stream(run.seed, "judge", "auctions", home)
         constraints = PlacementConstraints(router)
         estimates = run.estimates[home]
+        own = None if rule is None else OwnPlacement(rule, rng)
         super().__init__(
-            names[home], self.loads, constraints, costs, rng, REAL_TIME, rule, estimates
+            names[home], self.loads, constraints, costs, rng, REAL_TIME, own, estimates
         )
         for name, host in zip(names, run.hosts, strict=True):
             idle = Beacon(host.slots, 0, 0, 0, host.speed, (KIND,))
@@ -171,7 +172,7 @@ class MeshdPolicy(PlacementPolicy):
     def __init__(self, run: PlacementRun, rule: UserFunction | None = None) -> None:
         self._run = run
         self._names = [NodeId(str(node)) for node in range(len(run.hosts))]
-        self._rule = None if rule is None else OwnPlacement(rule)
+        self._rule = rule
         order = np.argsort(run.mesh.delay_ns, axis=1, kind="stable")
         self._near: list[list[int]] = order[:, 1 : VICTIMS_MAX + 1].tolist()
         self._routers = [self._router(node) for node in range(len(run.hosts))]
@@ -200,6 +201,9 @@ class MeshdPolicy(PlacementPolicy):
         self._check_progress(now)
         broker = self._submitters[home]
         broker.read_beacons(now, self.uses_power)
+        for shard in shards:
+            if shard.node >= 0:
+                self._tell_rule(shard, shard.node, "lease-expired", 0, now)
         trips_ns = []
         for effect in broker.request(self._request(shards), now):
             assert isinstance(effect, PayloadOffered)
@@ -219,7 +223,7 @@ class MeshdPolicy(PlacementPolicy):
         """Describe some shards of one job as its coordinator would."""
         world = self._run.world
         job = shards[0].job
-        name = JobId(str(id(job)))
+        name = _id_of(job)
         self._jobs[name] = job
         own = tuple(ShardSpec(INPUT, weight=shard.estimate_ns / SECOND) for shard in job.shards)
         spec = JobSpec(
@@ -233,7 +237,14 @@ class MeshdPolicy(PlacementPolicy):
         numbers = tuple(job.shards.index(shard) for shard in shards)
         sink = self._names[job.home]
         return PlacementRequest(
-            name, spec, spec, numbers, sink, own=dict(enumerate(own)), waiting=len(shards)
+            name,
+            spec,
+            spec,
+            numbers,
+            sink,
+            own=dict(enumerate(own)),
+            waiting=len(shards),
+            soft_deadline=job.at + job.deadline_ns,
         )
 
     def _check_progress(self, now: Instant) -> None:
@@ -243,7 +254,7 @@ class MeshdPolicy(PlacementPolicy):
         first_by = max(first_at, min(world.warm_ns, first_at + FIRST_SHARD_NS))
         if self._rule and now > (SPANS_MAX * world.span_ns if self._run.messages else first_by):
             problem = f"still leaves shards unplaced after {now / SECOND:.0f} s"
-            raise self._rule.function.error(f"{problem} in the world {world.name}")
+            raise self._rule.error(f"{problem} in the world {world.name}")
 
     def _announce(self, home: int, node: int, size_bytes: int, now: Instant) -> Duration:
         """Announce a transfer to each link from `home` to `node`, and return the longest queue
@@ -301,6 +312,16 @@ class MeshdPolicy(PlacementPolicy):
 
     def on_finished(self, home: int, node: int, shard: BenchmarkShard, now: Instant) -> None:
         self._submitters[home].loads.on_ended(self._names[node], shard)
+        self._tell_rule(shard, node, "ok", shard.ran_ns, now)
+
+    def _tell_rule(
+        self, shard: BenchmarkShard, node: int, code: str, run_ns: Duration, now: Instant
+    ) -> None:
+        """Report how a shard fared to the submitter's instance of a user's rule, if any."""
+        job = shard.job
+        if rule := self._submitters[job.home].rule:
+            key = _id_of(job), job.shards.index(shard)
+            rule.on_outcome(key, self._names[node], code, run_ns, now)
 
     # --- stealing -------------------------------------------------------------------------------
 
@@ -359,6 +380,11 @@ class MeshdPolicy(PlacementPolicy):
         self._offer(shard, move, now)
         run.messages += 1
         run.call_at(run.mesh.arrival(home, node, now), run.release, key, node)
+
+
+def _id_of(job: BenchmarkJob) -> JobId:
+    """Return the id under which a broker knows a benchmark job."""
+    return JobId(str(id(job)))
 
 
 class MeshdWithoutPower(MeshdPolicy):

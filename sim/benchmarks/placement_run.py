@@ -259,7 +259,8 @@ class PlacementRun:
             return speed is not None
 
         for key in self.schedules[node].start(now, affords):
-            self.call_at(now + round(key[0].work_ns / speeds[key]), self._ended, key, node)
+            key[0].ran_ns = round(key[0].work_ns / speeds[key])
+            self.call_at(now + key[0].ran_ns, self._ended, key, node)
         self._update_power(node, now)
 
     def _update_power(self, node: int, now: Instant) -> None:

@@ -125,6 +125,8 @@ class BenchmarkShard:
     """Number of the shard's current placement attempt. Messages of other attempts are ignored."""
     node: int = -1
     """Satellite to which the shard was last offered, or -1 before the first offer."""
+    ran_ns: Duration = 0
+    """Time that the shard's latest run takes on its satellite."""
 
 
 @dataclass(slots=True, eq=False)

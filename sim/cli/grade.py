@@ -32,8 +32,10 @@ from meshd.orbits.contacts.plan_builder import LaserCounts
 from meshd.orbits.sky import Sky, format_time, parse_duration
 from meshd.orbits.sky.walker import WALKER_EPOCH
 from meshd.queries.timeline import check_step
+from meshd.scheduler.placement.own_rule import PARAMETERS as PLACEMENT
 from protocols.errors import InputError
 from sim.benchmarks.grading import BUILT_IN_RULES, Exam, Grade
+from sim.cli.judge import grade_placement
 
 CITIES = "London,New York,Los Angeles,Sao Paulo,Lagos,Johannesburg,Delhi,Singapore,Tokyo,Sydney"
 """Ground stations that exchange packets if `--stations` is not given."""
@@ -84,6 +86,7 @@ Seed = Annotated[int, typer.Option(help="Random seed for sampling the station pa
 
 
 def grade(
+    command: typer.Context,
     file: Function,
     constellation: Constellation = None,
     catalog: Catalog = None,
@@ -96,15 +99,21 @@ def grade(
     seed: Seed = 1,
     json: Json = False,
 ) -> None:
-    """Benchmark your own link policies and routing rules.
+    """Benchmark your own link policies, routing rules and placement rules.
 
     Your functions and the built-in ones carry the same packets, and are compared by delivery,
     stretch, hop count, route changes and CPU time. A function with the parameters (sky, at) is a
     link policy, which chooses the inter-satellite links. A function with (view, here, destination)
     is a routing rule. Without --stations, the packets travel between ten large cities.
 
+    A rule with (view, shard) is a placement rule, and gets one run of `meshsim judge`.
+
     Example: meshsim grade mine.py --constellation iridium --for 1h
     """
+    if placement := _placement_rules(file):
+        _refuse_packet_options(command)
+        grade_placement(placement, constellation, catalog, link or [], seed, json)
+        return
     policies, rules = _functions(file)
     preset = constellation or (None if catalog else "starlink-1")
     settings = link or []
@@ -139,6 +148,27 @@ def _print_grades(grades: list[Grade], pairs: int, every: str, start: str, json:
             print_status(f"meshsim: warning: {name}: {own.describe()}")
 
 
+def _placement_rules(text: str) -> list[UserFunction]:
+    """Return the placement rules in `FILE.py[:NAME]`, unless it has other things to grade too."""
+    file, name = split_function_name(text)
+    if not file.endswith(".py"):
+        return []
+    found = functions_in(file, read_user_text(Path(file), SETTINGS_BYTES_MAX))
+    chosen = {each: parameters for each, parameters in found.items() if name in ("", each)}
+    kinds = {(len(parameters), "".join(parameters[:1])) for parameters in chosen.values()}
+    if kinds & {(2, "sky"), (3, "view")}:
+        return []
+    return [read_user_function(f"{file}:{each}") for each in chosen if chosen[each] == PLACEMENT]
+
+
+def _refuse_packet_options(command: typer.Context) -> None:
+    """Raise InputError "usage" if an option was given that only concerns the test packets."""
+    for option in command.command.params:
+        is_of_packets = option.name in ("stations", "start", "duration", "every", "pairs")
+        if is_of_packets and (command.params[str(option.name)] or None) != option.default:
+            raise InputError("usage", f"{option.opts[0]} does not apply to a placement rule")
+
+
 def _functions(text: str) -> tuple[list[UserFunction], list[UserFunction]]:
     """Return the link policies and the routing rules in `FILE.py` or `FILE.py:FUNCTION`.
 
@@ -158,10 +188,13 @@ def _functions(text: str) -> tuple[list[UserFunction], list[UserFunction]]:
         kind = len(parameters), "".join(parameters[:1])
         if name:
             kind = next((known for known in kinds if known[0] == len(parameters)), kind)
-        if kind in kinds and name in ("", each):
-            kinds[kind].append(read_user_function(f"{file}:{each}"))
+        function = read_user_function(f"{file}:{each}")
+        is_helper = not name and kind == (2, "sky") and function.is_class
+        if kind in kinds and name in ("", each) and not is_helper:
+            kinds[kind].append(function)
         elif not name:
-            print_status(f"meshsim: {each}({', '.join(parameters)}) is not graded")
+            advice = f"; grade it alone, as {function}" if parameters == PLACEMENT else ""
+            print_status(f"meshsim: {each}({', '.join(parameters)}) is not graded{advice}")
     if not any(kinds.values()):
         forms = "def NAME(sky, at) or def NAME(view, here, destination)"
         raise InputError("bad-function", f"{text} has nothing to grade: write {forms}")

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from meshd.base.intake.functions import UserFunction
 from meshd.cli.output import Catalog, Json, LinkRules, print_table
 from meshd.host.adapters.terminal import print_json, print_line, print_status, working
 from meshd.host.adapters.user_files import read_user_function
@@ -41,6 +42,9 @@ HEADINGS = (
     "battery",
 )
 """Column headings of the table of results."""
+
+GRADED_WORLD = "80%"
+"""The workload on which `meshsim grade` compares placement rules."""
 
 Seeds = Annotated[
     int,
@@ -128,6 +132,25 @@ def judge(
         _show(rows, seeds)
 
 
+def grade_placement(
+    rules: list[UserFunction],
+    constellation: str | None,
+    catalog: list[str] | None,
+    link: list[str],
+    seed: int,
+    json: bool,
+) -> None:
+    """Compare placement rules with the built-in one in a single run, for `meshsim grade`."""
+    policies: list[str | UserFunction] = [ORACLE, "meshd", "random", *map(check_placement, rules)]
+    layout = _layout(constellation, catalog, link)
+    with working("grading the placement rules"):
+        (runs,) = run_all([GRADED_WORLD], policies, [FIRST_HELD_OUT_SEED + seed], 1, layout)
+    if json:
+        print_json({"placement": score_rows(runs)})
+    else:
+        _show(score_rows(runs), 1, "meshsim judge --placement with ")
+
+
 def _layout(constellation: str | None, catalog: list[str] | None, link: list[str]) -> Layout | None:
     """Return the network of the chosen constellation, or None if none was chosen."""
     from sim.research.study import open_study
@@ -158,7 +181,7 @@ def _select(text: str, known: list[str], what: str) -> list[str]:
     return [name for name in known if name in names] or known
 
 
-def _show(rows: list[ScoreRow], seeds: int) -> None:
+def _show(rows: list[ScoreRow], seeds: int, command: str = "") -> None:
     table = []
     world = ""
     with_batteries = {row.world for row in rows if row.battery}
@@ -183,7 +206,8 @@ def _show(rows: list[ScoreRow], seeds: int) -> None:
         f"Values are medians over {seeds} seeds, with the 95 % confidence interval (paired by "
         "seed) in brackets."
         if seeds >= SEEDS_NEEDED
-        else f"Values are medians. For confidence intervals, use --seeds {SEEDS_NEEDED} or more.",
+        else f"Values are medians. For confidence intervals, use {command}--seeds {SEEDS_NEEDED} "
+        "or more.",
         "late: jobs that missed their deadline.",
         "battery: share of the energy for work that came from batteries.",
     )

@@ -72,6 +72,7 @@ SECTIONS = {
             "placement_view": "the `view` of a placement rule",
             "node": "an item of `view.nodes`",
             "shard": "the `shard` of a placement rule",
+            "placement_result": "the `result` that a placement rule's `on_result` receives",
         },
     ),
     "The pytest plugin": (

@@ -57,6 +57,7 @@ HANDED = {
     "placement_view": "meshd.scheduler.placement.own_rule:PlacementView",
     "node": "meshd.scheduler.placement.own_rule:PlacementNode",
     "shard": "meshd.scheduler.placement.own_rule:PlacementShard",
+    "placement_result": "meshd.scheduler.placement.own_rule:PlacementResult",
     "sim_clock": "sim.drivers.clocks:SimClock",
 }
 """The objects that users' code is handed. Their members are offered, but not their classes."""

@@ -1,9 +1,9 @@
 """Loads users' Python functions and classes, which settings refer to as in `mine.py:greedy`.
 
 A `UserFunction` holds the source text of its file, so it can be sent to other processes and
-compared by content. None of the user's code runs until `load`, `load_factory` or `is_class` is used.
-Call that code inside `UserFunction.running`, which reports its exceptions and keeps its output off
-standard output.
+compared by content. None of the user's code runs until `load`, `load_factory` or `is_class` is
+used. Call that code inside `UserFunction.running`, which reports its exceptions, keeps its output
+off standard output, and warns of a rule that keeps state in its module.
 """
 
 from __future__ import annotations
@@ -22,6 +22,8 @@ from random import Random
 from types import ModuleType
 from typing import Any, TypeGuard
 
+from meshd.base.escaping import for_terminal
+from meshd.base.intake.module_state import ModuleState
 from meshd.base.names import did_you_mean
 from protocols.errors import InputError
 
@@ -30,6 +32,18 @@ CODE = "bad-function"
 
 _IN_USER_CODE = ContextVar("in_user_code", default=False)
 """Whether the current thread or task is inside `output_to_stderr`."""
+
+_USE_A_CLASS = (
+    "To keep state on each node or draw random numbers, write the rule as a class that sets "
+    "attributes of self in __init__(self, rng)"
+)
+"""The advice in each message about a rule's state."""
+
+_STATES: dict[UserFunction, ModuleState] = {}
+"""The state of the module in which each routing or placement rule was last loaded."""
+
+_CHANGED: dict[UserFunction, str] = {}
+"""The variables that each rule was seen to change in its module, of which the user was warned."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +92,8 @@ class UserFunction:
 
         The factory takes the node's random generator. For a class it returns a new instance, whose
         constructor gets the generator if it requires an argument or has one named `rng`. For a
-        plain function it returns that function.
+        plain function it returns that function. From now on, `running` prints one warning if the
+        rule changes a variable of its module or an attribute of a class.
 
         Args:
             *parameters: The names of the positional arguments that the rule must accept.
@@ -88,6 +103,7 @@ class UserFunction:
                 fails or the instance has the wrong signature.
         """
         found = self._execute()
+        _STATES[self] = ModuleState(sys.modules[self._module_name])
         listed = ", ".join(parameters)
         if not _is_rule_class(found):
             if _accepts(found, *parameters):
@@ -103,9 +119,13 @@ class UserFunction:
 
         return make
 
+    @property
+    def _module_name(self) -> str:
+        return f"meshd_user_{self.digest}"
+
     def _execute(self) -> Callable[..., Any]:
         """Execute the file in a new module, and return the callable that has this name."""
-        module = ModuleType(f"meshd_user_{self.digest}")
+        module = ModuleType(self._module_name)
         module.__file__ = self.file
         sys.modules[module.__name__] = module  # `dataclass` looks up the defining module here
         with self.running("while the file was loaded"):
@@ -130,6 +150,32 @@ class UserFunction:
         """Return a "bad-function" error whose message starts with this function's file and name."""
         return InputError(CODE, f"{self} {message}")
 
+    def unrepeatable(self, what: str) -> InputError:
+        """Return the error for a rule that gave two answers to one question, with the likely cause.
+
+        Args:
+            what: The start of the message, such as "chose another node".
+        """
+        if self.is_class:
+            rule = (
+                "a class must depend only on its calls and its rng, not on time or other randomness"
+            )
+            return self.error(f"{what} when asked again: {rule}")
+        rule = "it must depend only on its arguments, not on randomness, time or earlier calls"
+        cause = f", but it keeps state in {_CHANGED[self]}" if self in _CHANGED else ""
+        return self.error(f"{what} when asked again: {rule}{cause}. {_USE_A_CLASS}")
+
+    def _warn_of_state(self) -> None:
+        """Print a warning the first time that the rule is seen to have changed its module."""
+        state = _STATES.get(self)
+        if state and self not in _CHANGED and state.is_due() and (names := state.changed()):
+            _CHANGED[self] = ", ".join(names)
+            warning = (
+                f"warning: {self} keeps state in its module: {_CHANGED[self]}. Simulated nodes may "
+                f"share it, but daemons never do, so only a cache is safe there. {_USE_A_CLASS}."
+            )
+            sys.stderr.write(for_terminal(warning) + "\n")
+
     @contextmanager
     def running(self, when: str | Callable[[], str]) -> Iterator[None]:
         """Convert any exception from user code into an `InputError` that gives the file and line.
@@ -143,6 +189,7 @@ class UserFunction:
         try:
             with output_to_stderr():
                 yield
+            self._warn_of_state()
         except (Exception, SystemExit) as error:
             frames = traceback.extract_tb(error.__traceback__)
             lines = [frame.lineno for frame in frames if frame.filename == self.file]

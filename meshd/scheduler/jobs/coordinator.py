@@ -129,13 +129,13 @@ class JobCoordinator:
         self._replicator = replicator
         """The Raft replication of job records, or None if jobs are never replicated."""
         self.store = JobStore(me)
-        self._leases = Leases(me, router, loads, self.store, replicator)
+        rule = OwnPlacement(placement, rng, router.directory.name_of) if placement else None
+        self._leases = Leases(me, router, loads, self.store, replicator, rule)
         self._sink_failover = SinkFailover(
             me, router, self.store, self._leases, replicator, is_revoked
         )
         self._constraints = constraints = PlacementConstraints(router)
         transfer_costs = TransferCosts(me, router)
-        rule = OwnPlacement(placement, router.directory.name_of) if placement else None
         self.broker = ResourceBroker(me, loads, constraints, transfer_costs, rng, router.pace, rule)
         voters = LastVoters(loads, constraints)
         batcher = None if rule else ShardBatcher(router, loads, constraints)
@@ -648,10 +648,10 @@ class JobCoordinator:
         if job.awaits_acceptance:
             reports.append(ReportJob(job.name, "refused", code=row.code))
         effects: list[Effect] = [self.store.end(job, row), *reports]
-        self.broker.cancel(job.name)
         code = row.code if row.code in JOB_END_CODES else JOB_ENDED
         for shard, _ in job.rows_held():
             effects += self._leases.release(job, shard, code, now)
+        self.broker.cancel(job.name)
         return [*effects, *self._end_children(job, now), *map(BlobUnwanted, job.pinned_blobs)]
 
 

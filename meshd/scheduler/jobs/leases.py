@@ -16,7 +16,7 @@ from typing import assert_never
 
 from msgspec.structs import replace
 
-from meshd.core import Effect, PayloadLost, ReportJob
+from meshd.core import Effect, Note, PayloadLost, ReportJob
 from meshd.routing.router import Router
 from meshd.scheduler.jobs import stages, verification
 from meshd.scheduler.jobs.checkpoints import Checkpoints
@@ -39,8 +39,10 @@ from meshd.scheduler.placement.estimates import claimed_ns
 from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
+from meshd.scheduler.placement.own_rule import OwnPlacement
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import SHARDS_MAX
+from protocols.errors import InputError
 from protocols.features import WORKERS_2
 from protocols.guard import Members
 from protocols.job import (
@@ -65,7 +67,7 @@ from protocols.job import (
     ShardMessage,
 )
 from protocols.jobspec import DEFAULT_PRIORITY, RETRIES
-from protocols.types import SECOND, Instant, JobId, NodeId
+from protocols.types import SECOND, Duration, Instant, JobId, NodeId
 
 DELIVERY_NS = 20 * SECOND
 """Time that a sink has to acknowledge a result announcement, on top of the round-trip time."""
@@ -97,7 +99,9 @@ class Leases:
         loads: LoadTable,
         store: JobStore,
         replicator: JobReplicator | None,
+        rule: OwnPlacement | None = None,
     ) -> None:
+        self._rule = rule
         self._me = me
         self._router = router
         self._loads = loads
@@ -265,7 +269,8 @@ class Leases:
             case CheckpointSaved():
                 return self.checkpoints.on_saved(job, source, message)
             case Finished():
-                return self._on_finished(job, message, now)
+                told = self._tell_rule(job, shard, message.code, now, message.wall_ns)
+                return [*told, *self._on_finished(job, message, now)]
             case ResultStored():
                 if phase is not Phase.FINISHED:
                     return []
@@ -438,7 +443,7 @@ class Leases:
         assert row.holder is not None
         self._loads.on_ended(row.holder, (job.name, shard))
         job.watches[shard].on_lost_behind_gap(row.holder, row.epoch)
-        return [self._requeue(job, shard, code, now)]
+        return [*self._tell_rule(job, shard, code, now), self._requeue(job, shard, code, now)]
 
     def reclaim(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
         """Revoke a shard's lease for the reason `code`, and queue the shard for placement."""
@@ -462,7 +467,22 @@ class Leases:
             return []
         self._loads.on_ended(row.holder, (job.name, shard))
         job.watches[shard].on_released(row.holder)
-        return [self._messenger.send(row.holder, Release(job.name, shard, row.epoch, code), now)]
+        sent = self._messenger.send(row.holder, Release(job.name, shard, row.epoch, code), now)
+        return [sent, *self._tell_rule(job, shard, code, now)]
+
+    def _tell_rule(
+        self, job: ActiveJob, shard: int, code: str, now: Instant, run_ns: Duration = 0
+    ) -> list[Effect]:
+        """Report how a shard fared to a user's placement rule, and fail the job if that fails."""
+        holder = job.shards[shard].holder
+        if self._rule is None or holder is None:
+            return []
+        try:
+            self._rule.on_outcome((job.name, shard), holder, code, run_ns, now)
+        except InputError as error:
+            job.fail(error.code)
+            return [Note(error.code, {"job": job.name, "message": error.message})]
+        return []
 
     # --- pipelines ------------------------------------------------------------------------------
 

@@ -27,7 +27,7 @@ from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
-from meshd.scheduler.placement.own_rule import OwnPlacement, PlacementShard
+from meshd.scheduler.placement.own_rule import OwnPlacement
 from meshd.scheduler.placement.request import USUAL, Lot, PlacementRequest
 from meshd.scheduler.placement.transfer_cost import TransferCosts
 from protocols.features import features_of
@@ -116,6 +116,8 @@ class ResourceBroker:
 
     def cancel(self, job: JobId) -> None:
         """Give up the deferred placements of a job that this node no longer runs."""
+        if self.rule is not None:
+            self.rule.forget(job)
         for _, shard, placement in self._deferred.pop(job, ()):
             assert placement.node is not None
             self._loads.on_ended(placement.node, (job, shard))
@@ -146,11 +148,7 @@ class ResourceBroker:
             else:
                 table = self.in_contact_time(table, part, eligible, now, self._loads.gaps)
             if self.rule is not None and not request.gangs:
-                described = [
-                    PlacementShard(request.spec.name, shard, lot.work_ns, lot.size_bytes)
-                    for shard, lot in zip(shards, lots, strict=True)
-                ]
-                choose = self.rule.chooser(described, eligible, table, now)
+                choose = self.rule.chooser(part, lots, eligible, table, now)
                 self._auctioneer.assign_by(choose, part, lots, table, now)
                 continue
             kind = request.work.kind

@@ -39,6 +39,8 @@ class PlacementRequest:
     deadline: Instant | None = None
     is_in_contact: bool = False
     """Whether only nodes that are in contact may be chosen."""
+    soft_deadline: Instant | None = None
+    """Time after which a job without a `deadline` counts as late. Only a user's rule sees it."""
 
     @property
     def heaviest(self) -> ShardSpec:
