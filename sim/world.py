@@ -767,7 +767,9 @@ def submit_job(world: World, asked: Submit, guardians: int = 0) -> JobId:
     """
     files = each_job_file(world.seed, asked, len(world.recorder.jobs))
     *inputs, model = (world.store(asked.source, data) for data in files)
-    spec = modelled_job(asked, world.host(asked.sink).id, inputs, model)
+    spec = modelled_job(
+        asked, world.host(asked.sink).id, inputs, model, lambda name: world.host(name).id
+    )
     spec = msgspec.structs.replace(spec, guardians=guardians or asked.guardians)
     strict_ns = parse_duration(asked.strict) if asked.strict else 0
     return world.submit(asked.source, spec, id=asked.id, strict_ns=strict_ns)

@@ -263,7 +263,9 @@ class LocalDaemonGroup:
             return None
         files = each_job_file(self._environment.run_seed, action, command.number)
         cids = [_store(daemon, data) for data in files]
-        spec = modelled_job(action, self._ids[action.sink], cids[:-1], cids[-1])
+        spec = modelled_job(
+            action, self._ids[action.sink], cids[:-1], cids[-1], self._ids.__getitem__
+        )
         daemon.driver.post(JobSubmitted(command.job, msgspec.msgpack.encode(spec)))
         return self.now
 

@@ -14,10 +14,13 @@ import msgspec
 import numpy as np
 
 from meshd.base.names import did_you_mean
+from meshd.network.letters.quotas import LANE_BYTES_MAX
 from meshd.orbits.sky import parse_duration
 from meshd.orbits.sky.regions import RADIUS_KM
+from protocols.bounds import LETTER_BYTES_MAX
 from protocols.types import SECOND, Instant, JobId
 from sim.drivers.scenario_runner import ScenarioRunner, calling_line
+from sim.engine.random_streams import random_stream
 from sim.outcomes.outcome import Arrival, JobOutcome, LetterOutcome, PacketOutcome
 from sim.scenario.actions import (
     ACTIONS,
@@ -62,6 +65,9 @@ class ExperimentMesh:
         self._mesh = runner.mesh
         self._is_unstarted = True
         """Whether an action at 0 s must first start the nodes, as an advance of time does."""
+        self._arrivals_rng = random_stream(runner.mesh.seed, "arrivals", "script")
+        self._transfers: dict[str, list[str]] = {}
+        """The ids of the letters that carry each transfer."""
         self.seed = runner.mesh.seed
         """The random seed of this run."""
         self.names = runner.setting.names
@@ -164,9 +170,8 @@ class ExperimentMesh:
         now = self.now
         timed = ScheduledAction(self._time_of(checked, at, now), checked)
         name = ""
-        for step in steps_of(
-            timed, runner.scenario, runner.setting, self.seed, "", self._runner.warn_at_line
-        ):
+        context = runner.scenario, runner.setting, self.seed
+        for step in steps_of(timed, *context, "", runner.warn_at_line, self._arrivals_rng):
             if step.at > now:
                 runner.schedule(step.at, step.action)
             else:
@@ -329,6 +334,33 @@ class ExperimentMesh:
         keys = {"size_bytes": size_bytes, "stream": stream, "lifetime": lifetime}
         return await self.do("post", source=source, to=destination, **keys)
 
+    async def transfer(
+        self, source: str, destination: str, size_bytes: int, *, lifetime: TimeSpan = "1h"
+    ) -> str:
+        """Send up to 64 MiB reliably as a series of letters, without waiting for them to arrive.
+
+        Args:
+            source: Name of the sending node.
+            destination: Name of the receiving node.
+            size_bytes: Size of the data.
+            lifetime: Time after which the letters that have not arrived expire.
+
+        Returns:
+            The transfer's id, to be passed to `letter`.
+
+        Raises:
+            ScenarioError: If a name matches no node, or the size or lifetime is invalid.
+        """
+        size = _plain(size_bytes)
+        if type(size) is not int or not 1 <= size <= LANE_BYTES_MAX:
+            expected = f"size_bytes must be a whole number from 1 to {LANE_BYTES_MAX:,}"
+            raise ScenarioError(f"cannot transfer: {expected}, but is {reprlib.repr(size)}")
+        sizes = (min(LETTER_BYTES_MAX, size - sent) for sent in range(0, size, LETTER_BYTES_MAX))
+        letters = [await self.post(source, destination, each, lifetime=lifetime) for each in sizes]
+        name = f"transfer-{len(self._transfers) + 1}"
+        self._transfers[name] = letters
+        return name
+
     async def submit(self, source: str, sink: str, **spec: Any) -> str:
         """Submit a job, without waiting for it to finish.
 
@@ -338,7 +370,8 @@ class ExperimentMesh:
             spec: Other keys of a `[[jobs]]` table, such as `estimate_s`. `shards` is required.
 
         Returns:
-            The job's id, to be passed to `job`.
+            The job's id, to be passed to `job`. With `count`, it is that of the job that is
+            submitted now, or "" if the first arrives later.
 
         Raises:
             ScenarioError: If a name matches no node, or `spec` has an unknown key or a bad value.
@@ -406,13 +439,18 @@ class ExperimentMesh:
     async def letter(self, name: str) -> LetterOutcome:
         """Return the outcome of a letter so far: when it arrived, and what its sender knows.
 
+        A transfer counts as one letter, which arrives with its last part and fails with any part.
+
         Args:
-            name: The id that `post` returned.
+            name: The id that `post` or `transfer` returned.
 
         Raises:
             ScenarioError: If no letter has this id.
         """
-        return copy(_find(self._mesh.recorder.letters, name, "letter", "`post`"))
+        letters = self._mesh.recorder.letters
+        if isinstance(name, str) and name in self._transfers:
+            return _joined(name, [letters[part] for part in self._transfers[name]])
+        return copy(_find(letters, name, "letter", "`post`"))
 
     async def job(self, name: str) -> JobOutcome:
         """Return the outcome of a job so far: its status and the state of each shard.
@@ -455,6 +493,23 @@ class ExperimentMesh:
         self._runner.claims += 1
         if not holds:
             self._runner.failed_claims.append(str(what))
+
+
+def _joined(name: str, parts: list[LetterOutcome]) -> LetterOutcome:
+    """Return the outcome of a transfer, given those of its letters."""
+
+    def last(times: list[Instant | None]) -> Instant | None:
+        return None if None in times else max(at for at in times if at is not None)
+
+    failed = [part for part in parts if part.state not in ("ok", "sending")]
+    decisive = failed[:1] or parts
+    return msgspec.structs.replace(
+        parts[0],
+        letter=name,
+        state=next((part.state for part in decisive if part.state != "ok"), "ok"),
+        settled_at=last([part.settled_at for part in decisive]),
+        arrived_at=last([part.arrived_at for part in parts]),
+    )
 
 
 def _entry(action: str | Mapping[str, Any] | Action, keys: Mapping[str, Any]) -> dict[str, Any]:

@@ -12,7 +12,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from protocols.bounds import LETTER_BYTES_MAX
-from protocols.jobspec import VERIFY
+from protocols.jobspec import VERIFY, JobPriority
 
 NodeSelector: TypeAlias = str | tuple[str, ...]
 """One or several node names or wildcard patterns, such as `iridium-4-*`."""
@@ -22,6 +22,11 @@ PayloadSize: TypeAlias = Annotated[int, Meta(ge=0, le=196_608)]
 LetterSize: TypeAlias = Annotated[int, Meta(ge=0, le=LETTER_BYTES_MAX)]
 FileSize: TypeAlias = Annotated[int, Meta(ge=1, le=1 << 26)]
 Positive: TypeAlias = Annotated[float, Meta(gt=0)]
+Arrivals: TypeAlias = Literal["periodic", "poisson"]
+"""The arrival process of a flow: equal gaps, or independent exponential gaps of the same mean."""
+
+FIXED_NODES_MAX = 256
+"""Maximum number of nodes to which a job can be confined, as in a job file."""
 
 JOB_ID = r"\A([A-Za-z0-9][A-Za-z0-9._-]{0,39})?\Z"
 """Pattern of the job ids that a daemon accepts from a client, or of the empty string."""
@@ -125,6 +130,16 @@ class Submit(_Action, frozen=True, kw_only=True, tag="submit"):
     """Time after which the job is withdrawn unless it is durable. If empty, it is not strict."""
     varying: bool = False
     """Whether each run of a first-stage shard has a different output, as if it were random."""
+    priority: JobPriority | UnsetType = UNSET
+    """Priority from 0 to 9, by default 5. A node starts the shards with a higher one first."""
+    output_bytes: Annotated[int, Meta(ge=8, le=1 << 26)] | UnsetType = UNSET
+    """Size of the output of each shard, in every stage. By default it is 64 bytes."""
+    on: NodeSelector | UnsetType = UNSET
+    """The only nodes that may run the job's shards."""
+    count: Annotated[int, Meta(ge=0, le=1_000_000)] | UnsetType = UNSET
+    """Number of such jobs, which arrive at `rate_hz` from the time of the action."""
+    rate_hz: Positive | UnsetType = UNSET
+    arrivals: Arrivals | UnsetType = UNSET
 
     @property
     def shards_in_all(self) -> int:

@@ -104,5 +104,7 @@ def do_seeds_matter(scenario: Scenario) -> bool:
         or scenario.script
         or not scenario.packets
         or any(not flow.pairs for flow in scenario.packets)
+        or any(flow.arrivals == "poisson" for flow in scenario.packets)
+        or any(flow.arrivals == "poisson" for flow in scenario.letters)
         or any(is_drawn)
     )

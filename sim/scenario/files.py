@@ -272,8 +272,9 @@ def check_scenario(scenario: Scenario) -> None:
     _parse(parse_time, scenario.epoch, "epoch")
     for where, text in _durations(scenario):
         _parse(parse_duration, text, where)
-    for index, action in enumerate(scenario.timeline):
-        _check_action(action, f"timeline[{index}].")
+    for key in ("jobs", "timeline"):
+        for index, action in enumerate(getattr(scenario, key)):
+            _check_action(action, f"{key}[{index}].")
     for where, text in _instants(scenario):
         if _parse(parse_duration, text, where) > scenario.duration_ns:
             raise ScenarioError(f"{text} is after the end, {scenario.duration}", where)
@@ -351,6 +352,8 @@ def _check_action(action: Action, prefix: str) -> None:
         if text := getattr(action, field, ""):
             where = prefix + ("for" if field == "lasting" else field)
             _parse(parse_duration, text.removeprefix("-") if field == "by" else text, where)
+    if isinstance(action, Submit):
+        _check_job(action, prefix)
     if not isinstance(action, RegionalAction) or action.over:
         return
     if action.radius_km is not msgspec.UNSET:
@@ -358,6 +361,22 @@ def _check_action(action: Action, prefix: str) -> None:
     for key in ("nodes", "on"):
         if getattr(action, key, None) == "":
             raise ScenarioError(f"give `{key}`, or a region in `over`", prefix + key)
+
+
+def _check_job(job: Submit, prefix: str) -> None:
+    """Check the combinations of a job's keys. `prefix` begins each key path."""
+    is_flow = job.count is not msgspec.UNSET
+    mistakes = (
+        ("count", is_flow and not job.rate_hz, "several jobs need a rate: add `rate_hz`"),
+        ("rate_hz", job.rate_hz and not is_flow, "a rate needs several jobs: add `count`"),
+        ("arrivals", job.arrivals and not is_flow, "arrivals need `count` and `rate_hz`"),
+        ("id", job.id and is_flow, "jobs with one id are one job: remove `id` or `count`"),
+        ("on", job.on in ("", ()), "name at least one node, or leave `on` out"),
+        ("varying", job.varying and job.output_bytes, "give varying or output_bytes, not both"),
+    )
+    for key, is_wrong, message in mistakes:
+        if is_wrong:
+            raise ScenarioError(message, prefix + key)
 
 
 def _durations(scenario: Scenario) -> Iterator[tuple[str, str]]:
@@ -377,8 +396,6 @@ def _durations(scenario: Scenario) -> Iterator[tuple[str, str]]:
     for index, window in enumerate(scenario.contacts):
         yield f"contacts[{index}].from", window.begin
         yield f"contacts[{index}].to", window.finish
-    for index, job in enumerate(scenario.jobs):
-        yield f"jobs[{index}].strict", job.strict or "0s"
     if scenario.liveness is not None:
         yield "liveness.within", scenario.liveness.within
 

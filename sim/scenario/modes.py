@@ -42,7 +42,9 @@ QUICK_ACTIONS = (
 All other actions involve jobs, letters, disks or Byzantine faults, or check invariants.
 """
 
-_WORK_CALLS = frozenset(("submit", "job", "post", "letter", "publish", "standing", "next_arrival"))
+_WORK_CALLS = frozenset(
+    ("submit", "job", "post", "transfer", "letter", "publish", "standing", "next_arrival")
+)
 """The `ExperimentMesh` methods that may involve more than packets, and so need mode `full`."""
 
 

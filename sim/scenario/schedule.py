@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from random import Random
 from typing import get_args
 
 import msgspec
+from msgspec import UNSET
 
 from meshd.orbits.sky import Sky, parse_duration
 from protocols.types import SECOND, Instant
 from sim.engine.random_streams import random_stream
 from sim.scenario.actions import (
+    FIXED_NODES_MAX,
     Action,
     Announce,
     Cut,
@@ -27,6 +30,7 @@ from sim.scenario.actions import (
     Send,
     Settled,
     StopModel,
+    Submit,
     TemporaryAction,
 )
 from sim.scenario.draws import DRAWN_PLANE, drawn_pairs, drawn_plane
@@ -56,7 +60,7 @@ def schedule_of(
 ) -> tuple[ScheduledAction, ...]:
     """Return all actions of a scenario sorted by time, with simultaneous ones in scenario order.
 
-    Packet and letter flows are expanded into single sends, and node patterns are resolved. The end
+    Flows of packets, letters and jobs become single actions, and patterns are resolved. The end
     of a fault with `for`, and the recovery and check of `liveness`, become separate actions.
     `warn` is told of each action that is left out because it selects no node.
 
@@ -65,21 +69,22 @@ def schedule_of(
     """
     steps: list[ScheduledAction] = []
     for index, job in enumerate(scenario.jobs):
-        resolved = resolve_nodes(job, topology.selectable, f"jobs[{index}]")
-        steps.append(ScheduledAction(scenario.start + parse_duration(job.at), resolved))
+        entry = ScheduledAction(scenario.start + parse_duration(job.at), job)
+        steps += steps_of(entry, scenario, topology, seed, f"jobs[{index}]", warn)
     for index, flow in enumerate(scenario.packets):
         rng = random_stream(seed, "workload", "packets", index)
         pairs = _resolve_pairs(flow.pairs, f"packets[{index}].pairs", topology)
         if flow.drawn_pairs:
             where = f"packets[{index}].drawn_pairs"
             pairs = drawn_pairs(rng, topology.stations, flow.drawn_pairs, where)
-        for number, at in enumerate(_instants(flow, scenario)):
-            ends = pairs[number % len(pairs)] if pairs else rng.sample(topology.stations, 2)
+        for number, at in enumerate(_instants(flow, scenario, seed, f"packets[{index}]", warn)):
+            ends = _pair(flow, pairs, number, rng) if pairs else rng.sample(topology.stations, 2)
             steps.append(ScheduledAction(at, _packet(flow, *ends)))
     for index, letters in enumerate(scenario.letters):
+        rng = random_stream(seed, "workload", "letters", index)
         pairs = _resolve_pairs(letters.pairs, f"letters[{index}].pairs", topology)
-        for number, at in enumerate(_instants(letters, scenario)):
-            steps.append(ScheduledAction(at, _letter(letters, *pairs[number % len(pairs)])))
+        for number, at in enumerate(_instants(letters, scenario, seed, f"letters[{index}]", warn)):
+            steps.append(ScheduledAction(at, _letter(letters, *_pair(letters, pairs, number, rng))))
     for index, action in enumerate(scenario.timeline):
         at = scenario.start + parse_duration(action.at)
         entry = ScheduledAction(at, action)
@@ -98,6 +103,7 @@ def steps_of(
     seed: int,
     where: str,
     warn: Callable[[str], None],
+    rng: Random | None = None,
 ) -> list[ScheduledAction]:
     """Expand an entry of the timeline, or a script's action, into steps on named nodes.
 
@@ -107,12 +113,16 @@ def steps_of(
     Args:
         where: The key path of the entry, or "" for a script's action.
         warn: Is told if a `cut` finds no link, or if the action selects no node and has no steps.
+        rng: Draws the arrivals of jobs. By default it depends on the seed and on `where`.
 
     Raises:
         ScenarioError: If a name, a pattern, a region or the `warning` is invalid.
     """
     at = entry.at
     action = _resolve_drawn(entry.action, topology, seed, where)
+    if isinstance(action, Submit):
+        rng = rng or random_stream(seed, "arrivals", where)
+        return _jobs(action, at, scenario, rng, where, warn)
     what = f"`{action.__struct_config__.tag}`" + (f" of {where}" if where else "")
     key = "nodes" if hasattr(action, "nodes") else "on"
     if isinstance(action, RegionalAction) and action.over:
@@ -125,7 +135,7 @@ def steps_of(
             which = "none of its nodes" if named else "no satellite of the mesh"
             warn(f"{what} does nothing at {time}, because {which} is over {action.over}")
             return []
-        changes = {key: inside, "over": msgspec.UNSET, "radius_km": msgspec.UNSET}
+        changes = {key: inside, "over": UNSET, "radius_km": UNSET}
         action = msgspec.structs.replace(action, **changes)
     elif getattr(action, "nodes", None) == ():
         warn(f"{what} does nothing, because its list of nodes is empty")
@@ -198,29 +208,83 @@ def _resolve_drawn(action: Action, topology: Topology, seed: int, where: str) ->
 
 
 def unsent_warnings(scenario: Scenario) -> Iterator[str]:
-    """Yield a warning for each flow that cannot send all its items before the scenario ends."""
-    flows: dict[str, PacketFlow | LetterFlow] = {
-        **{f"packets[{index}]": flow for index, flow in enumerate(scenario.packets)},
-        **{f"letters[{index}]": flow for index, flow in enumerate(scenario.letters)},
-    }
-    for where, flow in flows.items():
-        sent = sum(1 for _ in _instants(flow, scenario))
-        if sent < flow.count:
-            yield (
-                f"{where}: only {sent:,} of {flow.count:,} are sent before the end, "
-                f"{scenario.duration}; raise rate_hz or duration"
-            )
+    """Yield a warning for each periodic flow that cannot send all its items before the end.
+
+    That of a Poisson flow depends on the seed, so `schedule_of` gives it.
+    """
+    for key in ("packets", "letters"):
+        for index, flow in enumerate(getattr(scenario, key)):
+            if flow.arrivals != "poisson":
+                first = scenario.start + parse_duration(flow.at)
+                sent = len(_arrival_times(flow, first, scenario.end, Random(0)))
+                if sent < flow.count:
+                    yield _unsent(f"{key}[{index}]", sent, flow.count, scenario)
 
 
-def _instants(flow: PacketFlow | LetterFlow, scenario: Scenario) -> Iterator[Instant]:
-    """Yield the send time of each packet or letter of a flow, up to the scenario's end."""
+def _unsent(where: str, sent: int, count: int, scenario: Scenario) -> str:
+    return (
+        f"{where}: only {sent:,} of {count:,} are sent before the end, "
+        f"{scenario.duration}; raise rate_hz or duration"
+    )
+
+
+def _instants(
+    flow: PacketFlow | LetterFlow,
+    scenario: Scenario,
+    seed: int,
+    where: str,
+    warn: Callable[[str], None],
+) -> list[Instant]:
+    """Return the send time of each packet or letter of a flow, up to the scenario's end."""
     first = scenario.start + parse_duration(flow.at)
-    end = scenario.end
+    times = _arrival_times(flow, first, scenario.end, random_stream(seed, "arrivals", where))
+    if flow.arrivals == "poisson" and len(times) < flow.count:
+        warn(_unsent(where, len(times), flow.count, scenario))
+    return times
+
+
+def _arrival_times(
+    flow: PacketFlow | LetterFlow | Submit, begin: Instant, end: Instant, rng: Random
+) -> list[Instant]:
+    """Return the times of a flow's items before `end`. A periodic flow has one at `begin`."""
+    assert flow.count is not UNSET and flow.rate_hz is not UNSET
+    times = []
+    periods: float = 0
     for number in range(flow.count):
-        at = first + round(number * SECOND / flow.rate_hz)
+        periods = periods + rng.expovariate(1) if flow.arrivals == "poisson" else number
+        at = begin + round(min(periods * SECOND / flow.rate_hz, end - begin))
         if at >= end:
-            return
-        yield at
+            break
+        times.append(at)
+    return times
+
+
+def _pair(
+    flow: PacketFlow | LetterFlow, pairs: Sequence[NodePair], number: int, rng: Random
+) -> NodePair:
+    """Return the ends of an item. Taking turns would make the gaps of each pair too regular."""
+    return rng.choice(pairs) if flow.arrivals == "poisson" else pairs[number % len(pairs)]
+
+
+def _jobs(
+    job: Submit,
+    at: Instant,
+    scenario: Scenario,
+    rng: Random,
+    where: str,
+    warn: Callable[[str], None],
+) -> list[ScheduledAction]:
+    """Return a step for each job that an action with resolved nodes submits from the time `at`."""
+    if job.on and len(job.on) > FIXED_NODES_MAX:
+        message = f"a job can be confined to {FIXED_NODES_MAX} nodes, but these are {len(job.on):,}"
+        raise ScenarioError(message, f"{where}.on")
+    if job.count is UNSET:
+        return [ScheduledAction(at, job)]
+    times = _arrival_times(job, at, scenario.end, rng)
+    if len(times) < job.count:
+        warn(_unsent(where or "`submit`", len(times), job.count, scenario))
+    single = msgspec.structs.replace(job, count=UNSET, rate_hz=UNSET, arrivals=UNSET)
+    return [ScheduledAction(time, single) for time in times]
 
 
 def _packet(flow: PacketFlow, source: str, destination: str) -> Action:

@@ -13,7 +13,15 @@ from meshd.orbits.contacts.plan import GIVEN_RATE_BPS
 from meshd.orbits.sky import parse_duration, parse_time
 from meshd.scheduler.power.spacecraft_table import SpacecraftTable
 from protocols.types import Duration, Instant
-from sim.scenario.actions import Action, LetterSize, NodeSelector, PayloadSize, Positive, Submit
+from sim.scenario.actions import (
+    Action,
+    Arrivals,
+    LetterSize,
+    NodeSelector,
+    PayloadSize,
+    Positive,
+    Submit,
+)
 
 ItemCount: TypeAlias = Annotated[int, Meta(ge=0, le=1_000_000)]
 Slots: TypeAlias = Annotated[int, Meta(ge=0, le=1_024)]
@@ -215,6 +223,8 @@ class PacketFlow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     durable: bool = False
     """Whether each relay writes a packet to disk before acknowledging it. Pings ignore this."""
     drawn_pairs: ItemCount = 0
+    arrivals: Arrivals | UnsetType = UNSET
+    """With `poisson`, gaps and pairs are random, so each pair has a Poisson process of its own."""
 
 
 class LetterFlow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -227,6 +237,8 @@ class LetterFlow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     stream: str = ""
     at: str = "5s"
     lifetime: str = "1h"
+    arrivals: Arrivals | UnsetType = UNSET
+    """With `poisson`, gaps and pairs are random, so each pair has a Poisson process of its own."""
 
 
 class Liveness(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

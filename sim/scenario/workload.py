@@ -6,13 +6,14 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 
 import msgspec
+from msgspec import UNSET
 
 from meshd.core import FilePublished, StandingJobWanted
 from meshd.network.files.names import name_fault
 from meshd.scheduler.jobs.states import JobView, Phase
 from protocols.bounds import WORK_NS_MAX
 from protocols.cid import cid_of
-from protocols.jobspec import JobSpec, Limits, ShardSpec, StageSpec
+from protocols.jobspec import DEFAULT_PRIORITY, JobSpec, Limits, PlacementSpec, ShardSpec, StageSpec
 from protocols.types import SECOND, Cid, Instant, NodeId
 from sim.engine.modelled_shards import ROUTINE_MARK, URGENT_MARK, VARYING, filter_command
 from sim.engine.random_streams import random_stream
@@ -48,11 +49,37 @@ def _file(seed: int, size: int, *key: int | str) -> bytes:
     return RepeatedBytes(random_stream(seed, "file", *key).randbytes(PATTERN_BYTES), size)[:]
 
 
-def modelled_job(submit: Submit, sink: NodeId, inputs: list[Cid], model: Cid) -> JobSpec:
-    """Build the spec of a simulated job, whose shards run for exactly their estimated time."""
+def modelled_job(
+    submit: Submit,
+    sink: NodeId,
+    inputs: list[Cid],
+    model: Cid,
+    id_of: Callable[[str], NodeId] | None = None,
+) -> JobSpec:
+    """Build the spec of a simulated job, whose shards run for exactly their estimated time.
+
+    Args:
+        id_of: Returns the id of the node that has a name. A job with `on` needs it.
+
+    Raises:
+        ScenarioError: If the action stands for several jobs, or has `on` and `id_of` is missing.
+    """
+    if submit.count is not UNSET:
+        raise ScenarioError("this call makes one job: leave out `count`, or use `mesh.submit`")
+    if submit.on and id_of is None:
+        raise ScenarioError("a job with `on` needs the ids of its nodes: pass `id_of`")
+    nodes = tuple(map(id_of, as_names(submit.on))) if submit.on and id_of else ()
+    output_bytes = submit.output_bytes or 0
     limits = _limits(submit.estimate_s, submit.checkpoint_s)
     rows = submit.stages - 1 + submit.gather
-    stage = StageSpec("next", "onnx", model, estimate_s=submit.estimate_s, limits=limits)
+    stage = StageSpec(
+        "next",
+        "onnx",
+        model,
+        estimate_s=submit.estimate_s,
+        output_bytes=output_bytes,
+        limits=limits,
+    )
     return JobSpec(
         name=submit.name,
         kind="onnx",
@@ -65,6 +92,9 @@ def modelled_job(submit: Submit, sink: NodeId, inputs: list[Cid], model: Cid) ->
         limits=limits,
         verify=submit.verify,
         guardians=submit.guardians,
+        output_bytes=output_bytes,
+        priority=DEFAULT_PRIORITY if submit.priority is UNSET else submit.priority,
+        placement=PlacementSpec(nodes=nodes),
     )
 
 
@@ -134,6 +164,9 @@ def _shards(submit: Submit, inputs: list[Cid]) -> tuple[ShardSpec, ...]:
     if submit.gather:
         last = tuple(range(width * (submit.stages - 1), width * submit.stages))
         shards.append(ShardSpec(command=("all",), stage=submit.stages, takes=last))
+    if submit.output_bytes:
+        command = filter_command(submit.output_bytes, urgent_bytes=0)
+        return tuple(msgspec.structs.replace(shard, command=command) for shard in shards)
     return tuple(shards)
 
 
