@@ -18,7 +18,7 @@ from meshd.network.letters.quotas import LANE_BYTES_MAX
 from meshd.orbits.sky import parse_duration
 from meshd.orbits.sky.regions import RADIUS_KM
 from protocols.bounds import LETTER_BYTES_MAX
-from protocols.types import SECOND, Instant, JobId
+from protocols.types import SECOND, Instant, JobId, PacketId
 from sim.drivers.scenario_runner import ScenarioRunner, calling_line
 from sim.engine.random_streams import random_stream
 from sim.outcomes.outcome import Arrival, JobOutcome, LetterOutcome, PacketOutcome
@@ -449,7 +449,7 @@ class ExperimentMesh:
         """
         letters = self._mesh.recorder.letters
         if isinstance(name, str) and name in self._transfers:
-            return _joined(name, [letters[part] for part in self._transfers[name]])
+            return _joined(name, [letters[PacketId(part)] for part in self._transfers[name]])
         return copy(_find(letters, name, "letter", "`post`"))
 
     async def job(self, name: str) -> JobOutcome:

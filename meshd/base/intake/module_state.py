@@ -45,7 +45,7 @@ class ModuleState:
         ]
 
     def _fingerprints(self) -> dict[str, int]:
-        variables = {}
+        variables: dict[str, object] = {}
         for name, value in _attributes(self._module).items():
             if isinstance(value, type) and self._is_own(value):
                 variables |= {f"{name}.{key}": each for key, each in _attributes(value).items()}

@@ -159,7 +159,8 @@ class OwnPlacement:
 
     @cached_property
     def _call(self) -> Callable[[PlacementView, PlacementShard], Any]:
-        return self.function.load_factory(*PARAMETERS)(Random(self._seed))
+        rule: Callable[..., Any] = self.function.load_factory(*PARAMETERS)(Random(self._seed))
+        return rule
 
     @cached_property
     def _on_result(self) -> Callable[[PlacementResult], object] | None:
