@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 import time
 from collections.abc import Iterator, Sequence
@@ -360,6 +362,8 @@ def _run_driver(
 ) -> tuple[RunResult, Outcome]:
     """Run the scenario under one driver, and save the results in `folder` unless it is None."""
     scenario = document.scenario
+    if driver == "heap":
+        _skip_final_collection(scenario)
     files = files_of(document)
     topology = prepare_aloud(document)
     print_warnings(unused_key_warnings(scenario, document.folder, driver))
@@ -391,6 +395,16 @@ def _run_driver(
     if folder is not None:
         _save(folder, finished(result, outcome))
     return result, outcome
+
+
+def _skip_final_collection(scenario: Scenario) -> None:
+    """Let the process exit without freeing each simulated node, which takes a tenth of a short run.
+
+    A user's code may rely on that garbage collection to flush a file that it has left open, so a
+    scenario with a script or a user's function keeps it.
+    """
+    if not (scenario.script or scenario.link.sources):
+        atexit.register(gc.freeze)
 
 
 def _save_incomplete(folder: Path, run: FinishedRun, error: BaseException) -> None:

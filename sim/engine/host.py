@@ -299,6 +299,9 @@ class Host:
     config: NodeConfig
     sign: Signer
     authenticate: Authenticator
+    name: str = field(init=False)
+    """The name in `config`, copied like `id` because most events read both."""
+    id: NodeId = field(init=False)
     speed: float = 1.0
     cipher: Cipher | None = None
     """The cipher of the node's packets, or None if the node cannot encrypt."""
@@ -344,13 +347,9 @@ class Host:
     wakes: int = 0
     """The number of times that the node's timer has fired at the instant `woken_at`."""
 
-    @property
-    def name(self) -> str:
-        return self.config.name
-
-    @property
-    def id(self) -> NodeId:
-        return self.config.node
+    def __post_init__(self) -> None:
+        self.name = self.config.name
+        self.id = self.config.node
 
     @property
     def running(self) -> Node:

@@ -92,8 +92,9 @@ class LinkLayer:
         if other is None or channel is None:
             self._fail(host, effect, timeout)
             return
-        accepted = now + HANDSHAKE_LIGHT_TIMES * channel.light_time(now)
-        timeout += light_allowance_ns(channel.light_time(now))
+        light_ns = channel.light_time(now)
+        accepted = now + HANDSHAKE_LIGHT_TIMES * light_ns
+        timeout += light_allowance_ns(light_ns)
         dial = DialAttempt(host, host.incarnation, other, channel, effect, timeout)
         simulator.schedule(accepted, self._on_dial_accepted, (dial,))
 

@@ -81,7 +81,7 @@ class NodeCensus:
 
     def _by_name(self, table: dict[int, V]) -> dict[str, V]:
         """Return a table keyed by node name, in the order of the hosts."""
-        return {self._hosts[index].config.name: table[index] for index in sorted(table)}
+        return {self._hosts[index].name: table[index] for index in sorted(table)}
 
     def _count_links(self, changed: Sequence[Host], now: Instant) -> tuple[int, int]:
         return self._links.update(changed, now)
