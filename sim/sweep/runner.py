@@ -28,14 +28,11 @@ from sim.sweep.folder import (
     locked,
 )
 from sim.sweep.summary import TABLE, SavedSweep, SweepSummary, read_sweep, summary_of, table_of
-from sim.sweep.trial import Axis, Trial
+from sim.sweep.trial import TRIALS_MAX, Axis, Trial
 from sim.sweep.workers import Workers
 
 _SEEDS = re.compile(r"(\d+)(?:\.\.(\d+))?")
 """Matches one item of `--seeds`: a number, or an inclusive range such as `0..31`."""
-
-_SEED_RANGE_MAX = 100_000
-"""Maximum number of seeds in one range of `--seeds`."""
 
 
 class SweepProgress(NamedTuple):
@@ -56,16 +53,19 @@ def parse_seeds(text: str) -> tuple[int, ...]:
     """Parse seeds written as `0..31`, `1,2,5` or a mix of both, dropping duplicates.
 
     Raises:
-        InputError: "bad-seeds" if the text is malformed or a range is too long.
+        InputError: "bad-seeds" if the text is malformed or names more than `TRIALS_MAX` seeds.
     """
     seeds: dict[int, None] = {}
     for part in text.split(","):
         match = _SEEDS.fullmatch(part.strip())
         begin = int(match[1]) if match else 0
         end = int(match[2]) if match and match[2] else begin
-        if match is None or not begin <= end < begin + _SEED_RANGE_MAX:
+        if match is None or end < begin:
             raise InputError("bad-seeds", f"write seeds as 0..31 or 1,2,5, not {text!r}")
-        seeds |= dict.fromkeys(range(begin, end + 1))
+        seeds |= dict.fromkeys(range(begin, end + 1)[: TRIALS_MAX + 1])
+        if len(seeds) > TRIALS_MAX:
+            message = f"a sweep has at most {TRIALS_MAX} runs, but {text!r} names more seeds"
+            raise InputError("bad-seeds", f"{message}; write seeds as a shorter range")
     return tuple(seeds)
 
 

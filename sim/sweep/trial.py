@@ -7,6 +7,7 @@ files.
 from __future__ import annotations
 
 import itertools
+import math
 import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
@@ -128,6 +129,12 @@ def trials_of(
     choices = [[(path, value) for value in values] for path, values in axes]
     trials: list[Trial] = []
     seeds = tuple(dict.fromkeys(seeds))
+    settings = math.prod(map(len, choices))
+    if settings * len(seeds) > TRIALS_MAX:
+        raise ScenarioError(
+            f"a sweep has at most {TRIALS_MAX} runs, but this one has {settings * len(seeds)} "
+            f"(settings: {settings}, seeds: {len(seeds)}); give fewer --set values or --seeds"
+        )
     contents = dict[object, dict[str, bytes]]()
     for changes in itertools.product(*choices):
         changed = document.with_scenario(with_overrides(document.scenario, changes))
@@ -135,8 +142,6 @@ def trials_of(
         mode_of(scenario, document.folder, driver)  # reject a bad setting before any run starts
         if driver == "emulator" or scenario.programs:
             _check_programs(changed, driver)
-        if len(trials) + len(seeds) > TRIALS_MAX:
-            raise ScenarioError(f"a sweep has at most {TRIALS_MAX} runs")
         names = scenario.script, scenario.catalog, scenario.true_catalog, scenario.traces
         if names not in contents:
             contents[names] = files_of(changed)

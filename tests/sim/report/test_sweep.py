@@ -18,9 +18,10 @@ from protocols.errors import InputError
 from sim.cli import app
 from sim.report.run_folder import read_record, slug_of
 from sim.scenario.errors import ScenarioError
-from sim.scenario.files import parse_scenario
+from sim.scenario.files import ScenarioFile, parse_scenario
 from sim.scenario.overrides import parse_override, with_overrides
 from sim.sweep.runner import parse_axes, parse_seeds
+from sim.sweep.trial import trials_of
 
 ROOT = Path(__file__).parents[3]
 """The root of the repository, which subprocesses need on their PYTHONPATH."""
@@ -244,6 +245,21 @@ def test_values_may_be_numbers_texts_lists_and_what_expect_names():
     assert with_overrides(scenario, []) == scenario
     with pytest.raises(ScenarioError, match="set twice"):
         parse_axes(["link.loss=0", "link.loss=1"])
+
+
+def test_too_many_runs_are_refused_before_any_setting_is_looked_at():
+    text = LINE.replace("DURATION", "5s")
+    document = ScenarioFile(Path("line.toml"), text, parse_scenario(text))
+    axes = [(key, tuple(map(str, range(47)))) for key in ("no", "such", "keys")]
+    with pytest.raises(ScenarioError, match="at most 100000 runs, but this one has 103823"):
+        trials_of(document, axes, "heap", [0])
+
+
+@pytest.mark.parametrize("text", ["0..100000", "0..50000,60000..110000", f"0..{10**30}"])
+def test_too_many_seeds_are_refused_with_the_limit(text: str):
+    assert len(parse_seeds("0..99999,7")) == 100_000
+    with pytest.raises(InputError, match="at most 100000 runs"):
+        parse_seeds(text)
 
 
 def test_seeds_are_ranges_and_lists():
