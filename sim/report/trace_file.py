@@ -1,4 +1,9 @@
-"""Writes the events and effects of a run to `trace.gz`, and reads them back as text."""
+"""Writes the events and effects of a run to `trace.gz`, and reads them back as text.
+
+A frame occurs twice at every hop, often megabytes apart, which is beyond gzip's window of 32 kB.
+The trace is therefore compressed with Zstandard, and gzip only wraps the result, so that the file
+keeps its name and gets a checksum. Up to release 0.4.0, gzip held the trace itself.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
+from backports import zstd
 
 import protocols
 from protocols.errors import InputError, ProtocolError
@@ -36,6 +42,16 @@ BODY_CHARS_MAX = 300
 _GZIP = 16 + zlib.MAX_WBITS
 """The zlib `wbits` value that selects the gzip format."""
 
+_ZSTD_OPTIONS: dict[int, int] = {
+    zstd.CompressionParameter.compression_level: 3,
+    zstd.CompressionParameter.window_log: 25,
+    zstd.CompressionParameter.enable_long_distance_matching: 1,
+}
+"""Zstandard's settings, with which it finds repetitions up to 32 MiB apart."""
+
+_ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
+"""The first bytes of a Zstandard frame (RFC 8878). A bare trace begins with zeros."""
+
 _FRAMES = ("<FrameReceived", ">SendFrame")
 """Kinds of trace entries whose body is an encoded link frame."""
 
@@ -58,12 +74,13 @@ class TraceFile:
         places = (near, *near.absolute().parents) if near else ()
         folder = next((place for place in places if place.is_dir()), None)
         self._file = tempfile.TemporaryFile(dir=folder, buffering=0)  # noqa: SIM115 - closed later
-        self._packer = zlib.compressobj(5, wbits=_GZIP)
+        self._packer = zstd.ZstdCompressor(options=_ZSTD_OPTIONS)
+        self._wrapper = zlib.compressobj(zlib.Z_NO_COMPRESSION, wbits=_GZIP)
 
     def add(self, data: bytes) -> None:
         """Append trace bytes, which are the same bytes that go into the run's trace hash."""
         if not self.trouble:
-            self._write(self._packer.compress(data))
+            self._write(self._wrapper.compress(self._packer.compress(data)))
         if not self.trouble and self._bytes_max and self._file.tell() > self._bytes_max:
             size = f"it exceeds {self._bytes_max / 1e6:g} MB"
             self._give_up(OSError(f"{size}; `meshsim trace` repeats the run to record it"))
@@ -85,7 +102,7 @@ class TraceFile:
         A write error sets `trouble` instead of raising.
         """
         if not self.trouble:
-            self._write(self._packer.flush())
+            self._write(self._wrapper.compress(self._packer.flush()) + self._wrapper.flush())
         if self.trouble:
             return
         try:
@@ -120,8 +137,9 @@ def read_trace(path: Path) -> Iterator[TraceEntry]:
         raise InputError("no-trace", f"{path} does not exist: runs in real time have no trace")
     head = struct.Struct(ENTRY_FORMAT)
     names = {0: ""}
+    damage = (OSError, EOFError, KeyError, ValueError, struct.error, zlib.error, zstd.ZstdError)
     try:
-        with gzip.open(path) as file:
+        with gzip.open(path) as wrapped, _unpacked(wrapped) as file:
             while packed := file.read(head.size):
                 at, node, code, number, size = head.unpack(packed)
                 body = file.read(size)
@@ -129,8 +147,15 @@ def read_trace(path: Path) -> Iterator[TraceEntry]:
                     names[number] = body.decode()
                 else:
                     yield TraceEntry(at, node, names[code], number, body)
-    except (OSError, EOFError, KeyError, ValueError, struct.error, zlib.error) as error:
+    except damage as error:
         raise InputError("bad-trace", f"{path} is damaged: {error}; run it again") from None
+
+
+def _unpacked(wrapped: gzip.GzipFile) -> gzip.GzipFile | zstd.ZstdFile:
+    """Return a reader of the bytes that were hashed, given the contents of a trace file."""
+    is_packed = wrapped.read(len(_ZSTD_MAGIC)) == _ZSTD_MAGIC
+    wrapped.seek(0)
+    return zstd.ZstdFile(wrapped) if is_packed else wrapped
 
 
 def format_entry(entry: TraceEntry, start: Instant, nodes: tuple[str, ...]) -> str:

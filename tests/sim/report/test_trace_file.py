@@ -6,13 +6,16 @@ import gzip
 import hashlib
 import json
 from pathlib import Path
+from random import Random
 
 import pytest
+from backports import zstd
 from typer.testing import CliRunner
 
 from protocols.errors import InputError
 from sim.cli import app
-from sim.report.trace_file import TRACE_FILE, read_trace
+from sim.engine.trace import NAME_ENTRY, Trace
+from sim.report.trace_file import TRACE_FILE, TraceEntry, TraceFile, read_trace
 
 cli = CliRunner()
 
@@ -44,9 +47,37 @@ def run_folder(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     return folder
 
 
+def _traced(bodies: list[bytes]) -> bytes:
+    """Return the bytes that are hashed when a node sends each of the bodies as a frame."""
+    parts: list[bytes] = []
+    trace = Trace()
+    trace.sink = parts.append
+    trace.add_entry(0, -1, NAME_ENTRY, 1, b">SendFrame")
+    for body in bodies:
+        trace.add_entry(5, 0, 1, 2, body)
+    assert trace.hash
+    return b"".join(parts)
+
+
+def test_frames_that_repeat_a_megabyte_later_are_stored_once(tmp_path: Path):
+    rng = Random(1)
+    frames = [rng.randbytes(10_000) for _ in range(100)] * 4
+    file = TraceFile(tmp_path)
+    file.add(_traced(frames))
+    file.save_to(tmp_path)
+    assert (tmp_path / TRACE_FILE).stat().st_size < 1_050_000
+    assert [entry.body for entry in read_trace(tmp_path / TRACE_FILE)] == frames
+
+
+def test_a_trace_that_is_plain_gzip_as_in_earlier_releases_is_read(tmp_path: Path):
+    path = tmp_path / TRACE_FILE
+    path.write_bytes(gzip.compress(_traced([b"frame"])))
+    assert list(read_trace(path)) == [TraceEntry(5, 0, ">SendFrame", 2, b"frame")]
+
+
 @pytest.mark.long
 def test_the_file_is_what_was_hashed(run_folder: Path):
-    data = gzip.decompress((run_folder / TRACE_FILE).read_bytes())
+    data = zstd.decompress(gzip.decompress((run_folder / TRACE_FILE).read_bytes()))
     trace_hash = json.loads((run_folder / "result.json").read_text())["trace_hash"]
     assert hashlib.blake2b(data, digest_size=16).hexdigest() == trace_hash
     instants = [entry.at for entry in read_trace(run_folder / TRACE_FILE)]
@@ -93,6 +124,6 @@ def test_a_long_run_drops_a_large_trace_and_is_repeated_for_it(
     result = cli.invoke(app, ["run", str(path), "--out", str(folder), "--json"])
     assert "repeats the run" in result.stderr and not (folder / TRACE_FILE).exists()
     assert cli.invoke(app, ["trace", str(folder), "--until", "1s"]).stdout
-    data = gzip.decompress((folder / TRACE_FILE).read_bytes())
+    data = zstd.decompress(gzip.decompress((folder / TRACE_FILE).read_bytes()))
     digest = hashlib.blake2b(data, digest_size=16).hexdigest()
     assert digest == json.loads(result.stdout)["trace_hash"]
