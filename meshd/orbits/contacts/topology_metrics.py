@@ -5,8 +5,6 @@ from __future__ import annotations
 from typing import NamedTuple
 
 import numpy as np
-from scipy.sparse import coo_array
-from scipy.sparse.csgraph import connected_components
 
 from meshd.orbits.contacts.intervals import BoolArray, Intervals, is_resumed
 from meshd.orbits.contacts.plan import ContactPlan
@@ -69,6 +67,10 @@ def _samples(plan: ContactPlan) -> list[Instant]:
 
 def _largest(plan: ContactPlan, satellites: int, at: Instant) -> float:
     """Return the fraction of satellites in the largest laser-connected component at an instant."""
+    # SciPy is imported late, because it would add 0.4 s to the start of every meshsim command.
+    from scipy.sparse import coo_array
+    from scipy.sparse.csgraph import connected_components
+
     rows = plan.open_rows(at)
     rows = rows[plan.b[rows] < satellites]
     links = coo_array(
