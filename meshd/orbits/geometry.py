@@ -228,7 +228,7 @@ class PlanGeometry(Geometry):
         return contact.rate_bps
 
     def peers_of(self, site: int, at: Instant) -> Sequence[int]:
-        return [c.peer for c in self._plan.contacts_of(site) if c.begin <= at < c.finish]
+        return [contact.peer for contact in self._plan.contacts_of(site).open_at(at)]
 
     def positions_km(self, sites: IntArray, instants: IntArray) -> FloatArray:
         trajectory = self._plan.trajectory

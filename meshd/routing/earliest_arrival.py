@@ -28,6 +28,7 @@ from meshd.orbits.kernels.earliest_arrival import (
     NOBODY,
     ArrivalLabels,
     ArrivalQuery,
+    Corrections,
     arrival_search,
 )
 from meshd.orbits.kernels.graph import (
@@ -36,10 +37,9 @@ from meshd.orbits.kernels.graph import (
     LengthArray,
     SiteArray,
     Snapshot,
-    arcs_between,
 )
 from meshd.orbits.kernels.shortest_path import bucket_search
-from meshd.routing.graph import NO_GRAPH, graph_at, has_positions
+from meshd.routing.graph import NO_GRAPH, excerpt_at, graph_at, graph_between, has_positions
 from meshd.routing.overlay import EMPTY, Overlay
 from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant
 
@@ -211,14 +211,35 @@ def earliest_arrival(
     query = ArrivalQuery(source, start, size_bytes, goal)
     if plan is None and (vertices <= PLAIN_VERTICES_MAX or not is_numba_loaded()):
         return _over_standing_links(overlay, query, vertices)
-    graph = NO_GRAPH if plan is None else graph_at(plan, start)
-    if graph is not None:
-        station = graph.station
-        labels = arrival_search(graph, corrections, query)
-    else:
-        assert plan is not None
+    if plan is None:
+        return _tree_in(NO_GRAPH, corrections, query)
+    graph = graph_at(plan, start)
+    if graph is None:
         station, labels = reference_search(plan, overlay, query, vertices)
-    return ArrivalTree(source, start, vertices, station, labels)
+        return ArrivalTree(source, start, vertices, station, labels)
+    near, end = excerpt_at(plan, graph, start)
+    tree = _tree_in(near, corrections, query)
+    if end == _FAR or _latest_arrival(tree, corrections, target) < end:
+        return tree
+    return _tree_in(graph, corrections, query)
+
+
+def _tree_in(
+    graph: ContactMultigraph, corrections: Corrections, query: ArrivalQuery
+) -> ArrivalTree:
+    labels = arrival_search(graph, corrections, query)
+    return ArrivalTree(query.source, query.start, corrections.absent.size, graph.station, labels)
+
+
+def _latest_arrival(tree: ArrivalTree, corrections: Corrections, target: int | None) -> Instant:
+    """Return the arrival at the target, or else at the last vertex that is not absent.
+
+    The result is `FAR` if that vertex was not reached.
+    """
+    if target is None:
+        return int(tree.arrivals().max(initial=tree.start, where=~corrections.absent))
+    arrival = tree.arrival(target)
+    return _FAR if arrival is None else arrival
 
 
 def _over_standing_links(overlay: Overlay, query: ArrivalQuery, vertices: int) -> ArrivalTree:
@@ -276,6 +297,8 @@ def search_to(bounds: ArrivalBounds, overlay: Overlay, query: ArrivalQuery) -> A
     n_sites = bounds.graph.station.size
     corrections = overlay.columns(n_sites)
     least = bounds.lower_bounds(query.target)
+    if least.item(query.source) >= _FAR:
+        return None
     labels = a_star_search(bounds.graph, corrections, query, least, bounds.end)
     if labels.when.item(query.target) == _FAR:
         return None
@@ -347,11 +370,12 @@ def _bounds_from(plan: ContactPlan, start: Instant) -> ArrivalBounds | None:
     trajectory = plan.trajectory
     if graph is None:
         return None
-    graph = _with_arcs(graph, *arcs_between(graph, start, end))
+    excerpt = excerpt_at(plan, graph, start)
+    graph = graph_between(excerpt.graph if end <= excerpt.end else graph, start, end)
     if not has_positions(graph) or trajectory is None:
         least_ns = graph.fixed_ns
     elif trajectory.start <= start and end <= trajectory.end:
-        least_ns = _least_ns(plan, trajectory, start)[graph.row]
+        least_ns = _least_ns(plan, trajectory, graph.row, start)
     else:
         return None
     shortest = int(least_ns.min(initial=0))
@@ -362,36 +386,24 @@ def _bounds_from(plan: ContactPlan, start: Instant) -> ArrivalBounds | None:
     return ArrivalBounds(start, end, graph, least)
 
 
-def _with_arcs(graph: ContactMultigraph, first: IntArray, arcs: IntArray) -> ContactMultigraph:
-    """Return the subgraph of the given arcs. `first` holds each site's offset into `arcs`."""
-    columns: tuple[str, ...] = ("peer", "begin", "finish", "rate_bps", "row")
-    if graph.fixed_ns.size:
-        columns += ("fixed_ns",)
-    return graph._replace(first=first, **{name: getattr(graph, name)[arcs] for name in columns})
-
-
-def _least_ns(plan: ContactPlan, trajectory: Trajectory, start: Instant) -> IntArray:
-    """Return a lower bound on each contact's light time in the tick from `start`, by plan row.
+def _least_ns(
+    plan: ContactPlan, trajectory: Trajectory, rows: SiteArray, start: Instant
+) -> IntArray:
+    """Return a lower bound on the light time of each contact in `rows`, in the tick from `start`.
 
     The bound is the distance in the middle of the period, minus the most by which the two sites can
     approach each other in half of the period.
     """
-    least_ns = np.zeros(plan.n_contacts, dtype=np.int64)
-    rows = np.flatnonzero((plan.begin < start + 2 * HALF_NS) & (start < plan.finish))
-    a = plan.a[rows]
-    b = plan.b[rows]
-    middle = start + HALF_NS
-    before, now, after = (
-        positions[a] - positions[b]
-        for positions in map(
-            trajectory.positions_km, (middle - SECOND // 2, middle, middle + SECOND // 2)
-        )
-    )
+    instants = start + HALF_NS + np.array([-SECOND // 2, 0, SECOND // 2])
+    positions = np.array([trajectory.positions_km(at) for at in instants.tolist()])
+    before, now, after = positions.take(plan.a[rows], axis=1) - positions.take(plan.b[rows], axis=1)
     half_s = HALF_NS / SECOND
     speed = np.linalg.norm(after - before, axis=1) + GRAVITY_KM_S2 * (1 + half_s)
     least_km = np.linalg.norm(now, axis=1) - speed * half_s
     # Subtract a nanosecond, because light times are rounded.
-    least_ns[rows] = np.maximum(0, np.floor(least_km / SPEED_OF_LIGHT_KM_S * SECOND) - 1)
+    least_ns: IntArray = np.maximum(
+        0, np.floor(least_km / SPEED_OF_LIGHT_KM_S * SECOND) - 1
+    ).astype(np.int64)
     return least_ns
 
 
@@ -479,7 +491,7 @@ class _ReferenceSearch:
 
     def take_contacts(self, plan: ContactPlan, state: _State, now: Instant, hops: int) -> None:
         vertex = state >> 1
-        for peer, begin, finish, rate in plan.contacts_of(vertex):
+        for peer, begin, finish, rate in plan.contacts_of(vertex).ending_after(now):
             depart = max(begin, now)
             sent = depart + transmission_ns(self.query.size_bytes, rate)
             if max(sent, depart + 1) <= finish and self.usable(vertex, peer):

@@ -56,7 +56,7 @@ def _hops_from(
 ) -> Iterator[ArrivalHop]:
     """Yield a hop for each contact of a site that can deliver data within `span`, ends included."""
     now, deadline = span
-    for peer, begin, finish, rate_bps in plan.contacts_of(site):
+    for peer, begin, finish, rate_bps in plan.contacts_of(site).ending_after(now):
         if begin > deadline:
             return
         depart = max(begin, now)

@@ -5,18 +5,38 @@ The graph is cached in the plan, so it is built once for all nodes that share th
 
 from __future__ import annotations
 
+from typing import NamedTuple, TypeVar
+
 import numpy as np
 
 from meshd.orbits.contacts.plan import ContactPlan, FixedLightTimes
-from meshd.orbits.kernels.graph import ContactMultigraph, arcs_by_site, snapshot_at
+from meshd.orbits.kernels.graph import (
+    FAR,
+    ContactMultigraph,
+    arcs_between,
+    arcs_by_site,
+    snapshot_at,
+)
 from meshd.orbits.kernels.light_time import TrajectoryKnots, cubics_from
 from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S, Instant
 
-STEPS_MAX = 2
-"""Number of trajectory steps whose cubic coefficients are cached per plan.
+T = TypeVar("T")
 
-A step is the interval between two knots. A search may begin in one step and end in the next.
+STEPS_MAX = 4
+"""Number of trajectory steps whose cubic coefficients are cached per plan, and of its excerpts.
+
+A step is the interval between two knots. Searches begin at the present, and at the future times
+at which replies leave.
 """
+
+EXCERPT_CONTACTS_PER_SITE = 4
+"""Number of future contacts in a `GraphExcerpt` for each site of the plan.
+
+In a fleet without lasers, these cover about two hours, in which most satellites pass a station.
+"""
+
+EXCERPT_CONTACTS_MIN = 256
+"""Minimum number of future contacts in a `GraphExcerpt`. Fewer would save no time."""
 
 MILLISECOND_SHIFT = 20
 """Default width of the search's buckets as a power of two: 2^20 ns is about 1 ms."""
@@ -43,6 +63,18 @@ NO_GRAPH = ContactMultigraph(
     MILLISECOND_SHIFT,
 )
 """The empty graph, which is searched when a node has no contact plan."""
+
+
+class GraphExcerpt(NamedTuple):
+    """The part of a contact graph that lies just ahead of an instant.
+
+    It lacks only contacts that have ended and contacts that begin at `end` or later. An arrival
+    before `end` is therefore the same as in the whole graph, by the same path.
+    """
+
+    graph: ContactMultigraph
+    end: Instant
+    """The start of the first contact that is left out, or `FAR` if there is none."""
 
 
 def graph_of(plan: ContactPlan) -> ContactMultigraph | None:
@@ -76,11 +108,46 @@ def graph_at(plan: ContactPlan, at: Instant) -> ContactMultigraph | None:
     if prepared is None:
         knots = graph.knots._replace(begin=begin, table=cubics_from(graph.knots, begin))
         graph = graph._replace(knots=knots)
-        prepared = graph._replace(shift=shift_of(graph, at))
-        for old in sorted(list(by_step))[: 1 - STEPS_MAX]:
-            by_step.pop(old, None)  # another thread may have removed it
-        by_step[begin] = prepared
+        prepared = graph._replace(shift=shift_of(excerpt_at(plan, graph, at).graph, at))
+        _remember(by_step, begin, prepared)
     return prepared
+
+
+def excerpt_at(plan: ContactPlan, graph: ContactMultigraph, at: Instant) -> GraphExcerpt:
+    """Return the excerpt of a plan's graph for searches that start at `at`.
+
+    Its size does not depend on the length of the plan. A short plan is returned whole.
+    """
+    size = max(EXCERPT_CONTACTS_MIN, EXCERPT_CONTACTS_PER_SITE * plan.n_sites)
+    if plan.n_contacts <= size:
+        return GraphExcerpt(graph, int(FAR))
+    stride = size // 4  # An excerpt is reused until this many further contacts have begun.
+    row = int(plan.begin.searchsorted(at, side="right")) // stride * stride
+    by_row: dict[int, GraphExcerpt] = plan.cache.setdefault("graph excerpts", {})
+    excerpt = by_row.get(row)
+    if excerpt is None:
+        start = plan.begin.item(row - 1) if row else -int(FAR)
+        beyond = row + stride + size
+        end = plan.begin.item(beyond) if beyond < plan.n_contacts else int(FAR)
+        excerpt = GraphExcerpt(graph_between(graph, start, end), end)
+        _remember(by_row, row, excerpt)
+    return GraphExcerpt(excerpt.graph._replace(knots=graph.knots, shift=graph.shift), excerpt.end)
+
+
+def graph_between(graph: ContactMultigraph, start: Instant, end: Instant) -> ContactMultigraph:
+    """Return the subgraph of the contacts that are open at some time in [start, end)."""
+    first, arcs = arcs_between(graph, start, end)
+    columns: tuple[str, ...] = ("peer", "begin", "finish", "rate_bps", "row")
+    if graph.fixed_ns.size:
+        columns += ("fixed_ns",)
+    return graph._replace(first=first, **{name: getattr(graph, name)[arcs] for name in columns})
+
+
+def _remember(cache: dict[int, T], key: int, value: T) -> None:
+    """Add an entry to a cache of `STEPS_MAX` entries, in place of the one that was added first."""
+    for old in list(cache)[: 1 - STEPS_MAX]:
+        cache.pop(old, None)  # another thread may have removed it
+    cache[key] = value
 
 
 def has_positions(graph: ContactMultigraph) -> bool:

@@ -207,6 +207,8 @@ class Outages:
 
     def is_closing(self, node: NodeId, now: Instant) -> bool:
         """Return whether routes avoid a node already, although its outage has not begun."""
+        if not self.schedules:
+            return False
         return any(now < each.begin for each in self._within(node, now, self._route_lead_ns, 0))
 
     def forbids_link(self, peer: NodeId, now: Instant) -> bool:
@@ -222,6 +224,8 @@ class Outages:
 
     def excused_until(self, peer: NodeId, now: Instant) -> Instant:
         """Return until when an outage of this node or of `peer` explains its silence, or 0."""
+        if not self.schedules:
+            return 0
         leads = self._margin_ns, self._return_ns
         outages = (*self._within(self._me, now, *leads), *self._within(peer, now, *leads))
         return max((each.finish + self._return_ns for each in outages), default=0)

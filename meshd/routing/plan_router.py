@@ -9,9 +9,9 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from itertools import takewhile
 
 from meshd.core import Effect
+from meshd.orbits.contacts.contact_list import NO_CONTACTS, ContactList
 from meshd.orbits.contacts.plan import Contact, ContactPlan
 from meshd.orbits.kernels.graph import FAR
 from meshd.routing.earliest_arrival import (
@@ -76,15 +76,15 @@ class PlanRouter(Router):
             return None
         return self.plan.open_contact(a, b, now)
 
-    def own_contacts(self) -> Sequence[Contact]:
+    def own_contacts(self) -> ContactList:
         site = self.directory.site(self._me)
-        return () if self.plan is None or site is None else self.plan.contacts_of(site)
+        return NO_CONTACTS if self.plan is None or site is None else self.plan.contacts_of(site)
 
-    def contacts_with(self, node: NodeId) -> Sequence[Contact]:
+    def contacts_with(self, node: NodeId) -> ContactList:
         a = self.directory.site(self._me)
         b = self.directory.site(node)
         if self.plan is None or a is None or b is None:
-            return ()
+            return NO_CONTACTS
         return self.plan.contacts_between(a, b)
 
     def planned_peers(self, now: Instant) -> PlannedPeers:
@@ -92,8 +92,7 @@ class PlanRouter(Router):
         site = self.directory.site(self._me)
         if plan is None or site is None:
             return PlannedPeers([], None)
-        past = takewhile(lambda contact: contact.begin <= now, plan.contacts_of(site))
-        peers = [contact.peer for contact in past if now < contact.finish]
+        peers = [contact.peer for contact in plan.contacts_of(site).open_at(now)]
         return PlannedPeers(peers, plan.next_change(site, now))
 
     def light_time_ns(self, source: NodeId, destination: NodeId, at: Instant) -> Duration | None:

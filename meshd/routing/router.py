@@ -40,6 +40,7 @@ from meshd.core import (
     VerdictChanged,
 )
 from meshd.core.roster import Member
+from meshd.orbits.contacts.contact_list import NO_CONTACTS, ContactList
 from meshd.orbits.contacts.plan import Contact, ContactPlan
 from meshd.orbits.geometry import Geometry, PlanGeometry
 from meshd.routing.clocks import ClockOffsets
@@ -500,13 +501,13 @@ class Router(ABC):
             ProtocolError: The link must be refused.
         """
 
-    def own_contacts(self) -> Sequence[Contact]:
+    def own_contacts(self) -> ContactList:
         """Return this node's contacts in order of their start, if they are listed in advance."""
-        return ()
+        return NO_CONTACTS
 
-    def contacts_with(self, node: NodeId) -> Sequence[Contact]:
+    def contacts_with(self, node: NodeId) -> ContactList:
         """Return those of `own_contacts` that lead to one node."""
-        return ()
+        return NO_CONTACTS
 
     def byte_times_ns(self, node: NodeId, now: Instant) -> tuple[float, float]:
         """Return the time of one byte to a neighbour and from it, or 0 if it is not known."""

@@ -244,7 +244,7 @@ def _a_star(
         settled.add(site)
         if site != source and not relays[site]:
             continue
-        for peer, begin, finish, _rate in contacts_of(site):
+        for peer, begin, finish, _rate in contacts_of(site).near(at):
             if begin > at:
                 break
             if finish <= at or peer in settled or not (relays[peer] or peer == target):

@@ -18,6 +18,8 @@ import numpy as np
 
 from meshd.base.intake.functions import UserFunction
 from meshd.base.names import fold, not_found
+from meshd.orbits.contacts.contact_list import NO_CONTACTS, ContactList
+from meshd.orbits.contacts.contact_list import Contact as Contact
 from meshd.orbits.contacts.terrestrial import FibreLightTimes
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray, Trajectory
 from meshd.orbits.sky.propagate import PropagationFailure
@@ -45,16 +47,6 @@ It is set only in plans that were made by removing the failed links from another
 
 LightTime: TypeAlias = Callable[[int, int, Instant], Duration]
 """A function from (site a, site b, departure time) to the one-way light time in nanoseconds."""
-
-
-class Contact(NamedTuple):
-    """A time interval [begin, finish) in which a site can send to the site with index `peer`."""
-
-    peer: int
-    begin: Instant
-    finish: Instant
-    rate_bps: float
-    """The rate towards `peer`, which may differ from that of the opposite direction."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -97,8 +89,8 @@ class ContactPlan:
     _index: Mapping[str, int] = field(repr=False)
     _sites: Mapping[str, int] = field(repr=False)
     _rows: _Rows = field(repr=False)
-    _by_site: dict[int, tuple[Contact, ...]] = field(repr=False)
-    _by_peer: dict[int, dict[int, tuple[Contact, ...]]] = field(repr=False)
+    _by_site: dict[int, ContactList] = field(repr=False)
+    _by_peer: dict[int, dict[int, ContactList]] = field(repr=False)
     _changes: dict[int, tuple[Instant, ...]] = field(repr=False)
     cache: dict[str, Any] = field(repr=False)
     """Results derived from the plan, by name, so that all its users compute each only once."""
@@ -168,18 +160,18 @@ class ContactPlan:
         """Return the index of the site with exactly this name, or None if there is none."""
         return self._sites.get(name)
 
-    def contacts_of(self, site: int) -> tuple[Contact, ...]:
+    def contacts_of(self, site: int) -> ContactList:
         """Return the contacts in which a site can send, sorted by start time and then by peer."""
         contacts = self._by_site.get(site)
         if contacts is None:
             contacts = self._by_site[site] = self._contacts(site, self.rate_bps, self.back_bps)
         return contacts
 
-    def contacts_to(self, site: int) -> tuple[Contact, ...]:
+    def contacts_to(self, site: int) -> ContactList:
         """Return the contacts in which a site can receive, each with the rate from its peer."""
         return self._contacts(site, self.back_bps, self.rate_bps)
 
-    def _contacts(self, site: int, as_a: FloatArray, as_b: FloatArray) -> tuple[Contact, ...]:
+    def _contacts(self, site: int, as_a: FloatArray, as_b: FloatArray) -> ContactList:
         """List a site's contacts, with rates from `as_a` where it is `a`, and else from `as_b`."""
         rows = self._rows.of(site)
         is_a = self.a[rows] == site
@@ -187,7 +179,7 @@ class ContactPlan:
         rate = np.where(is_a, as_a[rows], as_b[rows])
         columns = (peer, self.begin[rows], self.finish[rows], rate)
         values = zip(*(column[rate > 0].tolist() for column in columns), strict=True)
-        return tuple(Contact(*row) for row in values)
+        return ContactList(Contact(*row) for row in values)
 
     def all_contacts(self) -> Iterator[tuple[int, int, Instant, Instant, float]]:
         """Iterate over all contacts as (a, b, begin, finish, rate_bps), sorted by (begin, a, b)."""
@@ -213,20 +205,20 @@ class ContactPlan:
             by_pair.setdefault((a, b), []).append((begin, finish))
         return by_pair
 
-    def contacts_between(self, a: int, b: int) -> tuple[Contact, ...]:
+    def contacts_between(self, a: int, b: int) -> ContactList:
         """Return all contacts between two sites in time order, each with `b` as its `peer`."""
         peers = self._by_peer.get(a)
         if peers is None:
             by_peer: dict[int, list[Contact]] = {}
             for contact in self.contacts_of(a):
                 by_peer.setdefault(contact.peer, []).append(contact)
-            peers = {peer: tuple(contacts) for peer, contacts in by_peer.items()}
+            peers = {peer: ContactList(contacts) for peer, contacts in by_peer.items()}
             self._by_peer[a] = peers
-        return peers.get(b, ())
+        return peers.get(b, NO_CONTACTS)
 
     def open_contact(self, a: int, b: int, at: Instant) -> Contact | None:
         """Return the contact from site `a` to site `b` that is active at `at`, or None."""
-        for contact in self.contacts_between(a, b):
+        for contact in self.contacts_between(a, b).near(at):
             if contact.begin <= at < contact.finish:
                 return contact
         return None
