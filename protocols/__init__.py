@@ -6,7 +6,7 @@ docs/reference/protocol.md.
 | channel                    | messages                                                        |
 |----------------------------|-----------------------------------------------------------------|
 | stream `/meshd/link/1.0.0` | Hello, Instance, Heartbeat, Bye, Packet, Accepted, Refused,     |
-|                            | RoutedPacket, Digest, Listing, Have, Ask, Records               |
+|                            | RoutedPacket, RuleValue, Digest, Listing, Have, Ask, Records    |
 | packet port "job"          | Probe, Bid, Offer, InputsReady, Accept, Decline, Renew,         |
 |                            | Steal, Yield, NotLeader, Adopt, LogOutput, CheckpointSaved,     |
 |                            | Finished, Release, ResultReady, ResultStored, ResultUnavailable |

@@ -59,6 +59,9 @@ PACKET_ID_MAX = 40
 PARCEL_PARTS_MAX = 256
 """Maximum number of payloads that may be batched into one packet (a parcel)."""
 
+RULE_VALUE_BYTES_MAX = 64
+"""Maximum size of a value that a user's routing rule sends to a neighbour."""
+
 HOP_LIMIT_MAX = 64
 """Maximum number of hops that a packet may travel."""
 

@@ -21,6 +21,7 @@ from protocols.forward import (
     Parcel,
     Refused,
     RoutedPacket,
+    RuleValue,
     Undelivered,
 )
 from protocols.gossip import Ask, Digest, Have, Listing, Records
@@ -40,6 +41,7 @@ LinkMessage: TypeAlias = (
     | RoutedPacket
     | Accepted
     | Refused
+    | RuleValue
     | Digest
     | Listing
     | Have
@@ -106,6 +108,8 @@ class LinkCodec(Codec[LinkMessage]):
     """
 
     def encode(self, message: LinkMessage) -> bytes:
+        if type(message) is Accepted and message.reply is None:  # `shortened` is much slower
+            return self._encoder.encode((_ACCEPTED_TAG, message.packet, message.hop))
         if type(message) is not ExtendedPacket:
             return self._encoder.encode(message)
         *known, tail = msgspec.structs.astuple(message)
@@ -127,6 +131,9 @@ class LinkCodec(Codec[LinkMessage]):
             raise ProtocolError("bad-message", reason)
         return ExtendedPacket(*known, tail=tuple(item.copy() for item in tail))
 
+
+_ACCEPTED_TAG = Accepted.__struct_config__.tag
+"""The tag with which an encoded `Accepted` begins."""
 
 _ARRAY_OF_15 = 0x9F
 """The msgpack header byte of a 15-item array, which is a `Packet` with no extra fields.

@@ -73,7 +73,7 @@ V4_FEATURES = frozenset({"job.held_by", "job.image", "job.input_bytes"})
 """The features of the job fields that release 0.4.0 added, for which `V4` stands."""
 
 V5 = "v5"
-"""Feature of a node of release 0.5.0 or later, which understands `Backlog` notices."""
+"""Feature of a node of release 0.5.0 or later, which understands `Backlog` and `RuleValue`."""
 
 V5_FEATURES = frozenset({"job.entrypoint", "job.network", "job.shm_mb", "job.user"})
 """The features of the job fields that release 0.5.0 added, for which `V5` stands."""

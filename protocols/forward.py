@@ -16,6 +16,7 @@ from typing import Annotated, TypeAlias
 import msgspec
 from msgspec import Meta
 
+from protocols.appended import LastFieldOptional
 from protocols.bounds import (
     DEAD_LINKS_MAX,
     GLUE_MAX,
@@ -26,6 +27,7 @@ from protocols.bounds import (
     PAYLOAD_BYTES_MAX,
     ROUTED_DEAD_LINKS_MAX,
     ROUTED_HOP_LIMIT_MAX,
+    RULE_VALUE_BYTES_MAX,
     SITE_MAX,
     Code,
     Name,
@@ -285,12 +287,20 @@ _decode_path: Callable[[msgspec.Raw], tuple[int, ...]] = msgspec.msgpack.Decoder
 ).decode
 
 
-class Accepted(msgspec.Struct, frozen=True, array_like=True, tag="accepted"):
+class Accepted(LastFieldOptional, frozen=True, tag="accepted"):
     """A hop-by-hop acknowledgement: its sender has taken custody of a packet."""
 
     packet: Packet_
     hop: Annotated[int, Meta(ge=0, le=ROUTED_HOP_LIMIT_MAX + 1)]
     """Length of the packet's `hops` as received, which tells repeated visits apart."""
+    reply: Annotated[bytes, Meta(max_length=RULE_VALUE_BYTES_MAX)] | None = None
+    """A value from the sender's routing rule, sent only to a node with the feature `v5`."""
+
+
+class RuleValue(msgspec.Struct, frozen=True, array_like=True, tag="rule"):
+    """A value that a user's routing rule announces to a neighbour that has the feature `v5`."""
+
+    value: Annotated[bytes, Meta(max_length=RULE_VALUE_BYTES_MAX)]
 
 
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused"):

@@ -269,6 +269,9 @@ def _conclude(answers: list[dict[str, Any]], options: dict[str, Any]) -> None:
                 print_line(*[""][:number], f"{answer['from']} to {answer['to']}{under}")
             _print_answer(answer, options["k"])
             _print_absent(answer.get("without_node", []))
+    if not options["json"]:
+        for note in dict.fromkeys(answer["note"] for answer in answers if "note" in answer):
+            print_status(note)
     for answer in answers:
         arrives = answer["transfer"]["arrive"] if "transfer" in answer else answer.get("path")
         if "changes" not in answer and not arrives:
@@ -518,3 +521,5 @@ def table(home: Home = None, json: Json = False) -> None:
     print_records(answer["entries"], columns, empty)
     if answer["unreachable"]:
         print_line(f"no route to: {', '.join(answer['unreachable'])}")
+    if "note" in answer:
+        print_status(answer["note"])

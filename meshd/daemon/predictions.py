@@ -45,7 +45,7 @@ from meshd.queries.scene.prediction import frame_of
 from meshd.queries.scene.schema import FrameRequest, SceneFrame, SceneUpdate
 from meshd.queries.timeline import Span
 from meshd.routing.overlay import EMPTY, without_failures
-from meshd.routing.own_rule import rule_of
+from meshd.routing.own_rule import prediction_note, rule_of
 from meshd.routing.router import Prediction
 from meshd.routing.table import TableRequest
 from meshd.scheduler.zones.directory import ZoneSummary
@@ -214,7 +214,8 @@ class PlanPredictions(Predictions):
                 raise
         else:
             if not self._router.geometry.names or self._own_plan((at, at + 1)):
-                return self._route_of_nodes(source, target, at)
+                note = prediction_note(self._router.plan)
+                return {**self._route_of_nodes(source, target, at), **note}
             names = self._names.site_of(source), self._names.site_of(target)
             if not all(names):
                 message = "routes over standing links are known only for the present: omit the time"
@@ -374,7 +375,7 @@ class PlanPredictions(Predictions):
         plan = self._own_plan((at, at + 1))
         if plan is None or a is None or b is None:
             return super()._why_no_route(source, target, at)
-        if (rule := rule_of(plan)) is not None:
+        if not prediction_note(plan) and (rule := rule_of(plan)) is not None:
             there = rule.follow((a, b), at, router.overlay)
             return there.why or f"{rule.function} finds no return route"
         if route_answer(plan, a, b, at, horizon=1) is None:

@@ -82,7 +82,7 @@ from meshd.core import (
     VerdictChanged,
     ZonesWanted,
 )
-from protocols.forward import Accepted, ExtendedPacket, Packet, Refused, RoutedPacket
+from protocols.forward import Accepted, ExtendedPacket, Packet, Refused, RoutedPacket, RuleValue
 from protocols.gossip import Ask, Digest, Have, Listing, Records
 
 
@@ -192,7 +192,7 @@ def _link_subscribers() -> _Subscribers:
         PassMissed: (Part.MEMBERSHIP,),
         MessageReceived: (),  # dispatched by the type of its message, in the next entries
         **dict.fromkeys((Packet, ExtendedPacket, RoutedPacket), (Part.FORWARDER,)),
-        **dict.fromkeys((Accepted, Refused), (Part.FORWARDER,)),
+        **dict.fromkeys((Accepted, Refused, RuleValue), (Part.FORWARDER,)),
         **dict.fromkeys((Digest, Listing, Have, Ask, Records), (Part.GOSSIP,)),
     }
 

@@ -24,6 +24,7 @@ from meshd.queries.predictor import (
     STRAIGHT_NS,
     Basis,
     FoundPath,
+    FoundRoute,
     Pair,
     Predictor,
     Shortcut,
@@ -46,7 +47,7 @@ from meshd.queries.timeline import (
 from meshd.queries.usable_links import usable_links
 from meshd.routing.earliest_arrival import ArrivalHop, earliest_arrival
 from meshd.routing.fewest_hops import fewest_hops
-from meshd.routing.own_rule import rule_of
+from meshd.routing.own_rule import OwnRule, prediction_note, rule_of
 from meshd.routing.shortest_path import (
     DELAY,
     NS_PER_KM,
@@ -90,16 +91,27 @@ class PlanPredictor(Predictor):
         return self.plan.index_of(name)
 
     def check(self, query: RouteQuery) -> None:
-        rule = self.plan.routing
+        rule = self._rule()
         if rule and (query.explain or query.size or query.k != 1 or query.by != "delay"):
             options = "--by, --paths, --explain and --size need the built-in routing"
-            raise InputError("usage", f"{options}, but the rule {rule} is in use")
+            raise InputError("usage", f"{options}, but the rule {rule.function} is in use")
+
+    def route(
+        self, ends: Pair, window: Span, query: RouteQuery, progress: Progress = lambda at: None
+    ) -> FoundRoute:
+        found = super().route(ends, window, query, progress)
+        found.answer.update(prediction_note(self.plan))
+        return found
+
+    def _rule(self) -> OwnRule | None:
+        """Return the user's routing function, or None if answers show the built-in routing."""
+        return None if prediction_note(self.plan) else rule_of(self.plan)
 
     # --- at one instant ---------------------------------------------------------------------------
 
     def _instant(self, ends: Pair, at: Instant, query: RouteQuery) -> Json:
         plan = self.plan
-        if (rule := rule_of(plan)) is not None:
+        if (rule := self._rule()) is not None:
             return {**route_json(route_by_rule(plan, rule, ends, at)), "by": str(rule.function)}
         objective = objective_of(query.by)
         route = route_answer(plan, *ends, at, objective=objective)
@@ -223,7 +235,7 @@ class PlanPredictor(Predictor):
         step = query.step_ns()
         if step is not None:
             check_step(step, window[1] - window[0])
-        if (rule := rule_of(self.plan)) is None:
+        if (rule := self._rule()) is None:
             return super().timeline(ends, window, query, progress)
         step = step or RULE_STEP_NS
         ruled = timeline_by_rule(self.plan, rule, ends, range(*window, step), progress)

@@ -4,16 +4,20 @@ The function sees the network through a `RoutingView`. `OwnRule.decide` makes on
 and `OwnRule.follow` traces a packet from site to site. If the function returns a next hop, it is
 called again at every node. If it returns a path, the path travels with the packet (source routing),
 and a relay calls the function only if the next link of the path is not open.
+
+A rule may also be a class, of which each site has an instance that can learn (`rule_instance.py`).
+Nobody can foresee what those instances will choose, so predictions use the built-in routing.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import pairwise
+from random import Random
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -26,12 +30,11 @@ from meshd.orbits.sky.frames import latitudes_deg
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.earliest_arrival import ArrivalHop, earliest_arrival_at, transmission_ns
 from meshd.routing.overlay import EMPTY, Overlay
+from meshd.routing.rule_instance import PARAMETERS as PARAMETERS
+from meshd.routing.rule_instance import HopReport, RuleInstance
 from protocols.bounds import HOP_LIMIT_MAX
 from protocols.errors import InputError
 from protocols.types import MINUTE, Duration, Instant
-
-PARAMETERS = ("view", "here", "destination")
-"""The positional parameters that a user's routing rule must accept."""
 
 CHECKED_PAIRS = 4
 """Approximate number of evenly spaced sites that `check_rule` adds to its trial routes."""
@@ -158,16 +161,32 @@ class Journey(NamedTuple):
 
 
 class OwnRule:
-    """A freshly loaded instance of a user's routing rule, bound to one contact plan.
+    """A freshly loaded copy of a user's routing rule, bound to one contact plan.
 
     All methods raise InputError "bad-function" if the user's code fails or returns an invalid
     value.
+
+    Args:
+        seed: The seed from which, with a site's name, the generator of its instance is derived.
     """
 
-    def __init__(self, plan: ContactPlan, function: UserFunction) -> None:
+    def __init__(self, plan: ContactPlan, function: UserFunction, seed: int = 0) -> None:
         self._plan = plan
         self.function = function
-        self._call: Callable[[RoutingView, int, int], Any] = function.load(*PARAMETERS)
+        self._seed = seed
+        self._call: Callable[[RoutingView, int, int], Any] | None = None
+        """The user's function, or None if the rule is a class."""
+        if not function.is_class:
+            self._call = function.load_factory(*PARAMETERS)(Random(seed))
+        self._instances: dict[int, RuleInstance] = {}
+        self._announced_at: Instant | None = None
+
+    def instance(self, site: int) -> RuleInstance:
+        """Return a site's instance of a rule that is a class, which is made on first use."""
+        if site not in self._instances:
+            rng = Random(f"{self._seed} {self._plan.names[site]}")
+            self._instances[site] = RuleInstance(self.function, rng)
+        return self._instances[site]
 
     def decide(
         self, view: RoutingView, ends: tuple[int, int], path: tuple[int, ...], size_bytes: int = 0
@@ -180,7 +199,8 @@ class OwnRule:
                 calling the rule if its next link is open.
         """
         here, destination = ends
-        is_ours = len(path) > 1 and path[0] == here and is_site(path[1], self._plan.n_sites)
+        plan = view._plan  # A node's instance outlasts the plan for which it was made.
+        is_ours = len(path) > 1 and path[0] == here and is_site(path[1], plan.n_sites)
         contact = view.contact(here, path[1]) if is_ours else None
         if contact is None or contact.begin > view.at:
             path = self._ask(view, here, destination)
@@ -189,7 +209,7 @@ class OwnRule:
             return None
         depart = max(view.at, contact.begin)
         sent = depart + transmission_ns(size_bytes, contact.rate_bps)
-        arrive = sent + self._plan.light_time_ns(here, contact.peer, depart)
+        arrive = sent + plan.light_time_ns(here, contact.peer, depart)
         return Decision(
             ArrivalHop(contact.peer, depart, arrive, False), path[1:] if path[2:] else ()
         )
@@ -200,7 +220,7 @@ class OwnRule:
         """Trace one packet from `ends[0]` to `ends[1]` through an otherwise idle network.
 
         If the packet returns to a site, the link by which it last left that site is marked dead for
-        it, as a forwarder would do.
+        it, as a forwarder would do. The instances of a class learn from each hop.
         """
         (here, destination) = ends
         names = self._plan.names
@@ -222,11 +242,45 @@ class OwnRule:
                 why = f"{self.function} has not reached the destination after {HOP_LIMIT_MAX} hops"
             else:
                 hop, path = decision
+                if self._call is None:
+                    self._report(view, (here, destination), hop, size_bytes)
                 hops.append(hop)
                 left_by[here] = hop.node
                 here = hop.node
                 at = hop.arrive
         return Journey(tuple(hops), why, read)
+
+    def exchange_announcements(self, until: Instant, sites: Sequence[int]) -> None:
+        """Let the instances at `sites` make the announcements that are due by `until`, if any.
+
+        The first call makes one round. Of the rounds since the previous call, only the last
+        `HOP_LIMIT_MAX` are made, which carry news along the longest path. Values arrive at once.
+        """
+        interval_ns = None if self._call else self.instance(sites[0]).announce_ns
+        if interval_ns is None:
+            return
+        first = until if self._announced_at is None else self._announced_at + interval_ns
+        for at in range(first, until + 1, interval_ns)[-HOP_LIMIT_MAX:]:
+            view = RoutingView(self._plan, EMPTY, at)
+            values = [
+                (site, peer, self.instance(site).call("announce", view, site, peer))
+                for site in sites
+                for peer in view.neighbours(site)
+            ]
+            for site, peer, value in values:
+                if value is not None:
+                    self.instance(peer).call("on_announcement", view, peer, site, value)
+            self._announced_at = at
+
+    def _report(
+        self, view: RoutingView, ends: tuple[int, int], hop: ArrivalHop, size_bytes: int
+    ) -> None:
+        """Call the hooks at both ends of a hop, as its acknowledgement would."""
+        here, destination = ends
+        later = RoutingView(self._plan, view._overlay, hop.arrive)
+        reply = self.instance(hop.node).call("reply", later, hop.node, here, destination)
+        report = HopReport(hop.node, destination, hop.arrive - hop.depart, 0, size_bytes, reply)
+        self.instance(here).call("on_hop", later, here, report)
 
     def _ask(self, view: RoutingView, here: int, destination: int) -> tuple[int, ...]:
         """Call the user's function and validate its result.
@@ -234,13 +288,14 @@ class OwnRule:
         Returns:
             A path that starts at `here`, or () if the function returned None or no sites.
         """
-        plan = self._plan
+        plan = view._plan
+        call = self._call or self.instance(here).choose
 
         def when() -> str:
             return f"at {plan.names[here]} for {plan.names[destination]}, {format_time(view.at)}"
 
         with self.function.running(when):
-            answer = self._call(view, here, destination)
+            answer = call(view, here, destination)
             sites = list(answer) if isinstance(answer, Iterable) else [answer]
         if answer is None or not sites:
             return ()
@@ -258,14 +313,29 @@ class OwnRule:
 def rule_of(plan: ContactPlan | None) -> OwnRule | None:
     """Return the user's routing rule of a plan, or None if the plan uses the built-in routing.
 
-    The rule is loaded once and cached, so all nodes that share the plan share one instance.
+    The rule is loaded once and cached, so all nodes that share the plan share one module.
+
+    Raises:
+        InputError: "bad-function" if the rule is a class, whose paths cannot be computed.
     """
     if plan is None or plan.routing is None:
         return None
+    if plan.routing.is_class:
+        why = "is a class, which learns from packets, but this command only computes paths"
+        advice = "use a function here, or try the class with meshsim grade or the heap driver"
+        raise plan.routing.error(f"{why}: {advice}")
     if "own rule" not in plan.cache:
         plan.cache["own rule"] = OwnRule(plan, plan.routing)
     rule: OwnRule = plan.cache["own rule"]
     return rule
+
+
+def prediction_note(plan: ContactPlan | None) -> dict[str, str]:
+    """Return the key "note" for the answer to a query if the plan's rule is a class, or else {}."""
+    if plan is None or plan.routing is None or not plan.routing.is_class:
+        return {}
+    reason = f"{plan.routing} is a class, whose choices depend on what each node has learned"
+    return {"note": f"this is the built-in routing, and packets may go another way: {reason}"}
 
 
 def ruled_path(
@@ -273,9 +343,13 @@ def ruled_path(
 ) -> tuple[ArrivalHop, ...] | None:
     """Return the hops that a packet takes under the plan's user rule, or None if it never arrives.
 
-    An error in the rule also gives None, because the forwarder reports such errors.
+    An error in the rule also gives None, because the forwarder reports such errors. If the rule is
+    a class, the result is the built-in route, so that no prediction disturbs what it has learned.
     """
     with suppress(InputError):
+        if plan is not None and plan.routing is not None and plan.routing.is_class:
+            tree = earliest_arrival_at(plan, ends[0], at, overlay, ends[1], size_bytes)
+            return None if tree.arrival(ends[1]) is None else tuple(tree.path(ends[1]))
         rule = rule_of(plan)
         assert rule is not None
         journey = rule.follow(ends, at, overlay, size_bytes)
@@ -288,7 +362,8 @@ def check_rule(plan: ContactPlan) -> ContactPlan:
 
     Raises:
         InputError: "bad-function" if the rule fails, returns an invalid value, or gives different
-            paths when a second instance is asked for the same routes in reverse order.
+            paths when a second copy is asked for the same routes. A function is asked in
+            reverse order, and a class in the same order and with the same seed.
     """
     if plan.routing is None:
         return plan
@@ -296,11 +371,13 @@ def check_rule(plan: ContactPlan) -> ContactPlan:
     sites = [*last[:2], *last[2 :: max(1, plan.n_sites // CHECKED_PAIRS)]]
     instants = plan.start, min(plan.start + MINUTE, (plan.start + plan.end) // 2)
     questions = [(ends, at) for at in instants for ends in pairwise(sites)]
-    first, second = (OwnRule(plan, plan.routing) for _ in range(2))
-    answers = [first.follow(*question).hops for question in questions]
-    for question, hops in reversed(list(zip(questions, answers, strict=True))):
+    first = OwnRule(plan, plan.routing)
+    first.exchange_announcements(plan.start, sites)
+    answered = [(question, first.follow(*question).hops) for question in questions]
+    second = OwnRule(plan, plan.routing)  # Only the module that was loaded last is watched.
+    second.exchange_announcements(plan.start, sites)
+    for question, hops in answered if plan.routing.is_class else reversed(answered):
         if second.follow(*question).hops != hops:
             ends = " to ".join(plan.names[site] for site in question[0])
-            rule = "it must depend only on its arguments, not on randomness, time or earlier calls"
-            raise plan.routing.error(f"chose another path from {ends} when asked again: {rule}")
+            raise plan.routing.unrepeatable(f"chose another path from {ends}")
     return plan

@@ -97,6 +97,8 @@ class Exam:
     sky: Sky
     pairs: Sequence[Pair]
     instants: range
+    seed: int = 0
+    """The seed of the generators that the instances of a routing class get."""
 
     def grades(
         self,
@@ -117,7 +119,7 @@ class Exam:
         plan = build_plan(self.sky, policy, self.instants.start, self.instants.stop + LIFETIME_NS)
         plan_s = time.process_time() - began
         for number, rule in enumerate(rules):
-            find = _finder(plan, rule)
+            find = _finder(plan, rule, self.seed)
             routes = []
             began = time.process_time()
             for at in self.instants:
@@ -171,11 +173,13 @@ def _quantile(values: list[float], share: float) -> float | None:
     return value if math.isfinite(value) else None
 
 
-def _finder(plan: ContactPlan, rule: str | UserFunction) -> Callable[[Pair, Instant], GradedPath]:
+def _finder(
+    plan: ContactPlan, rule: str | UserFunction, seed: int
+) -> Callable[[Pair, Instant], GradedPath]:
     """Return a function that routes one packet by `rule`, within the lifetime and hop limits."""
     if isinstance(rule, UserFunction):
         check_rule(replace(plan, routing=rule))
-        find = partial(_by_rule, OwnRule(plan, rule))
+        find = partial(_by_rule, OwnRule(plan, rule, seed), range(plan.n_sites))
     else:
         find = partial(_earliest if rule == "delay" else _fewest_hops, plan)
 
@@ -187,7 +191,8 @@ def _finder(plan: ContactPlan, rule: str | UserFunction) -> Callable[[Pair, Inst
     return find_within_limits
 
 
-def _by_rule(rule: OwnRule, pair: Pair, at: Instant) -> GradedPath:
+def _by_rule(rule: OwnRule, sites: range, pair: Pair, at: Instant) -> GradedPath:
+    rule.exchange_announcements(at, sites)
     hops, why, sites_read = rule.follow(pair, at)
     if why:
         return GradedPath((), 0, sites_read)

@@ -82,7 +82,7 @@ Pairs = Annotated[
         min=1, help="Maximum number of station pairs. If there are more, a random sample is used."
     ),
 ]
-Seed = Annotated[int, typer.Option(help="Random seed for sampling the station pairs.")]
+Seed = Annotated[int, typer.Option(help="Random seed for the station pairs and for classes.")]
 
 
 def grade(
@@ -104,7 +104,8 @@ def grade(
     Your functions and the built-in ones carry the same packets, and are compared by delivery,
     stretch, hop count, route changes and CPU time. A function with the parameters (sky, at) is a
     link policy, which chooses the inter-satellite links. A function with (view, here, destination)
-    is a routing rule. Without --stations, the packets travel between ten large cities.
+    is a routing rule, and so is a class whose __call__ has them. Without --stations, the packets
+    travel between ten large cities.
 
     A rule with (view, shard) is a placement rule, and gets one run of `meshsim judge`.
 
@@ -130,7 +131,7 @@ def grade(
     check_memory(sky.n_sites, length)
     context.report_source(at, length)
     ends = _pairs([sky.index_of(name) for name in context.names], pairs, seed)
-    exam = Exam(sky, ends, range(at, at + max(length, 1), step))
+    exam = Exam(sky, ends, range(at, at + max(length, 1), step), seed)
     grades = _grades(exam, _policies(sky, context.policy, given, policies), rules)
     _print_grades(grades, len(ends), every, format_time(at), json)
 
@@ -196,7 +197,7 @@ def _functions(text: str) -> tuple[list[UserFunction], list[UserFunction]]:
             advice = f"; grade it alone, as {function}" if parameters == PLACEMENT else ""
             print_status(f"meshsim: {each}({', '.join(parameters)}) is not graded{advice}")
     if not any(kinds.values()):
-        forms = "def NAME(sky, at) or def NAME(view, here, destination)"
+        forms = "def NAME(sky, at), def NAME(view, here, destination), or a class with such a call"
         raise InputError("bad-function", f"{text} has nothing to grade: write {forms}")
     return kinds[2, "sky"], kinds[3, "view"]
 

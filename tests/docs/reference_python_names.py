@@ -68,6 +68,7 @@ SECTIONS = {
         {
             "sky": "the `sky` of a link policy",
             "routing_view": "the `view` of a routing rule",
+            "hop": "the `hop` of a routing class",
             "contact": "what `view.contact` returns",
             "placement_view": "the `view` of a placement rule",
             "node": "an item of `view.nodes`",

@@ -53,6 +53,7 @@ HANDED = {
     "arrival": "sim.outcomes.outcome:Arrival",
     "sky": "meshd.orbits.contacts.policies.own:SkyView",
     "routing_view": "meshd.routing.own_rule:RoutingView",
+    "hop": "meshd.routing.rule_instance:HopReport",
     "contact": "meshd.orbits.contacts:Contact",
     "placement_view": "meshd.scheduler.placement.own_rule:PlacementView",
     "node": "meshd.scheduler.placement.own_rule:PlacementNode",

@@ -9,6 +9,7 @@ from itertools import pairwise
 
 import msgspec
 import trio
+from msgspec import UNSET
 
 from meshd.daemon.api.schema import (
     ContactsRequest,
@@ -28,6 +29,7 @@ from meshd.orbits.sky.timescale import format_time, parse_time
 from meshd.queries.answer import links_span
 from meshd.queries.query import RouteQuery
 from meshd.queries.region import RegionQuery, region_coverage
+from meshd.routing.own_rule import prediction_note
 from meshd.routing.table import VALID_NS, ForwardingTable, TableRequest
 from protocols.errors import MeshError, NotFound
 from protocols.types import MILLISECOND, NodeId
@@ -206,6 +208,7 @@ class ForwardingTableCache:
             valid_until=format_time(table.at + VALID_NS),
             entries=sorted(entries, key=lambda entry: (entry.to, entry.node)),
             unreachable=sorted(map(name, table.unreachable)),
+            note=prediction_note(self._predictions.table_request().plan).get("note", UNSET),
         )
 
     async def _current(self) -> ForwardingTable:

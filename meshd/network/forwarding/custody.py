@@ -113,6 +113,8 @@ class Custody(msgspec.Struct, frozen=True, gc=False):
     """Whether the packet waits at its source until one of the paths to its destination has room."""
     is_parked: bool = False
     """Whether the packet waits for a contact, a route or a retry, and so is in no lane."""
+    queued_at: Instant = 0
+    """Time at which the packet joined the queue of its current next hop, or 0 if it did not."""
 
     @property
     def is_queued(self) -> bool:

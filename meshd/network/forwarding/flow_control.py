@@ -103,7 +103,9 @@ class FlowControl:
             wait_ns = lane.queue_wait_ns(Flow.of(packet), frame_bytes(packet))
             if wait_ns + lane.link_wait_ns() > allowed_ns:
                 return LaneVerdict.TOO_LATE
-        queued = Custody(packet, None, expiry(packet), 0, hop.node, custody.busy_count)
+        queued = Custody(
+            packet, None, expiry(packet), 0, hop.node, custody.busy_count, queued_at=now
+        )
         self._custody.update(queued)
         return LaneVerdict.QUEUED
 
@@ -136,6 +138,7 @@ class FlowControl:
                 due_at=due_at,
                 sent_at=now,
                 ahead_bytes=link.lanes[packet.priority].flight_bytes,
+                queued_at=custody.queued_at if custody.queued_for == node else 0,
             )
         )
 

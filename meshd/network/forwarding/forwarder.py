@@ -52,6 +52,7 @@ from meshd.network.forwarding.fair_queue import is_datagram
 from meshd.network.forwarding.flow_control import FlowControl, LaneVerdict
 from meshd.network.forwarding.full_links import FullLinks
 from meshd.network.forwarding.lanes import frame_bytes
+from meshd.network.forwarding.learning import LearningRouter
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.network.forwarding.presence_lookups import PresenceLookups
 from meshd.routing.route_rates import RouteRates
@@ -69,6 +70,7 @@ from protocols.forward import (
     Packet,
     Refused,
     RoutedPacket,
+    RuleValue,
     TransferHint,
     Undelivered,
     answer_id,
@@ -146,6 +148,7 @@ class Forwarder:
         router: Router,
         neighbours: Neighbours,
         encryption: Encryption,
+        seed: int = 0,
     ) -> None:
         self._me = me
         self._router = router
@@ -157,6 +160,7 @@ class Forwarder:
         self.full_links = FullLinks(me, router, self._custody)
         self._detours = Detours(me, router, self._custody, self.full_links)
         self._batcher = PayloadBatcher(me, router.local_health, router.pace, RouteRates(me, router))
+        self.learning = LearningRouter(me, router, neighbours, self._custody, seed)
         self._seen: OrderedDict[Key, None] = OrderedDict()
         self._delivered: OrderedDict[PacketId, None] = OrderedDict()
         self._draining = False
@@ -194,6 +198,7 @@ class Forwarder:
                 return self._offer_all(leaving, now)
             case LinkReady() | RoutesChanged() | PathFound():
                 self._detours.on_routes_changed()
+                self.learning.on_routes_changed(now)
                 effects = self._route_all(self._custody.waiting(), now)
                 return effects + self._offer_all(self._lookups.release(now), now)
             case Draining():
@@ -217,7 +222,9 @@ class Forwarder:
         if isinstance(message, Packet):
             return self._on_packet(received, message, now)
         if isinstance(message, Accepted):
-            return self._on_accepted(received.node, (message.packet, message.hop), now)
+            return self._on_accepted(received.node, message, now)
+        if isinstance(message, RuleValue):
+            return self.learning.on_value(received.node, message.value, now)
         assert isinstance(message, Refused)
         return self._on_refused(received.node, message, now)
 
@@ -227,7 +234,8 @@ class Forwarder:
             at = part.next_deadline()
             if at is not None and (earliest is None or at < earliest):
                 earliest = at
-        return earliest
+        at = self.learning.announce_at
+        return at if at is not None and (earliest is None or at < earliest) else earliest
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         """Take custody of the durable packets stored before a restart, and route them."""
@@ -339,7 +347,6 @@ class Forwarder:
         """
         hops = len(packet.hops)
         key = (packet.id, hops)
-        accepted = self._neighbours.send(node, Accepted(packet.id, hops))
         verified = self._verified(packet)
         if verified is None:  # acknowledge to stop retransmissions, then discard it
             fields: dict[str, str | int | float] = {
@@ -348,9 +355,10 @@ class Forwarder:
                 "port": packet.port,
                 "via": node,
             }
+            accepted = self._neighbours.send(node, Accepted(packet.id, hops))
             return [*accepted, Note("forged-source", fields)]
         if key in self._seen:
-            return [*self._on_disk(packet, hops + 1), *accepted]
+            return [*self._on_disk(packet, hops + 1), *self._accept(node, packet, now)]
         if (packet.id, hops + 1) in self._custody.packets:
             return self._neighbours.send(node, Refused(packet.id, hops, "duplicate-id"))
         is_transit = not self._router.is_mine(packet.destination)
@@ -360,6 +368,7 @@ class Forwarder:
             return self._refuse_for_room(node, packet)
         if packet.source != self._me:
             self._router.clocks.learn(packet.source, ahead_of_source_ns(packet))
+        accepted = self._accept(node, packet, now)
         stamped = self._stamp(verified, now)
         onward = self._carry(stamped, now)
         if is_transit and (code := self._turn_away(stamped)):
@@ -371,6 +380,11 @@ class Forwarder:
             return accepted + onward
         # The packet is forwarded immediately. Only the acknowledgement waits for the disk write.
         return [*onward, *self._on_disk(packet, hops + 1), *accepted]
+
+    def _accept(self, node: NodeId, packet: Packet, now: Instant) -> list[Effect]:
+        if self.learning.is_active:
+            return self.learning.accept(node, packet, now)
+        return self._neighbours.send(node, Accepted(packet.id, len(packet.hops)))
 
     def _refuse_for_room(self, node: NodeId, packet: Packet) -> list[Effect]:
         """Tell a neighbour to try again later if the packet can wait, or else to look elsewhere."""
@@ -417,16 +431,19 @@ class Forwarder:
             else custody_row(custody.packet)
         ]
 
-    def _on_accepted(self, node: NodeId, key: Key, now: Instant) -> list[Effect]:
+    def _on_accepted(self, node: NodeId, accepted: Accepted, now: Instant) -> list[Effect]:
         """End custody of an acknowledged packet, and learn from its round trip."""
+        key = (accepted.packet, accepted.hop)
         custody = self._custody.packets.get(key)
         if custody is None or custody.sent_to != node:
             return []
-        dropped = self._drop(key)
+        effects = self._drop(key)
         self._flow.on_accepted(node, custody, now)
+        if self.learning.is_active:
+            effects += self.learning.on_accepted(node, custody, accepted.reply, now)
         if custody.packet.priority is Priority.BULK and key[1] == 1:
-            return self._batcher.on_accepted(key[0]) + dropped
-        return dropped
+            return self._batcher.on_accepted(key[0]) + effects
+        return effects
 
     def _serve_queues(self, node: NodeId, now: Instant) -> list[Effect]:
         """Route the packets whose turn has come in a neighbour's lanes, until those are full."""
@@ -495,7 +512,7 @@ class Forwarder:
                 effects += self._route(custody, now)
         for custody in self._detours.release(now):
             effects += self._route(custody, now)
-        return effects + self._detours.take_searches()
+        return effects + self._detours.take_searches() + self.learning.announce(now)
 
     def _hand_over(self, now: Instant) -> list[Effect]:
         """Start draining for shutdown: refuse further transit packets and pass on the waiting ones.
@@ -534,7 +551,7 @@ class Forwarder:
             packet = replace(packet, dead=())  # most marks came from loops only
             return self._requeue(replace(custody, packet=packet), until)
         try:
-            routing = self._router.route(packet, now, self._custody.queued_bytes)
+            routing = self._next_hop(packet, now)
             if self._refusers and routing.hop and routing.hop.node in self._drained(packet):
                 routing = self._route_around_drained(packet, now)
                 if routing.hop is None or routing.hop.depart > now:
@@ -548,6 +565,11 @@ class Forwarder:
             retry_at = now + self._router.pace.stretch(RETRY_NS)
             return [*self._requeue(custody, retry_at), *routing.effects]
         return [*self._send(custody, routing.hop, now), *routing.effects]
+
+    def _next_hop(self, packet: Packet, now: Instant) -> Routing:
+        if self.learning.is_active and self.learning.applies_to(packet):
+            return self.learning.route(packet, now)
+        return self._router.route(packet, now, self._custody.queued_bytes)
 
     def _lose(self, custody: Custody, code: str, now: Instant) -> list[Effect]:
         dropped = self._drop(custody.key)
@@ -568,7 +590,7 @@ class Forwarder:
 
     def _route_around_drained(self, packet: Packet, now: Instant) -> Routing:
         marked = with_dead_links(packet, [(self._me, node) for node in self._drained(packet)])
-        return self._router.route(marked, now, self._custody.queued_bytes)
+        return self._next_hop(marked, now)
 
     def _wait_for_relay(self, custody: Custody, routing: Routing, now: Instant) -> list[Effect]:
         """Hold a packet that only a drained neighbour could take now, until routes change."""

@@ -112,6 +112,8 @@ class TableAnswer(msgspec.Struct):
     """One entry for each reachable destination, sorted by name."""
     unreachable: list[str]
     """Names of the known nodes to which there is no route."""
+    note: str | UnsetType = UNSET
+    """A reminder that the table shows the built-in routing, if the routing rule is a class."""
 
 
 class SatellitePass(msgspec.Struct):
