@@ -13,8 +13,6 @@ from itertools import pairwise
 
 import numpy as np
 from numpy.typing import NDArray
-from scipy.sparse import csr_matrix
-from scipy.sparse.csgraph import dijkstra
 
 from meshd.orbits.sky.hypatia_presets import HYPATIA_CITIES
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
@@ -59,6 +57,9 @@ class ConstellationSnapshot:
     """Propagation delays and shortest paths between all satellites, frozen at one instant."""
 
     def __init__(self, layout: Layout) -> None:
+        from scipy.sparse import csr_matrix  # imported late, or every command would wait for it
+        from scipy.sparse.csgraph import dijkstra
+
         where = layout.positions_km
         ends = layout.links
         self.satellites = len(where)

@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Callable
 from random import Random
 
-import networkx as nx
 from msgspec.structs import replace
 
 from meshd.orbits.sky.timescale import parse_duration
@@ -257,6 +256,8 @@ class LastingFaults:
 
     def _cabled_trios(self, rng: Random) -> list[tuple[str, str, str]]:
         """Return the paths of two cables that begin at a node which the mesh can do without."""
+        import networkx as nx  # imported late, or every command would wait for it
+
         cables = nx.Graph(cable.between for cable in self._mesh.fields.get("cables", ()))
         return [
             (origin, near, far)
@@ -354,6 +355,8 @@ class LastingFaults:
 
     def _likely_guardians(self, rng: Random, origin: str) -> list[str]:
         """Return the two nodes that are the fewest hops from a job's origin, nearest first."""
+        import networkx as nx  # imported late, or every command would wait for it
+
         hops = nx.shortest_path_length(nx.Graph(self._scope.edges), origin)
         return sorted(sorted(hops), key=lambda name: (hops[name], rng.random()))[1:3]
 

@@ -12,9 +12,8 @@ from dataclasses import dataclass, replace
 from functools import cache
 from itertools import product
 from random import Random
-from typing import Any, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
-import networkx as nx
 from msgspec import UNSET, UnsetType
 
 from meshd.orbits.contacts import build_plan, policy_with
@@ -23,6 +22,9 @@ from meshd.orbits.sky import CITIES, find_city, format_time, parse_time, sky_fro
 from protocols.types import MINUTE, SECOND
 from sim.faults.registry import format_seconds
 from sim.scenario.schema import Cable, ContactWindow, Subset
+
+if TYPE_CHECKING:
+    import networkx as nx
 
 Edge: TypeAlias = tuple[int, int]
 
@@ -82,6 +84,8 @@ class RandomTopology:
 
     def is_connected_without(self, names: Set[str]) -> bool:
         """Return whether at least two other members remain, and stay connected without these."""
+        import networkx as nx  # imported late, or every command would wait for it
+
         stations = [name for name in self.fields.get("stations", ()) if name not in names]
         relays = [name for name in self.members if name not in {*names, *stations}]
         graphs = self.later_links() if self.later_links else [nx.Graph(self.edges)]
@@ -194,6 +198,8 @@ def generate_lattice_topology(rng: Random, connected_s: int, lasts_s: int) -> Ra
     The other sites are either all vacant, so that relays must repair most long paths, or all
     dormant. The members alone are connected from `connected_s` until `lasts_s` seconds.
     """
+    import networkx as nx  # imported late, or every command would wait for it
+
     start = DAY + rng.randrange(24 * 60) * MINUTE
     sky = sky_from_preset(LATTICE, [find_city(name) for name, *_ in CITIES])
     lattice = Lattice.from_sky(sky, policy_with(sky, {"isl": "lattice"}))
@@ -232,6 +238,8 @@ def generate_lattice_topology(rng: Random, connected_s: int, lasts_s: int) -> Ra
 
 def _snapshots(lattice: Lattice, sites: Sequence[int], instants: range) -> list[nx.Graph[int]]:
     """Return the graph of the links of some sites at each instant."""
+    import networkx as nx  # imported late, or every command would wait for it
+
     contacts = {site: lattice.contacts_of(site, instants.start, instants.stop) for site in sites}
     return [
         nx.Graph(
@@ -258,6 +266,8 @@ def _neighbours(rng: Random) -> tuple[str, ...]:
 
 def _is_connected(graph: nx.Graph, satellites: tuple[str, ...], cities: tuple[str, ...]) -> bool:
     """Return whether all satellites and cities are connected, given that cities do not relay."""
+    import networkx as nx  # imported late, or every command would wait for it
+
     seen = _cities_in_view(graph, satellites)
     return nx.is_connected(graph.subgraph(satellites)) and {*cities} <= {*seen}
 
