@@ -114,13 +114,7 @@ class NodeMesh:
         self._log = SampleLog(scenario.start)
         self._service_nodes: set[str] = set()
         """Names of the nodes at which `serve` actions have started services."""
-        self._traffic = TrafficSampler(
-            world.links.all_links,
-            world.hosts_by_index,
-            world.medium.changed_links,
-            scenario.start,
-            parse_duration(scenario.sample_every),
-        )
+        self._traffic = _traffic_of(world, scenario)
         self._out: set[str] = set()
         self._job_client = JobClient(world)
         self._operator = MeshOperator(world)
@@ -361,6 +355,16 @@ def _census_of(world: World, setting: Topology, mode: Mode) -> PlannedCensus | N
     if isinstance(world, LazyWorld):
         return LazyCensus(world, world.fleet)
     return NodeCensus(world, setting.cabled, has_work=mode in WHOLE_MODES)
+
+
+def _traffic_of(world: World, scenario: Scenario) -> TrafficSampler:
+    return TrafficSampler(
+        world.links.all_links,
+        world.hosts_by_index,
+        world.medium.changed_links,
+        scenario.start,
+        parse_duration(scenario.sample_every),
+    )
 
 
 def _hash_of(packets: tuple[PacketOutcome, ...]) -> str:
