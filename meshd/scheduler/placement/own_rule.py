@@ -164,7 +164,11 @@ class OwnPlacement:
 
     @cached_property
     def _on_result(self) -> Callable[[PlacementResult], object] | None:
-        return getattr(self._call, "on_result", None)
+        rule = self._call
+        for name in dir(type(rule)) if self.function.is_class else ():
+            if name.startswith("on_") and name != "on_result":
+                raise self.function.error(f"has {name}, which is never called: use on_result")
+        return getattr(rule, "on_result", None)
 
     def ask(self, view: PlacementView, shard: PlacementShard) -> int | None:
         """Return the index in `view.nodes` of the node that the rule chooses, or None to wait."""

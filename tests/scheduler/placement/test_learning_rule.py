@@ -156,6 +156,7 @@ def test_the_check_accepts_a_class_that_learns_or_draws(source, capsys):
         (RANDOM.replace("= generator", "= 1 / 0"), "mine.py:4: ZeroDivisionError"),
         ("import random" + RANDOM.replace("= generator", "= random"), "its calls and its rng"),
         (IN_TURN + "    def on_result(self): pass", "in on_result"),
+        (IN_TURN + "    def on_results(self, result): pass", "never called: use on_result"),
         (
             "n = [0]\ndef Rule(v, s):\n    n[0] += 1\n    return v.nodes[n[0] % len(v.nodes)]",
             "keeps state in n. .* write the rule as a class",
