@@ -224,7 +224,7 @@ class PacketFlow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether each relay writes a packet to disk before acknowledging it. Pings ignore this."""
     drawn_pairs: ItemCount = 0
     arrivals: Arrivals | UnsetType = UNSET
-    """With `poisson`, gaps and pairs are random, so each pair has a Poisson process of its own."""
+    """The arrival process. A `poisson` flow also takes its pairs at random instead of in turn."""
 
 
 class LetterFlow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -238,7 +238,7 @@ class LetterFlow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     at: str = "5s"
     lifetime: str = "1h"
     arrivals: Arrivals | UnsetType = UNSET
-    """With `poisson`, gaps and pairs are random, so each pair has a Poisson process of its own."""
+    """The arrival process. A `poisson` flow also takes its pairs at random instead of in turn."""
 
 
 class Liveness(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -31,6 +31,7 @@ OWN_TEXTS = (
 WAYS = {
     r"\b(typer|click)\.s?echo|sys\.std(out|err)(\.buffer)?\.write": {
         "meshd/host/adapters/terminal.py": "for_terminal",
+        "meshd/base/intake/functions.py": "for_terminal",  # a layer that cannot import terminal.py
         "meshd/host/workers/child/main.py": "",  # to the pipe of its daemon
     },
     r"rich\.console|\bText[(.]|from_markup|markup=True": {

@@ -14,7 +14,7 @@ from array import array
 from collections import deque
 from collections.abc import Iterable
 from numbers import Number
-from random import Random, SystemRandom
+from random import Random
 from types import FunctionType, MemberDescriptorType, MethodType, ModuleType, SimpleNamespace
 from typing import Any
 
@@ -99,7 +99,7 @@ def _own_content(value: Any) -> object:
         return type(value), hash(value), value == -1  # Python gives -1 the hash of -2.
     if isinstance(value, Number | bytearray | array | itertools.count):
         return repr(value)
-    if isinstance(value, Random) and not isinstance(value, SystemRandom):
+    if type(value) is Random:
         return value.getstate()
     if type(value).__module__.startswith("numpy"):
         if hasattr(value, "bit_generator"):
