@@ -159,6 +159,8 @@ def _placement_rules(text: str) -> list[UserFunction]:
     kinds = {(len(parameters), "".join(parameters[:1])) for parameters in chosen.values()}
     if kinds & {(2, "sky"), (3, "view")}:
         return []
+    if name and len(found.get(name, ())) == len(PLACEMENT) and read_user_function(text).is_class:
+        return [read_user_function(text)]  # A link policy cannot be a class.
     return [read_user_function(f"{file}:{each}") for each in chosen if chosen[each] == PLACEMENT]
 
 
