@@ -86,6 +86,7 @@ def search_of(scenario: Scenario, topology: Topology, *, times_handovers: bool) 
         return LatticeSearch(topology.lattice.lattice)
     plan = _plan_of_members(scenario, topology) if scenario.members else topology.plan
     assert plan is not None
+    rule_of(plan)  # refuses a routing class before the emulation starts
     return PlanSearch(topology, plan, times_handovers)
 
 

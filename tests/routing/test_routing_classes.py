@@ -30,6 +30,7 @@ from sim.replay import replay_recording
 from sim.scenario.files import EXPERIMENTS
 from sim.scenario.overrides import with_overrides
 from tests.docs.blocks import BLOCKS
+from tests.emulator.test_route_planner import IRIDIUM, planner_of
 from tests.routing.test_own_functions import LONDON, NOON, TOKYO, plan_by
 from tests.sim.test_replay import ping_all
 
@@ -179,6 +180,12 @@ def test_a_node_keeps_its_state_until_it_restarts(tmp_path: Path, driver: str, m
     outcome = run_experiment(open_scenario(str(tmp_path / "diamond.toml")), driver, 1)
     assert [packet.path[1] for packet in outcome.packets] == ["b", "c", "b", "b"]
     assert not outcome.broken
+
+
+def test_the_emulator_refuses_a_class_before_it_starts(tmp_path: Path) -> None:
+    (tmp_path / "mine.py").write_text(HEAD)
+    with pytest.raises(InputError, match="is a class, which learns from packets"):
+        planner_of(IRIDIUM, tmp_path, link={"routing": "mine.py:Rule"})
 
 
 NOISY = """
