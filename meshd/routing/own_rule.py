@@ -256,7 +256,7 @@ class OwnRule:
         The first call makes one round. Of the rounds since the previous call, only the last
         `HOP_LIMIT_MAX` are made, which carry news along the longest path. Values arrive at once.
         """
-        interval_ns = None if self._call else self.instance(sites[0]).announce_ns
+        interval_ns = self.instance(sites[0]).announce_ns if self._call is None else None
         if interval_ns is None:
             return
         first = until if self._announced_at is None else self._announced_at + interval_ns
@@ -289,7 +289,7 @@ class OwnRule:
             A path that starts at `here`, or () if the function returned None or no sites.
         """
         plan = view._plan
-        call = self._call or self.instance(here).choose
+        call = self.instance(here).choose if self._call is None else self._call
 
         def when() -> str:
             return f"at {plan.names[here]} for {plan.names[destination]}, {format_time(view.at)}"

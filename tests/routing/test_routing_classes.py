@@ -87,6 +87,12 @@ def test_state_in_a_module_is_refused_or_warned_of_with_a_pointer_to_classes(cap
     assert re.search(r"keeps state in its module: N.*as a class", capsys.readouterr().err)
 
 
+def test_a_callable_object_that_is_empty_still_runs_as_a_function() -> None:
+    source = HEAD.replace("Rule:", "Rule(dict):") + "rule = Rule(None)"
+    plan = plan_by(routing=UserFunction("mine.py", "rule", source))
+    assert rule_of(plan).follow((LONDON, TOKYO), NOON).hops[-1].node == TOKYO
+
+
 def test_each_site_has_its_own_module_and_a_generator_that_follows_the_seed() -> None:
     plan = plan_by(routing=class_with(WALKS.format("self.rng")))
     one, same, other = (OwnRule(plan, plan.routing, seed) for seed in (1, 1, 2))
