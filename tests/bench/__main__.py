@@ -27,6 +27,7 @@ from tests.bench import (
     overhead,
     placement,
     planet,
+    quiet,
     releases,
     routes,
     sandbox,
@@ -60,6 +61,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "kernel": kernel.show,
     "whole": lambda console: whole.show(console, whole.THOUSAND),
     "large": lambda console: whole.show(console, whole.TEN_THOUSAND),
+    "quiet": quiet.show,
     "full": full.show,
     "sockets": sockets.show,
     "releases": releases.show,
@@ -85,7 +87,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
 
 SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
-    *("pair", "filing", "emulator", "waits", "releases", "load"),
+    *("pair", "filing", "emulator", "waits", "releases", "load", "quiet"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 

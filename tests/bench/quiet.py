@@ -1,0 +1,82 @@
+"""Compares the cost of simulating a mesh without work with that in the latest release.
+
+Each run is a whole `meshsim run` with the default checks and samples, and without a run folder.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from statistics import mean
+from typing import Any
+
+from rich.console import Console
+from rich.table import Table
+
+from tests.bench import quiet_news
+from tests.bench.measure import ROOT
+from tests.released.mixed_mesh import LATEST, released_tree
+
+SCENARIO = """
+name = "quiet"
+question = "What does a mesh without work cost to simulate?"
+method = "Whole nodes and two stations, with no packets, jobs or faults."
+expectation = "Every planned link comes up."
+constellation = "{constellation}"
+stations = ["London", "Sydney"]
+duration = "{seconds}s"
+mode = "full"
+node = {{ craft = "{craft}" }}
+expect = {{ links_missing = 0 }}
+"""
+"""The template of the idle scenarios."""
+
+IDLE = {
+    "`starlink-1`, 10 minutes": ("starlink-1", 600, "none"),
+    "`iridium` with batteries, 1 hour": ("iridium", 3_600, "odc"),
+}
+"""The constellation, simulated seconds and spacecraft of each idle run, by its label."""
+
+DELAYS = {
+    "spread_s": "news reaches all satellites",
+    "repair_s": "the same, if one has lost it",
+    "job_mean_s": "a job of 12 shards ends",
+}
+"""The label of each metric of `quiet_news`."""
+
+SEEDS = range(1, 4)
+"""The seeds of `quiet_news`, each of which has six trials of each kind."""
+
+
+def _run(tree: Path, *arguments: str) -> tuple[dict[str, Any], float]:
+    """Run a scenario with the source in `tree`, and return its metrics and its CPU seconds."""
+    command = [sys.executable, "-m", "sim.cli", "run", *arguments, "--no-out", "--json"]
+    before_s = sum(os.times()[2:4])
+    output = subprocess.run(command, cwd=tree, capture_output=True, check=True).stdout
+    return json.loads(output)["metrics"], sum(os.times()[2:4]) - before_s
+
+
+def show(console: Console) -> None:
+    """Print the speed of idle runs, and the delays that a quieter mesh must not lengthen."""
+    trees = (released_tree(LATEST), ROOT)
+    table = Table("measurement", f"release {LATEST}", "this commit", "ratio", box=None)
+    with tempfile.TemporaryDirectory() as folder:
+        file = Path(folder, "quiet.toml")
+        for label, (constellation, seconds, craft) in IDLE.items():
+            text = SCENARIO.format(constellation=constellation, seconds=seconds, craft=craft)
+            file.write_text(text)
+            old, new = (seconds / _run(tree, str(file))[1] for tree in trees)
+            _add_row(table, f"{label} (simulated seconds per CPU second)", old, new)
+    runs = [[_run(tree, quiet_news.__file__, f"--seed={n}")[0] for n in SEEDS] for tree in trees]
+    for metric, label in DELAYS.items():
+        old, new = (mean(metrics[metric] for metrics in each) for each in runs)
+        _add_row(table, f"{label} (simulated seconds)", old, new)
+    console.print(table)
+
+
+def _add_row(table: Table, label: str, old: float, new: float) -> None:
+    table.add_row(label, f"{old:.3g}", f"{new:.3g}", f"{new / old:.2f}")
