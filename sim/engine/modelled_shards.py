@@ -309,5 +309,8 @@ def expected_outputs(spec: JobSpec) -> list[Cid]:
         own = () if shard.input is None else (shard.input,)
         inputs = own + tuple(outputs[taken] for taken in shard.takes)
         given = ShardInputs(work.kind, work.model, inputs, shard.command)
-        outputs.append(cid_of(modelled_output(given)))
+        output = modelled_output(given)
+        if shard.command[:1] == (FILTER,):
+            output = RepeatedBytes(output[:PATTERN_BYTES], int(shard.command[1]))[:]
+        outputs.append(cid_of(output))
     return outputs

@@ -157,3 +157,10 @@ def test_a_transfer_fails_if_a_part_expires(tmp_path: Path):
 def test_a_transfer_of_an_impossible_size_is_refused(tmp_path: Path, size: str):
     with pytest.raises(ScenarioError, match="from 1 to 67,108,864"):
         run(tmp_path, f'await mesh.transfer("a", "b", {size})')
+
+
+def test_the_recovery_check_accepts_outputs_of_a_given_size():
+    jobs = [JOB | {"output_bytes": 5_000, "stages": 2, "gather": True, "checkpoint_s": 0.4}]
+    keys = {"duration": "20s", "jobs": jobs, "liveness": {"at": "3s", "within": "15s"}}
+    outcome = run_in("full", PAIR | keys)
+    assert (outcome.broken, outcome.jobs[0].status) == ((), "completed")
