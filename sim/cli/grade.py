@@ -192,7 +192,9 @@ def _functions(text: str) -> tuple[list[UserFunction], list[UserFunction]]:
         if name:
             kind = next((known for known in kinds if known[0] == len(parameters)), kind)
         function = read_user_function(f"{file}:{each}")
-        is_helper = not name and kind == (2, "sky") and function.is_class
+        is_helper = not name and (
+            function.is_class if kind == (2, "sky") else kind in kinds and function.is_helper_class
+        )
         if kind in kinds and name in ("", each) and not is_helper:
             kinds[kind].append(function)
         elif not name:

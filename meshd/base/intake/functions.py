@@ -70,6 +70,11 @@ class UserFunction:
         """Whether the name is that of a class with `__call__`. The first use executes the file."""
         return _names_a_class(self)
 
+    @property
+    def is_helper_class(self) -> bool:
+        """Whether this is a class whose constructor needs other arguments than `rng`."""
+        return self.is_class and not (_accepts(kind := self._execute()) or _accepts(kind, rng=None))
+
     def load(self, *parameters: str) -> Callable[..., Any]:
         """Execute the file in a new module, and return the function.
 
