@@ -9,6 +9,7 @@ its subscriptions in `subscribers.py`.
 
 from __future__ import annotations
 
+from copy import copy
 from dataclasses import dataclass, field, replace
 from random import Random
 from typing import TypeAlias, cast, get_args
@@ -197,7 +198,8 @@ class Node:
         self.neighbours = self._new_neighbours(config)
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
         encryption = self._new_encryption(authenticator, cipher)
-        self.forwarder = Forwarder(me, self.router, self.neighbours, encryption)
+        seed = copy(rng).getrandbits(64)  # A copy leaves the node's own random numbers as they are.
+        self.forwarder = Forwarder(me, self.router, self.neighbours, encryption, seed)
         self.membership = Membership(me, self.router)
         health = self.router.local_health
         scope = scope_of(self.router)

@@ -122,8 +122,9 @@ class PacketNode(Node):
 
     def leave_out_work(self) -> None:
         """Stop dispatching events to the state machines that packet forwarding does not need."""
+        whole = self.forwarder
         self.forwarder = PlainForwarder(
-            self.config.node, self.router, self.neighbours, self.forwarder.encryption
+            self.config.node, self.router, self.neighbours, whole.encryption, whole.learning.seed
         )
         self._machines = self._all_machines()
         self._use_only((*self._needed(), Part.ECHO))

@@ -194,6 +194,16 @@ def test_the_emulator_refuses_a_class_before_it_starts(tmp_path: Path) -> None:
         planner_of(IRIDIUM, tmp_path, link={"routing": "mine.py:Rule"})
 
 
+def test_the_generator_of_a_node_follows_the_seed_of_the_run(tmp_path: Path) -> None:
+    source = TURNS.replace("(self): self.count = 0", "(self, rng): self.rng, self.count = rng, 0")
+    (tmp_path / "turns.py").write_text(source.replace("+= 1", "= self.rng.randrange(2)"))
+    (tmp_path / "diamond.toml").write_text(DIAMOND.replace("count = 3", "count = 16"))
+    document = open_scenario(str(tmp_path / "diamond.toml"))
+    runs = (run_experiment(document, "heap", seed) for seed in (1, 1, 2))
+    one, same, other = ([packet.path for packet in run.packets] for run in runs)
+    assert one == same != other
+
+
 NOISY = """
 class Noisy(QRouting):
     heard = 0
