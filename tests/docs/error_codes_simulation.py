@@ -44,11 +44,9 @@ SIMULATION_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The number of processes is out of range.",
             "See the range in the message.",
         ),
-        "bad-seeds": ("The list of seeds is malformed.", "Write it as `0..31` or `1,2,5`."),
-        "bad-suffix": ("The figure format is not supported.", "Choose one that the message lists."),
-        "folder-in-use": (
-            "The folder already contains another run, or other files.",
-            "Choose another folder with `--out`.",
+        "bad-seeds": (
+            "The list of seeds is malformed or too long.",
+            "Write it as `0..31` or `1,2,5`, with at most 100,000 seeds.",
         ),
         "folder-unwritable": ("The folder is not writable.", "Choose another folder with `--out`."),
         "no-run": ("The folder does not contain a run.", "Create one with `meshsim run`."),

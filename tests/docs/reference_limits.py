@@ -54,6 +54,12 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "meshd.network.forwarding:LINK_FLIGHT_BYTES_MAX",
             "bytes",
         ),
+        Limit(
+            "value that a routing rule sends",
+            "protocols:RULE_VALUE_BYTES_MAX",
+            "bytes",
+            "bad-function",
+        ),
         Limit("body of one letter", "protocols:LETTER_BYTES_MAX", "bytes", "letter-too-large"),
         Limit("lifetime of a letter", "meshd.daemon:LIFETIME_MAX_S", "s", "bad-request"),
         Limit(
@@ -569,6 +575,19 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "meshd.host.adapters:FILE_BYTES_MAX",
             "bytes",
             "unreadable-file",
+        ),
+        Limit(
+            "size of a scenario file", "sim.scenario:SCENARIO_BYTES_MAX", "bytes", "bad-scenario"
+        ),
+        Limit("runs in a sweep (settings times seeds)", "sim.sweep:TRIALS_MAX", "", "bad-scenario"),
+        Limit(
+            "fixed nodes of a scenario's job", "sim.scenario:FIXED_NODES_MAX", "", "bad-scenario"
+        ),
+        Limit(
+            "size of a script's transfer",
+            "meshd.network.letters:LANE_BYTES_MAX",
+            "bytes",
+            "bad-scenario",
         ),
         Limit(
             "members of a scenario that uses cables", "sim.scenario:CABLED_MAX", "", "bad-scenario"

@@ -142,7 +142,8 @@ class Vector:
 
 
 def test_a_graded_class_keeps_what_it_has_learned(tmp_path: Path) -> None:
-    (tmp_path / "vector.py").write_text(DISTANCE_VECTOR)
+    helper = "class Helper:\n def __init__(s, weights): ...\n def __call__(s, view, a, b): ...\n"
+    (tmp_path / "vector.py").write_text(DISTANCE_VECTOR + helper)  # The helper is not graded.
     options = "--constellation iridium --stations London,Tokyo --link min_elevation_deg=8.2 --json"
     arguments = ["grade", str(tmp_path / "vector.py"), "--for", "30s", *options.split()]
     _, _, vector = json.loads(CliRunner().invoke(app, arguments).stdout)["grades"]
