@@ -48,6 +48,11 @@ SIMULATION_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The list of seeds is malformed or too long.",
             "Write it as `0..31` or `1,2,5`, with at most 100,000 seeds.",
         ),
+        "bad-suffix": ("The figure format is not supported.", "Choose one that the message lists."),
+        "folder-in-use": (
+            "The folder already contains another run, or other files.",
+            "Choose another folder with `--out`.",
+        ),
         "folder-unwritable": ("The folder is not writable.", "Choose another folder with `--out`."),
         "no-run": ("The folder does not contain a run.", "Create one with `meshsim run`."),
         "no-emulation": (
