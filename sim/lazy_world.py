@@ -50,7 +50,7 @@ from sim.engine.fleet import LatticeMedium, SiteArrays
 from sim.engine.host import Host, SkewedClock
 from sim.engine.modelled_roll_calls import modelled_tallies
 from sim.engine.trace import Trace
-from sim.invariants.packets import PACKET_TAGS, message_tag
+from sim.invariants.tags import PACKET_TAGS, message_tag
 from sim.outcomes.outcome import PacketOutcome
 from sim.scenario.errors import ScenarioError
 from sim.world import World, WorldOptions

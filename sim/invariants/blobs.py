@@ -19,6 +19,8 @@ class FetchRetries(Invariant):
     be answered, so the fetch must not wait out that timeout.
     """
 
+    triggers = (PayloadLost,)
+
     def after_event(self, host: Host, step: Step) -> None:
         for effect in step.effects:
             if isinstance(effect, PayloadLost) and effect.port == BLOB_PORT:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Callable
+from functools import cache
 from typing import TypeAlias
 
 from meshd.core import FrameReceived
@@ -35,6 +36,7 @@ from meshd.network.gossip.pending_statements import REFUSED_MAX, WAITING_MAX
 from meshd.network.gossip.want_list import WANTED_MAX
 from meshd.network.letters import mailbox, quotas
 from meshd.node.node import Node
+from meshd.node.subscribers import Part
 from meshd.scheduler.jobs import coordinator, replicator, services, shard_runner, sink, store
 from meshd.scheduler.placement import auction, broker, slots
 from protocols.bounds import CHUNK_BYTES_MAX, SUSPICIONS_MAX
@@ -46,6 +48,12 @@ from sim.invariants.invariant import Invariant, Step, require
 Usage: TypeAlias = tuple[str, int, int]
 """The use of one bounded resource: its label, its current amount and its limit."""
 
+Reader: TypeAlias = Callable[[Node], tuple[Usage, ...]]
+"""A function that reports the bounded resources of one of a node's state machines."""
+
+BLOBS = 1 << Part.BLOBS
+"""The bit of the machine that fetches blobs, in a mask of state machines."""
+
 SUM_CHECK_EVERY = 256
 """Number of events that a node handles between two recomputations of its running totals."""
 
@@ -54,15 +62,28 @@ FETCHES_PER_EVENT = 16
 
 
 class ResourceBounds(Invariant):
-    """Checks the resource limits of the node that handled an event, and periodically its totals."""
+    """Checks the limits of the machines that an event has reached, and periodically the totals."""
+
+    sees_heartbeats = True
+
+    def __post_init__(self) -> None:
+        self._unread: dict[int, int] = {}
+        """The bit mask of each host's machines that have been reached since they were last read."""
 
     def after_event(self, host: Host, step: Step) -> None:
         node = host.running
-        if not isinstance(step.event, FrameReceived) and len(step.effects) == 0:
+        parts = step.parts | self._unread.pop(host.index, 0)
+        if not step.effects and type(step.event) is not FrameReceived:
+            self._unread[host.index] = parts
             return
-        # Inspecting hundreds of fetches after each of their events would take quadratic time.
-        is_fetches_turn = host.handled % (1 + len(node.blobs.fetches()) // FETCHES_PER_EVENT) == 0
-        for usage_of in (*MACHINES, _fetches) if is_fetches_turn else MACHINES:
+        readers = _readers_of(parts)
+        if parts & BLOBS and (fetches := len(node.blobs.fetches())):
+            # Inspecting hundreds of fetches after each of their events would take quadratic time.
+            if host.handled % (1 + fetches // FETCHES_PER_EVENT) == 0:
+                readers = (*readers, _fetches)
+            else:
+                self._unread[host.index] = BLOBS
+        for usage_of in readers:
             for name, amount, bound in usage_of(node):
                 if not 0 <= amount <= bound:
                     require(
@@ -71,6 +92,12 @@ class ResourceBounds(Invariant):
         host.handled += 1
         if host.handled % SUM_CHECK_EVERY == 0:
             check_running_sums(host)
+
+
+@cache
+def _readers_of(parts: int) -> tuple[Reader, ...]:
+    """Return the functions that report the resources of the machines in a bit mask."""
+    return tuple(dict.fromkeys(reader for part, reader in MACHINES.items() if parts >> part & 1))
 
 
 def check_running_sums(host: Host) -> None:
@@ -128,14 +155,20 @@ def _forwarding(node: Node) -> tuple[Usage, ...]:
 
 def _gossip(node: Node) -> tuple[Usage, ...]:
     tables = node.gossip.tables()
-    queued = max(map(_queued, tables.peers.values()), default=0)
+    queued = 0
+    for peer in tables.peers.values():
+        if peer.to_send or peer.to_announce or peer.to_announce_later:
+            queued = max(queued, _queued(peer))
     return (
         ("records", len(tables.statements), TABLE_MAX),
         ("records queued for a peer", queued, 3 * TABLE_MAX),
         ("records pending or refused", len(tables.pending), WAITING_MAX + REFUSED_MAX),
         ("records wanted", len(tables.wants), WANTED_MAX),
-        ("neighbours missed", len(node.membership.missing), SUSPICIONS_MAX),
     )
+
+
+def _membership(node: Node) -> tuple[Usage, ...]:
+    return (("neighbours missed", len(node.membership.missing), SUSPICIONS_MAX),)
 
 
 def _queued(peer: GossipPeer) -> int:
@@ -145,7 +178,7 @@ def _queued(peer: GossipPeer) -> int:
 def _letters(node: Node) -> tuple[Usage, ...]:
     usage = node.letters.mailbox.usage()
     return (
-        ("letters posted", len(node.letters.outbox.view()), quotas.BOX_LETTERS_MAX),
+        ("letters posted", node.letters.outbox.count, quotas.BOX_LETTERS_MAX),
         ("letters unread", usage.letters, quotas.BOX_LETTERS_MAX),
         ("bytes unread", usage.letter_bytes, quotas.BOX_BYTES_MAX),
         ("letters remembered", usage.remembered, mailbox.TAKEN_MAX),
@@ -164,8 +197,6 @@ def _blobs(node: Node) -> tuple[Usage, ...]:
 
 def _fetches(node: Node) -> tuple[Usage, ...]:
     fetches = node.blobs.fetches()
-    if not fetches:
-        return ()
     return (
         ("fetches", len(fetches), FETCHES_MAX),
         ("pieces requested", max(fetch.busy for fetch in fetches), WINDOW_MAX),
@@ -211,12 +242,14 @@ def _services(node: Node) -> tuple[Usage, ...]:
     )
 
 
-MACHINES: tuple[Callable[[Node], tuple[Usage, ...]], ...] = (
-    _forwarding,
-    _gossip,
-    _letters,
-    _blobs,
-    _jobs,
-    _services,
-)
-"""The functions that report a node's bounded resources, one for each of its subsystems."""
+MACHINES: dict[Part, Reader] = {
+    Part.FORWARDER: _forwarding,
+    Part.GOSSIP: _gossip,
+    Part.MEMBERSHIP: _membership,
+    Part.LETTERS: _letters,
+    Part.BLOBS: _blobs,
+    Part.FILES: _blobs,  # A published file pins its blob.
+    Part.SCHEDULER: _jobs,
+    Part.SERVICES: _services,
+}
+"""The function that reports the bounded resources which each state machine can change."""

@@ -1,4 +1,4 @@
-"""`InvariantChecker`, which passes every event and effect of a simulation to all invariants.
+"""`InvariantChecker`, which passes a simulation's events and effects to the invariants.
 
 The checker also verifies the simulator's own rules, such as monotonic time and link rates, and that
 every failure carries an error code.
@@ -6,8 +6,8 @@ every failure carries an error code.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Sequence
 from typing import TypeAlias
 
 import protocols
@@ -28,6 +28,7 @@ from meshd.core import (
     Started,
     TimerFired,
 )
+from meshd.node.subscribers import Part
 from meshd.scheduler.jobs.states import JobStatus
 from protocols import LinkMessage
 from protocols.errors import ProtocolError
@@ -39,12 +40,14 @@ from sim.engine.host import Host
 from sim.engine.medium import Link, LinkChannel, Transmission
 from sim.engine.simulator import Simulator
 from sim.invariants import INVARIANTS
-from sim.invariants.invariant import Invariant, Step
+from sim.invariants.changes import Work, WorkWatch
+from sim.invariants.invariant import Invariant, Step, Trigger
 from sim.invariants.invariant import Violation as Violation
 from sim.invariants.invariant import require as require
 from sim.invariants.liveness import check_liveness
 from sim.invariants.membership import DetectorAccuracy
-from sim.invariants.packets import CustodyConservation, message_tag
+from sim.invariants.packets import CustodyConservation
+from sim.invariants.tags import DECODED_SENT_TAGS, DECODED_TAGS, HEARTBEAT_TAG, message_tag
 from sim.invariants.waivers import JobAmnesia
 from sim.outcomes.recorder import OutcomeRecorder
 
@@ -64,11 +67,22 @@ FINAL_STATUSES = {
 FORGERY_CODES = ("bad-signature", "record-from-future")
 """The codes with which a node reports that it has rejected a forged or future-dated record."""
 
-DECODED_TAGS = {b"\xa6packet", b"\xa6routed", b"\xa7records", b"\xa5hello"}
-"""The msgpack-encoded tags of the received messages that are decoded for the invariants."""
+AUDIT_EVERY = 64
+"""Number of a node's events after which all of its state machines are read, reached or not.
 
-HEARTBEAT_TAG = b"\xa4beat"
-"""The msgpack-encoded tag of a heartbeat between neighbours."""
+This finds a machine whose state was changed by an event that the node did not pass to it.
+"""
+
+ALL_PARTS = (1 << len(Part)) - 1
+"""The bit mask of all state machines of a node."""
+
+SCHEDULER = 1 << Part.SCHEDULER
+"""The scheduler's bit in a mask of state machines."""
+
+NO_WORK = Work()
+"""The jobs to check after an event that cannot have changed any."""
+
+Hook: TypeAlias = Callable[..., None]
 
 
 class InvariantChecker:
@@ -85,6 +99,8 @@ class InvariantChecker:
         self._identities: dict[tuple[int, JobId], JobIdentity] = {}
         """The job that each id meant when a host last made a report about it."""
         self._free_at: dict[tuple[LinkId, int], Instant] = {}
+        self._tag = b""
+        """The tag of the frame that the current event carries, or b"" for another event."""
         self._message: LinkMessage | None = None
         self._now: Instant = 0
         self.reached: Counter[str] = Counter()
@@ -95,10 +111,13 @@ class InvariantChecker:
         self._invariants: list[Invariant] = [
             invariant(self.reached, verifier) for invariant in INVARIANTS
         ]
-        self._after_event = _hooks(self._invariants, "after_event")
-        watchful = [each for each in self._invariants if each.sees_heartbeats]
-        self._after_heartbeat = _hooks(watchful, "after_event")
-        self._on_effect = _hooks(self._invariants, "on_effect")
+        self._after_event: dict[tuple[int, type, bytes, frozenset[Trigger]], list[Hook]] = {}
+        """The checks for each combination of machines, event, received tag and results so far."""
+        self._on_effect: dict[Trigger, list[Hook]] = {}
+        """The checks for each type of effect, or tag of a sent frame, that has occurred so far."""
+        self._watches: defaultdict[int, WorkWatch] = defaultdict(WorkWatch)
+        self._events: Counter[int] = Counter()
+        """The number of events that each host has handled."""
         self.checks = 0
 
     # --- events ---------------------------------------------------------------------------------
@@ -107,22 +126,23 @@ class InvariantChecker:
         """Check that the simulator may deliver this event: time, node and link must be valid."""
         require(now >= self._now, "time never goes back", now, self._now)
         self._now = now
+        self._tag = b""
         self._message = None
-        if isinstance(event, Started):
+        if type(event) is Started:
             self._lives[host.index] = host.incarnation
-        require(
-            self._lives.get(host.index) == host.incarnation,
-            "a crashed node receives no event",
-            host.name,
-            event,
-        )
-        if isinstance(event, TimerFired):
-            return
-        match event:
-            case FrameReceived(link=link):
-                up = (host.index, link) in self._up
-                require(up, "no frame arrives over a closed link", host.name, link)
+        if self._lives.get(host.index) != host.incarnation:
+            require(False, "a crashed node receives no event", host.name, event)
+        if type(event) is FrameReceived:
+            if (host.index, event.link) not in self._up:
+                require(False, "no frame arrives over a closed link", host.name, event.link)
+            self._tag = message_tag(event.frame)
+            if self._tag in DECODED_TAGS:
                 self._message = _decoded(event.frame)
+        elif type(event) is not TimerFired:
+            self._check_event(host, event)
+
+    def _check_event(self, host: Host, event: Event) -> None:
+        match event:
             case LinkUp(link=link):
                 key = (host.index, link)
                 require(key not in self._ever, "a LinkId is used once", host.name, link)
@@ -141,21 +161,61 @@ class InvariantChecker:
                 require(code != "", "every refusal has a code", event)
 
     def after_event(self, host: Host, event: Event, effects: Sequence[Effect]) -> None:
-        """Let every invariant inspect a node that has handled an event, and the effects
-        returned.
+        """Run the checks that an event, its effects or the machines that it reached call for.
+
+        Call this before the node is asked for its next deadline, which resets the reached machines.
         """
-        local_time = host.local_time(self._now)
-        hooks = self._after_heartbeat if _is_heartbeat(event, effects) else self._after_event
-        step = Step(event, self._message, effects, local_time, self._now)
+        node = host.running
+        events = self._events[host.index] = self._events[host.index] + 1
+        parts = node._touched if events % AUDIT_EVERY else ALL_PARTS
+        results: set[Trigger] = set()
+        sent = []
+        for effect in effects:
+            if type(effect) is SendFrame:
+                results.add(tag := message_tag(effect.frame))
+                if tag in DECODED_SENT_TAGS:
+                    sent.append((effect, protocols.LINK.decode(effect.frame)))
+            else:
+                results.add(type(effect))
+        work = None
+        if parts & SCHEDULER or ReportJob in results:
+            work = self._watches[host.index].after_event(node.scheduler, effects)
+        if work is not None:
+            results.add(Work)
+        key = (parts, type(event), self._tag, frozenset(results))
+        hooks = self._after_event.get(key)
+        if hooks is None:
+            hooks = self._after_event[key] = self._event_hooks(*key)
+        now = self._now
+        local_time = host.local_time(now)
+        step = Step(event, self._message, effects, sent, parts, work or NO_WORK, local_time, now)
         for check in hooks:
             check(host, step)
         self.checks += len(hooks) + 1
+        if ReportJob in results:
+            self._note_identities(host, effects)
+
+    def _event_hooks(
+        self, parts: int, event: type, tag: bytes, results: frozenset[Trigger]
+    ) -> list[Hook]:
+        """Return the `after_event` methods of the invariants that one kind of step triggers."""
+        machines = (part for part in Part if parts >> part & 1)
+        causes: set[Trigger] = {*machines, event, tag, *results}
+        is_heartbeat = _is_heartbeat(event, tag, results - {Work})
+        return [
+            each.after_event
+            for each in self._invariants
+            if type(each).after_event is not Invariant.after_event
+            if _is_triggered(each.triggers, causes)
+            if each.triggers or each.sees_heartbeats or not is_heartbeat
+        ]
+
+    def _note_identities(self, host: Host, effects: Sequence[Effect]) -> None:
+        jobs = host.running.scheduler.coordinator.store.jobs
         for effect in effects:
-            if type(effect) is ReportJob and host.node is not None:
-                job = host.node.scheduler.coordinator.store.jobs.get(effect.job)
-                if job is not None:
-                    identity = (job.name, job.row.home, job.row.submitted_at)
-                    self._identities[host.index, job.name] = identity
+            if type(effect) is ReportJob and (job := jobs.get(effect.job)) is not None:
+                identity = (job.name, job.row.home, job.row.submitted_at)
+                self._identities[host.index, job.name] = identity
 
     def on_frame_sent(self, link: Link, side: int, size: int, ride: Transmission) -> None:
         """Check that the frames in one direction of a link leave in sequence, within its
@@ -179,6 +239,7 @@ class InvariantChecker:
     def on_killed(self, host: Host) -> None:
         """Forget the links of a node that has crashed, and notify all invariants of the crash."""
         self._lives.pop(host.index, None)
+        self._watches.pop(host.index, None)
         self._up.difference_update((host.index, link) for link in self._links.pop(host.index, ()))
         for invariant in self._invariants:
             invariant.on_killed(host)
@@ -216,11 +277,17 @@ class InvariantChecker:
     # --- effects --------------------------------------------------------------------------------
 
     def on_effect(self, host: Host, effect: Effect) -> None:
-        """Check an effect as the simulator executes it, and pass it to all invariants."""
-        for check in self._on_effect:
+        """Check an effect as the simulator executes it, and pass it to the invariants."""
+        kind = message_tag(effect.frame) if type(effect) is SendFrame else type(effect)
+        hooks = self._on_effect.get(kind)
+        if hooks is None:
+            hooks = self._on_effect[kind] = self._effect_hooks(kind)
+        for check in hooks:
             check(host, effect)
-        self.checks += len(self._invariants)
+        self.checks += len(hooks) + 1
         match effect:
+            case SendFrame():
+                pass  # Most effects are frames, and they need none of the comparisons below.
             case CloseLink(link=link, code=code):
                 self._up.discard((host.index, link))
                 require(code != "", "every refusal has a code", effect)
@@ -230,6 +297,14 @@ class InvariantChecker:
                 require(code != "", "every refusal has a code", effect)
             case ReportJob():
                 self._report(host, effect)
+
+    def _effect_hooks(self, kind: Trigger) -> list[Hook]:
+        return [
+            each.on_effect
+            for each in self._invariants
+            if type(each).on_effect is not Invariant.on_effect
+            if _is_triggered(each.effect_triggers, {kind})
+        ]
 
     def _report(self, host: Host, report: ReportJob) -> None:
         if report.what in REFUSALS:
@@ -250,26 +325,18 @@ class InvariantChecker:
             self._ended[job] = report.what
 
 
-def _hooks(invariants: list[Invariant], name: str) -> list[Callable[..., None]]:
-    """Return the named method of each invariant that overrides it."""
-    hooks = (getattr(invariant, name) for invariant in invariants)
-    return [hook for hook in hooks if hook.__func__ is not getattr(Invariant, name)]
+def _is_triggered(triggers: Collection[Trigger], causes: set[Trigger]) -> bool:
+    return not triggers or not causes.isdisjoint(triggers)
 
 
-def _is_heartbeat(event: Event, effects: Sequence[Effect]) -> bool:
+def _is_heartbeat(event: type, tag: bytes, results: frozenset[Trigger]) -> bool:
     """Return whether a node has only received a heartbeat, or sent some, or both."""
-    if type(event) is FrameReceived:
-        if message_tag(event.frame) != HEARTBEAT_TAG:
-            return False
-    elif type(event) is not TimerFired or not effects:
-        return False
-    return all(type(e) is SendFrame and message_tag(e.frame) == HEARTBEAT_TAG for e in effects)
+    is_beat_or_timer = tag == HEARTBEAT_TAG or (event is TimerFired and bool(results))
+    return is_beat_or_timer and results <= {HEARTBEAT_TAG}
 
 
 def _decoded(frame: bytes) -> LinkMessage | None:
-    """Decode a frame's message; return None if it is malformed or no invariant needs its type."""
-    if message_tag(frame) not in DECODED_TAGS:
-        return None
+    """Decode a frame's message, or return None if it is malformed."""
     try:
         return protocols.LINK.decode(frame)
     except ProtocolError:

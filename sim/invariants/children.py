@@ -18,6 +18,8 @@ class ChildResults(Invariant):
     that of `LeaseSafety`, which leaves split jobs to this invariant.
     """
 
+    triggers = (ShardFinished, RunShard, ReportJob)
+
     def __post_init__(self) -> None:
         self._running: dict[tuple[NodeId, str], RunShard] = {}
         self._inputs: dict[Cid, set[Cid]] = {}

@@ -7,7 +7,7 @@ from contextlib import suppress
 import msgspec
 
 import protocols
-from meshd.core import SendFrame
+from meshd.core import Started
 from meshd.core.roster import decode_entry
 from protocols.cipher import decrypt_packet, is_encrypted
 from protocols.errors import ProtocolError
@@ -18,15 +18,13 @@ from protocols.record import Presence, Record
 from protocols.types import NodeId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
+from sim.invariants.tags import PACKET_TAGS, RECORDS_TAG
 
 PUBLIC_PORTS = ("report", "lattice.zone")
 """The ports whose payloads the manual allows in plain text: loss reports and zones' loads."""
 
 TELLING_BYTES = 8
 """Length from which a plain text is too long to occur in its ciphertext by chance."""
-
-_PACKET_TAGS = (b"\xa6packet", b"\xa6routed")
-"""The msgpack-encoded tags of packets, which follow an array header of one or three bytes."""
 
 _ENCODED_FEATURE = msgspec.msgpack.encode(V4)
 """The bytes that occur in the presence of every node that decrypts."""
@@ -38,7 +36,7 @@ class PayloadSecrecy(Invariant):
     The only exception is a destination that has at some time signed a presence without encryption.
     """
 
-    sees_heartbeats = True
+    triggers = (Started, RECORDS_TAG, *PACKET_TAGS)
 
     def __post_init__(self) -> None:
         self._unencrypted: set[NodeId] = set()
@@ -51,11 +49,9 @@ class PayloadSecrecy(Invariant):
         if isinstance(step.message, Records):
             for record in step.message.records:
                 self._note_presence(record)
-        for effect in step.effects:
-            if isinstance(effect, SendFrame) and _is_packet(effect.frame):
-                packet = protocols.LINK.decode(effect.frame)
-                if isinstance(packet, Packet) and len(packet.hops) == 1:
-                    self._check_sent(host, packet)
+        for _, packet in step.sent:
+            if isinstance(packet, Packet) and len(packet.hops) == 1:
+                self._check_sent(host, packet)
 
     def _note_presence(self, record: Record) -> None:
         """Exempt the author of a presence without encryption, which a faulty node may sign."""
@@ -89,10 +85,6 @@ def plain_text_of(packet: Packet, end: Host) -> bytes:
     require(opened is not None, "both ends of a packet can decrypt it", end.name, packet.id)
     assert opened is not None
     return opened.payload
-
-
-def _is_packet(frame: bytes) -> bool:
-    return frame.startswith(_PACKET_TAGS, 1) or frame.startswith(_PACKET_TAGS, 3)
 
 
 def _is_public(port: str, payload: bytes) -> bool:

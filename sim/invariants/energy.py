@@ -7,6 +7,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from meshd.core import Persist, ReplicaLoadChanged, RunShard, ShardFinished, Started, StopShard
+from meshd.node.subscribers import Part
 from meshd.orbits.sunlight import Sunlight
 from meshd.scheduler.jobs.scheduler import CRAFT_ROW
 from meshd.scheduler.power.solar_supply import SolarSupply
@@ -18,6 +19,9 @@ from sim.invariants.waivers import Waiver, waive
 
 LATE_NS = 10 * MILLISECOND
 """Timer lateness beyond which a node is not expected to have stopped its shards in time."""
+
+POWER_PARTS = 1 << Part.ROUTER | 1 << Part.SCHEDULER
+"""The bit mask of the state machines that know a node's orbit and keep its account of energy."""
 
 
 @dataclass(slots=True)
@@ -48,6 +52,8 @@ class BatteryModel:
 
     The limit only falls as the node cools. A full battery does not reset it.
     """
+    checked: object = field(default=None, repr=False)
+    """The node's own power state, an immutable record, when it was last compared with this one."""
 
 
 class EnergyConservation(Invariant):
@@ -64,6 +70,8 @@ class EnergyConservation(Invariant):
             return
         supply = host.running.scheduler.runner.supply
         assert isinstance(supply, SolarSupply)
+        if not step.parts & POWER_PARTS and self._is_resting(host, supply, step.local_time):
+            return
         battery = self._battery_of(host, supply, step.local_time)
         _drain(battery, craft, step.local_time)
         if battery.charge_j >= craft.battery_j:
@@ -99,9 +107,23 @@ class EnergyConservation(Invariant):
                 battery.row = effect.value
         self.reached["a shard waited for the sun"] += supply.waits
 
+    def _is_resting(self, host: Host, supply: SolarSupply, now: Instant) -> bool:
+        """Return whether a node runs nothing, has no fault, and has the state that was checked.
+
+        The reference battery is then advanced at a later event, with the same result.
+        """
+        battery = self._batteries.get(host.index)
+        if battery is None or battery.runs or battery.replica_w:
+            return False
+        is_late = host.deadline is not None and now > host.deadline + LATE_NS
+        has_fault = is_late or host.clock is not None or battery.excused or battery.overdue_j > 0
+        return supply.state is battery.checked and not has_fault
+
     def _battery_of(self, host: Host, supply: SolarSupply, now: Instant) -> BatteryModel:
         """Return a host's reference battery, which begins with its first node's starting charge."""
-        battery = self._batteries.setdefault(host.index, BatteryModel(now, -1.0, supply.light()))
+        battery = self._batteries.get(host.index)
+        if battery is None:
+            battery = self._batteries[host.index] = BatteryModel(now, -1.0, supply.light())
         if battery.charge_j < 0 or supply.knows_orbit > battery.knows_orbit:
             battery.at = now
             battery.charge_j = supply.view(now).charge_j
@@ -114,7 +136,7 @@ class EnergyConservation(Invariant):
         self, host: Host, supply: SolarSupply, battery: BatteryModel, slack: float
     ) -> None:
         """Check the node's own power state: its temperature, its energy balance and its charge."""
-        state = supply.state
+        state = battery.checked = supply.state
         if state is None:
             return
         if battery.excused or battery.overdue_j > 0:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 
 from meshd.core import Persist, ReleaseBlob, Started
 from meshd.network.files.listings import LISTING_ROW
@@ -19,9 +19,13 @@ class FileKeeping(Invariant):
     A list that a follower reports as complete must be one that its node has really had.
     """
 
+    triggers = (Started, ReleaseBlob, Persist)
+
     def __post_init__(self) -> None:
         self._files: dict[NodeId, dict[str, Cid]] = defaultdict(dict)
         """The files of each node, according to the rows that it has written."""
+        self._uses: dict[NodeId, Counter[Cid]] = defaultdict(Counter)
+        """The number of each node's files that have each content."""
         self._hash: dict[NodeId, int] = defaultdict(int)
         """The sum of the hashes of each node's files, which stands for its list."""
         self._lists: set[tuple[NodeId, int]] = set()
@@ -30,6 +34,7 @@ class FileKeeping(Invariant):
     def after_event(self, host: Host, step: Step) -> None:
         if isinstance(step.event, Started):
             self._files.pop(host.id, None)
+            self._uses.pop(host.id, None)
             self._hash.pop(host.id, None)
             self._lists.add((host.id, 0))
             for key, value in step.event.rows:
@@ -37,7 +42,7 @@ class FileKeeping(Invariant):
                     self._on_row(host.id, key, value)
         for effect in step.effects:
             if type(effect) is ReleaseBlob:
-                is_published = effect.cid in self._files[host.id].values()
+                is_published = self._uses[host.id][effect.cid] > 0
                 require(not is_published, "a published file is never released", host.name)
             elif type(effect) is Persist and effect.key.startswith(FILE_ROW):
                 self._on_row(host.id, effect.key, effect.value)
@@ -48,9 +53,11 @@ class FileKeeping(Invariant):
         files = self._files[node]
         name = key.removeprefix(FILE_ROW)
         if name in files:
+            self._uses[node][files[name]] -= 1
             self._hash[node] -= hash((name, files.pop(name)))
         if value is not None:
             files[name] = file_rows.decode(value).cid
+            self._uses[node][files[name]] += 1
             self._hash[node] += hash((name, files[name]))
         self._lists.add((node, self._hash[node]))
 

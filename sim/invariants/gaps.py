@@ -98,7 +98,7 @@ class QuietGaps(Invariant):
         if type(event) is Started:
             self._hosts[host.id] = host
             self._passes.on_started(host, local_time)
-        if node.router.plan_end is None or len(self._hosts) > HOSTS_MAX:
+        if len(self._hosts) > HOSTS_MAX or node.router.plan_end is None:
             return
         if self._fault_at is None and self._shows_fault(host, node, step):
             self._fault_at = local_time
@@ -114,7 +114,7 @@ class QuietGaps(Invariant):
         if type(event) is TimerFired:
             self._track_gap(host, node, local_time)
             self._check_guardians(host, node, local_time)
-            for held in node.forwarder.view() if self._gap_until else ():
+            for held in node.forwarder.tables().custody.packets.values() if self._gap_until else ():
                 if held.packet.source == host.id and held.packet.port in SCHEDULER_PORTS:
                     self._count(host, held.packet.destination, held.packet.id, local_time)
 

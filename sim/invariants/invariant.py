@@ -5,14 +5,21 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, TypeAlias
 
-from meshd.core import Effect, Event
+from meshd.core import Effect, Event, SendFrame
+from meshd.node.subscribers import Part
 from protocols import LinkMessage
 from protocols.record import Verifier
 from protocols.types import Instant
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
+from sim.invariants.changes import Work
+
+Trigger: TypeAlias = Part | type | bytes
+"""A reason to run a check: a state machine that has handled the event or one of its signals, the
+type of the event or of an effect, the tag of a frame that was received or sent, or `Work`.
+"""
 
 
 class Violation(AssertionError):
@@ -40,6 +47,11 @@ class Step:
     message: LinkMessage | None
     """The decoded message if the event is a received packet, batch of gossip records or hello."""
     effects: Sequence[Effect]
+    sent: Sequence[tuple[SendFrame, LinkMessage]]
+    """The frames that carry a packet, an answer to one or a listing, with their messages."""
+    parts: int
+    """A bit mask of the state machines to read, with the bit `1 << part` for each `Part`."""
+    work: Work
     local_time: Instant
     """The time on the node's own clock, which may be skewed."""
     now: Instant
@@ -53,8 +65,18 @@ class Invariant:
     A check inspects only the node that handles the event. Subclasses override the hooks they need.
     """
 
+    triggers: ClassVar[tuple[Trigger, ...]] = ()
+    """The reasons for which `after_event` is called. If there are none, every event is a reason.
+
+    They must include every machine whose state the check reads without a cause in the event or its
+    effects. A check of jobs needs only `Work`, which occurs when a scheduler with work is reached.
+    """
+
+    effect_triggers: ClassVar[tuple[type | bytes, ...]] = ()
+    """The types of effects and the tags of frames for which `on_effect` is called; () for all."""
+
     sees_heartbeats: ClassVar[bool] = False
-    """Whether `after_event` is also called when a node has only received or sent heartbeats.
+    """Whether a check without triggers also runs when a node has only exchanged heartbeats.
 
     Those are most events of an idle mesh, and they concern only the links between neighbours.
     """

@@ -4,7 +4,11 @@ checkpoints.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
+from itertools import compress, count
+from operator import is_not
+from typing import NamedTuple
 
 from meshd.core import (
     Effect,
@@ -33,6 +37,7 @@ from protocols.job import Input
 from protocols.types import Cid, JobId, NodeId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
+from sim.invariants.changes import Work
 from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.waivers import Waiver, waive
 
@@ -61,6 +66,8 @@ REPORTED_STATES = {
 class JobDurability(Invariant):
     """Checks that everything a node reports about a job is already on that node's disk."""
 
+    effect_triggers = (ReportJob,)
+
     def __post_init__(self) -> None:
         self._offered_at: dict[tuple[int, JobId, int], tuple[int, int]] = {}
         """The epoch on disk at the last offer and the number of offers, per (host, job, shard)."""
@@ -75,7 +82,7 @@ class JobDurability(Invariant):
         job = report.job
         shard = report.shard
         row = host.rows.get(JOB_ROW + job)
-        known = host.node is not None and host.node.scheduler.coordinator.find(job) is not None
+        known = host.node is not None and job in host.node.scheduler.coordinator.store.jobs
         if not known and report.what != "stored":
             return
         match report.what:
@@ -94,7 +101,7 @@ class JobDurability(Invariant):
                 assert shard is not None
                 self._offered(host, job, shard)
             case "stored":
-                if host.node is None or shard not in host.node.scheduler.sink.view().get(job, {}):
+                if host.node is None or (job, shard) not in host.node.scheduler.sink.rows:
                     return  # the result was deleted since, possibly in the same commit
                 kept_result = host.rows.get(f"{RESULT_ROW}{job}/{shard}")
                 require(kept_result is not None, "a stored result is on disk", job, shard)
@@ -132,53 +139,56 @@ class JobDurability(Invariant):
         return ShardRow() if row is None else shard_rows.decode(row)
 
 
+class SeenJob(NamedTuple):
+    """The state of a job at its coordinator when it was last checked."""
+
+    shards: list[ShardRow]
+    status: JobStatus
+    lost_sinks: int
+    """Number of sinks that the job has permanently lost."""
+
+
 class LeaseSafety(Invariant):
     """Checks that jobs and shards make only legal transitions, with one holder per lease epoch."""
 
+    triggers = (Work,)
+    effect_triggers = (ReportJob, Note)
+
     def __post_init__(self) -> None:
-        self._shards: dict[tuple[int, JobId], list[ShardRow]] = {}
-        self._status: dict[tuple[int, JobId], JobStatus] = {}
-        self._sinks: dict[tuple[int, JobId], int] = {}
-        """Number of sinks that a job has permanently lost, per (host, job)."""
+        self._seen: defaultdict[int, dict[JobId, SeenJob]] = defaultdict(dict)
         self._taken: set[tuple[NodeId, Lease]] = set()
         """Every lease that any node has ever accepted, as (holder, lease)."""
 
     def after_event(self, host: Host, step: Step) -> None:
-        coordinator = host.running.scheduler.coordinator
-        self.reached["nodes were asked when they could start"] += coordinator.broker.auctions
-        for lease in host.running.scheduler.runner.held:
+        scheduler = host.running.scheduler
+        if auctions := scheduler.coordinator.broker.auctions:
+            self.reached["nodes were asked when they could start"] += auctions
+        for lease in scheduler.runner.held:
             self._taken.add((host.id, lease))
-        jobs = coordinator.store.jobs
-        for key in [key for key in self._shards if key[0] == host.index and key[1] not in jobs]:
-            del self._shards[key], self._status[key], self._sinks[key]  # the job has a new leader
-        for name, job in jobs.items():
-            key = (host.index, name)
+        seen = self._seen[host.index]
+        for name in step.work.dropped:  # The job has a new leader, or has been forgotten.
+            seen.pop(name, None)
+        for name, job in step.work.jobs.items():
             if job.split is not None:  # `ChildResults` checks it
                 self.reached["a job was split into child jobs"] += bool(job.split.children)
                 continue
-            before = self._shards.get(key)
-            if before == job.shards and self._status[key] is job.row.status:
-                continue
-            known = before or []
-            lost = len(job.row.sinks)
-            if lost > self._sinks.setdefault(key, lost):  # a lost sink's results are recomputed
-                over = Phase.DELIVERED
-                known = [ShardRow(epoch=r.epoch) if r.phase is over else r for r in known]
-            self._sinks[key] = lost
-            for index, row in enumerate(job.shards):
-                was = known[index] if index < len(known) else ShardRow()
-                _check_move(host, name, was, row)
-                self._held(name, index, row)
-            status = self._status.get(key, JobStatus.RUNNING)
-            ended = status is not JobStatus.RUNNING
-            require(
-                not ended or job.row.status is status,
-                "a job's final status never changes",
-                name,
-                status,
-            )
-            self._shards[key] = list(job.shards)
-            self._status[key] = job.row.status
+            before = seen.get(name)
+            if before is None or before.shards != job.shards or before.status is not job.row.status:
+                after = seen[name] = SeenJob(list(job.shards), job.row.status, len(job.row.sinks))
+                self._check_change(host, name, before, after)
+
+    def _check_change(
+        self, host: Host, name: JobId, before: SeenJob | None, after: SeenJob
+    ) -> None:
+        known, status, sinks = before or SeenJob([], JobStatus.RUNNING, after.lost_sinks)
+        if after.lost_sinks > sinks:  # a lost sink's results are recomputed
+            known = [ShardRow(epoch=r.epoch) if r.phase is Phase.DELIVERED else r for r in known]
+        known = known + [ShardRow()] * (len(after.shards) - len(known))
+        for index in compress(count(), map(is_not, known, after.shards)):
+            _check_move(host, name, known[index], after.shards[index])
+            self._held(name, index, after.shards[index])
+        is_kept = status in (JobStatus.RUNNING, after.status)
+        require(is_kept, "a job's final status never changes", name, status)
 
     def _held(self, name: JobId, index: int, row: ShardRow) -> None:
         """Check that the node recorded as a shard's holder has accepted a lease of that epoch."""
@@ -204,13 +214,10 @@ class LeaseSafety(Invariant):
 
     def on_killed(self, host: Host) -> None:
         """Forget a crashed node's in-memory job state. `JobDurability` checks what is on disk."""
-        for key in [key for key in self._shards if key[0] == host.index]:
-            del self._shards[key], self._status[key], self._sinks[key]
+        self._seen.pop(host.index, None)
 
 
 def _check_move(host: Host, name: JobId, was: ShardRow, row: ShardRow) -> None:
-    if was is row:
-        return
     about = (host.name, name, was, row)
     require(row.epoch >= was.epoch, "a lease's epoch never decreases", *about)
     if was.phase is Phase.DELIVERED:
@@ -224,6 +231,8 @@ def _check_move(host: Host, name: JobId, was: ShardRow, row: ShardRow) -> None:
 
 class EndingJobs(Invariant):
     """Checks that a coordinator grants no lease once it has proposed the end of a job."""
+
+    triggers = (Work, JobCancelled)
 
     def __post_init__(self) -> None:
         self._ending: dict[int, set[JobId]] = {}
@@ -239,7 +248,7 @@ class EndingJobs(Invariant):
             if isinstance(effect, ReportJob) and effect.what in ("offered", "adopted"):
                 is_open = effect.job not in ending
                 require(is_open, "a job that is ending gets no new lease", host.name, effect.job)
-        jobs = store.jobs.values()
+        jobs = step.work.jobs.values()
         self._ending[host.index] = {job.name for job in jobs if job.state is JobState.ENDING}
 
     def on_killed(self, host: Host) -> None:
@@ -248,6 +257,9 @@ class EndingJobs(Invariant):
 
 class FailureIsolation(Invariant):
     """Checks that in a job with `keep_going`, a failed shard costs only what depends on it."""
+
+    triggers = (Work,)
+    effect_triggers = (ReportJob,)
 
     def on_effect(self, host: Host, effect: Effect) -> None:
         if not isinstance(effect, ReportJob) or effect.what != "failed" or host.node is None:
@@ -276,6 +288,9 @@ class FailureIsolation(Invariant):
 class CheckpointOwnership(Invariant):
     """Checks that a shard resumes only from a checkpoint that it has saved with the same inputs."""
 
+    triggers = (ShardCheckpointed,)
+    effect_triggers = (RunShard,)
+
     def __post_init__(self) -> None:
         self._saved: dict[Cid, set[str]] = {}
         """The shards (job id and shard number) that saved each checkpoint, keyed by its CID."""
@@ -302,6 +317,9 @@ class CheckpointOwnership(Invariant):
 
 class StageInputs(Invariant):
     """Checks that a shard starts only when its inputs exist, and come from the valid lease."""
+
+    triggers = (Work, ShardFinished, ReportJob)
+    effect_triggers = (RunShard,)
 
     def __post_init__(self) -> None:
         self._made: dict[tuple[NodeId, str], Cid] = {}
@@ -332,7 +350,7 @@ class StageInputs(Invariant):
                 self._adopted(host, jobs[report.job], report)
             elif isinstance(report, ReportJob) and report.code in ("lease-expired", "expired"):
                 self._expired.add((host.id, report.job, report.shard, report.node))
-        for job in jobs.values():
+        for job in step.work.jobs.values():
             if job.staged and job.split is None:
                 self._offered(host, job)
                 self._excuse_overtaken(host, job, step.effects)
@@ -368,6 +386,8 @@ class StageInputs(Invariant):
 
     def _offered(self, host: Host, job: ActiveJob) -> None:
         for index, row in enumerate(job.shards):
+            if row.phase is not Phase.OFFERED and index not in job.gangs:
+                continue
             key = (host.id, (job.name, index, row.epoch))
             if (
                 index in job.gangs

@@ -7,6 +7,7 @@ from typing import TypeAlias
 from meshd.core import Effect, LetterArrived, LetterKept
 from meshd.network.letters.mailbox import MAIL_ROW
 from meshd.network.letters.outbox import LETTER_ROW
+from meshd.node.subscribers import Part
 from protocols.types import NodeId, PacketId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
@@ -14,19 +15,25 @@ from sim.invariants.waivers import Waiver, waive
 
 LetterStream: TypeAlias = tuple[int, NodeId, str]
 
+WAITED = "a letter waited for those before it in its stream"
+"""The coverage label of a letter that has arrived out of order."""
+
 
 class LetterDelivery(Invariant):
     """Checks that letters are on disk before they are reported, and arrive once, in
     stream order.
     """
 
+    triggers = (Part.LETTERS,)
+    effect_triggers = (LetterKept, LetterArrived)
+
     def __post_init__(self) -> None:
         self._read: set[tuple[int, NodeId, PacketId]] = set()
         self._last: dict[LetterStream, int] = {}
 
     def after_event(self, host: Host, step: Step) -> None:
-        early = bool(host.running.letters.mailbox.out_of_order())
-        self.reached["a letter waited for those before it in its stream"] += early
+        if not self.reached[WAITED]:  # The label is counted once, since the list may be long.
+            self.reached[WAITED] += bool(host.running.letters.mailbox.out_of_order())
 
     def on_effect(self, host: Host, effect: Effect) -> None:
         match effect:

@@ -7,8 +7,8 @@ may have anything left in it.
 from __future__ import annotations
 
 from collections import Counter
+from typing import TYPE_CHECKING
 
-import networkx as nx
 from msgspec.structs import replace
 
 from meshd.core import Started
@@ -32,6 +32,9 @@ from sim.invariants.survival import JobSurvival
 from sim.invariants.waivers import Waiver, waive
 from sim.outcomes.outcome import LetterOutcome
 from sim.outcomes.recorder import OutcomeRecorder
+
+if TYPE_CHECKING:  # Functions import networkx late: it takes 0.2 s, and most runs never need it.
+    import networkx as nx
 
 SLACK_NS = 2 * SECOND
 """Margin at both ends of a contact, within which its link need not be up or usable for routes."""
@@ -108,6 +111,8 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
 
     Also check that every standing link and every planned link is up.
     """
+    import networkx as nx
+
     graph = nx.DiGraph()
     by_id = {host.id: host for host in living}
     for host in living:
@@ -131,7 +136,13 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
                 is_young = contact is not None and contact.begin > simulator.now - SLACK_NS
                 ending = ending or (is_young and _is_pass(host, other, now))
                 graph.add_edge(host.name, other.name, delay=delay, ending=ending)
-    for host in living:
+    _check_links_are_up(simulator, by_id, graph)
+    return graph
+
+
+def _check_links_are_up(simulator: Simulator, by_id: dict[NodeId, Host], graph: nx.DiGraph) -> None:
+    """Check that a graph has every standing and every planned link between the living hosts."""
+    for host in by_id.values():
         for wanted in sorted(host.running.neighbours.standing_links()):
             if wanted in by_id and host.running.neighbours.keeps_standing_link(wanted):
                 there = graph.has_edge(host.name, by_id[wanted].name)
@@ -142,7 +153,7 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
         for a, b in plan.open_at(now):
             one, other = (simulator.hosts.get(plan.names[site]) for site in (a, b))
             contact = plan.open_contact(a, b, now)
-            if one is None or other is None or one not in living or other not in living:
+            if one is None or other is None or one.id not in by_id or other.id not in by_id:
                 continue
             # A handshake whose frames are dropped is repeated only after its timeout.
             is_greeting = any(each.node == other.id for each in one.running.neighbours.view())
@@ -151,7 +162,6 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
             young = contact is None or now - contact.begin < setup_ns
             there = young or graph.has_edge(one.name, other.name)
             require(there, "a planned link is up", one.name, other.name)
-    return graph
 
 
 def settled_links(simulator: Simulator, age_ns: Duration) -> nx.DiGraph:
@@ -166,6 +176,8 @@ def settled_links(simulator: Simulator, age_ns: Duration) -> nx.DiGraph:
 
 def are_connected(simulator: Simulator, graph: nx.DiGraph, one: str, other: str) -> bool:
     """Return whether a graph has a path between two nodes on which no station has to relay."""
+    import networkx as nx
+
     relays = graph.subgraph(graph.nodes - (_stations(simulator) - {one, other}))
     return bool(nx.has_path(relays, one, other))
 
@@ -257,6 +269,8 @@ def _await_link_states(simulator: Simulator, reached: Counter[str]) -> nx.DiGrap
 
 def _components(graph: nx.DiGraph) -> list[list[str]]:
     """Return the sorted names of each group of nodes that can all reach each other."""
+    import networkx as nx
+
     return sorted(sorted(component) for component in nx.strongly_connected_components(graph))
 
 
@@ -281,6 +295,8 @@ def _neighbourhoods(simulator: Simulator, graph: nx.DiGraph, reached: Counter[st
 
     Links that have only just come up do not count, because gossip is still crossing them.
     """
+    import networkx as nx
+
     stations = _stations(simulator)
 
     def is_settled(here: str, there: str) -> bool:
@@ -306,6 +322,8 @@ def _neighbourhoods(simulator: Simulator, graph: nx.DiGraph, reached: Counter[st
 
 def _routes(simulator: Simulator, graph: nx.DiGraph, name: str, names: list[str]) -> None:
     """Check that node `name` has a loop-free, nearly optimal route to every reachable node."""
+    import networkx as nx
+
     source = simulator.host(name)
     ends = _stations(simulator) - {name}
 

@@ -6,12 +6,14 @@ from collections.abc import Container
 
 from meshd.core import (
     CloseLink,
+    FrameReceived,
     LinkDown,
     LinkFailed,
     LinkUp,
     Note,
     PlanLoaded,
     Started,
+    TimerFired,
 )
 from protocols.types import SECOND, Instant, LinkId, NodeId
 from sim.engine.host import Host
@@ -51,9 +53,22 @@ class DetectorAccuracy(Invariant):
 
     def after_event(self, host: Host, step: Step) -> None:
         links = self._ends.setdefault(host.id, {})
-        self._note_solitude(host, step.now)
+        if not links:
+            since, _ = self._alone.get(host.id, (step.now, 0))
+            self._alone[host.id] = (since, step.now)
         if "links" in host.waived:
             self._liars.add(host.id)
+        if type(step.event) not in (FrameReceived, TimerFired):
+            self._note_event(host, step)
+        if host.backlog is not None or "clock" in host.waived:
+            self.on_link_failed(host.id, host.id, step.now)
+        for effect in step.effects:
+            if isinstance(effect, CloseLink):
+                self._ended(host, effect.link, effect.code, step.now)
+            elif isinstance(effect, Note):
+                self._check_verdict(host, effect, step.now)
+
+    def _note_event(self, host: Host, step: Step) -> None:
         match step.event:
             case Started():
                 self._down.discard(host.id)
@@ -65,23 +80,11 @@ class DetectorAccuracy(Invariant):
                 if site is not None and not plan.relays[site]:
                     self._stations.add(host.id)
             case LinkUp(link=link, node=node):
-                links[link] = (node, step.now)
+                self._ends[host.id][link] = (node, step.now)
             case LinkDown(link=link, code=code):
                 self._ended(host, link, code, step.now)
             case LinkFailed(node=node):
                 self._dial_failed(host, node, step)
-        if host.backlog is not None or "clock" in host.waived:
-            self.on_link_failed(host.id, host.id, step.now)
-        for effect in step.effects:
-            if isinstance(effect, CloseLink):
-                self._ended(host, effect.link, effect.code, step.now)
-            elif isinstance(effect, Note):
-                self._check_verdict(host, effect, step.now)
-
-    def _note_solitude(self, host: Host, now: Instant) -> None:
-        if not self._ends[host.id]:
-            since, _ = self._alone.get(host.id, (now, 0))
-            self._alone[host.id] = (since, now)
 
     def _ended(self, host: Host, link: LinkId, code: str, now: Instant) -> None:
         ended = self._ends[host.id].pop(link, None)

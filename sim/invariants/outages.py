@@ -17,6 +17,8 @@ class OutagePlanning(Invariant):
     It reads the schedules from each node's gossip table, not from the machine that acts on them.
     """
 
+    triggers = (RunShard, Note)
+
     def __post_init__(self) -> None:
         self._suspected: dict[NodeId, set[str]] = {}
         """The nodes on which each node has a verdict, which an outage does not lift."""

@@ -11,6 +11,7 @@ from meshd.core import Effect, Note, PayloadArrived, PayloadLost, SendFrame, Sta
 from meshd.network.forwarding.batching import PARCEL_PORT
 from meshd.network.forwarding.clock_offsets import expiry
 from meshd.network.forwarding.custody import Key, custody_row, restore_packets
+from meshd.node.subscribers import Part
 from protocols import LinkMessage
 from protocols.forward import CONGESTED, Accepted, Packet, Refused, covered, hop_limit_max
 from protocols.gossip import Listing
@@ -19,17 +20,13 @@ from protocols.types import Instant, LinkId, NodeId, PacketId
 from sim.engine.host import Host
 from sim.engine.links import SILENCE_NS
 from sim.engine.medium import LinkChannel
+from sim.invariants.changes import key_changes
 from sim.invariants.encryption import plain_text_of
 from sim.invariants.invariant import Invariant, Step, require
+from sim.invariants.tags import ACCEPTED_TAG, DECODED_SENT_TAGS, PACKET_TAGS
 from sim.invariants.waivers import Waiver, waive
 from sim.outcomes.outcome import PacketOutcome
 from sim.outcomes.recorder import OutcomeRecorder, packets_held_at
-
-PACKET_TAGS = (b"\xa6packet", b"\xa6routed")
-"""The msgpack-encoded tags of the messages that are packets."""
-
-DECODED_SENT_TAGS = {*PACKET_TAGS, b"\xa8accepted", b"\xa7refused", b"\xa7listing"}
-"""The msgpack-encoded tags of the sent messages that `ForwardingRules` decodes and checks."""
 
 LONG_NS = 5_000_000_000
 """Custody time above which a packet counts towards the coverage label for long-held packets."""
@@ -41,6 +38,8 @@ class ForwardingRules(Invariant):
     A packet must be sent before it expires, during a contact, with an unchanged priority and with
     its hop count increased by one.
     """
+
+    triggers = (*DECODED_SENT_TAGS, PayloadArrived)
 
     def __post_init__(self) -> None:
         self._came: dict[tuple[int, PacketId], set[int]] = {}
@@ -54,15 +53,16 @@ class ForwardingRules(Invariant):
     def after_event(self, host: Host, step: Step) -> None:
         if isinstance(step.message, Packet):
             self._came.setdefault((host.index, step.message.id), set()).add(len(step.message.hops))
-        notes = [effect for effect in step.effects if isinstance(effect, Note)]
-        self._forged = {note.fields["packet"] for note in notes if note.code == "forged-source"}
+        self._forged.clear()
         for effect in step.effects:
-            if isinstance(effect, SendFrame) and message_tag(effect.frame) in DECODED_SENT_TAGS:
-                self._check_sent(host, effect, protocols.LINK.decode(effect.frame), step)
-            elif isinstance(effect, PayloadArrived):
+            if type(effect) is Note and effect.code == "forged-source":
+                self._forged.add(effect.fields["packet"])
+            elif type(effect) is PayloadArrived:
                 key = (host.index, host.incarnation, effect.packet)
                 require(key not in self._delivered, "a packet is delivered once", effect.packet)
                 self._delivered.add(key)
+        for frame, message in step.sent:
+            self._check_sent(host, frame, message, step)
 
     def _check_sent(self, host: Host, sent: SendFrame, message: LinkMessage, step: Step) -> None:
         urgent = message.priority if isinstance(message, Packet) else Priority.CONTROL
@@ -148,6 +148,9 @@ class CustodyConservation(Invariant):
     a relay's disk when the relay acknowledges it, and must be restored after a restart.
     """
 
+    triggers = (Part.FORWARDER, *PACKET_TAGS, PayloadLost, Note)
+    effect_triggers = (ACCEPTED_TAG,)
+
     def __post_init__(self) -> None:
         self._held: dict[int, dict[Key, Instant]] = {}
         self._custodians: Counter[PacketId] = Counter()
@@ -163,16 +166,15 @@ class CustodyConservation(Invariant):
         if isinstance(step.message, Packet):
             self._received(host, step.message)
         for effect in step.effects:
-            self._given_up(effect)
+            if type(effect) is not SendFrame:
+                self._given_up(effect)
         held = host.running.forwarder.tables().custody.packets
         before = self._held.setdefault(host.index, {})
-        if held.keys() == before.keys():
-            return
-        for key in [key for key in held if key not in before]:
+        added, gone = key_changes(held, before)
+        for key in added:
             before[key] = step.local_time
             self._custodians[key[0]] += 1
             self._taken(host, held[key].packet)
-        gone = [key for key in before if key not in held]
         has_lost_disk = isinstance(step.event, Started) and "custody" in host.waived
         for key in gone:
             self.reached["a packet was held for more than 5 s"] += (
@@ -228,8 +230,7 @@ class CustodyConservation(Invariant):
 
     def on_effect(self, host: Host, effect: Effect) -> None:
         """Check that a durable packet is on disk when its acknowledgement is sent."""
-        if not isinstance(effect, SendFrame) or message_tag(effect.frame) != b"\xa8accepted":
-            return
+        assert isinstance(effect, SendFrame)
         sent = protocols.LINK.decode(effect.frame)
         assert isinstance(sent, Accepted) and host.node is not None
         custody = host.node.forwarder.tables().custody.packets.get((sent.packet, sent.hop + 1))
@@ -269,15 +270,15 @@ class SourceAuthenticity(Invariant):
     forgeries without any key.
     """
 
+    triggers = PACKET_TAGS
+
     def __post_init__(self) -> None:
         self._sent: set[int] = set()
 
     def after_event(self, host: Host, step: Step) -> None:
-        for effect in step.effects:
-            if isinstance(effect, SendFrame) and message_tag(effect.frame) in PACKET_TAGS:
-                sent = protocols.LINK.decode(effect.frame)
-                if isinstance(sent, Packet) and sent.source == host.id and len(sent.hops) == 1:
-                    self._sent.add(hash(covered(sent)))
+        for _, sent in step.sent:
+            if isinstance(sent, Packet) and len(sent.hops) == 1 and sent.source == host.id:
+                self._sent.add(hash(covered(sent)))
         if isinstance(step.message, Packet) and host.running.router.is_mine(
             step.message.destination
         ):
@@ -349,9 +350,3 @@ def count_packets(recorder: OutcomeRecorder, hosts: Iterable[Host]) -> dict[str,
     """
     held = {packet for host in hosts for packet in packets_held_at(host)}
     return check_packet_conservation(recorder, held)
-
-
-def message_tag(frame: bytes) -> bytes:
-    """Return the msgpack-encoded tag of the link message in a frame, without decoding the rest."""
-    head = 3 if frame[:1] == b"\xdc" else 1  # an array of more than 15 items
-    return frame[head : head + 1 + (frame[head] & 0x1F)] if len(frame) > head else b""

@@ -28,6 +28,8 @@ class PassLinks(Invariant):
         self._checked_at: dict[NodeId, Instant] = {}
 
     def after_event(self, host: Host, step: Step) -> None:
+        if step.message is None and type(step.event) is not TimerFired:
+            return
         now = step.local_time
         router = host.running.router
         if router.plan is None:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import math
+from functools import lru_cache
 
 import msgspec
 
 import protocols
-from meshd.core import Effect, ElementsReceived, Note, SendFrame
+from meshd.core import Effect, ElementsReceived, Note, SendFrame, Started
 from meshd.core.roster import decode_entry
 from meshd.network.gossip.gossip import SEQUENCE_ROW
 from protocols import gossip as wire
@@ -18,12 +19,18 @@ from protocols.record import Beacon, Orbit, Presence, Statement
 from protocols.types import Instant, NodeId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
-from sim.invariants.packets import message_tag
+from sim.invariants.tags import HELLO_TAG, RECORDS_TAG
 from sim.invariants.waivers import Waiver, waive
+
+VERIFIED_MAX = 4_096
+"""Number of verified signatures that are remembered, since every node receives the same ones."""
 
 
 class RecordMonotonicity(Invariant):
     """Checks that each author's sequence numbers only increase, and that statements are signed."""
+
+    triggers = (Started, RECORDS_TAG, Note)
+    effect_triggers = (RECORDS_TAG,)
 
     def __post_init__(self) -> None:
         self._seen: dict[tuple[int, int, int], int] = {}
@@ -33,18 +40,20 @@ class RecordMonotonicity(Invariant):
         """Authors whose disk was rolled back, and which may therefore reuse sequence numbers."""
         self._statements: dict[tuple[NodeId, int], bytes] = {}
         """The encoded statement that was sent under each (author, sequence number)."""
+        self._is_signed = lru_cache(VERIFIED_MAX)(self.verifier)
 
     def after_event(self, host: Host, step: Step) -> None:
         if "sequence" in host.waived:
             self._forgiven.add(host.id)
-        if any(isinstance(effect, Note) and "serial" in effect.fields for effect in step.effects):
-            self._excluded(host)
+        for effect in step.effects:
+            if type(effect) is Note and "serial" in effect.fields:
+                self._excluded(host)
+                break
         if isinstance(step.message, wire.Records):
             self._received(host, step.message, step.local_time)
 
     def on_effect(self, host: Host, effect: Effect) -> None:
-        if not isinstance(effect, SendFrame) or message_tag(effect.frame) != b"\xa7records":
-            return
+        assert isinstance(effect, SendFrame)
         message = protocols.LINK.decode(effect.frame)
         assert isinstance(message, wire.Records)
         promised = int(host.rows.get(SEQUENCE_ROW, b"0"))
@@ -102,7 +111,7 @@ class RecordMonotonicity(Invariant):
             self._expires_at[place] = entry.expires_at
             if sequence != last:
                 proof = entry.record
-                genuine = self.verifier(
+                genuine = self._is_signed(
                     entry.statement.author, RECORD_DOMAIN + proof.statement, proof.signature
                 )
                 require(
@@ -118,6 +127,8 @@ class RecordAuthorization(Invariant):
     The check applies only to meshes with operators. It implements section 4 of the protocol
     directly, independently of `meshd.core.trust`.
     """
+
+    triggers = (RECORDS_TAG, HELLO_TAG, ElementsReceived)
 
     def after_event(self, host: Host, step: Step) -> None:
         if not host.config.trust.operators or host.node is None:

@@ -11,6 +11,7 @@ from meshd.scheduler.replication.state import StateVersion
 from protocols.types import JobId, NodeId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
+from sim.invariants.changes import Work
 from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.waivers import JobAmnesia
 
@@ -24,6 +25,8 @@ class ReplicationSafety(Invariant):
     The reference value of a row is the one held by the first leader that knew it to be committed.
     """
 
+    triggers = (Work,)
+
     def __post_init__(self) -> None:
         self._seen: dict[tuple[int, JobId], tuple[StateVersion, int]] = {}
         self._leaders: dict[tuple[Group, int], NodeId] = {}
@@ -31,14 +34,15 @@ class ReplicationSafety(Invariant):
         self._amnesia = JobAmnesia(self.reached)
 
     def after_event(self, host: Host, step: Step) -> None:
-        for name, replica in host.running.scheduler.view().replicas.items():
+        for name, replica in step.work.replicas.items():
+            if not replica.raft.is_leader:
+                continue
             head = replica.raft.hard_state
             key = (host.index, name)
             seen = (head.held, head.settled)
-            if self._seen.get(key) == seen or not replica.raft.is_leader:
-                continue
-            self._seen[key] = seen
-            self._leads(host, name, replica.raft)
+            if self._seen.get(key) != seen:
+                self._seen[key] = seen
+                self._leads(host, name, replica.raft)
 
     def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
         self._amnesia.record(loss)

@@ -10,12 +10,10 @@ from sim.invariants.invariant import Invariant, Step, require
 class RevokedJobs(Invariant):
     """Checks that a coordinator goes on with no job whose origin it knows to be revoked."""
 
-    sees_heartbeats = True
+    triggers = (TimerFired,)
 
     def after_event(self, host: Host, step: Step) -> None:
-        if host.node is None or not isinstance(step.event, TimerFired):
-            return
-        for job in host.node.scheduler.coordinator.store.running.values():
-            reason = host.node.trust.distrust_reason(job.row.home or host.id)
+        for job in host.running.scheduler.coordinator.store.running.values():
+            reason = host.running.trust.distrust_reason(job.row.home or host.id)
             is_trusted = reason != "certificate-revoked"
             require(is_trusted, "a revoked node's job is cancelled", host.name, job.name)

@@ -5,6 +5,7 @@ undone.
 from __future__ import annotations
 
 from meshd.core import Effect, Note
+from meshd.node.subscribers import Part
 from meshd.scheduler.jobs.services import SERVICE_ROW, Service, ServiceRow, service_rows
 from protocols.types import Instant
 from sim.engine.host import Host
@@ -14,6 +15,9 @@ from sim.invariants.waivers import Waiver, waive
 
 class ServiceContinuity(Invariant):
     """Checks after each event that a node's services advance by one turn at a time."""
+
+    triggers = (Part.SERVICES,)
+    effect_triggers = (Note,)
 
     def __post_init__(self) -> None:
         self._rows: dict[tuple[int, str], ServiceRow] = {}
@@ -76,6 +80,6 @@ def _check_single_turn(host: Host, service: Service) -> None:
     standby copy.
     """
     own = [service.row.job, service.standby.job if service.standby else None]
-    for view in host.running.scheduler.coordinator.view():
-        if view.job.rpartition(".")[0] == service.name and view.row.status == "running":
-            require(view.job in own, "two turns of a service never run at once", view.job, own)
+    for name, job in host.running.scheduler.coordinator.store.jobs.items():
+        if not job.has_ended and name.rpartition(".")[0] == service.name:
+            require(name in own, "two turns of a service never run at once", name, own)

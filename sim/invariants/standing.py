@@ -20,6 +20,9 @@ class StandingResults(Invariant):
     A file is followed from its publication to its task, and from there to its origin's disk.
     """
 
+    triggers = (Started, Persist)
+    effect_triggers = (Note,)
+
     def __post_init__(self) -> None:
         self._checked: dict[tuple[int, NodeId, JobId], Instant] = {}
         """The time of the latest file that was checked, for each member and standing job."""

@@ -136,6 +136,11 @@ class LetterOutbox:
         """Map from the id of each packet in flight to the id of the letter that it carries."""
         self._count = self._reserved = 0
 
+    @property
+    def count(self) -> int:
+        """The number of letters that are still being sent."""
+        return len(self._sending)
+
     def view(self) -> tuple[LetterInTransit, ...]:
         """Return the letters that are still being sent, in the order in which they were posted."""
         return tuple(self._sending.values())

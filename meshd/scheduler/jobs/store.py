@@ -100,6 +100,8 @@ class JobStore:
 
         The jobs of executors' workers go before all others: they are many, and have no results.
         """
+        if len(self.jobs) < ENDED_MAX:
+            return []
         ended = [job for job in self.jobs.values() if job.has_ended]
         if len(ended) < ENDED_MAX:
             return []

@@ -1,0 +1,138 @@
+"""Change detection for a node's large tables, so that a check does not read all of their entries.
+
+Entries that come and go are found in the table itself, whatever the node reports about them.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from itertools import filterfalse, takewhile
+from typing import Any, Generic, TypeVar
+
+from meshd.core import Effect, Persist, ReportJob
+from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.lifecycle import JobState
+from meshd.scheduler.jobs.replica import ReplicatedJob
+from meshd.scheduler.jobs.replicator import GUARD_ROW
+from meshd.scheduler.jobs.scheduler import Scheduler
+from meshd.scheduler.jobs.states import JOB_ROW, SHARD_ROW
+from protocols.types import JobId
+
+Key = TypeVar("Key")
+Entry = TypeVar("Entry")
+
+SMALL_TABLE = 32
+"""Number of entries up to which a table is compared as a whole, which is then the quicker way."""
+
+ENDED_PER_EVENT = 4
+"""Number of ended jobs, and of their replicas, that are reread in turn after each event."""
+
+
+def key_changes(table: dict[Key, Any], known: dict[Key, Any]) -> tuple[list[Key], list[Key]]:
+    """Return the keys that have been added to a table, oldest first, and those that were removed.
+
+    A dictionary keeps its keys in the order of insertion, so the new ones are at its end. Its
+    length then tells how many are gone. They are searched from both ends, since tables mostly lose
+    their oldest or their newest entries.
+
+    Args:
+        known: The table's earlier keys, in the order in which they were added.
+    """
+    if len(table) > SMALL_TABLE:
+        added = list(takewhile(lambda key: key not in known, reversed(table)))[::-1]
+        missing = len(known) + len(added) - len(table)
+        if missing >= 0:  # Otherwise an old key has moved to the end, and hides new ones.
+            return added, _missing_keys(table, known, missing)
+    elif table.keys() == known.keys():
+        return [], []
+    return [*filterfalse(known.__contains__, table)], [*filterfalse(table.__contains__, known)]
+
+
+def _missing_keys(table: dict[Key, Any], known: dict[Key, Any], count: int) -> list[Key]:
+    found: dict[Key, None] = {}
+    for oldest, newest in zip(known, reversed(known), strict=True):
+        if len(found) >= count:
+            break
+        if oldest not in table:
+            found[oldest] = None
+        if newest not in table:
+            found[newest] = None
+    return list(found)
+
+
+class JobTable(Generic[Entry]):
+    """Selects the entries of a table by job id that an event may have changed.
+
+    An entry is selected after every event until it has been seen as ended. From then on it is
+    selected when an effect names it, and otherwise in turn, which finds a change that the node
+    has not reported.
+    """
+
+    def __init__(self, has_ended: Callable[[Entry], bool]) -> None:
+        self._has_ended = has_ended
+        self.known: dict[JobId, None] = {}
+        """The ids that were in the table after the last event, as an ordered set."""
+        self._open: list[JobId] = []
+        self._turns: deque[JobId] = deque()
+        """The ids that are still to be reread in this round."""
+
+    def select(
+        self, table: dict[JobId, Entry], named: Iterable[JobId]
+    ) -> tuple[dict[JobId, Entry], list[JobId]]:
+        """Return the entries to check, and the ids of those that have left the table."""
+        added, removed = key_changes(table, self.known)
+        for name in removed:
+            del self.known[name]
+        self.known.update(dict.fromkeys(added))
+        names = (*self._open, *added, *named, *self._next_turns())
+        selected = {name: table[name] for name in names if name in table}
+        self._open = [name for name, entry in selected.items() if not self._has_ended(entry)]
+        return selected, removed
+
+    def _next_turns(self) -> Iterable[JobId]:
+        if len(self.known) <= len(self._open) + ENDED_PER_EVENT:
+            return self.known
+        if len(self._turns) < ENDED_PER_EVENT:
+            self._turns.extend(self.known)
+        return [self._turns.popleft() for _ in range(ENDED_PER_EVENT)]
+
+
+@dataclass(slots=True)
+class Work:
+    """The jobs of a node that an event may have changed."""
+
+    jobs: dict[JobId, ActiveJob] = field(default_factory=dict)
+    """The jobs to check among those that the node coordinates. All that have not ended are here."""
+    dropped: list[JobId] = field(default_factory=list)
+    """The jobs that the node has ceased to coordinate."""
+    replicas: dict[JobId, ReplicatedJob] = field(default_factory=dict)
+
+
+class WorkWatch:
+    """Follows the tables of jobs and of replicas of one node, from its start to its crash."""
+
+    def __init__(self) -> None:
+        self._jobs = JobTable[ActiveJob](lambda job: job.has_ended and job.state is JobState.ENDED)
+        self._replicas = JobTable[ReplicatedJob](lambda replica: replica.raft.is_job_ended)
+
+    def after_event(self, scheduler: Scheduler, effects: Sequence[Effect]) -> Work | None:
+        """Return what is to be checked after an event, or None if the node has no work at all."""
+        jobs = scheduler.coordinator.store.jobs
+        replicas = scheduler.replicator.replicas
+        if not (jobs or replicas or scheduler.runner.held or self._jobs.known):
+            return None
+        named = _named_jobs(effects)
+        return Work(*self._jobs.select(jobs, named), self._replicas.select(replicas, named)[0])
+
+
+def _named_jobs(effects: Sequence[Effect]) -> list[JobId]:
+    """Return the jobs about which some effects report, or of which they write a row."""
+    named = []
+    for effect in effects:
+        if type(effect) is ReportJob:
+            named.append(effect.job)
+        elif type(effect) is Persist and effect.key.startswith((JOB_ROW, SHARD_ROW, GUARD_ROW)):
+            named.append(JobId(effect.key.split("/", 2)[1]))
+    return named

@@ -1,0 +1,104 @@
+"""Tests that invariants read only what has changed, and still find changes that nobody reports."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+from sample_worlds import cabled, submit
+
+from meshd.network.letters import mailbox
+from meshd.scheduler.jobs.states import JobStatus
+from protocols.types import SECOND, JobId
+from sim.invariants.changes import ENDED_PER_EVENT, SMALL_TABLE, JobTable, key_changes
+from sim.invariants.checker import AUDIT_EVERY, Violation
+from sim.world import World
+
+
+class CountingTable(dict[int, None]):
+    """A table that counts how often it is asked whether it has a key."""
+
+    lookups = 0
+
+    def __contains__(self, key: object) -> bool:
+        self.lookups += 1
+        return super().__contains__(key)
+
+
+@pytest.mark.parametrize("size", [3, SMALL_TABLE, 200])
+def test_key_changes_are_the_differences_of_the_sets(size: int) -> None:
+    rng = Random(size)
+    table = dict.fromkeys(range(size))
+    for turn in range(1, 200):
+        known = dict(table)
+        removed = rng.sample(sorted(table), min(len(table), rng.randrange(4)))
+        added = [1_000 * turn + number for number in range(rng.randrange(4))]
+        table = {key: None for key in (*table, *added) if key not in removed}
+        found, lost = key_changes(table, known)
+        assert (found, sorted(lost)) == (added, sorted(removed))
+
+
+def test_key_that_moves_to_the_end_hides_no_new_key() -> None:
+    known = dict.fromkeys(range(100))
+    assert key_changes(dict.fromkeys([*range(1, 100), 500, 0]), known) == ([500], [])
+
+
+def test_queue_of_ten_thousand_is_compared_in_a_few_lookups() -> None:
+    known = CountingTable(dict.fromkeys(range(10_000)))
+    table = CountingTable(dict.fromkeys(range(1, 10_001)))
+    assert key_changes(table, known) == ([10_000], [0])
+    assert known.lookups + table.lookups == 4  # Two keys at the end, and one at each end.
+
+
+def test_ended_jobs_are_read_when_named_and_otherwise_in_turn() -> None:
+    table = {JobId(f"job-{number}"): number > 0 for number in range(10 * ENDED_PER_EVENT)}
+    jobs = JobTable[bool](lambda has_ended: has_ended)
+    assert jobs.select(table, ()) == (table, [])
+    rounds = [jobs.select(table, [JobId("job-7")])[0] for _ in range(10)]
+    assert all({"job-0", "job-7"} <= each.keys() for each in rounds)
+    assert max(map(len, rounds)) == ENDED_PER_EVENT + 2
+    assert set().union(*rounds) == table.keys()
+    del table[JobId("job-20")]
+    assert jobs.select(table, ())[1] == ["job-20"]
+
+
+def run_job(world: World) -> JobId:
+    job = submit(world, "a", "a", 1, 0.1)
+    world.run_for(SECOND)
+    return job
+
+
+def test_unreported_change_of_a_job_that_ended_long_ago_is_found() -> None:
+    world = cabled("ab")
+    world.run_for(SECOND)
+    names = [run_job(world) for _ in range(3 * ENDED_PER_EVENT)]
+    job = world.node("a").scheduler.coordinator.store.jobs[names[5]]
+    assert job.row.status is JobStatus.COMPLETED
+    job.row = replace(job.row, status=JobStatus.FAILED)
+    with pytest.raises(Violation, match="final status never changes"):
+        run_job(world)
+
+
+def test_packet_that_vanishes_from_the_middle_of_a_long_queue_is_found() -> None:
+    world = cabled("ab")
+    world.run_for(SECOND)
+    world.partition(["b"])
+    packets = [world.send("a", "b") for _ in range(2 * SMALL_TABLE)]
+    world.run_for(0)
+    del world.node("a").forwarder.tables().custody.packets[packets[SMALL_TABLE], 1]
+    world.send("a", "b")
+    with pytest.raises(Violation, match="stays in custody"):
+        world.run_for(0)
+
+
+def test_limit_of_a_machine_that_no_event_reaches_is_checked_by_the_audit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = cabled("ab")
+    world.run_for(SECOND)
+    monkeypatch.setattr(mailbox, "STREAMS_MAX", -1)
+    for _ in range(AUDIT_EVERY):
+        world.send("a", "b")  # Sending reaches only the forwarder.
+    with pytest.raises(Violation, match="within its limit: a, streams"):
+        world.run_for(0)
