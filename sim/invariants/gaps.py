@@ -31,6 +31,9 @@ from sim.invariants.passes import MissedPass, PassLog
 LONG_GAP_NS = 10 * MINUTE
 """Time without any contact from which a gap counts as long."""
 
+LOOK_NS = 10 * SECOND
+"""Minimum interval between two searches for nodes that are in a long gap."""
+
 NOTICE_NS = 30 * SECOND
 """Time by which a node may react to a fault before a failed dial shows the fault."""
 
@@ -78,6 +81,7 @@ class QuietGaps(Invariant):
         """The end of each node's latest long gap."""
         self._sent: dict[tuple[NodeId, NodeId, Instant], set[PacketId]] = {}
         """The scheduler's packets by source, destination and the end of the gap between them."""
+        self._looked_at: Instant = 0
         self._offers = 0
         self._guardians: dict[JobId, set[NodeId]] = {}
         self._fault_at: Instant | None = None
@@ -111,8 +115,10 @@ class QuietGaps(Invariant):
         self._check_former_holder(host, local_time)
         if type(event) is LinkUp and host.id in self._gap_until:
             self._gap_until[host.id] = local_time  # A standing link may end a gap early.
-        if type(event) is TimerFired:
+        if type(event) in (TimerFired, LinkDown):
             self._track_gap(host, node, local_time)
+        self._track_silent_nodes(step.now)
+        if type(event) is TimerFired:
             self._check_guardians(host, node, local_time)
             for held in node.forwarder.tables().custody.packets.values() if self._gap_until else ():
                 if held.packet.source == host.id and held.packet.port in SCHEDULER_PORTS:
@@ -206,6 +212,16 @@ class QuietGaps(Invariant):
             is_needed = job.shards[shard].phase not in (Phase.FINISHED, Phase.DELIVERED)
             if is_needed and holder in self._gap_until and not self._has_crashed:
                 self._offend(WASTE, host, (name, shard), now)
+
+    def _track_silent_nodes(self, now: Instant) -> None:
+        """Look for gaps at all nodes from time to time, since an idle node may have no timer."""
+        self._looked_at = self._looked_at or now
+        if now < self._looked_at + LOOK_NS:
+            return
+        self._looked_at = now
+        for host in self._hosts.values():
+            if host.node is not None and host.node.router.plan_end is not None:
+                self._track_gap(host, host.node, host.local_time(now))
 
     def _track_gap(self, host: Host, node: Node, now: Instant) -> None:
         if host.links or now < self._gap_until.get(host.id, 0):
