@@ -23,7 +23,7 @@ from meshd.scheduler.power.spacecraft import Spacecraft
 from protocols.types import SECOND, Instant
 
 HALVINGS = 48
-"""Number of bisection steps in `temperature_after`, enough for a millionth of a kelvin."""
+"""Maximum number of steps in a numerical search, enough to bisect to a millionth of a kelvin."""
 
 SETTLING = 20
 """Number of time constants after which a temperature is taken to have settled."""
@@ -201,22 +201,26 @@ def temperature_after(
     """Return the structure's temperature after `seconds` under a constant load.
 
     The closed-form solution of C dT/dt = P - k T^4 gives time as a function of temperature
-    (`_time`). It is inverted by bisection, which is stable for an interval of any length.
+    (`_time`). Newton's method inverts it in the variable u, where the ratio x of the temperature to
+    the equilibrium is tanh(u) while heating and coth(u) while cooling. Twice the time is then
+    u + atan(x), which has no pole and no inflection, so the method converges for any interval.
     """
     balance, unit_s = _balance(craft, load_w)
-    near = temperature_k / balance
-    far = 1.0
-    if seconds <= 0 or abs(near - far) < 1e-12:
+    x = temperature_k / balance
+    if seconds <= 0 or abs(x - 1) < 1e-12:
         return temperature_k
-    due = _time(near) + seconds / unit_s
+    is_heating = x < 1
+    u = start = math.atanh(x if is_heating else 1 / x)
+    missing = 2 * seconds / unit_s
+    due = u + math.atan(x) + missing
     for _ in range(HALVINGS):
-        middle = (near + far) / 2
-        if _time(middle) < due:
-            near = middle
-        else:
-            far = middle
-    # Round for determinism: logarithms may differ in the last bit between CPUs.
-    return round(near * balance, 6)
+        u = max(start, u + missing * (1 + x * x) / 2)
+        x = math.tanh(u) if is_heating else 1 / math.tanh(u)
+        missing = due - u - math.atan(x)
+        if abs(missing) <= 1e-14 * due:
+            break
+    # Round for determinism: these functions may differ in the last bit between CPUs.
+    return round(x * balance, 6)
 
 
 def seconds_until(craft: Spacecraft, temperature_k: float, load_w: float, hot_k: float) -> float:

@@ -16,11 +16,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from meshd.orbits.sunlight import Sunlight, SunlightHistory
+from meshd.orbits.sunlight import LAST, Sunlight, SunlightHistory
 from meshd.scheduler.power.energy_model import (
     PowerLoad,
     PowerState,
     WorstCase,
+    advance,
     seconds_until_hot,
     simulate,
     worst_case,
@@ -107,6 +108,16 @@ class PowerTotals(NamedTuple):
     temperature_k_most: float
 
 
+class _Stretch(NamedTuple):
+    """An interval of constant load and sunlight, in which `SolarSupply.view` takes one step."""
+
+    origin: PowerState
+    """The supply's state from which `start` was computed."""
+    start: PowerState
+    until: Instant
+    share: float
+
+
 class SolarSupply:
     """A `PowerSupply` that models a spacecraft's solar array, battery and radiator.
 
@@ -159,6 +170,8 @@ class SolarSupply:
         self._report_light: Sunlight | None = None
         """The sunlight profile from which the cached report was computed."""
         self._saved_at: Instant | None = None
+        self._viewed: _Stretch | None = None
+        """The interval of the latest `view`, so that the next need not step through the past."""
 
     @property
     def waits(self) -> bool:
@@ -167,7 +180,25 @@ class SolarSupply:
 
     def view(self, now: Instant) -> PowerState:
         """Return the charge and temperature at `now` for display, without changing any state."""
-        return copy(self).at(now)
+        light = self.light()
+        if self.state is None or not self._is_current(light):
+            return copy(self).at(now)
+        stretch = self._viewed
+        if stretch is None or stretch.origin is not self.state or now < stretch.start.at:
+            stretch = _Stretch(self.state, self.state, self.state.at, 0.0)
+        load_w = self.craft.bus_w + self._work_w()
+        state = stretch.start
+        while state.at < now:
+            if state.at == stretch.until:
+                until = light.next_change(state.at) or LAST
+                stretch = self._viewed = _Stretch(self.state, state, until, light.share(state.at))
+            state = advance(self.craft, state, load_w, stretch.share, min(now, stretch.until)).state
+        return state
+
+    def _is_current(self, light: Sunlight) -> bool:
+        """Return whether `light` is the sunlight with which the state was last advanced."""
+        # An orbit without eclipses equals the constant sunlight that it replaces.
+        return light is self._state_light or (self.knows_orbit and light == self._state_light)
 
     def totals(self, now: Instant) -> PowerTotals:
         """Return the totals and extremes from startup until `now`, without changing any state."""
@@ -181,10 +212,9 @@ class SolarSupply:
     def at(self, now: Instant) -> PowerState:
         """Advance the state and the energy totals to `now`, and return the new state."""
         light = self.light()
-        # An orbit without eclipses equals the constant sunlight that it replaces.
-        is_same = light == self._state_light if self.knows_orbit else light is self._state_light
-        if self.state is None or not is_same:
+        if self.state is None or not self._is_current(light):
             self._state_light = light
+            self._viewed = None
             self._begin_accounts(now)
             assert self.state is not None
             # A new plan does not say what the sunlight was before its start.
@@ -407,7 +437,7 @@ class SolarSupply:
 
     def _loads_changed(self, now: Instant) -> None:
         """Drop the cached report and reschedule the budget check after a run starts or ends."""
-        self._report = self._waits = self._check_at = None
+        self._report = self._waits = self._check_at = self._viewed = None
         if self._runs:
             self._check(now)
 
