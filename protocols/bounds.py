@@ -152,6 +152,9 @@ WORK_NS_MAX = 86_400 * 1_000_000_000
 SHARDS_RENEWED_MAX = 1_024
 """Maximum number of shard leases in one `Renew` message."""
 
+POWER_STEPS_MAX = 32
+"""Maximum number of steps in the power forecast of one beacon."""
+
 BOOKED_RUNS_MAX = 512
 """Maximum number of runs in a statement of bookings, which then just fits in a record."""
 

@@ -12,11 +12,13 @@ from typing import Annotated, TypeAlias
 import msgspec
 from msgspec import Meta
 
+from protocols.appended import LastFieldOptional, shortened
 from protocols.bounds import (
     ADDRESSES_MAX,
     BOOKED_RUNS_MAX,
     FEATURES_MAX,
     LABELS_MAX,
+    POWER_STEPS_MAX,
     RECORD_BYTES_MAX,
     SPEED_MAX,
     SPEED_MIN,
@@ -70,7 +72,24 @@ class Power(msgspec.Struct, frozen=True, array_like=True):
     """Mission time from which the node could afford to start a shard, or 0 if it can now."""
 
 
-class Beacon(msgspec.Struct, frozen=True, array_like=True, tag="beacon"):
+class PowerStep(msgspec.Struct, frozen=True, array_like=True):
+    """The speed and the `Power` that a node without work will have from the time `at` on."""
+
+    at: Nanoseconds
+    speed: Annotated[float, Meta(ge=SPEED_MIN, le=SPEED_MAX)]
+    charge: Annotated[int, Meta(ge=0, le=100)]
+    temperature_k: Annotated[int, Meta(ge=0, le=1_000)]
+    begins_at: Nanoseconds | None
+    """Time from which the node could start a shard, 0 if at once, or None if it cannot tell."""
+
+
+PowerForecast: TypeAlias = Annotated[
+    tuple[PowerStep, ...], Meta(min_length=1, max_length=POWER_STEPS_MAX)
+]
+"""The steps in which the power of a node without work will change, in order of time."""
+
+
+class Beacon(LastFieldOptional, frozen=True, tag="beacon"):
     """A gossip statement of a node's current load, which coordinators use to place shards."""
 
     slots: Slots
@@ -85,6 +104,8 @@ class Beacon(msgspec.Struct, frozen=True, array_like=True, tag="beacon"):
     """The kinds of work that the node accepts from other nodes, such as "onnx"."""
     power: Power | None = None
     """The node's power and thermal forecast, or None if it has no such limits."""
+    forecast: PowerForecast | None = None
+    """The future power of an idle node, which sends no further beacon before the last step."""
 
 
 class Presence(msgspec.Struct, frozen=True, array_like=True, tag="presence"):
@@ -308,12 +329,16 @@ _decode_head = msgspec.msgpack.Decoder(CarriedStatement).decode
 def sign(statement: Statement, signer: Signer) -> Record:
     """Encode a statement and sign it.
 
-    An empty `features` field is omitted from a presence, a `passes` of 0 from a suspicion, and the
-    rate from a fast standing link, so that they have the same bytes as in release 0.1.0.
+    An empty `features` field is omitted from a presence, a missing forecast from a beacon, a
+    `passes` of 0 from a suspicion, and the rate from a fast standing link, so that they have the
+    same bytes as in release 0.1.0.
     """
-    if isinstance(statement.body, Presence) and not statement.body.features:
-        shorter = (KINDS[Presence], *msgspec.structs.astuple(statement.body)[:-1])
+    if isinstance(presence := statement.body, Presence):
+        fields = [*map(shortened, msgspec.structs.astuple(presence))]
+        shorter = (KINDS[Presence], *(fields if presence.features else fields[:-1]))
         statement = msgspec.structs.replace(statement, body=shorter)
+    elif isinstance(statement.body, Beacon):
+        statement = msgspec.structs.replace(statement, body=shortened(statement.body))
     elif isinstance(state := statement.body, LinkState):
         links = [each if each.thin_bps else (each.peer, each.delay_ns) for each in state.standing]
         statement = msgspec.structs.replace(statement, body=(KINDS[LinkState], links, state.down))

@@ -454,7 +454,7 @@ class ExecutorPool:
             due_at = worker.submitted_at + UNHEARD_BACKOFF.delay_ns(self._unheard_moves)
             if holder is not None and now.real > due_at:
                 beacon, _ = loads.view(now.mission).get(holder, (None, 0))
-                if beacon == loads.idle_beacon(holder):
+                if beacon == loads.idle_beacon(holder) or (beacon and beacon.forecast):
                     self._avoided[holder] = now.real + NO_NODE_NS
                     self._unheard_moves += 1
                     self._release(worker, now)

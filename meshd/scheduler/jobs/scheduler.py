@@ -182,6 +182,7 @@ class Scheduler:
             router.outages,
             self.gaps,
             RouteRates(self._me, router),
+            self.loads.forecast_end,
         )
 
     def _message_handlers(self) -> dict[type, Callable[[NodeId, Any, Instant], list[Effect]]]:
@@ -301,7 +302,8 @@ class Scheduler:
         if isinstance(event, RoutesChanged):
             self.gaps.clear()
             self.runner.renewals.on_routes_changed(now)
-            return []
+            # A new contact plan can change the sunlight on which a power forecast rests.
+            return self._beacon(now) if self.runner.beacon_publisher.forecast else []
         effects = self._handle(event, now)
         if changes := self.coordinator.apply_replication(now):
             # Persist a change of leadership and the new leader's actions in one commit.
@@ -311,9 +313,11 @@ class Scheduler:
             return effects  # No beacon yet: the node's presence comes first and reports it as idle.
         row = self.runner.supply.row(now)
         persisted = [] if row is None else [Persist(CRAFT_ROW, row)]
-        gap_ns = self._health.scale_wait(BEACON_GAP_NS, BEACON_GAP_MAX_NS)
         effects += [*self.stealing.review(now), *self.loads.shared.update(now)]
-        return [*persisted, *effects, *self.runner.beacon(now, gap_ns)]
+        return [*persisted, *effects, *self._beacon(now)]
+
+    def _beacon(self, now: Instant) -> list[Effect]:
+        return self.runner.beacon(now, self._health.scale_wait(BEACON_GAP_NS, BEACON_GAP_MAX_NS))
 
     def _handle(self, event: Event, now: Instant) -> list[Effect]:
         coordinator = self.coordinator
@@ -439,6 +443,8 @@ class Scheduler:
                 self.loads.load_roster(roster)
             case StatementAccepted(author=author, body=Beacon() as beacon, issued_at=issued_at):
                 self.loads.on_beacon(author, beacon, clocks.local_time(author, issued_at))
+                if author == self._me:
+                    self.runner.beacon_publisher.on_own(beacon)
             case StatementAccepted(author=author, body=Bookings() as bookings):
                 self.loads.shared.on_statement(author, bookings)
             case StatementAccepted(author=author, body=Presence() as presence, issued_at=issued_at):

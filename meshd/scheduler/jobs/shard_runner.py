@@ -43,7 +43,8 @@ from meshd.scheduler.placement.load_beacon import BEACON_GAP_NS, BeaconPublisher
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
-from meshd.scheduler.power.solar_supply import AMPLE_POWER, UNFORESEEN_NS
+from meshd.scheduler.power.forecast import UNFORESEEN_NS
+from meshd.scheduler.power.solar_supply import AMPLE_POWER
 from meshd.scheduler.power.spacecraft import Spacecraft
 from meshd.scheduler.power.supply import Mains, PowerSupply
 from protocols.bounds import SPEED_MIN
@@ -66,7 +67,7 @@ from protocols.job import (
 from protocols.jobspec import STOP_GRACE_S, has_grace_period
 from protocols.platforms import best_platform, image_for, platform_in
 from protocols.receipt import BATCH_SHARDS_MAX, WorkReceipt
-from protocols.record import Beacon
+from protocols.record import Beacon, PowerForecast
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
 HELD_MAX = 4_096
@@ -138,7 +139,10 @@ class ShardRunner:
         outages: Outages | None = None,
         gaps: Gaps | None = None,
         rates: RouteRates | None = None,
+        forecast_end: Callable[[Instant], Instant | None] = lambda now: None,
     ) -> None:
+        self._forecast_end = forecast_end
+        """Returns how far ahead this node may forecast its power, or None if it may not."""
         self._features = features
         """Returns the features that this node advertises, which name its platforms."""
         self._outages = outages or Outages(me)
@@ -515,7 +519,14 @@ class ShardRunner:
 
     def beacon(self, now: Instant, gap_ns: Duration = BEACON_GAP_NS) -> list[Effect]:
         """Publish the node's current load if a beacon is due. Call this after every event."""
-        return self.beacon_publisher.update(self.current_load(now), now, gap_ns)
+        load = self.current_load(now)
+        is_idle = load.power is not None and not (load.running or load.queued or load.wait_ns)
+        return self.beacon_publisher.update(load, now, gap_ns, self._predict if is_idle else None)
+
+    def _predict(self, now: Instant) -> PowerForecast | None:
+        """Return the forecast that may stand for this idle node's next beacons, or None."""
+        end = self._forecast_end(now)
+        return None if end is None else self.supply.forecast(now, end)
 
     def child_refusal(self, parent: NodeId) -> str:
         """Return the code with which this node declines to host a child job, or "" if it may.

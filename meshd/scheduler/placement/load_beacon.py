@@ -1,16 +1,20 @@
 """Decides when a node publishes its load in a beacon.
 
 A beacon is published when the load changes, and is repeated periodically for as long as the load
-differs from the idle load that other nodes assume by default.
+differs from the idle load that other nodes assume by default. If only its power differs, a node
+publishes one beacon with a forecast instead, and is silent for as long as the forecast holds.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from msgspec.structs import replace
 
 from meshd.core import Effect, Publish
-from protocols.record import Beacon
-from protocols.types import MILLISECOND, SECOND, Duration, Instant
+from meshd.scheduler.power.forecast import report_of, step_at
+from protocols.record import Beacon, PowerForecast
+from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration, Instant
 
 BEACON_PERIOD_NS = 10 * SECOND
 """Interval at which a node repeats its load beacon while the load is unchanged."""
@@ -27,8 +31,18 @@ It must stay below `BEACON_AGE_MAX_NS`, the age at which other nodes ignore a be
 BEACON_TTL_NS = 30 * SECOND
 """Time to live of a load beacon in gossip.
 
-It is the same for every beacon. If an old beacon outlived a newer one, nodes that had missed the
-newer one would spread the old one again.
+A beacon with a forecast lives until this long after its last step, and so do the beacons that
+replace it. If an old beacon outlived a newer one, nodes that had missed the newer one would spread
+the old one again.
+"""
+
+FORECAST_SPAN_NS = HOUR
+"""Interval at which a node renews its forecast if its power does not become ample."""
+
+FORECAST_GRID_NS = 5 * MINUTE
+"""Time to whose multiples the expiry of forecasts is rounded up, so that one timer serves many.
+
+It is also the span of a forecast in a lattice, where a statement lives for at most ten minutes.
 """
 
 QUEUE_CHANGE_MIN = 0.25
@@ -51,19 +65,53 @@ class BeaconPublisher:
         self._known: Beacon | None = None
         self._last: Beacon | None = None
         self._published_at: Instant = 0
+        self._was_idle = False
+        """Whether the node had no work when it published its last beacon."""
+        self._forecast_expires_at: Instant = 0
+        """The time until which other nodes may hold a forecast of this node."""
+
+    @property
+    def forecast(self) -> PowerForecast | None:
+        """The power forecast in this node's latest beacon, or None if it had none."""
+        return None if self._last is None else self._last.forecast
 
     def set_known(self, beacon: Beacon | None) -> None:
         """Set the load that other nodes assume while this node publishes no beacons."""
         self._known = beacon
 
+    def on_own(self, beacon: Beacon) -> None:
+        """Take note of a beacon under this node's key, which may predate a restart.
+
+        Other nodes follow the forecast in such a beacon until this node replaces it.
+        """
+        if beacon.forecast and beacon != self._last:
+            self._last = beacon
+            self._keep_until_end(beacon.forecast)
+
     def update(
-        self, current: Beacon, now: Instant, gap_ns: Duration = BEACON_GAP_NS
+        self,
+        current: Beacon,
+        now: Instant,
+        gap_ns: Duration = BEACON_GAP_NS,
+        predict: Callable[[Instant], PowerForecast | None] | None = None,
     ) -> list[Effect]:
         """Return an effect that publishes `current` if a beacon is due. Call after every event.
 
         A changed load is published `gap_ns` after the last beacon, or with the next periodic beacon
         if that is sooner. If `gap_ns` exceeds the period, the period is stretched to cover it.
+
+        Args:
+            predict: Returns the node's power forecast, or None if it may not or need not send one.
+                It is given only while the node has no work. The first beacon after work has no
+                forecast, because more work often follows at once.
         """
+        if forecast := self.forecast:
+            has_ended = now >= forecast[-1].at
+            if not has_ended and predict and predict(now) == forecast:
+                self.publish_at = forecast[-1].at
+                return []
+            if has_ended and current == self._known == predicted(current, forecast, now):
+                self._last = current
         if current == self._last == self._known:
             self.publish_at = None
             return []
@@ -74,11 +122,22 @@ class BeaconPublisher:
         self.publish_at = due
         if due > now:
             return []
-        self._last = current
-        self._published_at = now
         periods = -(-gap_ns // BEACON_PERIOD_NS)
         self.publish_at = now - now % BEACON_PERIOD_NS + periods * BEACON_PERIOD_NS
-        return [Publish(current, BEACON_TTL_NS)]
+        if predict and self._was_idle and (forecast := predict(now)):
+            current = replace(current, forecast=forecast)
+            self.publish_at = forecast[-1].at
+            self._keep_until_end(forecast)
+        self._last = current
+        self._published_at = now
+        self._was_idle = predict is not None
+        left_ns = self._forecast_expires_at - now
+        return [Publish(current, max(BEACON_TTL_NS, left_ns), anew=left_ns > 0)]
+
+    def _keep_until_end(self, forecast: PowerForecast) -> None:
+        """Make this and all later beacons live for as long as the one with `forecast` does."""
+        end = forecast[-1].at - forecast[-1].at % -FORECAST_GRID_NS
+        self._forecast_expires_at = max(self._forecast_expires_at, end + BEACON_TTL_NS)
 
     def _has_changed(self, current: Beacon) -> bool:
         """Return whether the load differs from the last beacon by more than a slightly shorter
@@ -92,3 +151,9 @@ class BeaconPublisher:
             or abs(last.wait_ns - current.wait_ns) >= QUEUE_CHANGE_MIN * last.wait_ns
             or replace(current, queued=last.queued, wait_ns=last.wait_ns) != last
         )
+
+
+def predicted(idle: Beacon, forecast: PowerForecast, at: Instant) -> Beacon:
+    """Return an idle load with the speed and power that a forecast gives for the time `at`."""
+    speed, power = report_of(step_at(forecast, at), at)
+    return replace(idle, speed=speed, power=power)

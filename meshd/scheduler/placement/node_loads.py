@@ -14,6 +14,7 @@ from itertools import islice
 from typing import NamedTuple, TypeAlias
 
 import numpy as np
+from msgspec.structs import replace
 
 from meshd.core.roster import EMPTY_ROSTER, Roster
 from meshd.orbits.contacts.plan import ContactPlan
@@ -32,10 +33,12 @@ from meshd.scheduler.placement.candidates import (
 )
 from meshd.scheduler.placement.forecast import Booking, Forecast
 from meshd.scheduler.placement.gaps import Gaps
+from meshd.scheduler.placement.load_beacon import FORECAST_GRID_NS, FORECAST_SPAN_NS, predicted
 from meshd.scheduler.placement.reputation import Reputation
 from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.placement.shared_bookings import SharedBookings
 from protocols.bounds import BID_SLOTS_MAX
+from protocols.features import V5
 from protocols.job import Bid
 from protocols.record import Beacon, BookedRun
 from protocols.types import SECOND, Duration, Instant, NodeId
@@ -62,7 +65,7 @@ BEACON_AGE_MAX_NS = 25 * SECOND
 """Age at which a load beacon is ignored as stale: two and a half beacon periods.
 
 The node then gets no new work, unless its presence or the roster gives an idle load for it, in
-which case it is assumed to be idle.
+which case it is assumed to be idle. The age of a power forecast counts from its last step.
 """
 
 BID_AGE_MAX_NS = 2 * SECOND
@@ -126,8 +129,9 @@ class LoadTable:
     """Tracks the load of every node and lists the candidates for a shard.
 
     A node's load is its latest beacon, corrected by its recent bid and by the work sent to it
-    since. Without a fresh beacon, the idle load from its presence or the roster is used. The load
-    of a node that is out of contact is what it last said, plus the shards that are booked on it.
+    since. Without a fresh beacon, the idle load from its presence or the roster is used, with the
+    power that the node has forecast for now. The load of a node that is out of contact is what it
+    last said, plus the shards that are booked on it.
     """
 
     def __init__(self, me: NodeId, router: Router, own_kinds: tuple[str, ...] = ()) -> None:
@@ -142,6 +146,8 @@ class LoadTable:
         self._bids: dict[NodeId, tuple[Instant, Bid]] = {}
         """The latest bid of each node, with the estimated time at which the node made it."""
         self._suspended: dict[NodeId, Instant] = {}
+        self._before_v5: list[NodeId] | None = None
+        """The members that ignore power forecasts, or None if members have changed since."""
         self.reputation = Reputation()
         self.gaps = Gaps(me, router)
         self._bookings: dict[NodeId, dict[Hashable, Booking]] = {}
@@ -168,6 +174,7 @@ class LoadTable:
         """Adopt the idle loads that the roster lists, and discard all cached assessments."""
         earlier = {**self._roster.beacons, **self._idle_changes}
         self._roster = roster
+        self._before_v5 = None
         self._idle_changes = {
             node: idle for node, idle in earlier.items() if idle and node not in roster.beacons
         }
@@ -180,6 +187,7 @@ class LoadTable:
         None removes the idle load, unless the roster lists one for the node.
         """
         self._reassess(author)
+        self._before_v5 = None
         if idle is not None:
             self._idle_changes[author] = (idle, issued_at)
         elif author not in self._roster.beacons:
@@ -258,6 +266,7 @@ class LoadTable:
 
     def exclude(self, node: NodeId) -> None:
         """Discard everything known about a node's load, so that it gets no work."""
+        self._before_v5 = None
         self._bids.pop(node, None)
         self._bookings.pop(node, None)
         self.shared.forget(node)
@@ -271,12 +280,12 @@ class LoadTable:
     # --- queries --------------------------------------------------------------------------------
 
     def view(self, now: Instant) -> dict[NodeId, tuple[Beacon, Instant]]:
-        """Return each node's fresh beacon, or else its idle load, with the time it was issued."""
+        """Return each node's current load, or else its idle load, with the time it was issued."""
         idle = {**self._roster.beacons, **self._idle_changes}
         young = {
-            node: (load.beacon, load.issued_at)
+            node: (beacon, load.issued_at)
             for node, load in self._loads.items()
-            if now - load.issued_at <= BEACON_AGE_MAX_NS
+            if (beacon := self._fresh(node, load, now))
         }
         return {node: load for node, load in sorted({**idle, **young}.items()) if load}
 
@@ -303,6 +312,23 @@ class LoadTable:
         """Return the load assumed for a node while it sends no beacons, or None if unknown."""
         entry = self._idle(node)
         return entry[0] if entry else None
+
+    def forecast_end(self, now: Instant) -> Instant | None:
+        """Return the time up to which this node may forecast its power instead of reporting it.
+
+        The result is None while a member that is not declared dead runs a release before 0.5.0,
+        which would take the silence for ample power. Otherwise it is the same for all nodes, so
+        that their renewals share frames.
+        """
+        directory = self._router.directory
+        if self._before_v5 is None:
+            members = directory.members.items()
+            self._before_v5 = [node for node, each in members if V5 not in each.presence.features]
+        if any(directory.verdicts.get(node) != "gone" for node in self._before_v5):
+            return None
+        span_ns = FORECAST_SPAN_NS if self._router.gossip_hops is None else FORECAST_GRID_NS
+        soonest = now + span_ns // 2
+        return soonest - soonest % -span_ns
 
     def lacks_power(self, node: NodeId, now: Instant) -> bool:
         """Return whether a node has reported that its battery or heat lets no shard start now."""
@@ -364,10 +390,13 @@ class LoadTable:
             },
         )
 
-    def _last_said(self, node: NodeId) -> tuple[Beacon, Instant] | None:
+    def _last_said(self, node: NodeId, now: Instant) -> tuple[Beacon, Instant] | None:
         """Return a node's latest load and its time, however old it is."""
         load = self._loads.get(node)
         idle = self._idle(node)
+        if load is not None and load.beacon.forecast:
+            beacon = self._fresh(node, load, now)
+            return (beacon, load.issued_at) if beacon else idle
         is_newer = load is not None and (idle is None or load.issued_at > idle[1])
         return (load.beacon, load.issued_at) if load and is_newer else idle
 
@@ -378,7 +407,7 @@ class LoadTable:
         coordinators have booked. If the node's last beacon counted other work too, no slot is free
         before that beacon said.
         """
-        said = self._last_said(node)
+        said = self._last_said(node, now)
         assert said is not None
         beacon, issued_at = said
         booked: list[Booking | BookedRun] = [*self._bookings.get(node, {}).values()]
@@ -501,7 +530,7 @@ class LoadTable:
         beacon, since = self._current(node, now)
         is_away = PLACEMENT.is_gap(to_ns)
         if is_away:
-            beacon, since = self._last_said(node) or (None, 0)
+            beacon, since = self._last_said(node, now) or (None, 0)
         if beacon is None:
             return "it has not reported its load recently"
         if reason := self._refusal(node, beacon, delays.kind, now, checked=checked):
@@ -589,6 +618,9 @@ class LoadTable:
         if load := self._loads.get(node):
             instants = (load.issued_at, *(at for at, _ in load.sent.values()))
             ends += [at + BEACON_AGE_MAX_NS for at in instants]
+            if forecast := load.beacon.forecast:
+                steps = [self._router.clocks.local_time(node, step.at) for step in forecast]
+                ends += [*steps, steps[-1] + BEACON_AGE_MAX_NS]
         if node in self._bids:
             ends.append(self._bids[node][0] + BID_AGE_MAX_NS)
         if node in self._suspended:
@@ -605,13 +637,29 @@ class LoadTable:
         entry = self._bids.get(node)
         beacon = self.idle_beacon(node)
         since = 0
-        if load is not None and now - load.issued_at <= BEACON_AGE_MAX_NS:
-            beacon = load.beacon
+        if load is not None and (fresh := self._fresh(node, load, now)):
+            beacon = fresh
             since = load.issued_at
         if beacon is None or entry is None or entry[0] <= max(since, now - BID_AGE_MAX_NS):
             return beacon, since
         made_at, bid = entry
         return _with_bid(beacon, bid), made_at
+
+    def _fresh(self, node: NodeId, load: NodeLoad, now: Instant) -> Beacon | None:
+        """Return the load that a node's latest beacon gives for `now`, or None if it is stale.
+
+        Of an old beacon only the forecast counts, because the node may since have been drained or
+        restarted with other slots, which its presence shows.
+        """
+        beacon = load.beacon if now - load.issued_at <= BEACON_AGE_MAX_NS else None
+        forecast = load.beacon.forecast
+        if not forecast:
+            return beacon
+        beacon = beacon or self.idle_beacon(node)
+        at = max(0, now - self._router.clocks.ahead_ns(node))
+        if beacon is None or beacon.power is None or at - forecast[-1].at > BEACON_AGE_MAX_NS:
+            return None
+        return replace(predicted(beacon, forecast, at), forecast=forecast)
 
     def _is_suspended(self, node: NodeId, now: Instant) -> bool:
         since = self._suspended.get(node)

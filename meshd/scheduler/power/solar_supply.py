@@ -26,10 +26,11 @@ from meshd.scheduler.power.energy_model import (
     simulate,
     worst_case,
 )
+from meshd.scheduler.power.forecast import UNFORESEEN_NS, forecast_steps, report_of, step_at
 from meshd.scheduler.power.spacecraft import Spacecraft
 from meshd.scheduler.power.starting_state import first_state, restored_state
 from meshd.scheduler.power.supply import Usage
-from protocols.record import Power
+from protocols.record import Power, PowerForecast, PowerStep
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration, Instant
 
 CHARGE_REPORTED_MAX = 15
@@ -64,9 +65,6 @@ TRIES_MAX = 64
 
 SAVE_NS = MINUTE
 """Interval at which the power state is saved to disk while shards are running."""
-
-UNFORESEEN_NS = MINUTE
-"""Retry delay for a refused shard when no possible start time can be predicted."""
 
 HISTORY_NS = 24 * HOUR
 """Time for which a node in a lattice looks up its past eclipses. Earlier orbits count as alike."""
@@ -169,6 +167,8 @@ class SolarSupply:
         """Time at which the cached report expires."""
         self._report_light: Sunlight | None = None
         """The sunlight profile from which the cached report was computed."""
+        self._steps: PowerForecast | None = None
+        """The latest result of `forecast`, until the load or the sunlight profile changes."""
         self._saved_at: Instant | None = None
         self._viewed: _Stretch | None = None
         """The interval of the latest `view`, so that the next need not step through the past."""
@@ -333,21 +333,41 @@ class SolarSupply:
         light = self.light()
         if self._report is not None and now < self._report_until and self._report_light == light:
             return self._report
-        state = self.at(now)
-        craft = self.craft
-        worst = worst_case(craft, state, self._loads(now), light)
-        above_floor = 100 * (worst.charge_j - craft.floor_j) / craft.battery_j
-        charge = min(CHARGE_REPORTED_MAX, max(0, int(above_floor)))
-        hot = min(HEAT_REPORTED_MAX_K, max(HEAT_REPORTED_MIN_K, round(worst.temperature_k)))
-        earliest = self.earliest(USUAL_NS, now)
-        begins = now + UNFORESEEN_NS if earliest is None else earliest
-        begins = 0 if begins == now else begins - begins % -SECOND
-        self._report = craft.speed(state.temperature_k), Power(charge, hot, begins)
+        if self._steps and now < self._steps[-1].at and self._report_light == light:
+            return report_of(step_at(self._steps, now), now)
+        self._steps = None
+        self._report = report_of(self._measure(now), now)
         self._report_light = light
         self._report_until = light.next_change(now) or now + MINUTE
         if self._report != (1.0, AMPLE_POWER):
             self._report_until = min(self._report_until, now + USUAL_NS)
         return self._report
+
+    def forecast(self, now: Instant, end: Instant) -> PowerForecast | None:
+        if self._runs or self._replica_w:
+            return None
+        report = self.reported(now)  # This drops a forecast that no longer holds.
+        if self._steps is None and report != (1.0, AMPLE_POWER):
+            self.at(now)
+            self._report = None
+            steps = forecast_steps(
+                lambda at: copy(self)._measure(at), _is_ample, self.light(), now, end
+            )
+            self._steps = steps if len(steps) > 1 else None
+        return self._steps
+
+    def _measure(self, now: Instant) -> PowerStep:
+        """Advance the state to `now`, and compute the report for that time."""
+        state = self.at(now)
+        craft = self.craft
+        worst = worst_case(craft, state, self._loads(now), self.light())
+        above_floor = 100 * (worst.charge_j - craft.floor_j) / craft.battery_j
+        charge = min(CHARGE_REPORTED_MAX, max(0, int(above_floor)))
+        hot = min(HEAT_REPORTED_MAX_K, max(HEAT_REPORTED_MIN_K, round(worst.temperature_k)))
+        begins = self.earliest(USUAL_NS, now)
+        if begins is not None:
+            begins = 0 if begins == now else begins - begins % -SECOND
+        return PowerStep(now, craft.speed(state.temperature_k), charge, hot, begins)
 
     def row(self, now: Instant) -> bytes | None:
         is_working = self._runs or self._replica_w
@@ -437,7 +457,7 @@ class SolarSupply:
 
     def _loads_changed(self, now: Instant) -> None:
         """Drop the cached report and reschedule the budget check after a run starts or ends."""
-        self._report = self._waits = self._check_at = self._viewed = None
+        self._report = self._waits = self._check_at = self._viewed = self._steps = None
         if self._runs:
             self._check(now)
 
@@ -463,6 +483,11 @@ class SolarSupply:
             times.append(now + int(seconds * SECOND))
         self._check_at = max(now, min(times)) if times else None
         return self._check_at is None or self._check_at > now + MILLISECOND
+
+
+def _is_ample(step: PowerStep) -> bool:
+    """Return whether a step of a forecast is the report that other nodes assume by default."""
+    return report_of(step, step.at) == (1.0, AMPLE_POWER)
 
 
 _states: msgspec.msgpack.Decoder[PowerState] = msgspec.msgpack.Decoder(PowerState)

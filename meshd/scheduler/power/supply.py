@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple, Protocol
 
-from protocols.record import Power
+from protocols.record import Power, PowerForecast
 from protocols.types import Duration, Instant
 
 
@@ -62,6 +62,14 @@ class PowerSupply(Protocol):
         """
         ...
 
+    def forecast(self, now: Instant, end: Instant) -> PowerForecast | None:
+        """Return how `reported` will change until `end` at most, if no work starts.
+
+        The result is None while work runs or power is ample. A forecast that still holds is
+        returned again, whatever `end` is.
+        """
+        ...
+
     def row(self, now: Instant) -> bytes | None:
         """Return the serialized power state if it is due to be saved to disk, otherwise None."""
         ...
@@ -100,6 +108,9 @@ class Mains:
 
     def reported(self, now: Instant) -> tuple[float, Power | None]:
         return 1.0, None
+
+    def forecast(self, now: Instant, end: Instant) -> PowerForecast | None:
+        return None
 
     def row(self, now: Instant) -> bytes | None:
         return None
