@@ -12,6 +12,8 @@ from typing import Any
 import pytest
 
 from meshd.network.forwarding.neighbours import Neighbours
+from meshd.scheduler.power import solar_supply
+from meshd.scheduler.power.starting_state import first_state
 from protocols.types import Instant, NodeId
 from sim.drivers.discrete_event import NodeMesh
 from sim.engine.medium import Link
@@ -143,6 +145,28 @@ def test_samples_equal_a_full_census_with_batteries(monkeypatch: pytest.MonkeyPa
     }
     metrics = varying(compared_run(monkeypatch, "full", keys))
     assert metrics >= {"alive", "shards_held", "charge_share", "temperature_c"}
+
+
+@pytest.mark.long
+def test_idle_batteries_are_sampled_alike_through_eclipses(monkeypatch: pytest.MonkeyPatch) -> None:
+    idle = {"constellation": "D:780:20:2/1/0", "duration": "2h", "sample_every": "2m"}
+    outcome = compared_run(monkeypatch, "full", idle | {"node": {"craft": "odc", "roster": "all"}})
+    assert varying(outcome) >= {"charge_share", "temperature_c"}
+
+
+def test_the_starting_charge_is_not_searched_for_each_sample(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    searches: list[object] = []
+
+    def search(*arguments: Any) -> Any:
+        searches.append(arguments)
+        return first_state(*arguments)
+
+    monkeypatch.setattr(solar_supply, "first_state", search)
+    idle = {"constellation": "D:780:20:2/1/0", "duration": "100s", "invariants": False}
+    run_in("full", idle | {"node": {"craft": "odc", "roster": "all"}})
+    assert 2 <= len(searches) < 20
 
 
 def test_traffic_that_is_computed_in_bulk_is_sampled(monkeypatch: pytest.MonkeyPatch) -> None:
