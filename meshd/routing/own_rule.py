@@ -68,7 +68,7 @@ class RoutingView:
         self.sites_read.add(site)
         plan = self._plan
         at = self.at
-        peers = (c.peer for c in plan.contacts_of(site) if c.begin <= at < c.finish)
+        peers = (contact.peer for contact in plan.contacts_of(site).open_at(at))
         up = sorted(peer for peer in peers if self._is_up(site, peer))
         return {peer: plan.light_time_ns(site, peer, at) for peer in up}
 
@@ -78,7 +78,7 @@ class RoutingView:
         A contact has `begin`, `finish` and `rate_bps`. The result is None if no contact is left,
         the link is down, or either site has no live node.
         """
-        later = (c for c in self._plan.contacts_between(a, b) if c.finish > self.at)
+        later = self._plan.contacts_between(a, b).ending_after(self.at)
         return next(later, None) if self._is_up(a, b) else None
 
     def queued_bytes(self, neighbour: int) -> int:

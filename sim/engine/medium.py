@@ -134,10 +134,9 @@ class Medium:
         """Return a true channel with the end that the nodes' plan gives a link that opens `at`."""
         if self._believed is None:
             return channel
-        for contact in self._believed.contacts_between(site, peer):
-            if at < contact.finish:
-                finish = _channel_of(self._believed, site, contact).finish
-                return replace(channel, expected_finish=finish)
+        for contact in self._believed.contacts_between(site, peer).ending_after(at):
+            finish = _channel_of(self._believed, site, contact).finish
+            return replace(channel, expected_finish=finish)
         return replace(channel, expected_finish=at)
 
     def transmit(self, link: Link, side: int, size: int, now: Instant) -> Transmission | DropReason:
@@ -230,7 +229,9 @@ def _channel_of(plan: ContactPlan, site: int, contact: Contact) -> LinkChannel:
     last = contact
     first = rates = _rates_of(plan, site, contact)
     later_rates = []
-    for each in plan.contacts_between(site, contact.peer):
+    for each in plan.contacts_between(site, contact.peer).ending_after(contact.finish):
+        if each.begin > last.finish:
+            break
         if each.begin == last.finish and _rates_of(plan, site, each) != rates:
             rates = _rates_of(plan, site, each)
             later_rates.append((each.begin, rates))

@@ -131,7 +131,8 @@ def is_optional_dial(host: Host, peer: NodeId, now: Instant) -> bool:
 
 def _is_near_pass(host: Host, peer: NodeId, now: Instant, slack_ns: Duration) -> bool:
     margin_ns = host.config.pass_tolerance_ns + slack_ns
-    return any(begin - margin_ns <= now < end + margin_ns for begin, end in _predicted(host, peer))
+    first = next(host.running.router.contacts_with(peer).ending_after(now - margin_ns), None)
+    return first is not None and first.begin - margin_ns <= now
 
 
 def _predicted(

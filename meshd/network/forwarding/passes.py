@@ -88,10 +88,11 @@ class Passes:
         There is none during a contact, or while an outage rules out the link.
         """
         contacts = self._router.contacts_with(node)
-        after = next((each for each in contacts if each.finish > now), None)
-        before = next((each for each in reversed(contacts) if each.finish <= now), None)
-        if (after and after.begin <= now) or self._router.outages.excused_until(node, now):
+        if contacts.open_at(now) or self._router.outages.excused_until(node, now):
             return None
+        begun = contacts.count_begun(now)
+        before = contacts[begun - 1] if begun else None
+        after = contacts[begun] if begun < len(contacts) else None
         if before and now < (until := before.finish + self._tolerance_ns):
             return Margin(before.finish, min(until, after.begin) if after else until, False)
         if after and now >= (since := after.begin - self._tolerance_ns):
@@ -123,7 +124,7 @@ class Passes:
         self._over_until = {node: at for node, at in self._over_until.items() if at > now}
         nodes = []
         changes = [] if until is None else [until]
-        for node, since in self._margins_until(now, until or now):
+        for node, since in dict.fromkeys(self._margins_until(now, until or now)):
             margin = self.margin(node, since)
             if margin is None or not self.bridges_gap(node, margin):
                 continue
@@ -136,15 +137,14 @@ class Passes:
 
     def has_margin(self, node: NodeId, now: Instant, until: Instant) -> bool:
         """Return whether a contact with a node lies within the tolerance of a span of time."""
-        return any(
-            each.begin - self._tolerance_ns <= until and now < each.finish + self._tolerance_ns
-            for each in self._router.contacts_with(node)
-        )
+        first = next(self._router.contacts_with(node).ending_after(now - self._tolerance_ns), None)
+        return first is not None and first.begin - self._tolerance_ns <= until
 
     def _margins_until(self, now: Instant, until: Instant) -> Iterable[tuple[NodeId, Instant]]:
         """Yield each peer with a margin between two times, and the first such time in it."""
         router = self._router
-        for contact in router.own_contacts() if self._tolerance_ns else ():
+        contacts = router.own_contacts().ending_after(now - self._tolerance_ns)
+        for contact in contacts if self._tolerance_ns else ():
             since = contact.begin - self._tolerance_ns
             if since > until:
                 return
@@ -154,8 +154,11 @@ class Passes:
 
     def _delays_contact(self, node: NodeId, now: Instant) -> bool:
         """Return whether a dial that fails might still be pending when the next contact begins."""
-        ends_at = now + DIAL_TIMEOUT_NS + light_allowance_ns(self._light_ns(node, now))
-        return any(now < each.begin < ends_at for each in self._router.contacts_with(node))
+        for contact in self._router.contacts_with(node).ending_after(now):
+            if now < contact.begin:
+                light_ns = light_allowance_ns(self._light_ns(node, now))
+                return contact.begin < now + DIAL_TIMEOUT_NS + light_ns
+        return False
 
     def on_over(self, node: NodeId, now: Instant) -> None:
         """Stop dialling a node whose link has not outlasted its contact."""
@@ -258,15 +261,18 @@ class Passes:
 
     def _light_ns(self, node: NodeId, now: Instant) -> Duration:
         """Return the light time of the present or next contact with a node, or 0 if it has none."""
-        for contact in self._router.contacts_with(node):
-            if now < contact.finish:
-                return self._router.light_time_ns(self._me, node, max(now, contact.begin)) or 0
+        for contact in self._router.contacts_with(node).ending_after(now):
+            return self._router.light_time_ns(self._me, node, max(now, contact.begin)) or 0
         return 0
 
     def _pass_at(self, node: NodeId, now: Instant) -> tuple[Instant, Instant]:
         """Return the start and end of the open pass, which has a contact for each of its rates."""
+        contacts = self._router.contacts_with(node)
+        first = max(0, contacts.count_begun(now) - 1)
+        while first and contacts[first - 1].finish == contacts[first].begin:
+            first -= 1
         begin = finish = 0
-        for contact in self._router.contacts_with(node):
+        for contact in (contacts[place] for place in range(first, len(contacts))):
             if contact.begin != finish:
                 if contact.begin > now:
                     break
