@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -221,11 +222,17 @@ def unused_key_warnings(scenario: Scenario, folder: Path, driver: str) -> Iterat
             yield f"{where} has no effect: {reason}"
 
 
+@cache
+def _fields_of(kind: type[msgspec.Struct]) -> tuple[msgspec.structs.FieldInfo, ...]:
+    """Return a table's fields. Resolving their annotations for each of many contacts is slow."""
+    return msgspec.structs.fields(kind)
+
+
 def _given_keys(table: msgspec.Struct, path: str, kind: str) -> Iterator[tuple[str, str, Any]]:
     """Yield the path, the name in `RULES` and the table of each key that is not at its default."""
     if tag := table.__struct_config__.tag:
         kind = f"{tag}."
-    for field in msgspec.structs.fields(table):
+    for field in _fields_of(type(table)):
         value = getattr(table, field.name)
         where = path + field.encode_name
         key = kind + field.encode_name
