@@ -226,3 +226,13 @@ def test_a_new_contact_plan_with_other_sunlight_brings_a_new_forecast() -> None:
     world.run_for(SECOND)
     after = latest(world, "s-7-1", "s-7-2")
     assert before.body.forecast and after.body.forecast[0].at == plan.start + 10 * MINUTE
+
+
+@pytest.mark.long
+def test_an_idle_node_with_a_roster_reports_the_reserve_that_its_orbit_leaves() -> None:
+    # The next eclipse lasts 22.6 minutes, and takes 560 W x 0.376 h / 0.95 = 222 Wh of 1,000.
+    craft = {"array_w": 2_000, "bus_w": 560, "work_w": 20, "battery_wh": 1_000}
+    craft |= {"radiator_m2": 2, "heat_capacity_j_k": 1e4}
+    world = in_orbit(node={"craft": craft, "roster": "all"})
+    world.run_for(MINUTE)
+    assert latest(world, "s-7-1", "s-7-2").body.power.charge == 7

@@ -302,8 +302,8 @@ class Scheduler:
         if isinstance(event, RoutesChanged):
             self.gaps.clear()
             self.runner.renewals.on_routes_changed(now)
-            # A new contact plan can change the sunlight on which a power forecast rests.
-            return self._beacon(now) if self.runner.beacon_publisher.forecast else []
+            # A new contact plan can change the sunlight on which the last power report rests.
+            return self._beacon(now) if self.runner.beacon_publisher.reports_power else []
         effects = self._handle(event, now)
         if changes := self.coordinator.apply_replication(now):
             # Persist a change of leadership and the new leader's actions in one commit.

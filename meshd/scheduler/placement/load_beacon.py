@@ -71,9 +71,9 @@ class BeaconPublisher:
         """The time until which other nodes may hold a forecast of this node."""
 
     @property
-    def forecast(self) -> PowerForecast | None:
-        """The power forecast in this node's latest beacon, or None if it had none."""
-        return None if self._last is None else self._last.forecast
+    def reports_power(self) -> bool:
+        """Whether this node's latest beacon reported a battery."""
+        return self._last is not None and self._last.power is not None
 
     def set_known(self, beacon: Beacon | None) -> None:
         """Set the load that other nodes assume while this node publishes no beacons."""
@@ -105,7 +105,7 @@ class BeaconPublisher:
                 It is given only while the node has no work. The first beacon after work has no
                 forecast, because more work often follows at once.
         """
-        if forecast := self.forecast:
+        if self._last is not None and (forecast := self._last.forecast):
             has_ended = now >= forecast[-1].at
             if not has_ended and predict and predict(now) == forecast:
                 self.publish_at = forecast[-1].at
