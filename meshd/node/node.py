@@ -339,6 +339,11 @@ class Node:
             config = replace(config, work=work, features=(*config.features, DRAINED))
         return self._deliver(Publish(config.presence(self._addresses), PRESENCE_TTL_NS), now)
 
+    @property
+    def touched(self) -> int:
+        """The machines that have handled an event since `next_deadline`, as bits `1 << part`."""
+        return self._touched
+
     def next_deadline(self) -> Instant | None:
         """Return the earliest time at which any machine needs `TimerFired`, or None.
 

@@ -167,7 +167,7 @@ class InvariantChecker:
         """
         node = host.running
         events = self._events[host.index] = self._events[host.index] + 1
-        parts = node._touched if events % AUDIT_EVERY else ALL_PARTS
+        parts = node.touched if events % AUDIT_EVERY else ALL_PARTS
         results: set[Trigger] = set()
         sent = []
         for effect in effects:
