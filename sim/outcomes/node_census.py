@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from copy import copy
 from typing import TypeVar
 
 import numpy as np
@@ -41,7 +40,7 @@ class NodeCensus:
         """The running nodes by name. The next four tables are by host index, and omit zeros."""
         self._held: dict[int, int] = {}
         self._shards: dict[int, int] = {}
-        self._supplies: dict[int, _Battery] = {}
+        self._supplies: dict[int, SolarSupply] = {}
         self._learned_at: dict[int, Instant] = {}
         self._links = _LinkCount(simulator.plan, cables, self._nodes)
         self._knowledge = _Knowledge(self._hosts)
@@ -51,7 +50,7 @@ class NodeCensus:
         changed = [self._hosts[index] for index in sorted(self._changed)]
         self._changed.clear()
         for host in changed:
-            self._read(host, now)
+            self._read(host)
         supplies = self._by_name(self._supplies)
         return Census(
             len(self._nodes),
@@ -59,11 +58,11 @@ class NodeCensus:
             self._known_share(changed),
             held=self._by_name(self._held),
             shards=self._by_name(self._shards),
-            supplies={name: each.read(now) for name, each in supplies.items()},
+            supplies={name: charge_and_temperature(each, now) for name, each in supplies.items()},
             learned_at=max(self._learned_at.values(), default=0),
         )
 
-    def _read(self, host: Host, now: Instant) -> None:
+    def _read(self, host: Host) -> None:
         node = host.node
         index = host.index
         _keep(self._nodes, host.name, node)
@@ -78,9 +77,7 @@ class NodeCensus:
             runner = node.scheduler.runner
             _keep(self._shards, index, len(runner.held))
             if isinstance(runner.supply, SolarSupply):
-                known = self._supplies.get(index)
-                if known is None or not known.stands_for(runner.supply):
-                    self._supplies[index] = _Battery(runner.supply, now)
+                self._supplies[index] = runner.supply
 
     def _by_name(self, table: dict[int, V]) -> dict[str, V]:
         """Return a table keyed by node name, in the order of the hosts."""
@@ -99,33 +96,6 @@ def _keep(table: dict[K, V], key: K, value: V | None) -> None:
         table[key] = value
     else:
         table.pop(key, None)
-
-
-class _Battery:
-    """Reads a spacecraft's charge and temperature, for as long as its node leaves them alone.
-
-    A node corrects its starting charge for its orbit only when it next uses its supply, which an
-    idle node may never do. Every view would then repeat that search, so it is done once, in a copy.
-    """
-
-    def __init__(self, supply: SolarSupply, now: Instant) -> None:
-        self._supply = self._viewed = supply
-        self._state = supply.state
-        self._light = supply.light()
-        if supply.state is not None and not supply.knows_orbit:
-            corrected = copy(supply)
-            corrected.at(supply.state.at)
-            # The views differ if the node's plan began later than the node itself.
-            if corrected.knows_orbit and corrected.view(now) == supply.view(now):
-                self._viewed = corrected
-
-    def stands_for(self, supply: SolarSupply) -> bool:
-        """Return whether this is the same supply, with the same state and sunlight."""
-        is_same = supply is self._supply and supply.state is self._state
-        return is_same and supply.light() is self._light
-
-    def read(self, now: Instant) -> tuple[float, float]:
-        return charge_and_temperature(self._viewed, now)
 
 
 class _LinkCount:
