@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import tomllib
 from collections.abc import Iterator, Sequence
+from functools import cache
 from typing import Any, TypeAlias
 
 import msgspec
@@ -26,17 +27,6 @@ _OPEN_TABLES = ("expect", "liveness", "emulator", "truth")
 `expect` may name any metric, and the others may be absent. Their keys are validated later, together
 with the changed scenario.
 """
-_UNSET_KEYS = (
-    "link.access",
-    "link.dishes",
-    "link.routing",
-    "link.step",
-    "node.whole",
-    "node.placement",
-    "timeline.over",
-    "timeline.radius_km",
-)
-"""Optional keys that may be overridden although an encoded scenario omits them while unset."""
 
 
 def parse_override(text: str) -> tuple[str, tuple[str, ...]]:
@@ -96,9 +86,30 @@ def _key(table: dict[str, Any] | list[Any], step: str, path: str) -> str | int:
         message = f"{step!r} is not an index of this list, whose length is {len(table)}"
         raise ScenarioError(f"{message}; indices start at 0", path)
     without_indices = ".".join(each for each in _STEPS.findall(path) if not each.isdigit())
-    if step in table or without_indices in _UNSET_KEYS or path.split(".")[0] in _OPEN_TABLES:
+    if step in table or without_indices in _unset_keys() or path.split(".")[0] in _OPEN_TABLES:
         return step
     raise ScenarioError(f"unknown key {step!r}{did_you_mean(step, table)}", path)
+
+
+@cache
+def _unset_keys() -> frozenset[str]:
+    """Return the paths of the optional keys, which an encoded scenario omits while unset."""
+    return frozenset(_unset_keys_in(msgspec.inspect.type_info(Scenario), ""))
+
+
+def _unset_keys_in(kind: msgspec.inspect.Type, path: str) -> Iterator[str]:
+    match kind:
+        case msgspec.inspect.StructType(cls=table, fields=fields):
+            declared = {each.name: each.default for each in msgspec.structs.fields(table)}
+            for field in fields:
+                if declared[field.name] is msgspec.UNSET:
+                    yield path + field.encode_name
+                yield from _unset_keys_in(field.type, f"{path}{field.encode_name}.")
+        case msgspec.inspect.UnionType(types=members):
+            for member in members:
+                yield from _unset_keys_in(member, path)
+        case msgspec.inspect.VarTupleType(item_type=inner) | msgspec.inspect.Metadata(type=inner):
+            yield from _unset_keys_in(inner, path)
 
 
 def _value(text: str) -> Any:

@@ -13,6 +13,7 @@ from protocols.types import SECOND
 from sim.scenario.draws import do_seeds_matter
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import parse_scenario, to_toml
+from sim.scenario.overrides import with_overrides
 from sim.scenario.schedule import schedule_of
 from sim.scenario.topology import build_topology
 from tests.sim.modes.drawn_traffic import run_in, scenario_with
@@ -164,3 +165,10 @@ def test_the_recovery_check_accepts_outputs_of_a_given_size():
     keys = {"duration": "20s", "jobs": jobs, "liveness": {"at": "3s", "within": "15s"}}
     outcome = run_in("full", PAIR | keys)
     assert (outcome.broken, outcome.jobs[0].status) == ((), "completed")
+
+
+def test_every_optional_key_can_be_overridden():
+    changes = [("node.start_charge", "0.75"), ("jobs[0].priority", "7")]
+    given = scenario_with(PAIR | {"duration": "20s", "jobs": [JOB], "node": {"craft": "odc"}})
+    changed = with_overrides(given, changes)
+    assert (changed.node.start_charge, changed.jobs[0].priority) == (0.75, 7)
