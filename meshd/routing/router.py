@@ -416,6 +416,11 @@ class Router(ABC):
         return corrected(self.plan, self._corrections, self.node_index.absent)
 
     @property
+    def ruled_plan(self) -> ContactPlan | None:
+        """The corrected plan if a user's rule routes on it, and otherwise None."""
+        return self.corrected_plan if self.plan and self.plan.routing else None
+
+    @property
     def has_failures(self) -> bool:
         """Whether routes avoid a node that is gone, or a link differs from the plan."""
         return bool(self.directory.gone or self._corrections or self._down_links())

@@ -96,6 +96,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The daemon has its maximum number of running jobs.",
             "Wait, or submit the job to another node.",
         ),
+        "stopped": (
+            "A run was ended on request, as by a cancellation or a handover.",
+            "No action is needed.",
+        ),
         "not-running": (
             "The job has ended, or the service or model has been stopped.",
             "No action is needed.",

@@ -11,6 +11,7 @@ from contextlib import suppress
 from meshd.core import Effect, Note
 from meshd.network.forwarding.custody import Custody, CustodyStore
 from meshd.network.forwarding.neighbours import Neighbours
+from meshd.orbits.contacts.plan import ContactPlan
 from meshd.routing.node_index import pairs_of
 from meshd.routing.overlay import Overlay
 from meshd.routing.own_rule import OwnRule, RoutingView
@@ -46,12 +47,13 @@ class LearningRouter:
         self.announce_at: Instant | None = None
         """The time at which `announce` is next due, or None if the class has no such hook."""
         self._rule: OwnRule
+        self._plan: ContactPlan
         self._names: tuple[str, ...] = ()
         self._here = -1
 
     def on_routes_changed(self, now: Instant) -> None:
         """Follow the router's plan. The instance lasts as long as its site numbers stay valid."""
-        plan = self._router.plan
+        plan = self._router.ruled_plan
         if plan is None or plan.routing is None:
             return
         here = self._router.directory.site(self._me)
@@ -65,6 +67,7 @@ class LearningRouter:
         if not is_same or plan.routing != self._rule.function:
             self._rule = OwnRule(plan, plan.routing, self.seed)
             self.announce_at = None
+        self._plan = plan
         self._names = plan.names
         self._here = here
         if self.announce_at is None:
@@ -114,8 +117,8 @@ class LearningRouter:
         router = self._router
         neighbour = router.directory.site(node)
         destination = router.directory.site(custody.packet.destination)
-        plan = router.corrected_plan
-        if plan is None or neighbour is None or destination is None:
+        plan = self._plan
+        if neighbour is None or destination is None:
             return []
         if plan.open_contact(self._here, neighbour, now) is None:
             return []  # The rule does not see standing links.
@@ -168,8 +171,6 @@ class LearningRouter:
 
     def _view(self, now: Instant, dead: DeadLinks = ()) -> RoutingView:
         router = self._router
-        plan = router.corrected_plan
-        assert plan is not None
         vertex = router.node_index.vertex
         overlay = router.overlay
         if dead:
@@ -177,4 +178,4 @@ class LearningRouter:
             overlay = Overlay(overlay.absent, met, overlay.standing)
         queued = self._custody.queued_bytes().items()
         load = {vertex[node]: size for node, size in queued if node in vertex}
-        return RoutingView(plan, overlay, now, load)
+        return RoutingView(self._plan, overlay, now, load)
