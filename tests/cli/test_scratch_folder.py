@@ -17,7 +17,7 @@ import signal, sys
 from unittest.mock import Mock
 from meshd.cli import serve
 
-def package_model(model, scratch, *options):
+def package_model(model, scratch, **options):
     (scratch / "stage-0.data").write_text("weights")
     with serve.scratch_folder():
         signal.raise_signal(int(sys.argv[1]))
