@@ -114,12 +114,14 @@ def test_worker_fetches_only_the_wheels_for_its_platform(
     for name, value in settings(folder).items():
         monkeypatch.setenv(name, value)
     platforms = (python_platform(), "aarch64-apple-darwin", "riscv64-unknown-linux")
-    nodes = {each: [f"python.{python_version()}", f"platform.{each}"] for each in platforms}
+    pythons = [f"python.{python_version()}", f"python.{python_version()}.{sys.version_info.micro}"]
+    nodes = {each: [*pythons, f"platform.{each}"] for each in platforms}
     monkeypatch.setattr("meshd.client.requirements.eligible_nodes", lambda *_: nodes)
     job = Job(function=lambda _: __import__("native").TAG, items=[0], requirements=["native"])
     assert Mesh().run(job) == [tags[0]]
     stored = meshd("blob", "ls", "--json", home=folder / "worker").out
-    cids = [resolve(["native"], python_version(), each)[0].cid for each in platforms[:2]]
+    version = pythons[1].removeprefix("python.")
+    cids = [resolve(["native"], version, each)[0].cid for each in platforms[:2]]
     assert [cid in stored for cid in cids] == [True, False]
 
 
