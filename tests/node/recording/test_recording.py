@@ -91,9 +91,9 @@ def values(kind: Any) -> st.SearchStrategy[Any]:
         return st.sampled_from(kind)
     if kind in (Sketch, PublishedFile, BookedRun):
         return test_messages.values(msgspec.inspect.type_info(kind))
-    return st.builds(
-        kind, **{k: values(v) for k, v in get_type_hints(kind, include_extras=True).items()}
-    )
+    hints = get_type_hints(kind, include_extras=True).items()
+    fields = {name: hint for name, hint in hints if typing.get_origin(hint) is not typing.ClassVar}
+    return st.builds(kind, **{name: values(hint) for name, hint in fields.items()})
 
 
 def new_plan(minutes: int = 10) -> ContactPlan:
