@@ -274,10 +274,15 @@ class Dispatcher:
             state.min_rtt_ns = min(rtt_ns, state.min_rtt_ns or rtt_ns)
             batch.sent_at = None
         estimates = self._estimates
+        span_end = None
         for number, took_ns in answers:
             call = batch.calls.pop(number)
-            each_ns = took_ns // call.count
-            estimates[call.function] = (3 * estimates.get(call.function, each_ns) + each_ns) // 4
+            # A span's last call is answered alone, and its time includes the whole span's overhead.
+            if number != span_end or call.count > 1:
+                each_ns = took_ns // call.count
+                before_ns = estimates.get(call.function, each_ns)
+                estimates[call.function] = (3 * before_ns + each_ns) // 4
+            span_end = number + call.count if call.count > 1 else None
         while len(estimates) > ESTIMATES_MAX:
             del estimates[next(iter(estimates))]
         if not batch.calls:

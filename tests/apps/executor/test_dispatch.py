@@ -182,3 +182,14 @@ def test_only_the_poisoned_call_of_a_span_fails() -> None:
     pool.submit_span([1_000] * 1_000)
     pool.run()
     assert {n: end for n, end in pool.outcomes.items() if end != "answered"} == {500: "kills"}
+
+
+def test_overhead_of_a_span_does_not_shrink_the_next() -> None:
+    dispatcher = Dispatcher(None, lambda call: True)
+    dispatcher.on_started(0)
+    dispatcher.on_ready(0, 0)
+    dispatcher.on_submitted([Call(0, "f", count=1_000_000)], 0)
+    dispatcher.on_answered(0, [(0, 1_000)], 0)
+    dispatcher.on_split(0, [(1, 9_999)])  # A batch holds 10 ms, or 10,000 calls of 1 us.
+    (batch,) = dispatcher.on_answered(0, [(1, 9_999_000), (10_000, MILLISECOND)], 0)
+    assert [call.count for call in batch.calls] == [10_000]
