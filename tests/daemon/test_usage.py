@@ -58,7 +58,9 @@ async def test_the_report_survives_a_crash_and_admits_dropped_entries(
     await group.kill("a")
     a = await group.up("a", config)
     await run_job(a, "three")
-    report = await a.api.usage.usage(UsageRequest())
+    with patience.fail_after(10):  # The oldest entry is dropped only when the newest is closed.
+        while not (report := await a.api.usage.usage(UsageRequest())).dropped:  # noqa: ASYNC110
+            await trio.sleep(0.02)
     two, three = report.jobs
     assert (two.job, two.submitter, two.receipts, three.job) == ("two", "local", 2, "three")
     assert two.slot_seconds == pytest.approx(receipt.wall_ms / 1e3, abs=1e-5)
