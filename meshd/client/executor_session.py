@@ -121,8 +121,7 @@ class ExecutorSession:
         """
         self._names = self._modules.names()
         self._first_settings = frame(FrameKind.SETTINGS, (self._inheritance.changed_settings(), {}))
-        self._folder.refresh(is_forced=True)
-        self._folder.opened = self._folder.mark()
+        self._folder.open()
         rows = self.client.lines_of("/v1/executors", **request)
         opened = next(rows, None)
         if opened is None:

@@ -56,7 +56,7 @@ class FolderMark(NamedTuple):
     """The moment at which a call was submitted."""
 
     file_time: int = 0
-    """The change time that a file would have got then."""
+    """A time that the change time of no earlier write exceeds."""
     changes: int = 0
     """The length of the folder's journal then."""
 
@@ -126,12 +126,21 @@ class ScriptFolder:
         """The path of each change that workers must follow, in order."""
         self._watched: dict[str, _Signature] = {}
         self._surveyed_at = -_SURVEY_S
-        self._has_committed = False
         self.opened = self.mark()
 
     def mark(self) -> FolderMark:
-        """Return the present moment."""
-        return FolderMark(time.clock_gettime_ns(_COARSE_CLOCK), len(self._journal))
+        """Return the present moment.
+
+        File times are coarse, so a write within the next `_TICK_NS` may count as an earlier one. A
+        call that replaces such a file then wins, as it would in a process pool.
+        """
+        return FolderMark(time.time_ns(), len(self._journal))
+
+    def open(self) -> None:
+        """Mark the moment at which the job's files are read, so that every later edit shows."""
+        self.refresh(is_forced=True)
+        time.sleep(_TICK_NS / 1e9)
+        self.opened = FolderMark(time.clock_gettime_ns(_COARSE_CLOCK), len(self._journal))
 
     # --- the caller's changes -------------------------------------------------------------------
 
@@ -156,11 +165,6 @@ class ScriptFolder:
             paths = [f"{self.root}/{name}" for name in ("", *recent)]
             self._watched = {path: _signature(path) for path in paths}
             self._surveyed_at = time.monotonic()
-            has_committed = self._has_committed
-            self._has_committed = False
-        if is_forced or not (is_due or has_committed):
-            # What the caller has just written must count as older than the next call.
-            time.sleep(_TICK_NS / 1e9)
 
     def _forget_folder(self, name: str) -> None:
         self._folders.pop(name, None)
@@ -210,7 +214,6 @@ class ScriptFolder:
                 finally:
                     staged.discard()
                     worker.committed += 1
-                    self._has_committed = True
         return failure
 
     def _inside(self, name: str) -> Path:

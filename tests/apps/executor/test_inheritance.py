@@ -206,6 +206,15 @@ class TestFolder:
         pool.workers[0].submit(os.listdir, "plots").result()
         assert "lists the folder plots" in caplog.text
 
+    def test_file_written_just_before_a_call_is_no_conflict(
+        self, pool: MeshExecutor, caplog: pytest.LogCaptureFixture
+    ) -> None:
+        for number in range(30):
+            path = Path(f"draft-{number}")
+            path.write_text("old")
+            pool.workers[0].submit(save, path.name, "new").result()
+            assert path.read_text() == "new" and not caplog.messages
+
     def test_appends_of_all_workers_and_of_the_caller_add_up(self, pool: MeshExecutor) -> None:
         write("log", "caller\n")
         for lines in (range(10), range(10, 20)):
@@ -226,6 +235,7 @@ class TestFolder:
         gate = pool.workers[1].submit(time.sleep, 0.3)
         calls = [worker.submit(lambda _: Path("mine").write_text("call"), gate)]
         calls.append(worker.submit(os.remove, "sent.txt"))
+        time.sleep(0.02)  # File times cannot order a write and a submission of the same tick.
         write("mine", "caller")
         write("sent.txt", "edited")
         assert [call.result() for call in calls] == [4, None]
