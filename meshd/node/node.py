@@ -9,8 +9,8 @@ its subscriptions in `subscribers.py`.
 
 from __future__ import annotations
 
-from copy import copy
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from random import Random
 from typing import TypeAlias, cast, get_args
 
@@ -97,6 +97,9 @@ _CHANGE_PRESENCE = frozenset(get_args(_PresenceChange))
 _ALSO_FOR_THE_DRIVER = frozenset((PayloadLost, BlobFailed, ReportJob))
 """The types of the signals that applications need as well as the node's machines."""
 
+_PARTS = tuple(Part)
+"""The positions of all machines that a node can have, in order."""
+
 _NEVER = 1 << 127
 """A time after every deadline, which stands for none so that `min` can compare them all."""
 
@@ -159,6 +162,20 @@ def work_at(spec: LatticeSpec, site: str, work: WorkPolicy) -> WorkPolicy:
     return replace(work, remote=False) if is_relay else work
 
 
+@lru_cache(maxsize=1_024)
+def _positions(mask: int) -> tuple[int, ...]:
+    """Return the positions of the bits that are set in a mask, highest first."""
+    return tuple(part for part in reversed(range(mask.bit_length())) if mask >> part & 1)
+
+
+def _peek_seed(rng: Random) -> int:
+    """Return the next 64 bits of a generator, and leave its sequence as it is."""
+    state = rng.getstate()
+    seed = rng.getrandbits(64)
+    rng.setstate(state)
+    return seed
+
+
 class Node:
     """The sans-I/O state machine that does the networking and scheduling of one satellite or
     station.
@@ -198,8 +215,7 @@ class Node:
         self.neighbours = self._new_neighbours(config)
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
         encryption = self._new_encryption(authenticator, cipher)
-        seed = copy(rng).getrandbits(64)  # A copy leaves the node's own random numbers as they are.
-        self.forwarder = Forwarder(me, self.router, self.neighbours, encryption, seed)
+        self.forwarder = Forwarder(me, self.router, self.neighbours, encryption, _peek_seed(rng))
         self.membership = Membership(me, self.router)
         health = self.router.local_health
         scope = scope_of(self.router)
@@ -222,7 +238,7 @@ class Node:
         )
         self._machines = self._all_machines()
         self._earliest: Instant | None = None
-        self._use_only(tuple(Part)[: len(self._machines)])
+        self._use_only(_PARTS[: len(self._machines)])
         self._commits = False
         """Whether the event being handled has produced a `Persist` effect so far."""
 
@@ -350,15 +366,15 @@ class Node:
         Deadlines are cached, and reread only from the machines that have handled an event since.
         """
         deadlines = self._deadlines
+        machines = self._machines
         has_changed = False
-        while self._touched:
-            part = self._touched.bit_length() - 1
-            self._touched ^= 1 << part
-            at = self._machines[part].next_deadline()
+        for part in _positions(self._touched):
+            at = machines[part].next_deadline()
             at = _NEVER if at is None else at
             if at != deadlines[part]:
                 deadlines[part] = at
                 has_changed = True
+        self._touched = 0
         if has_changed:
             earliest = min(deadlines)
             self._earliest = None if earliest == _NEVER else earliest

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import NamedTuple
+
+import msgspec
 
 from meshd.core import Effect, LinkReady, SendFrame
 from meshd.network.forwarding.lanes import FLIGHT_BYTES_MAX
@@ -24,8 +25,7 @@ FUNCTION_MISMATCH = "function-mismatch"
 """Error code for a neighbour that uses a different user-supplied link policy or routing rule."""
 
 
-@dataclass(frozen=True, slots=True)
-class Neighbour:
+class Neighbour(msgspec.Struct, frozen=True, gc=False):
     """The state of one link to a neighbouring node. It is `ready` once the handshake is
     complete.
     """

@@ -9,10 +9,9 @@ existing ones. The link of a pass is also required for a while before and after 
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Literal, TypeAlias
 
-import msgspec
+from msgspec.structs import replace
 
 import protocols
 from meshd.base.waits import REAL_TIME
@@ -110,6 +109,9 @@ class Neighbours:
     closed. An interval of 0 disables this failure detection.
     """
 
+    _reviewed_at: Instant | None = None
+    """The time of the latest review, or None if a link has been closed since."""
+
     def __init__(
         self,
         me: NodeId,
@@ -125,6 +127,7 @@ class Neighbours:
         self._name = name
         self._router = router
         self._trust = trust
+        self._has_heartbeats = beat_ns > 0
         self._detector = FailureDetector(beat_ns, router.local_health)
         self._plan_ids = router.plan_ids
         """The constellation digest and policy string of this node's plan, as sent in its hello."""
@@ -220,6 +223,8 @@ class Neighbours:
         if isinstance(event, SkyRulesChanged):
             self._ids_by_rules = event.plan_ids
             return []
+        if type(event) is LinkDown and event.link not in self._links and self._reviewed_at == now:
+            return []  # the driver only confirms a closure that has just been reviewed
         self._moved = True
         return self._on_change(event, now)
 
@@ -282,26 +287,29 @@ class Neighbours:
         return heartbeat if at is None else at if heartbeat is None else min(at, heartbeat)
 
     def _earliest_deadline(self) -> Instant | None:
-        times: list[Instant] = []
+        links = self._links.values()
         outages = self._router.outages
+        times = [*self._opening.values()]
         if outages.schedules:
-            links = (n for n in self._links.values() if n.ready)
-            brief = (n for n in links if outages.forbids_link(n.node, outages.changed_at))
+            ready = (n for n in links if n.ready)
+            brief = (n for n in ready if outages.forbids_link(n.node, outages.changed_at))
             times += [n.opened_at + self._router.pace.stretch(EDGE_NS) for n in brief]
-        busy = {neighbour.node for neighbour in self._links.values()} | self._opening.keys()
-        times += self._opening.values()
-        retries = self._backoff.items()
-        times += [at for node, at in retries if node not in busy and self._we_dial(node)]
-        times += [self._probe_due(self._links[link]) for link in self._probed_at]
-        times += [each.due_at for each in self._rate_probes.values() if each.due_at is not None]
-        others = (self._roles.next_deadline(), self._callers.next_deadline(), self._next_change)
-        times += [at for at in (*others, self._passes.next_deadline()) if at is not None]
-        for link in self._links.values():
+        if retries := list(self._backoff.items()):
+            busy = {neighbour.node for neighbour in links} | self._opening.keys()
+            times += [at for node, at in retries if node not in busy and self._we_dial(node)]
+        for probed in self._probed_at:
+            times.append(self._probe_due(self._links[probed]))
+        others = [self._roles.next_deadline(), self._callers.next_deadline(), self._next_change]
+        others.append(self._passes.next_deadline())
+        for probe in self._rate_probes.values():
+            others.append(probe.due_at)
+        times += [at for at in others if at is not None]
+        handshake_ns = self._router.pace.stretch(HANDSHAKE_NS)
+        for link in links:
             # The light time is costly to compute, and can only postpone a handshake's deadline.
-            due_from = link.opened_at + self._router.pace.stretch(HANDSHAKE_NS)
-            if not link.ready and (not times or due_from < min(times)):
+            if not link.ready and (not times or link.opened_at + handshake_ns < min(times)):
                 times.append(self._hello_due(link))
-        return min(times, default=None)
+        return min(times) if times else None
 
     def _hello_due(self, link: Neighbour) -> Instant:
         light_ns = self._light_allowance_ns(link.node, link.opened_at)
@@ -364,7 +372,6 @@ class Neighbours:
             return [MessageReceived(link, neighbour.node, message)]
         try:
             if isinstance(message, Hello):
-                self._moved = True
                 if neighbour.features != message.features:
                     neighbour = self._links[link] = replace(neighbour, features=message.features)
                 if link in self._rate_probes:
@@ -482,10 +489,12 @@ class Neighbours:
             return self._answer_hello(neighbour, hello, now)
         if neighbour.ready:
             return []
+        self._moved = True
         known = (hello.sky, hello.policy) in (self._plan_ids, *self._ids_by_rules)
         mismatch = "" not in (hello.sky, self._plan_ids[0]) and not known
-        mismatch_note = Note("sky-mismatch", {"node": hello.node, "sky": hello.sky[:16]})
-        notes: list[Effect] = [mismatch_note] if mismatch else []
+        notes: list[Effect] = []
+        if mismatch:
+            notes.append(Note("sky-mismatch", {"node": hello.node, "sky": hello.sky[:16]}))
         delay = max(0, now - hello.answers) // 2
         standing = neighbour.standing or hello.standing or mismatch
         ready = replace(neighbour, ready=True, delay_ns=delay, standing=standing)
@@ -493,7 +502,7 @@ class Neighbours:
         measured = self._measure_clock(ready.link, hello, now)
         if contact_end := self._router.contact_end(ready.node, now):
             self._contact_ends[ready.link] = contact_end
-        queue_ns = full_queue_ns(self._router, ready.node, now)
+        queue_ns = full_queue_ns(self._router, ready.node, now) if self._has_heartbeats else 0
         self._detector.begin(ready.link, now, HandshakeResult(ready.dialled, delay, queue_ns))
         notes += self._start_rate_probe(ready, now)
         self._backoff.forget(ready.node)
@@ -514,6 +523,7 @@ class Neighbours:
         effects: list[Effect] = [SendFrame(link, self._hello(standing, now, hello))]
         if self._instance is None:
             return effects
+        self._moved = True
         if INSTANCE_FEATURE in hello.features:
             effects.insert(0, SendFrame(link, protocols.LINK.encode(self._instance)))
         if not hello.standing:
@@ -552,7 +562,7 @@ class Neighbours:
         for other in [each for each in self._links.values() if are_two_daemons(first, each)]:
             if self._instance and first.link < other.link and other.opened_at <= alive_at:
                 why = ProtocolError(DUPLICATE, "another daemon with the same key is linked here")
-                warning = msgspec.structs.replace(self._instance, duplicate=True)
+                warning = replace(self._instance, duplicate=True)
                 effects += [
                     Note(DUPLICATE, {"node": first.node, "via": self._me}),
                     SendFrame(first.link, protocols.LINK.encode(warning)),
@@ -563,6 +573,7 @@ class Neighbours:
 
     def _close(self, link: LinkId, code: str, now: Instant) -> list[Effect]:
         self._moved = True
+        self._reviewed_at = None
         return [CloseLink(link, code), *self._on_link_down(link, code, now)]
 
     def _on_link_down(self, link: LinkId, code: str, now: Instant) -> list[Effect]:
@@ -667,6 +678,7 @@ class Neighbours:
         missing.
         """
         effects = self._close_late(now)
+        self._reviewed_at = now
         required = self._required = self._required_links(now)
         linked = {neighbour.node for neighbour in self._links.values()}
         self._backoff.retain(required)
@@ -695,14 +707,15 @@ class Neighbours:
     def _review_passes(self, now: Instant) -> list[Effect]:
         self._moved = True
         sites = self._open_sites if self._router.own_contacts() else ()
-        planned = map(self._router.directory.node_at, sites)
-        unlinked = (node for node in planned if node is not None and node not in self._ready)
-        missing = [node for node in unlinked if self._planned(node, now)]
-        links = (
-            self._links[link] for link in self._ready.values() if link not in self._contact_ends
-        )
-        margins = {n.node: self._passes.margin(n.node, now) for n in links if not n.standing}
-        extra = {node: margin for node, margin in margins.items() if margin is not None}
+        missing = []
+        for node in map(self._router.directory.node_at, sites):
+            if node is not None and node not in self._ready and self._planned(node, now):
+                missing.append(node)
+        extra = {}
+        for node, link in self._ready.items():
+            is_extra = link not in self._contact_ends and not self._links[link].standing
+            if is_extra and (margin := self._passes.margin(node, now)) is not None:
+                extra[node] = margin
         return self._passes.review(missing, extra, now)
 
     def _close_late(self, now: Instant) -> list[Effect]:
@@ -778,9 +791,7 @@ class Neighbours:
         return required
 
     def _we_dial(self, node: NodeId) -> bool:
-        """Return whether this node dials `node`: always for its own standing links, else
-        by role.
-        """
+        """Return whether this node dials `node`, because of a standing link or by its role."""
         return node in self._wanted or self._roles.we_dial(node)
 
     def _planned(self, node: NodeId, now: Instant) -> bool:

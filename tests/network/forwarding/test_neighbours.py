@@ -143,6 +143,27 @@ def test_link_closes_when_the_contact_ends() -> None:
     assert harness.wake() == (FINISH, ended)
 
 
+def test_a_confirmed_closure_is_reviewed_once() -> None:
+    harness = NeighboursHarness(A)
+    harness.wake()
+    harness.ready(L1, BEGIN)
+    reviews = []
+    planned_peers = harness.router.planned_peers
+    harness.router.planned_peers = lambda now: reviews.append(now) or planned_peers(now)
+    harness.wake()
+    assert harness.neighbours.handle(LinkDown(L1, "contact-ended"), FINISH) == []
+    assert reviews == [FINISH]
+
+
+def test_a_link_that_is_refused_at_the_instant_of_a_review_starts_the_wait_for_a_dial() -> None:
+    harness = NeighboursHarness(B)
+    harness.neighbours.handle(LinkUp(L1, A, False), BEGIN)
+    assert harness.wake() == (BEGIN, [])
+    assert CloseLink(L1, "version-mismatch") in harness.hello(L1, BEGIN, version=1)
+    harness.neighbours.handle(LinkDown(L1, "version-mismatch"), BEGIN)
+    assert harness.neighbours.next_deadline() == BEGIN + 8 * SECOND
+
+
 def test_both_ends_greet_and_the_answer_measures_the_delay() -> None:
     harness = NeighboursHarness(A)
     (greeting,) = harness.neighbours.handle(LinkUp(L1, B, True), BEGIN)
