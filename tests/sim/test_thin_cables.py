@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.network.forwarding.rate_probes import RateProbe
+from protocols.link import Hello
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
 from sim.world import World, WorldOptions
 from tests.network.blobs.test_fetch_over_passes import arrival, fetch
@@ -105,6 +107,27 @@ def test_a_peer_that_does_not_probe_gets_no_allowance(monkeypatch: pytest.Monkey
     world = cabled(FAST_BPS, FAST_BPS)
     world.run_for(SECOND)
     assert (first[0].queue_ns, first[0].thin_bps, first[0].due_at) == (0, None, None)
+
+
+@pytest.mark.parametrize("held_ms", [15, 40, 250])
+@pytest.mark.parametrize("rate_bps", [300e3, FAST_BPS])
+def test_a_hello_that_was_held_up_does_not_hide_a_thin_cable(
+    monkeypatch: pytest.MonkeyPatch, rate_bps: float, held_ms: int
+) -> None:
+    """At 300 kb/s the padding of the first probe takes 27 ms, and that of the largest 218 ms."""
+    on_hello = RateProbe.on_hello
+
+    def on_late_hello(probe: RateProbe, hello: Hello, size: int, dialled: bool, now: int) -> None:
+        held_ns = held_ms * MILLISECOND
+        sent_at = hello.sent_at + (held_ns if hello.answers else -held_ns)
+        on_hello(probe, replace(hello, sent_at=sent_at), size, dialled, now)
+
+    monkeypatch.setattr(RateProbe, "on_hello", on_late_hello)
+    monkeypatch.setattr(RateProbe, "looks_thin", True)
+    world = cabled(rate_bps, rate_bps)
+    world.run_for(5 * SECOND)
+    expected = pytest.approx(rate_bps, rel=0.2) if rate_bps < FAST_BPS else None
+    assert thin_rates(world) == [expected, expected]
 
 
 def test_a_fast_cable_that_was_slow_at_first_is_not_thin_for_long() -> None:

@@ -3,12 +3,14 @@
 This is variable packet size probing, as in pathchar. A padded heartbeat takes longer to cross the
 link than the hello did, and the difference is the transmission time of its additional bytes. Both
 ends compute it from the same two timestamps, in which the offset of their clocks cancels. Queues
-only add to a sample, so the fastest one counts.
+only add to a sample, so the fastest one counts. A hello that was held up would make every probe
+seem fast, so until a sample is conclusive, later probes are also compared with a plain heartbeat.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from meshd.core import Effect, SendFrame
 from meshd.routing.earliest_arrival import transmission_ns
@@ -49,26 +51,53 @@ PROBE_ROUND_TRIPS = 16
 """Number of the handshake's round trips within which a probe crosses a link of any rate."""
 
 
+class _Crossing(NamedTuple):
+    """The passage of one frame over the link."""
+
+    padding_bytes: int
+    """The bytes by which the frame is larger than the hello. It is negative for a smaller one."""
+    took_ns: Duration
+    """The time from the frame's sending to its arrival, each on its own end's clock."""
+
+    def rate_since(self, smaller: _Crossing) -> float:
+        """Return the rate in bits a second at which the bytes beyond a smaller frame's crossed."""
+        extra_ns = max(0, self.took_ns - smaller.took_ns)
+        return (self.padding_bytes - smaller.padding_bytes) * 8 * SECOND / (extra_ns + JITTER_NS)
+
+
 @dataclass(slots=True)
 class _Direction:
     """The samples of one direction of a link."""
 
-    hello_ns: Duration | None = None
-    """The time from the first hello's sending to its arrival, each on its own end's clock."""
+    hello: _Crossing | None = None
+    """The crossing of the first hello."""
+    plain: _Crossing | None = None
+    """The crossing of the latest heartbeat without padding, up to the first conclusive sample."""
+    fastest: _Crossing | None = None
+    """The crossing of the probe that has yielded `rate_bps`."""
     rate_bps: float = 0.0
     """The fastest sample, or 0 before the first."""
     is_conclusive: bool = False
     """Whether that sample shows the rate. One of a small probe is otherwise only a lower bound."""
 
-    def on_probe(self, padding_bytes: int, crossing_ns: Duration) -> None:
-        if self.hello_ns is None:
-            return
-        extra_ns = max(0, crossing_ns - self.hello_ns)
-        rate_bps = padding_bytes * 8 * SECOND / (extra_ns + JITTER_NS)
-        if rate_bps < self.rate_bps:
-            return  # This probe has waited in a queue.
-        self.rate_bps = rate_bps
-        self.is_conclusive |= extra_ns >= CONCLUSIVE_NS or padding_bytes > PADDING_BYTES_MAX // 2
+    def on_crossing(self, frame: _Crossing) -> bool:
+        """Take the sample of a heartbeat, and return whether it is a probe."""
+        if frame.padding_bytes < PADDING_BYTES_MIN:
+            if frame.padding_bytes < 0 and not self.is_conclusive:
+                self.plain = frame
+            return False
+        if self.hello is None:
+            return True
+        plain = self.plain or self.hello
+        if self.fastest is not None:
+            self.rate_bps = min(self.rate_bps, self.fastest.rate_since(plain))
+        base = min(self.hello, plain, key=frame.rate_since)
+        if frame.rate_since(base) >= self.rate_bps:  # A slower probe has waited in a queue.
+            self.fastest = frame
+            self.rate_bps = frame.rate_since(base)
+            is_large = frame.padding_bytes > PADDING_BYTES_MAX // 2
+            self.is_conclusive |= is_large or frame.took_ns - base.took_ns >= CONCLUSIVE_NS
+        return True
 
 
 class RateProbe:
@@ -91,7 +120,8 @@ class RateProbe:
         self._round_trip_ns: Duration = 0
         self._count = 0
         self._pending: tuple[Instant, int] | None = None
-        """The time and the padding of the probe that awaits its reply."""
+        """The time and the padding of the heartbeat that awaits its reply."""
+        self._is_plain_next = False
         self.due_at: Instant | None = None
         self.thin_bps: int | None = None
         """The rate from this end to the other, or None unless it has proved to be thin."""
@@ -102,16 +132,16 @@ class RateProbe:
         The listener's first hello directly follows the opening of the link, and the dialler's
         second directly follows its first. Both gaps are thus transmission times.
         """
-        if self._out.hello_ns is not None:
+        if self._out.hello is not None:
             return
         if dialled != bool(hello.answers):
             self._gap_ns = now - self._heard_at
         self._heard_at = now
         if hello.answers:
-            self._out.hello_ns = hello.sent_at - hello.answers
+            self._out.hello = _Crossing(0, hello.sent_at - hello.answers)
             self._round_trip_ns = max(0, now - hello.answers)
         else:
-            self._in.hello_ns = now - hello.sent_at
+            self._in.hello = _Crossing(0, now - hello.sent_at)
             self._peer_hello_bytes = size_bytes
 
     @property
@@ -135,10 +165,10 @@ class RateProbe:
 
     def start(self, now: Instant) -> list[Effect]:
         """Return the effect that sends the first probe, unless that has been sent."""
-        return [] if self._count or self._out.hello_ns is None else self._send(now)
+        return [] if self._count or self._out.hello is None else self._send(now)
 
     def poll(self, now: Instant) -> list[Effect]:
-        """Return the effect that sends the next probe, if that is due."""
+        """Return the effect that sends the next probe or the heartbeat before it, if due."""
         return self._send(now) if self.due_at is not None and self.due_at <= now else []
 
     def _send(self, now: Instant) -> list[Effect]:
@@ -146,28 +176,35 @@ class RateProbe:
             2 * CONCLUSIVE_NS, self._out.rate_bps, PADDING_BYTES_MIN, PADDING_BYTES_MAX
         )
         sent_at = now - 1  # This tells its reply from that to a plain heartbeat of this instant.
-        frame = LINK.encode(
-            PaddedHeartbeat(sent_at, 0, bytes(self._own_hello_bytes + padding_bytes))
-        )
+        if self._is_plain_next and not self._out.is_conclusive:
+            frame = LINK.encode(Heartbeat(sent_at))
+            self._is_plain_next = False
+        else:
+            padding = bytes(self._own_hello_bytes + padding_bytes)
+            frame = LINK.encode(PaddedHeartbeat(sent_at, 0, padding))
+            self._count += 1
+            self._is_plain_next = True
         self._pending = sent_at, len(frame) - self._own_hello_bytes
-        self._count += 1
         self.due_at = now + UNANSWERED_NS + self.queue_ns
         return [SendFrame(self._link, frame)]
 
     def on_heartbeat(self, beat: Heartbeat, size_bytes: int, now: Instant) -> bool:
-        """Take a sample if a heartbeat is a probe or its reply, and return whether it is."""
-        if (padding_bytes := size_bytes - self._peer_hello_bytes) >= PADDING_BYTES_MIN:
-            self._in.on_probe(padding_bytes, now - beat.sent_at)
+        """Take a sample from a heartbeat, and return whether it is a probe or an awaited reply."""
+        if self._in.on_crossing(_Crossing(size_bytes - self._peer_hello_bytes, now - beat.sent_at)):
             return True
         if self._pending is None or beat.answers != self._pending[0]:
             return False
-        self._out.on_probe(self._pending[1], beat.sent_at - beat.answers)
+        answered = _Crossing(self._pending[1], beat.sent_at - beat.answers)
         self._pending = None
+        if not self._out.on_crossing(answered):
+            self.due_at = now  # The probe has waited, because TCP could deliver both together.
+            return True
         rate_bps = self._out.rate_bps
         if rate_bps >= FAST_BPS:
             self.thin_bps = None
         elif self._out.is_conclusive and rate_bps > RATE_STEP * (self.thin_bps or 0):
             self.thin_bps = max(1, round(rate_bps))
-        is_done = rate_bps >= FAST_BPS or (self.thin_bps and self._count > len(PAUSES_NS))
+        is_fast = rate_bps >= FAST_BPS and self._out.is_conclusive
+        is_done = is_fast or (self.thin_bps and self._count > len(PAUSES_NS))
         self.due_at = None if is_done else now + PAUSES_NS[min(self._count, len(PAUSES_NS)) - 1]
         return True
