@@ -15,7 +15,8 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import chdir, closing, suppress
+from concurrent.futures import Future
+from contextlib import chdir, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -25,9 +26,9 @@ import pytest
 
 from meshd.apps.executor import inheritance, script_folder
 from meshd.client import Mesh
-from meshd.client.executor import MeshExecutor
+from meshd.client.executor import MeshExecutor, PoolWorker
 from tests.cli.conftest import meshd, up
-from tests.patience import HUNG_S
+from tests.patience import HUNG_S, until
 
 pytestmark = pytest.mark.long
 
@@ -168,6 +169,28 @@ save = bound(write)
 """`write`, for workers."""
 
 
+@contextmanager
+def gate_on(worker: PoolWorker, folder: Path) -> Iterator[Future[None]]:
+    """Yield the future of a call that ends only after the block, and so holds up its dependants."""
+    opened = folder / "gate"
+
+    def wait() -> None:
+        while not opened.exists():
+            time.sleep(0.01)
+
+    try:
+        yield worker.submit(wait)
+    finally:
+        opened.touch()
+
+
+def wait_for_next_file_time(folder: Path) -> None:
+    """Wait until the coarse clock of file times has passed the present moment."""
+    now = time.time_ns()
+    path = folder / "clock"
+    until(lambda: path.write_text("tick") and path.stat().st_ctime_ns > now, HUNG_S)
+
+
 class TestFolder:
     """Tests that share one executor and one folder."""
 
@@ -229,15 +252,15 @@ class TestFolder:
         assert [path.read_text() for path in Path().glob("both*")] in (["0" * 9], ["1" * 9])
 
     def test_file_that_the_caller_has_changed_is_kept(
-        self, pool: MeshExecutor, caplog: pytest.LogCaptureFixture
+        self, pool: MeshExecutor, tmp_path: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
         worker = pool.workers[0]
-        gate = pool.workers[1].submit(time.sleep, 0.3)
-        calls = [worker.submit(lambda _: Path("mine").write_text("call"), gate)]
-        calls.append(worker.submit(os.remove, "sent.txt"))
-        time.sleep(0.02)  # File times cannot order a write and a submission of the same tick.
-        write("mine", "caller")
-        write("sent.txt", "edited")
+        with gate_on(pool.workers[1], tmp_path) as gate:
+            calls = [worker.submit(lambda _: Path("mine").write_text("call"), gate)]
+            calls.append(worker.submit(os.remove, "sent.txt"))
+            wait_for_next_file_time(tmp_path)
+            write("mine", "caller")
+            write("sent.txt", "edited")
         assert [call.result() for call in calls] == [4, None]
         texts = [Path(name).read_text() for name in ("mine", "mine.from-call-1", "sent.txt")]
         assert texts == ["caller", "call", "edited"]
@@ -335,7 +358,7 @@ class TestFolder:
         assert pool.workers[0].submit(os.path.getsize, "long").result() == len(line)
 
     def test_writes_to_shared_arrays_come_back(
-        self, pool: MeshExecutor, caplog: pytest.LogCaptureFixture
+        self, pool: MeshExecutor, tmp_path: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
         table = np.memmap("table", "f8", "w+", shape=(3, 4), order="F")
         private = np.memmap("table", "f8", "c")
@@ -349,8 +372,9 @@ class TestFolder:
         assert np.array_equal(table, expected, equal_nan=True) and list(shared) == [0, 7]
         assert "read-only" in str(pool.submit(np.copyto, pool.put(table), 0).exception())
         assert not caplog.messages
-        gate = pool.submit(time.sleep, 0.3)
-        for call in [pool.submit(lambda x, _: x.__iadd__(1), shared, gate) for _ in range(2)]:
+        with gate_on(pool.workers[1], tmp_path) as gate:
+            calls = [pool.submit(lambda x, _: x.__iadd__(1), shared, gate) for _ in range(2)]
+        for call in calls:
             call.result()
         assert "several calls wrote to the same elements" in caplog.text
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 import pickle
+import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import CancelledError
 from fractions import Fraction
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -119,14 +121,23 @@ class TestOnOnePool:
 
         results = pool.map(work, range(ITEMS), timeout=HUNG_S)
         assert [next(results) for _ in range(12_345)] == list(range(12_345))
-        until(lambda: capsys.readouterr().out, HUNG_S)
+        until(sys.stdout.getvalue, HUNG_S)  # `readouterr` could erase what arrives meanwhile.
+        assert capsys.readouterr().out == "overtaken"
         with pytest.raises(KeyboardInterrupt):
             results.throw(KeyboardInterrupt)
         assert [worker.submit(abs, -1).result(HUNG_S) for worker in pool.workers] == [1, 1]
 
-    def test_timeout_counts_from_the_call_of_map(self, pool: MeshExecutor) -> None:
-        with pytest.raises(TimeoutError):
-            list(pool.map(time.sleep, [0] * 100 + [0.5], timeout=0.1))
+    def test_timeout_counts_from_the_call_of_map(self, pool: MeshExecutor, tmp_path: Path) -> None:
+        def wait_for(path: str) -> None:
+            while not Path(path).exists():
+                time.sleep(0.01)
+
+        gate = tmp_path / "gate"
+        try:
+            with pytest.raises(TimeoutError):
+                list(pool.map(wait_for, ["/"] * 100 + [str(gate)], timeout=0.1))
+        finally:
+            gate.touch()
 
     def test_call_that_kills_workers_fails_in_its_own_place(self, pool: MeshExecutor) -> None:
         results = pool.map(lambda n: os._exit(3) if n == 1_234 else n, range(2_000))
