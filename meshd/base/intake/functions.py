@@ -17,10 +17,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from functools import lru_cache
 from random import Random
 from types import ModuleType
-from typing import Any, TypeGuard
+from typing import Any, Literal, TypeGuard
 
 from meshd.base.escaping import for_terminal
 from meshd.base.intake.module_state import ModuleState
@@ -45,6 +44,12 @@ _STATES: dict[UserFunction, ModuleState] = {}
 _CHANGED: dict[UserFunction, str] = {}
 """The variables that each rule was seen to change in its module, of which the user was warned."""
 
+_Kind = Literal["function", "class", "helper class"]
+"""The kind of callable that a name stands for. A helper class cannot be constructed as a rule."""
+
+_KINDS: dict[UserFunction, _Kind] = {}
+"""The kind of each callable whose file has been executed, so that asking executes nothing more."""
+
 
 @dataclass(frozen=True, slots=True)
 class UserFunction:
@@ -67,13 +72,13 @@ class UserFunction:
 
     @property
     def is_class(self) -> bool:
-        """Whether the name is that of a class with `__call__`. The first use executes the file."""
-        return _names_a_class(self)
+        """Whether the name is that of a class with `__call__`. This may execute the file once."""
+        return self._kind() != "function"
 
     @property
     def is_helper_class(self) -> bool:
         """Whether this is a class whose constructor needs other arguments than `rng`."""
-        return self.is_class and not (_accepts(kind := self._execute()) or _accepts(kind, rng=None))
+        return self._kind() == "helper class"
 
     def load(self, *parameters: str) -> Callable[..., Any]:
         """Execute the file in a new module, and return the function.
@@ -128,6 +133,11 @@ class UserFunction:
     def _module_name(self) -> str:
         return f"meshd_user_{self.digest}"
 
+    def _kind(self) -> _Kind:
+        if self not in _KINDS:
+            self._execute()
+        return _KINDS[self]
+
     def _execute(self) -> Callable[..., Any]:
         """Execute the file in a new module, and return the callable that has this name."""
         module = ModuleType(self._module_name)
@@ -139,6 +149,7 @@ class UserFunction:
         if not callable(function):
             hint = did_you_mean(self.name, functions_in(self.file, self.source))
             raise InputError(CODE, f"{self.file} has no function {self.name!r}{hint}")
+        _KINDS[self] = _kind_of(function)
         return function
 
     def _construct(self, kind: type, rng: Random) -> Any:
@@ -207,9 +218,10 @@ class UserFunction:
             raise InputError(CODE, f"{where}: {what} ({when})") from error
 
 
-@lru_cache(maxsize=64)
-def _names_a_class(function: UserFunction) -> bool:
-    return _is_rule_class(function._execute())
+def _kind_of(found: object) -> _Kind:
+    if not _is_rule_class(found):
+        return "function"
+    return "class" if _accepts(found) or _accepts(found, rng=None) else "helper class"
 
 
 def _is_rule_class(found: object) -> TypeGuard[type]:

@@ -173,6 +173,16 @@ def test_an_optional_parameter_of_a_constructor_keeps_its_default():
     assert rule(source).load_factory("view", "shard")(None).calls == 7
 
 
+def test_only_loading_executes_a_file_again(capsys):
+    asked_first, loaded_first = (rule(f"print('run {n}')\n{IN_TURN}") for n in (1, 2))
+    loaded_first.load_factory("view", "shard")
+    for function in (asked_first, loaded_first):
+        assert (function.is_class, function.is_helper_class) == (True, False)
+    assert capsys.readouterr().err == "run 2\nrun 1\n"
+    kinds = {type(asked_first.load_factory("view", "shard")(None)) for _ in range(2)}
+    assert len(kinds) == 2
+
+
 def test_a_class_is_listed_with_the_parameters_of_its_call():
     source = IN_TURN.replace("Rule", "_Base") + "class Rule(_Base): pass\nclass Other: pass"
     assert functions_in("mine.py", source) == {"Rule": ("view", "shard")}
