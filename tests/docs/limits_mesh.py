@@ -1,0 +1,245 @@
+"""Lists the limits of the network and of its daemons."""
+
+from __future__ import annotations
+
+from tests.docs.limit_row import Limit
+
+PACKETS = (
+    Limit("payload of one packet", "protocols:PAYLOAD_BYTES_MAX", "bytes", "payload-too-large"),
+    Limit("hops that one packet may take", "protocols:HOP_LIMIT_MAX", "", "hop-limit"),
+    Limit("hops of one packet in a lattice", "protocols:ROUTED_HOP_LIMIT_MAX", "", "hop-limit"),
+    Limit(
+        "far nodes whose sites a node in a lattice remembers",
+        "meshd.routing:NODE_SITES_MAX",
+        "",
+        "unknown-node",
+    ),
+    Limit(
+        "payloads that wait for the node at a site of a lattice to answer",
+        "meshd.network.forwarding:WAITING_MAX",
+        "",
+        "store-full",
+    ),
+    Limit(
+        "packets that a node stores for forwarding",
+        "meshd.network.forwarding:HELD_MAX",
+        "",
+        "store-full",
+    ),
+    Limit(
+        "total payload of the packets that a node stores",
+        "meshd.network.forwarding:HELD_BYTES_MAX",
+        "bytes",
+        "store-full",
+    ),
+    Limit(
+        "unacknowledged data in flight to one neighbour, beyond 1 MiB for each other priority",
+        "meshd.network.forwarding:LINK_FLIGHT_BYTES_MAX",
+        "bytes",
+    ),
+    Limit(
+        "value that a routing rule sends",
+        "protocols:RULE_VALUE_BYTES_MAX",
+        "bytes",
+        "bad-function",
+    ),
+    Limit("body of one letter", "protocols:LETTER_BYTES_MAX", "bytes", "letter-too-large"),
+    Limit("lifetime of a letter", "meshd.daemon:LIFETIME_MAX_S", "s", "bad-request"),
+    Limit(
+        "unread letters from one sender at one port",
+        "meshd.network.letters:LANE_LETTERS_MAX",
+        "",
+        "port-full",
+    ),
+    Limit(
+        "total size of unread letters from one sender at one port",
+        "meshd.network.letters:LANE_BYTES_MAX",
+        "bytes",
+        "port-full",
+    ),
+    Limit(
+        "unread letters from one sender, or at one port (`port-full`)",
+        "meshd.network.letters:SHARE_LETTERS_MAX",
+        "",
+        "share-full",
+    ),
+    Limit(
+        "total size of unread letters from one sender, or at one port",
+        "meshd.network.letters:SHARE_BYTES_MAX",
+        "bytes",
+        "share-full",
+    ),
+    Limit(
+        "unread letters in a mailbox (all mailbox limits also apply to the outbox, with "
+        "`letters-full`)",
+        "meshd.network.letters:BOX_LETTERS_MAX",
+        "",
+        "mailbox-full",
+    ),
+    Limit(
+        "total size of unread letters in a mailbox",
+        "meshd.network.letters:BOX_BYTES_MAX",
+        "bytes",
+        "mailbox-full",
+    ),
+)
+"""The rows of the limits page for packets and letters."""
+
+BLOBS = (
+    Limit("size of one blob", "protocols:BLOB_BYTES_MAX", "bytes", "blob-too-large"),
+    Limit(
+        "size of a file that is split into several blobs",
+        "protocols:FILE_BYTES_MAX",
+        "bytes",
+        "file-too-large",
+    ),
+    Limit(
+        "size of a blob that a client uploads over libp2p",
+        "protocols:PUT_BYTES_MAX",
+        "bytes",
+        "blob-too-large",
+    ),
+    Limit("blobs pinned with `meshd blob keep`", "meshd.network.blobs:KEPT_MAX", "", "kept-full"),
+    Limit("published files of one node", "meshd.network.files:PUBLISHED_MAX", "", "files-full"),
+    Limit("files of other nodes that a node lists", "meshd.network.files:LISTED_MAX"),
+    Limit("watched folders", "meshd.apps.files:WATCHES_MAX", "", "watches-full"),
+    Limit("blob downloads, running or not", "meshd.network.blobs:FETCHES_MAX", "", "fetches-full"),
+    Limit("nodes to download from", "meshd.network.blobs:SOURCES_MAX", "", "fetches-full"),
+    Limit(
+        "pushed blobs that wait for a contact (others are requested)",
+        "meshd.network.blobs:PUSHES_WAITING_MAX",
+    ),
+    Limit(
+        "concurrent blob downloads from one node (others wait)",
+        "meshd.network.blobs:FROM_ONE_MAX",
+    ),
+)
+"""The rows of the limits page for blobs."""
+
+LINKS = (
+    Limit("orbit states in a daemon's extended plan", "meshd.daemon:STATES_MAX"),
+    Limit("size of one frame on a link", "protocols:FRAME_BYTES_MAX", "bytes", "frame-too-long"),
+    Limit(
+        "links of one daemon",
+        "meshd.host.adapters:TransportLimits.links_max",
+        "",
+        "too-many-links",
+    ),
+    Limit(
+        "connections with one peer",
+        "meshd.host.adapters:TransportLimits.connections_per_node_max",
+    ),
+    Limit(
+        "libp2p ping streams that keep a connection open",
+        "meshd.host.adapters.libp2p:PINGS_MAX",
+    ),
+    Limit("libp2p streams with one peer", "meshd.host.adapters:STREAMS_PER_PEER_MAX"),
+    Limit("unread data received from one peer", "meshd.host.adapters:UNREAD_PER_PEER_MAX", "bytes"),
+    Limit(
+        "standing links (`meshd connect`)",
+        "meshd.network.forwarding:STANDING_MAX",
+        "",
+        "standing-full",
+    ),
+    Limit("bootstrap nodes", "meshd.network.forwarding:BOOTSTRAP_MAX", "", "bootstrap-full"),
+    Limit(
+        "added addresses of one bootstrap node; a further one replaces the oldest",
+        "meshd.network.forwarding:SEED_ADDRESSES_MAX",
+    ),
+    Limit(
+        "received frames queued for processing, before backpressure pauses the links",
+        "meshd.daemon:INBOX_FRAMES_MAX",
+    ),
+    Limit(
+        "total size of the received frames queued for processing",
+        "meshd.daemon:INBOX_BYTES_MAX",
+        "bytes",
+    ),
+    Limit(
+        "uncommitted database writes, before backpressure pauses the links",
+        "meshd.daemon:UNCOMMITTED_BYTES_MAX",
+        "bytes",
+    ),
+    Limit("nodes that are remembered for dialling back", "meshd.network.forwarding:CALLERS_MAX"),
+    Limit(
+        "signed statements in the gossip table",
+        "meshd.network.gossip:TABLE_MAX",
+        "",
+        "gossip-table-full",
+    ),
+)
+"""The rows of the limits page for links and gossip."""
+
+REQUESTS = (
+    Limit(
+        "body of a control API request, other than a blob",
+        "meshd.daemon.api:BODY_BYTES_MAX",
+        "bytes",
+        "body-too-large",
+    ),
+    Limit("query string of a request", "meshd.daemon.api:QUERY_BYTES_MAX", "bytes", "bad-request"),
+    Limit(
+        "clients that follow the event log",
+        "meshd.daemon.api:FOLLOWERS_MAX",
+        "",
+        "watchers-full",
+    ),
+    Limit(
+        "clients blocked on each of mail, receipts, jobs and logs (at most an eighth of the "
+        "open file limit)",
+        "meshd.daemon.api:WAITERS_MAX",
+        "",
+        "watchers-full",
+    ),
+    Limit(
+        "invitations that wait at one daemon",
+        "meshd.daemon:INVITATIONS_MAX",
+        "",
+        "watchers-full",
+    ),
+    Limit("daemons of `meshd local up`", "meshd.cli:LOCAL_NODES_MAX", "", "usage"),
+    Limit("events retained for `meshd events`", "meshd.daemon:ROWS_MAX"),
+    Limit("passes of known nodes retained for `meshd links --past`", "meshd.daemon:PASSES_MAX"),
+    Limit(
+        "concurrent requests from libp2p clients",
+        "meshd.host.adapters:REQUESTS_MAX",
+        "",
+        "busy",
+    ),
+    Limit(
+        "concurrent requests from one libp2p client",
+        "meshd.host.adapters:REQUESTS_PER_PEER_MAX",
+        "",
+        "busy",
+    ),
+    Limit(
+        "concurrent blob uploads from libp2p clients",
+        "meshd.host.adapters:PUTS_MAX",
+        "",
+        "busy",
+    ),
+)
+"""The rows of the limits page for requests to a daemon."""
+
+TUNNELS = (
+    Limit("streams of one service on one daemon", "meshd.daemon:STREAMS_MAX", "", "streams-full"),
+    Limit("streams of one service with one node", "meshd.daemon:FROM_ONE_MAX", "", "streams-full"),
+    Limit("UDP senders to one node before an old one is evicted", "meshd.daemon:UDP_SENDERS_MAX"),
+    Limit("saved forwards", "meshd.apps.tunnels:FORWARDS_MAX", "", "forwards-full"),
+    Limit("unread data in one stream (the receive window)", "protocols:WINDOW_BYTES", "bytes"),
+    Limit(
+        "time without a response before a stream fails",
+        "protocols:SILENCE_MAX_NS",
+        "ns",
+        "time-out",
+    ),
+    Limit("exposed targets", "meshd.apps.tunnels:EXPOSURES_MAX", "", "exposures-full"),
+)
+"""The rows of the limits page for tunnels."""
+
+OPERATORS = (
+    Limit("operators that one daemon trusts", "meshd.core.trust:OPERATORS_MAX", "", "bad-trust"),
+    Limit("revoked certificates of one operator", "protocols:REVOKED_MAX", "", "revocations-full"),
+    Limit("length of a capability token", "protocols:CAPABILITY_CHARS_MAX", "characters"),
+)
+"""The rows of the limits page for operators."""

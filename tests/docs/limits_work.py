@@ -1,0 +1,276 @@
+"""Lists the limits of jobs, images, executors and served models."""
+
+from __future__ import annotations
+
+from tests.docs.limit_row import Limit
+
+JOBS = (
+    Limit("characters in a job file", "meshd.host.jobfiles:DOCUMENT_BYTES_MAX", "", "bad-job-file"),
+    Limit("stages in a job file", "protocols:STAGES_MAX", "", "bad-job-file"),
+    Limit("shards in one job", "protocols:SHARDS_MAX", "", "bad-job"),
+    Limit("independent shards in a lattice job", "protocols:SPLIT_SHARDS_MAX", "", "bad-job"),
+    Limit(
+        "specification of such a job",
+        "meshd.scheduler.jobs:SPLIT_BYTES_MAX",
+        "bytes",
+        "bad-job",
+    ),
+    Limit("stages in a `JobSpec`, in addition to the first", "protocols:STAGES_MAX", "", "bad-job"),
+    Limit("outputs of other shards that one shard reads", "protocols:INPUTS_MAX", "", "bad-job"),
+    Limit(
+        "files that one stage lists (more travel as one archive, except with a model)",
+        "protocols:FILES_MAX",
+        "",
+        "bad-job",
+    ),
+    Limit("seconds for which a strict submission waits", "meshd.daemon.api:STRICT_S_MAX"),
+    Limit("ids that a node keeps of jobs that have left it", "meshd.scheduler.jobs:DEPARTED_MAX"),
+    Limit("attempts at one job", "meshd.scheduler.jobs:ATTEMPTS_MAX", "", "not-retryable"),
+    Limit(
+        "shards that are gang-scheduled as pipelines (larger jobs run stage by stage)",
+        "meshd.scheduler.jobs:PARTS_MAX",
+    ),
+    Limit(
+        "running jobs that one daemon has accepted",
+        "meshd.scheduler.jobs:JOBS_MAX",
+        "",
+        "book-full",
+    ),
+    Limit(
+        "jobs whose state a node replicates for other nodes",
+        "meshd.scheduler.jobs:REPLICATED_JOBS_MAX",
+    ),
+    Limit(
+        "nodes that replicate the state of one job (guardians)",
+        "protocols:GUARDIANS_MAX",
+        "",
+        "bad-job",
+    ),
+    Limit(
+        "shards that a node queues beyond its slots",
+        "meshd.scheduler.placement:QUEUE_MAX",
+        "",
+        "queue-full",
+    ),
+    Limit("failures of one shard before its job fails", "meshd.scheduler.jobs:FAILURES_MAX"),
+    Limit(
+        "standard error retained for one job",
+        "meshd.scheduler.jobs:LOG_CHARS_MAX",
+        "characters",
+    ),
+    Limit("results that one node stores", "meshd.scheduler.jobs:RESULTS_MAX", "", "sink-full"),
+    Limit("ended jobs in a daemon's usage ledger", "meshd.scheduler.jobs:LEDGER_ENTRIES_MAX"),
+    Limit(
+        "standing jobs that one daemon has started",
+        "meshd.scheduler.standing:STANDING_JOBS_MAX",
+        "",
+        "standing-full",
+    ),
+    Limit(
+        "standing jobs that one node runs",
+        "meshd.scheduler.standing:ORDERS_MAX",
+        "",
+        "standing-full",
+    ),
+    Limit(
+        "waiting files and results of a standing job on one node",
+        "meshd.scheduler.standing:BACKLOG_MAX",
+        "",
+        "standing-full",
+    ),
+    Limit(
+        "unreleased results of one standing job",
+        "meshd.scheduler.standing:COLLECTED_MAX",
+        "",
+        "sink-full",
+    ),
+    Limit(
+        "running services on one daemon",
+        "meshd.scheduler.jobs:SERVICES_MAX",
+        "",
+        "services-full",
+    ),
+    Limit(
+        "services that a daemon remembers, running or not",
+        "meshd.scheduler.jobs:SERVICES_KEPT_MAX",
+    ),
+    Limit(
+        "files that one process of a command has open",
+        "meshd.host.workers:FILES_MAX",
+        "",
+        "open-files-limit",
+    ),
+    Limit(
+        "other files that one shard returns from `out/`",
+        "meshd.host.workers:OUT_FILES_BYTES_MAX",
+        "bytes",
+        "out-files-limit",
+    ),
+    Limit(
+        "a node's cache of compiled WebAssembly",
+        "meshd.host.workers:COMPILED_BYTES_MAX",
+        "bytes",
+    ),
+    Limit("wheels in a Python environment", "protocols:WHEELS_MAX", "", "bad-requirement"),
+    Limit("platforms for which a job has wheels", "protocols:PLATFORMS_MAX"),
+    Limit("a script for `meshd run`", "meshd.cli:SCRIPT_BYTES_MAX", "bytes", "bad-script"),
+    Limit("seconds to compile one module", "meshd.host.workers:COMPILE_S_MAX", "", "bad-module"),
+    Limit(
+        "memory to compile one module",
+        "meshd.host.workers:COMPILER_BYTES_MAX",
+        "bytes",
+        "bad-module",
+    ),
+    Limit("models that a worker process keeps loaded", "meshd.host.workers:MODELS_MAX"),
+    Limit(
+        "total size of the models that a worker process keeps loaded",
+        "meshd.host.workers:BYTES_MAX",
+        "bytes",
+    ),
+)
+"""The rows of the limits page for jobs."""
+
+IMAGES = (
+    Limit(
+        "size of an image's archive, and of the files in all its layers",
+        "meshd.host.images:IMAGE_BYTES_MAX",
+        "bytes",
+        "image-too-large",
+    ),
+    Limit(
+        "files, folders, links and whiteouts in all layers of an image",
+        "meshd.host.images:IMAGE_ENTRIES_MAX",
+        "",
+        "image-too-large",
+    ),
+    Limit("layers of an image", "protocols:LAYERS_MAX", "", "image-too-large"),
+    Limit(
+        "entries in an image's archive, outside its layers",
+        "meshd.host.images:ARCHIVE_ENTRIES_MAX",
+        "",
+        "image-too-large",
+    ),
+    Limit(
+        "indexes and manifests in a layout or an archive",
+        "meshd.host.images:MANIFESTS_MAX",
+        "",
+        "image-too-large",
+    ),
+    Limit(
+        "size of an index, a manifest or a configuration",
+        "meshd.host.images:DOCUMENT_BYTES_MAX",
+        "bytes",
+        "image-too-large",
+    ),
+    Limit(
+        "length of a path in an image",
+        "meshd.host.images:IMAGE_PATH_BYTES_MAX",
+        "bytes",
+        "bad-image",
+    ),
+    Limit(
+        "symbolic links in one path of a layer",
+        "meshd.host.images:SYMLINKS_MAX",
+        "",
+        "bad-image",
+    ),
+    Limit(
+        "extended tar headers of one entry",
+        "meshd.host.images:HEADER_BYTES_MAX",
+        "bytes",
+        "bad-image",
+    ),
+)
+"""The rows of the limits page for container images."""
+
+EXECUTORS = (
+    Limit("executors on one daemon", "meshd.apps.executor:EXECUTORS_MAX", "", "executors-full"),
+    Limit("workers of one executor", "meshd.apps.executor:WORKERS_MAX"),
+    Limit("data sent with a package", "meshd.apps.executor:PACKAGE_DATA_BYTES_MAX", "bytes"),
+    Limit("files sent with a package", "meshd.apps.executor:PACKAGE_FILES_MAX"),
+    Limit(
+        "files of other workers' calls that a worker holds",
+        "meshd.apps.executor:FORWARDED_BYTES_MAX",
+        "bytes",
+    ),
+    Limit("subfolders that a worker mirrors", "meshd.apps.executor:MIRRORED_FOLDERS_MAX"),
+    Limit("workers that one call may kill", "meshd.apps.executor:KILLS_MAX", "", "worker-killed"),
+)
+"""The rows of the limits page for executors."""
+
+MODELS = (
+    Limit("models that one daemon controls", "meshd.apps.serving:MODELS_MAX", "", "services-full"),
+    Limit("standby controllers of one model", "protocols:STANDBYS_MAX"),
+    Limit("models for which one daemon is a standby controller", "meshd.apps.serving:GROUPS_MAX"),
+    Limit("ended models that one daemon remembers", "meshd.apps.serving.logic:TOMBSTONES_MAX"),
+    Limit(
+        "places over which one model is served",
+        "meshd.apps.serving:PLACES_MAX",
+        "",
+        "bad-request",
+    ),
+    Limit("daemons that use one model", "meshd.apps.serving.logic:CLIENTS_MAX", "", "not-running"),
+    Limit("pipeline stages of a language model", "protocols:MODEL_STAGES_MAX", "", "bad-model"),
+    Limit(
+        "size of an unsplit model, or of one stage",
+        "protocols:BLOB_BYTES_MAX",
+        "bytes",
+        "file-too-large",
+    ),
+    Limit(
+        "size of one frame or of its answer",
+        "protocols:TENSORS_BYTES_MAX",
+        "bytes",
+        "bad-input",
+    ),
+    Limit("texts in one request for embeddings", "meshd.apps.serving:TEXTS_MAX", "", "bad-request"),
+    Limit(
+        "length of a text to embed",
+        "meshd.apps.serving:TEXT_CHARS_MAX",
+        "characters",
+        "bad-request",
+    ),
+    Limit(
+        "tokens in one request for embeddings",
+        "meshd.apps.serving:REQUEST_TOKENS_MAX",
+        "",
+        "bad-request",
+    ),
+    Limit(
+        "frames that one client has in flight",
+        "meshd.apps.serving:WINDOW_MAX",
+        "",
+        "bad-request",
+    ),
+    Limit(
+        "frame streams and chat responses in progress at one daemon",
+        "meshd.apps.serving:SESSIONS_MAX",
+        "",
+        "watchers-full",
+    ),
+    Limit(
+        "replicas for each slot of a node",
+        "meshd.apps.serving:REPLICAS_A_SLOT_MAX",
+        "",
+        "replicas-full",
+    ),
+    Limit("requests queued at one replica", "meshd.apps.serving:QUEUED_MAX", "", "replica-busy"),
+    Limit(
+        "chat responses that one stage generates concurrently",
+        "meshd.apps.serving.logic:ANSWERS_MAX",
+    ),
+    Limit(
+        "requests to one language model that wait at a daemon",
+        "meshd.apps.serving.logic:WAITING_ANSWERS_MAX",
+        "",
+        "replica-busy",
+    ),
+    Limit("KV caches at one stage, with retained prefixes", "meshd.apps.serving.logic:CACHES_MAX"),
+    Limit(
+        "choices in one request to a language model",
+        "meshd.apps.serving:CHOICES_MAX",
+        "",
+        "bad-request",
+    ),
+)
+"""The rows of the limits page for served models."""
