@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -58,6 +59,7 @@ def read_image(reference: str, folder: Path = Path()) -> dict[str, ImageFiles]:
     """Read an image, verify its digests, and return its files for each Linux platform.
 
     If it has more platforms than a job can carry, those on which meshd runs are kept first.
+    Entries for other operating systems are skipped, with a warning to the logger `meshd`.
     Temporary files are removed when the returned contents are no longer referenced.
 
     Args:
@@ -73,7 +75,9 @@ def read_image(reference: str, folder: Path = Path()) -> dict[str, ImageFiles]:
     try:
         images = _Catalog(find).images()
         chosen = _as_fetched(images) if tag is None else _choose(images, tag)
-        builds = _complete([build for image in chosen for build in image.builds], find)
+        listed = [build for image in chosen for build in image.builds]
+        builds = _complete(listed, find)
+        _warn_of_other_systems(reference, listed)
         return {build.platform: _files(build, find) for build in _first_matches(builds)}
     except InputError as error:
         raise InputError(error.code, f"{reference}: {error.message}") from None
@@ -300,6 +304,14 @@ def _complete(builds: list[_Build], find: FindFile) -> list[_Build]:
         others = f", only for {platforms[:200]}" if builds else ""
         raise InputError("bad-image", f"it holds no complete image for Linux{others}")
     return [build for build in linux if all(find(path) for path, _ in build.layers)] or linux
+
+
+def _warn_of_other_systems(reference: str, builds: list[_Build]) -> None:
+    """Name the entries that are not for Linux. BuildKit lists attestations as unknown/unknown."""
+    platforms = dict.fromkeys(b.platform for b in builds if b.platform != "unknown/unknown")
+    if others := ", ".join(each for each in platforms if not each.startswith("linux/")):
+        message = '%s: its entries for %r are skipped; nodes run only those whose "os" is "linux"'
+        logging.getLogger("meshd").warning(message, reference, others[:200])
 
 
 def _first_matches(builds: list[_Build]) -> list[_Build]:

@@ -113,13 +113,28 @@ def test_platform_may_stand_only_in_an_index_or_only_in_the_configuration(tmp_pa
         read_image(saved(tmp_path / "neither", layout, entry(layout, "", "")))
 
 
-def test_attestation_is_never_run(tmp_path: Path) -> None:
+def test_attestation_is_never_run(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     layout = Layout()
     marked = {"annotations": {"vnd.docker.reference.type": "attestation-manifest"}}
     unknown = {"platform": {"os": "unknown", "architecture": "unknown"}}
     for number, mark in enumerate((marked, unknown)):
         entries = (entry(layout, "", "amd64") | mark, entry(layout, "arm64"))
         assert list(read_image(saved(tmp_path / str(number), layout, *entries))) == ["linux/arm64"]
+    assert not caplog.messages
+
+
+@pytest.mark.parametrize("system", ["linxu", "windows", "linux "])
+def test_entry_for_another_system_is_named(
+    system: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    layout = Layout()
+    other = entry(layout, "amd64") | {"platform": {"os": system, "architecture": "amd64"}}
+    with pytest.raises(InputError, match=f"only for {system}/amd64"):
+        read_image(saved(tmp_path / "alone", layout, other))
+    path = saved(tmp_path / "beside", layout, other, entry(layout, "arm64"))
+    assert list(read_image(path)) == ["linux/arm64"]
+    (warning,) = caplog.messages
+    assert warning.startswith(f"{path}: its entries for '{system}/amd64' are skipped")
 
 
 def test_of_too_many_platforms_those_of_nodes_are_kept(tmp_path: Path) -> None:
