@@ -147,6 +147,28 @@ def triangle(**rules: Any) -> dict[str, Any]:
     return {"members": ("origin", "a", "b"), "cables": cables, "node": NodeRules(**rules)}
 
 
+@pytest.mark.parametrize(("operator", "hosts"), [("operator-0", ["b"]), ("operator-1", ["a"])])
+def test_replicas_are_placed_only_on_nodes_of_the_named_operator(
+    monkeypatch: pytest.MonkeyPatch, operator: str, hosts: list[str]
+) -> None:
+    """Two operators certify `origin`, `a` and `b` in turn."""
+    constrain(monkeypatch, operator=operator)
+    timeline = (ServeModel(source="origin", on=("a", "b"), replicas=2, at="3s"),)
+    assert simulate(timeline, 6, hosts_of, **triangle(operators=2))[1][-1] == hosts
+
+
+@pytest.mark.parametrize("named", ["s-1-4", "s-1-5"])
+def test_a_place_is_served_by_the_named_node_that_is_over_it(named: str) -> None:
+    """The place sees s-1-4 and s-1-5, while s-1-1 is on the far side of the Earth."""
+    timeline = (ServeModel(source="Origin", over=("Origin",), on=("s-1-1", named), at="3s"),)
+    sky = RING | {
+        "constellation": "D:8000:0:6/1/0",
+        "stations": ("Origin=0,-70",),
+        "link": LinkRules(min_elevation_deg=10),
+    }
+    assert simulate(timeline, 7, hosts_of, **sky)[1][-1] == [named]
+
+
 def test_a_replica_leaves_a_node_that_cannot_afford_a_shard_without_losing_a_request(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
