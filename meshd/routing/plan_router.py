@@ -365,7 +365,8 @@ class PlanRouter(Router):
         here = index.vertex[self._me]
         intact = Overlay(index.absent, frozenset(), self.overlay.standing)
         overlay = intact if self.has_failures else self.overlay  # That one has its arrays cached.
-        hops = _fastest_path(plan, (here, index.vertex[node]), at, overlay)
+        is_near = bool(self.contacts_with(node))
+        hops = _fastest_path(plan, (here, index.vertex[node]), at, overlay, is_near=is_near)
         if hops is None or (hops and PROMPT.is_gap(_wait_ns(hops, at))):
             return None
         return [contact for _, contact in contacts_along(plan, here, hops)]
@@ -447,12 +448,14 @@ def _fastest_path(
     at: Instant,
     overlay: Overlay,
     size_bytes: int = 0,
+    *,
+    is_near: bool = False,
 ) -> Sequence[ArrivalHop] | None:
     """Return the hops of the earliest arrival between two vertices, or None if there is none."""
     source, target = ends
-    # A* first prepares the bounds of the departure's tick, which pays only in a large graph.
+    # A* first prepares the bounds of the departure's tick, which pays only far into a large graph.
     is_small = plan is not None and plan.n_sites <= PLAIN_SITES_MAX
-    search = earliest_arrival if is_small else earliest_arrival_at
+    search = earliest_arrival if is_small or is_near else earliest_arrival_at
     tree = search(plan, source, at, overlay, target, size_bytes)
     return None if tree.arrival(target) is None else tree.path(target)
 
