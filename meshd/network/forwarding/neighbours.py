@@ -511,8 +511,9 @@ class Neighbours:
         if ready.node in self._ready:
             return notes + self._on_second_link(ready, now) + measured
         self._ready[ready.node] = ready.link
-        self._passes.on_heard(ready.node, now)
-        return [*notes, *self._review_passes(now), ready.ready_signal(), *measured]
+        if self._passes.on_link_ready(ready.node, now) or not contact_end:
+            notes += self._review_passes(now)
+        return [*notes, ready.ready_signal(), *measured]
 
     def _answer_hello(self, neighbour: Neighbour, hello: Hello, now: Instant) -> list[Effect]:
         link = neighbour.link

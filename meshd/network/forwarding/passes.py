@@ -171,6 +171,12 @@ class Passes:
         self.on_heard(node, now)
         self._late_from[node] = now
 
+    def on_link_ready(self, node: NodeId, now: Instant) -> bool:
+        """Record a new link, and return whether any pass is watched or late, so needs a review."""
+        self.on_heard(node, now)
+        self._late_from.pop(node, None)
+        return self._deadline is not None or min(self._late_from.values(), default=now + 1) <= now
+
     def on_statement(self, event: StatementAccepted, now: Instant) -> list[Effect]:
         """Count news of a peer as a sign of life, and replace an own report from an earlier run."""
         since = self._late_from.get(event.author) or self._unheard.get(event.author)
