@@ -70,6 +70,15 @@ class DigestSchedule:
             self.check_at = now + CHECK_NS
         self._stir(now)
 
+    def on_roster(self) -> None:
+        """Forget the changes from before a roster was loaded, if no neighbour can have missed any.
+
+        A starting node publishes statements that its roster then turns out to hold. Any real
+        difference shows in the digests with which each link opens.
+        """
+        if not self._peers:
+            self._eager_until = 0
+
     def on_mismatch(self, peer: GossipPeer, now: Instant) -> None:
         """Send digests in every round again, because a neighbour's table differs."""
         peer.sent_checksum = peer.agreed_checksum = None

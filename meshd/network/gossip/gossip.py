@@ -362,6 +362,7 @@ class Gossip:
         higher sequence number, so that it takes precedence.
         """
         self._table.load(roster, self._me)
+        self._digests.on_roster()
         for peer in self._peers.values():
             peer.roster = None
         entries = [roster.entries.get(tag) for tag in self._own_tags]

@@ -18,6 +18,7 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.core.roster import Roster, decode_entry, roster_of
+from meshd.network.gossip.digest_schedule import ANTI_ENTROPY_NS, CALM_NS
 from meshd.network.gossip.gossip import Gossip
 from protocols.errors import ProtocolError
 from protocols.gossip import Digest, Records, Span
@@ -95,6 +96,16 @@ def test_an_own_statement_that_equals_the_roster_is_not_sent() -> None:
     for machine in (before, after):
         assert digests(machine) == [Digest((Span(0, 0, 0, 0),), roster(*ALL).digest)]
         assert known(machine) == {A: 1, B: 1, C: 4}
+
+
+def test_an_own_statement_that_equals_the_roster_causes_no_rounds_of_digests() -> None:
+    machine = gossip(A)
+    machine.handle(Publish(presence("a"), HOUR), T0)
+    machine.handle(load(*ALL), T0)
+    (digest,) = digests(machine)
+    assert machine.next_deadline() < T0 + ANTI_ENTROPY_NS
+    machine.handle(MessageReceived(LINK, B, digest), T0)
+    assert machine.next_deadline() >= T0 + CALM_NS
 
 
 def test_an_own_statement_that_differs_gets_a_higher_number() -> None:
