@@ -290,7 +290,7 @@ class JobReplicator:
         """
         wanted = job.row.spec.guardians or REPLICAS
         features = features_of(job.row.spec)
-        others = self._candidates(features, (), job.deadline, now)
+        others = self._candidates(features, (), job.deadline, now) if wanted > 1 else []
         # Use an odd size: a group of 2n members tolerates no more failures than one of 2n - 1.
         wanted = min(wanted, len(others) + 1 - len(others) % 2)
         if wanted == 1:

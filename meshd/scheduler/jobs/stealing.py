@@ -162,7 +162,7 @@ class WorkStealing:
         workers = [
             (candidate.node, candidate.wait_ns, candidate.to_ns)
             for kind in self._runner.policy.kinds
-            for candidate in self._loads.candidates(kind, self._me, now, VICTIMS_MAX)
+            for candidate in self._loads.candidates_in_contact(kind, now, VICTIMS_MAX)
             if candidate.node != self._me
         ]
         queues = [*workers, *self._loads.private_queues(VICTIMS_MAX, now)]

@@ -7,10 +7,10 @@ each node until something changes.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Iterator, Sequence
+from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cache, partial
-from itertools import islice
+from itertools import islice, takewhile
 from typing import NamedTuple, TypeAlias
 
 import numpy as np
@@ -337,6 +337,8 @@ class LoadTable:
 
     def trip_ns(self, node: NodeId, now: Instant) -> Duration:
         """Return the one-way delay to a node, or 0 if no route is known."""
+        if node == self._me:
+            return 0
         trip_ns: Duration = self._router.delays_from(self._me, now).get(node, 0)
         return trip_ns
 
@@ -436,6 +438,13 @@ class LoadTable:
         self._set_delays(self._delays_for(kind, sink, now))
         return list(islice(self._able(now), count or self._count(now)))
 
+    def candidates_in_contact(self, kind: str, now: Instant, count: int) -> list[Candidate]:
+        """Return up to `count` of the `candidates`, without assessing any that is behind a gap."""
+        delays = self._delays_for(kind, self._me, now)
+        self._set_delays(delays)
+        near = takewhile(lambda node: not PLACEMENT.is_gap(delays.to[node]), self._nearest)
+        return list(islice(self._able(now, near), count))
+
     def named_candidates(
         self, nodes: Collection[NodeId], kind: str, sink: NodeId, now: Instant
     ) -> list[Candidate]:
@@ -486,7 +495,7 @@ class LoadTable:
             self._assessed_before = self._assessed if lasts else {}
             self._assessed = {}
 
-    def _able(self, now: Instant, nodes: list[NodeId] | None = None) -> Iterator[Candidate]:
+    def _able(self, now: Instant, nodes: Iterable[NodeId] | None = None) -> Iterator[Candidate]:
         """Yield those of `nodes` that can be given work; by default of all nodes, nearest first."""
         assessed = self._assessed
         suspects = self._router.directory.suspects
