@@ -147,6 +147,8 @@ class Duty:
     fetch_code: str = ""
     """The reason why a fetch of the program has last failed, or "" if none has."""
     report_at: Instant | None = None
+    fresh_until: Instant = 0
+    """Time until which a new link repeats no report, because the last one is waiting for it."""
     start_at: Instant | None = None
     tries: int = 0
     """Number of consecutive reports after which the origin has collected nothing."""
@@ -256,7 +258,7 @@ class StandingMember:
                 duty.unfetched.add(cid)
                 duty.fetch_code = event.code
                 duty.report_at = duty.report_at or now + START_RETRY_NS
-            case LinkReady() if duty.report_at is not None:
+            case LinkReady() if duty.report_at is not None and now >= duty.fresh_until:
                 duty.report_at = now
                 duty.tries = 0
             case TrustRevoked() if self._trust.is_revoked(duty.row.origin):
@@ -542,6 +544,8 @@ class StandingMember:
         wanted = [BlobWanted(cid, row.origin, patience_ns) for cid in sorted(duty.unfetched)]
         duty.unfetched.clear()
         duty.report_at = answer_due(sent, now) if duty.uncollected else None
+        if self._router.predict(self._me, row.origin, now) is not None:
+            duty.fresh_until = now + self._pace.stretch(PROMPT.limit_ns)
         return [sent, *wanted]
 
     def _state(self, duty: Duty) -> str:

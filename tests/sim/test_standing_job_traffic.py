@@ -1,0 +1,49 @@
+"""Tests that a standing job's member sends no needless reports and beacons."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.core import Event, PayloadArrived, StatementAccepted
+from meshd.scheduler.jobs.scheduler import Scheduler
+from protocols.record import Beacon
+from protocols.standing import ORDER_PORT, OUTCOME_PORT
+from protocols.types import Instant
+from tests.sim.test_standing_jobs import files, publish, running, until
+
+
+def watch(monkeypatch: pytest.MonkeyPatch) -> list[Event]:
+    """Return a list that collects the events that all schedulers handle from now on."""
+    events: list[Event] = []
+    handle = Scheduler.handle
+
+    def record(self: Scheduler, event: Event, now: Instant) -> object:
+        events.append(event)
+        return handle(self, event, now)
+
+    monkeypatch.setattr(Scheduler, "handle", record)
+    return events
+
+
+def test_a_report_that_waits_for_its_link_is_sent_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = running()
+    publish(world, "images/a")
+    until(world, 104)
+    events = watch(monkeypatch)
+    until(world, 106)
+    ports = [event.port for event in events if isinstance(event, PayloadArrived)]
+    unasked = ports[: ports.index(ORDER_PORT)]  # Each of the origin's orders gets a report too.
+    assert unasked.count(OUTCOME_PORT) == 1
+    assert files(world) == ["images/a"]
+
+
+def test_a_run_that_starts_at_once_is_never_published_as_queued(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = running()
+    events = watch(monkeypatch)
+    publish(world, "images/a")
+    until(world, 21)
+    bodies = [event.body for event in events if isinstance(event, StatementAccepted)]
+    loads = [(body.running, body.queued) for body in bodies if isinstance(body, Beacon)]
+    assert loads == [(1, 0), (0, 0)]
