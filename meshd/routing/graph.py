@@ -131,7 +131,10 @@ def excerpt_at(plan: ContactPlan, graph: ContactMultigraph, at: Instant) -> Grap
         end = plan.begin.item(beyond) if beyond < plan.n_contacts else int(FAR)
         excerpt = GraphExcerpt(graph_between(graph, start, end), end)
         _remember(by_row, row, excerpt)
-    return GraphExcerpt(excerpt.graph._replace(knots=graph.knots, shift=graph.shift), excerpt.end)
+    if excerpt.graph.knots is not graph.knots or excerpt.graph.shift != graph.shift:
+        prepared = excerpt.graph._replace(knots=graph.knots, shift=graph.shift)
+        excerpt = by_row[row] = GraphExcerpt(prepared, excerpt.end)
+    return excerpt
 
 
 def graph_between(graph: ContactMultigraph, start: Instant, end: Instant) -> ContactMultigraph:

@@ -206,9 +206,9 @@ class PlanRouter(Router):
 
     def _search(self, target: int, start: Instant, dead: DeadLinks, size_bytes: int) -> RouteStart:
         here = self.node_index.vertex[self._me]
-        tree = earliest_arrival_at(
-            self.corrected_plan, here, start, self._without(dead), target, size_bytes
-        )
+        # Without lasers, a route has a few hops and often waits, so the bounds of A* do not pay.
+        search = earliest_arrival_at if self.has_lasers else earliest_arrival
+        tree = search(self.corrected_plan, here, start, self._without(dead), target, size_bytes)
         return tree.first_hop(target), tree.arrival(target)
 
     def _without(self, dead: DeadLinks) -> Overlay:

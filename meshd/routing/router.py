@@ -452,6 +452,12 @@ class Router(ABC):
         """The time after which no contact is known, or None if predictions have no such limit."""
         return None if self.plan is None else self.plan.end
 
+    @property
+    def has_lasers(self) -> bool:
+        """Whether satellites may link to each other, which only the link policy `none` forbids."""
+        _, policy_code = self.plan_ids
+        return not policy_code.startswith("none;")
+
     def is_mine(self, destination: NodeId) -> bool:
         """Return whether packets with this destination are delivered at this node."""
         return destination == self._me

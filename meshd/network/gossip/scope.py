@@ -81,8 +81,7 @@ def _relays_beacon(router: Router, author: NodeId, peer: NodeId, is_near: bool) 
     over every link in vain. A station passes the beacons of its own satellites to the other
     stations, and spends no uplink on any beacon but its own.
     """
-    _, policy_code = router.plan_ids
-    if not policy_code.startswith("none;"):
+    if router.has_lasers:
         return True
     is_ground = router.geometry.is_ground
     site_of = router.directory.site
