@@ -192,6 +192,8 @@ class NodeMesh:
             world.run_until(world.now)
         world.settle()
         world.count_packets()
+        if world.checker:
+            world.checker.audit(world)
 
     async def outcome(self) -> Outcome:
         world = self.world

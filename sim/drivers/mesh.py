@@ -70,7 +70,8 @@ class Mesh(Protocol):
         """Bring the mesh's state up to date at the end of a run, and check it.
 
         Raises:
-            Violation: If a packet has vanished without an explanation.
+            Violation: If a packet has vanished without an explanation, or if the final state of a
+                simulated node violates an invariant.
         """
         ...
 

@@ -83,15 +83,23 @@ class ResourceBounds(Invariant):
                 readers = (*readers, _fetches)
             else:
                 self._unread[host.index] = BLOBS
-        for usage_of in readers:
-            for name, amount, bound in usage_of(node):
-                if not 0 <= amount <= bound:
-                    require(
-                        False, "every queue and table is within its limit", host.name, name, amount
-                    )
+        _check_limits(host, readers)
         host.handled += 1
         if host.handled % SUM_CHECK_EVERY == 0:
             check_running_sums(host)
+
+    def audit(self, host: Host, step: Step) -> None:
+        readers = _readers_of(step.parts)
+        _check_limits(host, (*readers, _fetches) if host.running.blobs.fetches() else readers)
+        check_running_sums(host)
+
+
+def _check_limits(host: Host, readers: tuple[Reader, ...]) -> None:
+    node = host.running
+    for usage_of in readers:
+        for name, amount, bound in usage_of(node):
+            if not 0 <= amount <= bound:
+                require(False, "every queue and table is within its limit", host.name, name, amount)
 
 
 @cache

@@ -117,6 +117,12 @@ class WorkWatch:
         self._jobs = JobTable[ActiveJob](lambda job: job.has_ended and job.state is JobState.ENDED)
         self._replicas = JobTable[ReplicatedJob](lambda replica: replica.raft.is_job_ended)
 
+    def all_work(self, scheduler: Scheduler) -> Work:
+        """Return every job and every replica of the node, whether it has ended or not."""
+        jobs = scheduler.coordinator.store.jobs
+        replicas = scheduler.replicator.replicas
+        return Work(*self._jobs.select(jobs, jobs), self._replicas.select(replicas, replicas)[0])
+
     def after_event(self, scheduler: Scheduler, effects: Sequence[Effect]) -> Work | None:
         """Return what is to be checked after an event, or None if the node has no work at all."""
         jobs = scheduler.coordinator.store.jobs

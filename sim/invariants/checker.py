@@ -267,6 +267,22 @@ class InvariantChecker:
             if isinstance(invariant, DetectorAccuracy):
                 invariant.on_link_failed(host.id, peer, self._now)
 
+    def audit(self, simulator: Simulator) -> None:
+        """Reread all state machines and jobs of every running node. Call this at the end of a run.
+
+        After an event, ended jobs and machines that it did not reach are read only in turn, so a
+        change that a node has not reported may still be unread when its events stop.
+        """
+        now = simulator.now
+        for index in self._lives:
+            host = simulator.hosts_by_index[index]
+            if host.node is None:
+                continue
+            work = self._watches[index].all_work(host.node.scheduler)
+            step = Step(TimerFired(), None, (), (), ALL_PARTS, work, host.local_time(now), now)
+            for invariant in self._invariants:
+                invariant.audit(host, step)
+
     def check_liveness(self, simulator: Simulator, recorder: OutcomeRecorder) -> None:
         """Check that the mesh has recovered from all faults, and raise `Violation` otherwise."""
         for invariant in self._invariants:

@@ -91,6 +91,14 @@ class Invariant:
     def after_event(self, host: Host, step: Step) -> None:
         """Check a node after it has handled an event."""
 
+    def audit(self, host: Host, step: Step) -> None:
+        """Check a node's state between events. `step` has all machines and jobs, and no effects.
+
+        By default this repeats `after_event` if a state machine or `Work` is among the triggers.
+        """
+        if any(each is Work or isinstance(each, Part) for each in self.triggers):
+            self.after_event(host, step)
+
     def on_effect(self, host: Host, effect: Effect) -> None:
         """Check an effect as it is executed, when all rows written before it are on disk."""
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -11,9 +13,14 @@ from sample_worlds import cabled, submit
 from meshd.network.letters import mailbox
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.types import SECOND, JobId
+from sim.drivers.discrete_event import NodeMesh, run_mesh
+from sim.drivers.mesh import Mesh
+from sim.drivers.scenario_runner import ScenarioRunner
 from sim.invariants.changes import ENDED_PER_EVENT, SMALL_TABLE, JobTable, key_changes
 from sim.invariants.checker import AUDIT_EVERY, Violation
+from sim.scenario.topology import build_topology
 from sim.world import World
+from tests.sim.modes.drawn_traffic import scenario_with
 
 
 class CountingTable(dict[int, None]):
@@ -102,3 +109,41 @@ def test_limit_of_a_machine_that_no_event_reaches_is_checked_by_the_audit(
         world.send("a", "b")  # Sending reaches only the forwarder.
     with pytest.raises(Violation, match="within its limit: a, streams"):
         world.run_for(0)
+
+
+def run_with_last_change(change: Callable[[World], None]) -> None:
+    """Run a scenario with many short jobs, and change its nodes after their last event."""
+    jobs = {"from": "a", "to": "a", "shards": 1, "estimate_s": 0.1, "at": "1s", "rate_hz": 4.0}
+    keys = {"members": ["a", "b"], "contacts": [], "cables": [{"between": ["a", "b"]}]}
+    keys_of_jobs = {"jobs": [jobs | {"count": 3 * ENDED_PER_EVENT}], "duration": "8s"}
+    scenario = scenario_with(keys | keys_of_jobs)
+    topology = build_topology(scenario, Path())
+
+    async def body(mesh: Mesh) -> None:
+        assert isinstance(mesh, NodeMesh)
+        runner = ScenarioRunner(scenario, topology, mesh)
+        await runner.run_until(scenario.end)
+        change(mesh.world)
+        await runner.run_to_end()
+
+    run_mesh(scenario, topology, 1, body)
+
+
+def test_final_audit_passes_a_run_that_nobody_has_changed() -> None:
+    run_with_last_change(lambda world: None)
+
+
+@pytest.mark.parametrize("number", [0, -1])
+def test_final_audit_finds_an_unreported_change_of_an_ended_job(number: int) -> None:
+    def change(world: World) -> None:
+        job = list(world.node("a").scheduler.coordinator.store.jobs.values())[number]
+        assert job.row.status is JobStatus.COMPLETED
+        job.row = replace(job.row, status=JobStatus.FAILED)
+
+    with pytest.raises(Violation, match="final status never changes"):
+        run_with_last_change(change)
+
+
+def test_final_audit_finds_an_exceeded_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(Violation, match="within its limit: a, streams"):
+        run_with_last_change(lambda world: monkeypatch.setattr(mailbox, "STREAMS_MAX", -1))
