@@ -17,7 +17,7 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from tests.bench import quiet_news
+from tests.bench import quiet_jobs, quiet_news
 from tests.bench.measure import ROOT
 from tests.released.mixed_mesh import LATEST, released_tree
 
@@ -51,6 +51,12 @@ DELAYS = {
 SEEDS = range(1, 4)
 """The seeds of `quiet_news`, each of which has six trials of each kind."""
 
+JOB_TIMES = {"job_mean_s": "mean", "job_median_s": "median", "job_max_s": "longest"}
+"""The label of each metric of `quiet_jobs`."""
+
+SAME_START = f"--set=node.start_charge={1 - 3 * (40 / 60) / 0.95 / 20}"
+"""The charge with which release 0.4.0 starts every `odc`: 20 kWh, less 40 minutes of its bus."""
+
 
 def _run(tree: Path, *arguments: str) -> tuple[dict[str, Any], float]:
     """Run a scenario with the source in `tree`, and return its metrics and its CPU seconds."""
@@ -75,6 +81,14 @@ def show(console: Console) -> None:
     for metric, label in DELAYS.items():
         old, new = (mean(metrics[metric] for metrics in each) for each in runs)
         _add_row(table, f"{label} (simulated seconds)", old, new)
+    starts = zip(trees, ([], [SAME_START]), strict=True)
+    runs = [
+        [_run(tree, quiet_jobs.__file__, f"--seed={n}", *start)[0] for n in SEEDS]
+        for tree, start in starts
+    ]
+    for metric, label in JOB_TIMES.items():
+        old, new = (mean(metrics[metric] for metrics in each) for each in runs)
+        _add_row(table, f"{label} job when batteries run low (simulated seconds)", old, new)
     console.print(table)
 
 
