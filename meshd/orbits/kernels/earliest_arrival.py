@@ -258,6 +258,8 @@ def _take_contacts(
         to = peer if graph.station[peer] < 0 else absent.size + graph.station[peer]
         known = when[to]
         begin = begins[arc]
+        if begin > now and begin > _last(graph, corrections, query, when):
+            break  # arcs are sorted by their start, so the rest begin after the target is reached
         if known <= now or begin >= known:
             continue  # most peers are settled, so avoid loading the rest of the contact
         depart = max(begin, now)
