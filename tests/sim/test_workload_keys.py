@@ -142,6 +142,22 @@ def test_a_transfer_arrives_with_its_last_byte(tmp_path: Path, driver: Any):
     assert driver == "real" or 3 < outcome.measured["took_s"] < 3.3
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("rates_bps", [(2e6,), (100e6, 2e6)])
+def test_a_transfer_that_queues_for_long_is_sent_once(tmp_path: Path, rates_bps: tuple[float, ...]):
+    """10 MB take 40 s at 2 Mb/s, which is four times the wait for a letter's receipt."""
+    members = list("abc"[: len(rates_bps) + 1])
+    hops = zip(pairwise(members), rates_bps, strict=True)
+    cables = [{"between": list(ends), "rate_bps": rate_bps} for ends, rate_bps in hops]
+    body = f"""
+        await mesh.run_until(4)
+        name = await mesh.transfer("a", "{members[-1]}", 10_000_000)
+        await mesh.run_for(42)
+        mesh.claim((await mesh.letter(name)).state == "ok", "it takes at most 5% over the ideal")
+    """
+    run(tmp_path, body, members=members, contacts=[], cables=cables, duration="46s")
+
+
 def test_a_transfer_fails_if_a_part_expires(tmp_path: Path):
     body = """
         await mesh.run_until(2)

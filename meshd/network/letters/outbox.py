@@ -202,6 +202,7 @@ class LetterOutbox:
         if sending is None or sending.posted.destination != source:
             return []
         if receipt.code == "ok":
+            self._extend_waits_behind(sending, now)
             return self._settle(sending, "ok")
         effects = self._retry_later(sending, now)
         if self.refusals.get(receipt.letter) != receipt.code:
@@ -213,6 +214,23 @@ class LetterOutbox:
                 )
             )
         return effects
+
+    def _extend_waits_behind(self, delivered: LetterInTransit, now: Instant) -> None:
+        """Restart the timers of the later letters to a node that has just acknowledged one.
+
+        They may be queued behind it, so their receipts are not overdue yet. TCP does the same
+        (RFC 6298, rule 5.3). A timer is restarted only once half of it has run, which spares a
+        short burst the work. A lost letter is not held back by the receipts of later ones.
+        """
+        wait_ns = self._pace.stretch(RECEIPT_BACKOFF.delay_ns(0))
+        for sending in reversed(self._sending.values()):
+            if sending is delivered:
+                return
+            letter = sending.posted.letter
+            is_behind = sending.posted.destination == delivered.posted.destination
+            if is_behind and sending.packet is not None and sending.wake_at < now + wait_ns // 2:
+                wake_at = max(sending.wake_at, min(now + wait_ns, letter.expires_at))
+                self._sending[letter.id] = replace(sending, wake_at=wake_at)
 
     def on_packet_lost(self, event: PayloadLost, now: Instant) -> list[Effect]:
         """Schedule the retransmission of a letter whose current packet was reported lost."""

@@ -470,3 +470,14 @@ def test_two_letters_with_one_id_and_gaps_out_of_order_do_no_harm() -> None:
     assert box.next_deadline() == T0 + 9
     box.wake(T0 + 9)
     assert box.take(1) and box.take(2) and box.usage().letters == 0
+
+
+def test_a_receipt_restarts_the_timers_of_later_letters_but_not_of_earlier_ones() -> None:
+    a = LetterNode(A)
+    b = LetterNode(B)
+    _, (offer,), _ = (a.post(name) for name in ("lost", "delivered", "queued"))
+    (receipt,) = b.get(offer, A)
+    a.get(receipt, B, T0 + 9 * SECOND)
+    for name, after_s in (("lost", 10), ("queued", 19)):
+        at, (again,) = a.wake()
+        assert (letter_of(again).id, at) == (name, T0 + after_s * SECOND)
