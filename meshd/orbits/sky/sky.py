@@ -8,11 +8,12 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from functools import lru_cache
-from typing import Literal, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias
 
 import numpy as np
 
 from meshd.base.names import fold, not_found
+from meshd.orbits.sky.booked_passes import BookedPasses
 from meshd.orbits.sky.elements import Catalog, Elements
 from meshd.orbits.sky.ephemeris_identity import id_in
 from meshd.orbits.sky.formats.constellation_code import code_of
@@ -30,7 +31,7 @@ from meshd.orbits.sky.stations import (
     to_inertial,
     zenith,
 )
-from meshd.orbits.sky.tables import Tables
+from meshd.orbits.sky.tables import Segment, Tables
 from meshd.orbits.sky.timescale import FloatArray, IntArray
 from meshd.orbits.sky.walker import SATELLITES_MAX, Shell, check_shell
 from protocols.errors import InputError
@@ -40,6 +41,15 @@ Kind: TypeAlias = Literal["satellite", "ground"]
 
 NAMES_STORED_MAX = 120_000
 """Maximum number of satellites in Walker shells whose names are stored rather than computed."""
+
+
+class KeptPair(NamedTuple):
+    """Two satellites, by index with a < b, that were linked when a version took effect."""
+
+    a: int
+    b: int
+    since: Instant
+    """The instant at which that version took effect."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +64,7 @@ class Sky:
     """The name of each site: a tuple, or a `SiteList` above `NAMES_STORED_MAX` satellites."""
     kinds: Sequence[Kind] = field(compare=False)
     digest: str
-    """A SHA-256 hash (hex) of the orbits, fixed links and stations.
+    """A SHA-256 hash (hex) of the orbits, fixed links, stations, bookings and kept pairs.
 
     Nodes with equal digests give sites the same indices and compute the same positions.
     """
@@ -68,6 +78,10 @@ class Sky:
     """Site indices by normalised name. Satellites of Walker shells are not listed."""
     _content: str = field(repr=False, compare=False)
     """The text that describes the satellites and fixed links in the input of `digest`."""
+    booked: BookedPasses = field(default=BookedPasses(), repr=False, compare=False)
+    """The stations that link only during booked passes, and those passes."""
+    kept_pairs: tuple[KeptPair, ...] = field(default=(), repr=False, compare=False)
+    """The sorted laser pairs that a link policy should keep while they remain feasible."""
 
     @property
     def n_sites(self) -> int:
@@ -90,8 +104,17 @@ class Sky:
     @property
     def aliases(self) -> Mapping[str, str]:
         """The name of each satellite with an ephemeris, by its folded ids and names."""
+        return self._tables.aliases if self._tables else {}
+
+    @property
+    def segments(self) -> tuple[Segment, ...]:
+        """The segments of all ephemerides, in the order of their satellites."""
+        return self._tables.segments if self._tables else ()
+
+    @property
+    def _tables(self) -> Tables | None:
         last = self.satellites.parts[-1] if isinstance(self.satellites, Joined) else self.satellites
-        return last.aliases if isinstance(last, Tables) else {}
+        return last if isinstance(last, Tables) else None
 
     @property
     def _sgp4(self) -> Sgp4 | None:
@@ -119,6 +142,11 @@ class Sky:
         if site is None:
             raise not_found("unknown-site", "site", name, self.suggested_names())
         return site
+
+    def has_satellite(self, name: str) -> bool:
+        """Return whether a satellite has this name, ignoring case and accents."""
+        site = _find(fold(name), self._index, self.shells)
+        return site is not None and site < self.n_satellites
 
     def _by_alias(self, text: str) -> int | None:
         """Return the one satellite with this number, designator or name from another source."""
@@ -175,7 +203,18 @@ class Sky:
     def with_stations(self, stations: Sequence[GroundStation]) -> Sky:
         """Return a copy with the same satellites and with `stations` replacing the stations."""
         names = None if isinstance(self.names, SiteList) else self.names[: self.n_satellites]
-        return _sky(self.satellites, names, stations, self.shells, self._content, self.wiring)
+        sky = _sky(self.satellites, names, stations, self.shells, self._content, self.wiring)
+        return sky.with_links(self.booked, self.kept_pairs)
+
+    def with_links(self, booked: BookedPasses, kept_pairs: tuple[KeptPair, ...]) -> Sky:
+        """Return a copy with these booked passes and kept laser pairs, and a new digest."""
+        text = self._content + _stations_digest_text(self.stations)
+        if booked.stations:
+            text += f"booked {booked.stations!r} {[*map(tuple, booked.passes)]!r}\n"
+        if kept_pairs:
+            text += f"kept {[*map(tuple, kept_pairs)]!r}\n"
+        digest = hashlib.sha256(text.encode()).hexdigest()
+        return replace(self, digest=digest, booked=booked, kept_pairs=kept_pairs)
 
     def with_elements(self, satellite: int, elements: Elements) -> Sky:
         """Return a copy with new elements for one satellite. See `with_newer` for errors."""
@@ -197,10 +236,8 @@ class Sky:
         if isinstance(self.satellites, Joined):
             changed = Joined((after, *self.satellites.parts[1:]))
         content = self._content.replace(before.digest(), after.digest())
-        digest = hashlib.sha256(
-            (content + _stations_digest_text(self.stations)).encode()
-        ).hexdigest()
-        return replace(self, satellites=changed, digest=digest, _content=content)
+        sky = replace(self, satellites=changed, _content=content)
+        return sky.with_links(self.booked, self.kept_pairs)
 
 
 def sky_from_preset(name_or_code: str, stations: Sequence[GroundStation] = ()) -> Sky:

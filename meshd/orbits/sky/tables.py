@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
 
 import numpy as np
@@ -81,6 +81,8 @@ class Tables:
     """A SHA-256 hash (hex) of all segments."""
     motions: tuple[Motion, ...] = field(repr=False, compare=False)
     nodes: InterpolationNodes = field(repr=False, compare=False)
+    segments: tuple[Segment, ...] = field(default=(), repr=False, compare=False)
+    """The segments in the order of `names`. Their arrays are views of those in `nodes`."""
     aliases: Mapping[str, str] = field(default_factory=dict, repr=False, compare=False)
     """The name of the satellite for each folded catalogue number, designator and other name."""
 
@@ -109,7 +111,12 @@ class Tables:
         longest = [max(g, key=lambda s: s.finish - s.begin) for g in by_name.values()]
         motions = tuple(motion_of(segment) for segment in longest)
         nodes = _nodes(ordered, sizes, [len(g) for g in by_name.values()])
-        return cls(names, digest, motions, nodes)
+        spans = map(slice, nodes.first, nodes.first[1:])
+        views = (
+            replace(segment, instants=nodes.instants[span], states=nodes.states[span])
+            for segment, span in zip(ordered, spans, strict=True)
+        )
+        return cls(names, digest, motions, nodes, tuple(views))
 
     @property
     def count(self) -> int:

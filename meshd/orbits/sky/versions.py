@@ -1,0 +1,169 @@
+"""Applies the published versions of the sky to the constellation that a node was started with.
+
+A version is a set of changes that take effect at one instant. Versions apply in the order of that
+instant, then of their publication, then of their author, and the last change with each key wins.
+The result therefore depends on which versions a node holds, and not on the order of their arrival.
+It lists its sites in a canonical order, so nodes that were started with different catalogues agree
+once the versions cover their differences.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from meshd.base.names import fold
+from meshd.orbits.sky.booked_passes import BookedPasses
+from meshd.orbits.sky.changes import (
+    BookingChange,
+    BookingRule,
+    ChangeKey,
+    KeptLasers,
+    NewElements,
+    NewEphemeris,
+    NewStation,
+    Retirement,
+    SkyChange,
+)
+from meshd.orbits.sky.elements import Elements
+from meshd.orbits.sky.ephemeris_identity import ids_of
+from meshd.orbits.sky.propagate import Sgp4
+from meshd.orbits.sky.rules import NO_NUMBER
+from meshd.orbits.sky.sky import KeptPair, Sky, sky_from_parts
+from meshd.orbits.sky.stations import GroundStation
+from meshd.orbits.sky.tables import Segment, Tables
+from protocols.types import Instant
+
+
+@dataclass(frozen=True, slots=True)
+class SkyVersion:
+    """The changes that one author has published for one instant."""
+
+    at: Instant
+    issued_at: Instant
+    author: str
+    number: int
+    changes: tuple[SkyChange, ...] = field(repr=False, compare=False)
+    """The changes, without those that the author has no authority for."""
+
+    @property
+    def order(self) -> tuple[Instant, Instant, str, int]:
+        """The key by which versions are applied."""
+        return self.at, self.issued_at, self.author, self.number
+
+
+_Winners = Mapping[ChangeKey, tuple[SkyChange, SkyVersion]]
+
+
+def changes_in_effect(versions: Iterable[SkyVersion], at: Instant) -> _Winners:
+    """Return the change that holds for each key at an instant, with the version that made it.
+
+    A version that was already pending when a site's retirement was published does not bring the
+    site back.
+    """
+    winners: dict[ChangeKey, tuple[SkyChange, SkyVersion]] = {}
+    for version in sorted((each for each in versions if each.at <= at), key=lambda v: v.order):
+        for change in version.changes:
+            key = change.key
+            last, by = winners.get(key, (None, version))
+            if not (isinstance(last, Retirement) and by.issued_at > version.issued_at):
+                winners[key] = change, version
+    return winners
+
+
+def sky_with_versions(sky: Sky, versions: Sequence[SkyVersion], at: Instant) -> Sky:
+    """Return a constellation with the versions applied that are in effect at an instant.
+
+    Versions come from other nodes, so this never fails. The satellites of Walker shells and of
+    Hypatia's folders do not change, and neither does a sky that would be left without any.
+    """
+    winners = changes_in_effect(versions, at)
+    if not winners:
+        return sky
+    sites = {str(key[1]): change for key, (change, _) in winners.items() if key[0] == "site"}
+    changed = _with_satellites(sky, sites) if has_own_satellites(sky) else sky
+    changed = changed.with_stations(_stations(sky.stations, changed, sites))
+    return changed.with_links(_booked(changed, winners), _kept_pairs(changed, winners))
+
+
+def has_own_satellites(sky: Sky) -> bool:
+    """Return whether each satellite has an orbit of its own, so that a version can change it."""
+    return not sky.shells and sky.wiring is None
+
+
+def _with_satellites(sky: Sky, sites: Mapping[str, SkyChange]) -> Sky:
+    """Return the satellites after some changes of sites, by folded name, without any station."""
+    new_sets = [each.elements for each in sites.values() if isinstance(each, NewElements)]
+    new_tables = [each for each in sites.values() if isinstance(each, NewEphemeris)]
+    is_touched = not sites.keys().isdisjoint(map(fold, sky.names[: sky.n_satellites]))
+    if not (new_sets or new_tables or is_touched):
+        return sky
+    # A catalogue may have renamed a satellite that the versions know by its first name.
+    numbers = {str(each.norad_id) for each in new_sets if each.norad_id not in NO_NUMBER}
+    numbers.update(alias for each in new_tables for alias in each.aliases if alias.isdigit())
+    histories: list[tuple[Elements, ...]] = [(each,) for each in new_sets]
+    for site, last in enumerate(sky.elements):
+        name = sky.names[site]
+        if fold(name) not in sites and numbers.isdisjoint(ids_of(last.norad_id, "")):
+            sets = sky.history.get(site, (last,))
+            histories.append(tuple(replace(each, name=name) for each in sets))
+    histories.sort(key=lambda sets: _identity(sets[-1]))
+    tables = _tables(sky, new_tables, lambda name: fold(name) not in sites)
+    if not histories and tables is None:
+        return sky
+    return sky_from_parts(Sgp4.of_histories(histories) if histories else None, tables)
+
+
+def _identity(elements: Elements) -> tuple[int, str, str]:
+    """Return the key by which satellites with elements are ordered, as when files are read."""
+    number = 0 if elements.norad_id in NO_NUMBER else elements.norad_id
+    return number, elements.object_id, fold(elements.name)
+
+
+def _tables(sky: Sky, new: Sequence[NewEphemeris], is_kept: Callable[[str], bool]) -> Tables | None:
+    """Return the new ephemerides together with those of `sky` that are kept, or None for none."""
+    segments: list[Segment] = [each for each in sky.segments if is_kept(each.name)]
+    segments += [segment for each in new for segment in each.segments()]
+    segments.sort(key=lambda each: (fold(each.name), each.begin, each.digest))
+    aliases = {alias: name for alias, name in sky.aliases.items() if is_kept(name)}
+    aliases |= {alias: each.name for each in new for alias in each.aliases}
+    return replace(Tables.of(segments), aliases=aliases) if segments else None
+
+
+def _stations(
+    before: Sequence[GroundStation], sky: Sky, sites: Mapping[str, SkyChange]
+) -> list[GroundStation]:
+    """Return the stations after some changes of sites, sorted, without namesakes of satellites."""
+    stations = [each for each in before if fold(each.name) not in sites]
+    stations += [each.station for each in sites.values() if isinstance(each, NewStation)]
+    free = (each for each in stations if not sky.has_satellite(each.name))
+    return sorted(free, key=lambda each: fold(each.name))
+
+
+def _booked(sky: Sky, winners: _Winners) -> BookedPasses:
+    """Return the bookings between sites that the sky has, at stations that are booked only."""
+    changes = [change for change, _ in winners.values()]
+    present = {station.name for station in sky.stations}
+    rules = (each for each in changes if isinstance(each, BookingRule) and each.is_booked_only)
+    stations = present.intersection(rule.site for rule in rules)
+    passes = (
+        each.booking
+        for each in changes
+        if isinstance(each, BookingChange) and each.is_booked and each.site in stations
+        if sky.has_satellite(each.booking.satellite)
+    )
+    return BookedPasses(tuple(sorted(stations)), tuple(sorted(passes)))
+
+
+def _kept_pairs(sky: Sky, winners: _Winners) -> tuple[KeptPair, ...]:
+    """Return the sorted laser pairs that versions have carried over, of satellites that remain."""
+    kept = [(each, by.at) for each, by in winners.values() if isinstance(each, KeptLasers)]
+    names = sky.names[: sky.n_satellites] if kept else ()
+    index = {name: site for site, name in enumerate(names)}
+    since: dict[tuple[int, int], Instant] = {}
+    for change, at in kept:
+        for peer in change.peers:
+            if change.site in index and peer in index and peer != change.site:
+                a, b = sorted((index[change.site], index[peer]))
+                since[a, b] = max(at, since.get((a, b), at))
+    return tuple(KeptPair(a, b, at) for (a, b), at in sorted(since.items()))
