@@ -19,7 +19,7 @@ from meshd.orbits.sky.booked_passes import BookedPass
 from meshd.orbits.sky.elements import Elements, check_elements
 from meshd.orbits.sky.stations import GroundStation, check_station
 from meshd.orbits.sky.tables import Method, Segment, check_table
-from protocols.bounds import Name, Nanoseconds
+from protocols.bounds import Count, Name, Nanoseconds
 from protocols.errors import MALFORMED, InputError
 from protocols.sky import VERSION_BYTES_MAX
 from protocols.types import Instant
@@ -166,9 +166,30 @@ class KeptLasers(msgspec.Struct, frozen=True, array_like=True, tag="lasers"):
         return "lasers", fold(self.site)
 
 
-SkyChange: TypeAlias = (
+PlainChange: TypeAlias = (
     NewElements | NewEphemeris | NewStation | Retirement | BookingChange | BookingRule | KeptLasers
 )
+"""Any change that takes effect together with the version that contains it."""
+
+
+class MergedChange(msgspec.Struct, frozen=True, array_like=True, tag="merged"):
+    """A change of an earlier version, which keeps its place in the order of all changes."""
+
+    change: PlainChange
+    at: Nanoseconds
+    issued_at: Nanoseconds
+    number: Count
+
+    @property
+    def site(self) -> str:
+        return self.change.site
+
+    @property
+    def key(self) -> ChangeKey:
+        return self.change.key
+
+
+SkyChange: TypeAlias = PlainChange | MergedChange
 """Any change that a version of the sky can contain."""
 
 _decoder = msgspec.msgpack.Decoder(tuple[SkyChange, ...])
@@ -214,6 +235,8 @@ def _check(change: SkyChange) -> None:
     if not fold(change.site) or len(change.site) > 128:
         raise ValueError(f"{change.site[:128]!r} cannot be the name of a site")
     match change:
+        case MergedChange():
+            _check(change.change)
         case NewElements(elements=elements):
             _check_times(elements.epoch)
             check_elements(elements)

@@ -9,7 +9,7 @@ once the versions cover their differences.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from meshd.base.names import fold
@@ -19,9 +19,11 @@ from meshd.orbits.sky.changes import (
     BookingRule,
     ChangeKey,
     KeptLasers,
+    MergedChange,
     NewElements,
     NewEphemeris,
     NewStation,
+    PlainChange,
     Retirement,
     SkyChange,
 )
@@ -32,7 +34,10 @@ from meshd.orbits.sky.rules import NO_NUMBER
 from meshd.orbits.sky.sky import KeptPair, Sky, sky_from_parts
 from meshd.orbits.sky.stations import GroundStation
 from meshd.orbits.sky.tables import Segment, Tables
-from protocols.types import Instant
+from protocols.types import HOUR, Instant
+
+BOOKINGS_KEPT_NS = 24 * HOUR
+"""Time after its end from which a version that takes effect removes a booking from the sky."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,8 +56,18 @@ class SkyVersion:
         """The key by which versions are applied."""
         return self.at, self.issued_at, self.author, self.number
 
+    def origins(self) -> Iterator[tuple[PlainChange, SkyVersion]]:
+        """Yield each change with the version that first made it, which differs after a merge."""
+        for change in self.changes:
+            if isinstance(change, MergedChange):
+                at = min(change.at, self.at)
+                issued_at = min(change.issued_at, self.issued_at)
+                yield change.change, SkyVersion(at, issued_at, self.author, change.number, ())
+            else:
+                yield change, self
 
-_Winners = Mapping[ChangeKey, tuple[SkyChange, SkyVersion]]
+
+_Winners = Mapping[ChangeKey, tuple[PlainChange, SkyVersion]]
 
 
 def changes_in_effect(versions: Iterable[SkyVersion], at: Instant) -> _Winners:
@@ -61,13 +76,13 @@ def changes_in_effect(versions: Iterable[SkyVersion], at: Instant) -> _Winners:
     A version that was already pending when a site's retirement was published does not bring the
     site back.
     """
-    winners: dict[ChangeKey, tuple[SkyChange, SkyVersion]] = {}
-    for version in sorted((each for each in versions if each.at <= at), key=lambda v: v.order):
-        for change in version.changes:
-            key = change.key
-            last, by = winners.get(key, (None, version))
-            if not (isinstance(last, Retirement) and by.issued_at > version.issued_at):
-                winners[key] = change, version
+    made = [pair for each in versions if each.at <= at for pair in each.origins()]
+    winners: dict[ChangeKey, tuple[PlainChange, SkyVersion]] = {}
+    for change, version in sorted(made, key=lambda pair: pair[1].order):
+        key = change.key
+        last, by = winners.get(key, (None, version))
+        if not (isinstance(last, Retirement) and by.issued_at > version.issued_at):
+            winners[key] = change, version
     return winners
 
 
@@ -83,7 +98,8 @@ def sky_with_versions(sky: Sky, versions: Sequence[SkyVersion], at: Instant) -> 
     sites = {str(key[1]): change for key, (change, _) in winners.items() if key[0] == "site"}
     changed = _with_satellites(sky, sites) if has_own_satellites(sky) else sky
     changed = changed.with_stations(_stations(sky.stations, changed, sites))
-    return changed.with_links(_booked(changed, winners), _kept_pairs(changed, winners))
+    horizon = max(each.at for each in versions if each.at <= at) - BOOKINGS_KEPT_NS
+    return changed.with_links(_booked(changed, winners, horizon), _kept_pairs(changed, winners))
 
 
 def has_own_satellites(sky: Sky) -> bool:
@@ -140,8 +156,8 @@ def _stations(
     return sorted(free, key=lambda each: fold(each.name))
 
 
-def _booked(sky: Sky, winners: _Winners) -> BookedPasses:
-    """Return the bookings between sites that the sky has, at stations that are booked only."""
+def _booked(sky: Sky, winners: _Winners, horizon: Instant) -> BookedPasses:
+    """Return the bookings that end after `horizon`, at the stations that are booked only."""
     changes = [change for change, _ in winners.values()]
     present = {station.name for station in sky.stations}
     rules = (each for each in changes if isinstance(each, BookingRule) and each.is_booked_only)
@@ -150,7 +166,7 @@ def _booked(sky: Sky, winners: _Winners) -> BookedPasses:
         each.booking
         for each in changes
         if isinstance(each, BookingChange) and each.is_booked and each.site in stations
-        if sky.has_satellite(each.booking.satellite)
+        if each.booking.finish > horizon and sky.has_satellite(each.booking.satellite)
     )
     return BookedPasses(tuple(sorted(stations)), tuple(sorted(passes)))
 
