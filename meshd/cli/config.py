@@ -40,7 +40,7 @@ from protocols.errors import InputError, MeshError
 NOT_REMEMBERED = ("record", "epoch", "speed", "upsets", "access")
 """Flags for experiments, which apply to one start only and are not saved by `meshd up`."""
 
-PATHS = ("catalog", "trust", "certificate", "record", "python")
+PATHS = ("catalog", "bookings", "trust", "certificate", "record", "python")
 """Settings whose values are file paths, which are made absolute before they are saved."""
 
 

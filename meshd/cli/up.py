@@ -71,6 +71,8 @@ SETTINGS: dict[str, Any] = {
     "catalog": "File or folder of orbits to use instead of --constellation: TLE, OMM, OEM or "
     "operators' ephemerides. Can be repeated.",
     "stations": Stations,
+    "bookings": "File of booked passes: a CSV table of station,satellite,start,end in UTC, or an "
+    "ION or HDTN plan. A station with bookings uses no other pass. Can be repeated.",
     "slots": "Number of shards (tasks of jobs) that this node runs at once; 0 runs none. Default: "
     "1.",
     "craft": "Spacecraft whose battery and temperature are simulated: odc (a data centre of 100 "

@@ -17,6 +17,7 @@ from typing import TypeAlias
 import trio
 
 from meshd.core.ports import ClockPort
+from meshd.host.adapters.booking_files import load_bookings
 from meshd.host.adapters.sky_files import load_sky, load_stations
 from meshd.host.adapters.user_files import with_user_functions
 from meshd.host.config import Config
@@ -268,6 +269,9 @@ def plan_source_of(config: Config, *, both_rules: bool = False) -> PlanSource | 
         return PlanSource(loaded.sky, policy_with(loaded.sky, given | {"rules": rules}), loaded)
 
     source = by(given.get("rules", SKY_RULES))
+    if source.loaded and config.bookings:  # no release with earlier rules has bookings
+        loaded = load_bookings(config.bookings, source.loaded, source.policy)
+        return PlanSource(loaded.sky, source.policy, loaded)
     versions = [source]
     for rules in range(SKY_RULES - 1, 0, -1) if both_rules and "rules" not in given else ():
         with suppress(InputError):  # if these rules reject the files, no daemon can be using them

@@ -42,6 +42,7 @@ LISTS = (
     "announce",
     "catalog",
     "stations",
+    "bookings",
     "trust",
     "bootstrap",
     "link",
@@ -92,6 +93,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     stations: tuple[Text, ...] = ()
     """Ground stations, as cities, NAME=LAT,LON,METRES or CSV files. Every node must list the same
     stations in the same order.
+    """
+    bookings: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()
+    """Files of booked passes, as CSV or as ION or HDTN plans. A station with bookings uses no other
+    pass. Every node must have the same bookings.
     """
     satellite: Text = ""
     """The satellite that this node runs on. Cannot be combined with `city`."""
@@ -273,6 +278,9 @@ def load_config(
             "bad-config",
             f"{config.site!r} needs a constellation: add --constellation PRESET or --catalog FILE",
         )
+    if config.bookings and not (config.constellation or config.catalog):
+        message = "bookings need a constellation: add --constellation PRESET or --catalog FILE"
+        raise InputError("bad-config", message)
     return config
 
 

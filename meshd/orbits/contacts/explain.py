@@ -20,6 +20,7 @@ from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
 from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.stations import look_angles_deg, to_fixed
 from meshd.orbits.sky.sun import sun_direction
+from meshd.orbits.sky.timescale import format_time
 from protocols.types import SECOND, Instant
 
 
@@ -58,6 +59,27 @@ class LinkGeometry:
 
     def range_km(self, a: int, b: int) -> float:
         return float(np.linalg.norm(self.positions[b] - self.positions[a]))
+
+    def is_by_booking(self, a: int, b: int) -> bool:
+        """Return whether one of two sites is a satellite, and the other a station with bookings."""
+        sky = self.sky
+        return min(a, b) < sky.n_satellites and sky.names[max(a, b)] in sky.booked.stations
+
+    def why_unbooked(self, a: int, b: int) -> str | None:
+        """Return why bookings keep a satellite and a station apart, or None if they do not."""
+        if not self.is_by_booking(a, b):
+            return None
+        ends = self.sky.names[max(a, b)], self.sky.names[min(a, b)]
+        served = self.sky.booked.served(self.policy.antennas)
+        if any(each[:2] == ends and each.begin <= self.at < each.finish for each in served):
+            return None
+        own = [
+            each for each in self.sky.booked.passes if each[:2] == ends and self.at < each.finish
+        ]
+        if own and own[0].begin <= self.at:
+            return f"booked, but an earlier booking holds the antenna of {ends[0]}"
+        later = f"the next booking begins at {format_time(own[0].begin)}" if own else ""
+        return f"not booked at {ends[0]}; {later or 'there is no later booking'}"
 
     def _why_no_radio(self, satellite: int, station: int) -> str | None:
         limit_km = self.policy.ground_range_max_km
@@ -135,9 +157,9 @@ def why_ended(geometry: LinkGeometry, a: int, b: int) -> str | None:
     Returns:
         The reason, or None if neither the geometry nor the link policy accounts for the end.
     """
-    reason = geometry.why_apart(a, b)
+    reason = geometry.why_apart(a, b) or geometry.why_unbooked(a, b)
     policy = geometry.policy
-    if reason is not None:
+    if reason is not None or geometry.is_by_booking(a, b):
         return reason
     ground = "ground" in (geometry.sky.kinds[a], geometry.sky.kinds[b])
     if ground and policy.ground != "all":
@@ -164,8 +186,7 @@ def why_unlinked(
     whole: ContactPlan | None = plan.cache.get(WHOLE)
     if whole is not None and whole.open_contact(a, b, at) is not None:
         return "predicted, but a node is away or the link is down"
-    reason = geometry.why_apart(a, b) if geometry is not None else None
-    if reason is not None:
+    if geometry and (reason := geometry.why_apart(a, b) or geometry.why_unbooked(a, b)):
         return reason
     later = min((c.begin for c in plan.contacts_between(a, b) if c.begin > at), default=None)
     if later is not None:

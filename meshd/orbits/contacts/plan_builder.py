@@ -38,6 +38,7 @@ from meshd.orbits.contacts.plan import (
     assemble,
     plan_digest,
 )
+from meshd.orbits.contacts.policies.booked import booked_intervals
 from meshd.orbits.contacts.policies.fitted import PairSelections
 from meshd.orbits.contacts.policies.ground import antenna_contacts, ground_site_pairs, lead_ns
 from meshd.orbits.contacts.policies.nearest import STAY_NS, NearestPairs
@@ -290,16 +291,19 @@ class PlanBuilder:
         """Compute the contacts between the given satellites and all ground stations, in batches.
 
         Unless the ground policy is `all`, `satellites` must hold every satellite, because each
-        station chooses among them.
+        station chooses among them. A station with bookings follows those instead of the policy.
         """
-        stations = self.sky.n_satellites + np.arange(len(self.sky.stations))
+        booked = self.sky.booked.stations
+        is_free = [station.name not in booked for station in self.sky.stations]
+        stations = self.sky.n_satellites + np.flatnonzero(is_free)
+        parts = [self._booked_contacts(satellites)] if booked else []
         if self.policy.ground != "all":
-            return [
+            return parts + [
                 self._station_contacts(satellites, stations[k : k + 1])
                 for k in range(stations.size)
             ]
         count = max(1, _PAIRS_AT_ONCE // max(1, stations.size))
-        return [
+        return parts + [
             self._station_contacts(satellites[begin : begin + count], stations)
             for begin in range(0, satellites.size, count)
             if stations.size
@@ -309,6 +313,17 @@ class PlanBuilder:
         pairs = ground_site_pairs(satellites, stations)
         usable = antenna_contacts(self.geometry, self.policy, pairs, self._visible(pairs))
         return self._contacts(pairs.a, pairs.b, usable, self.policy.down_bps)
+
+    def _booked_contacts(self, satellites: IntArray) -> ContactColumns:
+        """Compute the visible parts of the booked passes of some satellites.
+
+        There is no age margin: the antenna is paid for, and has no other satellite to serve.
+        """
+        pairs, booked = booked_intervals(self.sky, self.policy.antennas, satellites, self.window)
+        if booked.pair.size:
+            visible = unobstructed(self.geometry.visible(pairs), pairs, self.sky, self.trajectory)
+            booked = intersect(visible, booked)
+        return self._contacts(pairs.a, pairs.b, booked, self.policy.down_bps)
 
     def terrestrial_contacts(self) -> ContactColumns:
         """Return a contact for the whole window between every two stations, if fibre joins them."""

@@ -98,6 +98,7 @@ def sky_with_versions(sky: Sky, versions: Sequence[SkyVersion], at: Instant) -> 
     sites = {str(key[1]): change for key, (change, _) in winners.items() if key[0] == "site"}
     changed = _with_satellites(sky, sites) if has_own_satellites(sky) else sky
     changed = changed.with_stations(_stations(sky.stations, changed, sites))
+    changed = replace(changed, booked=sky.booked)
     horizon = max(each.at for each in versions if each.at <= at) - BOOKINGS_KEPT_NS
     return changed.with_links(_booked(changed, winners, horizon), _kept_pairs(changed, winners))
 
@@ -157,8 +158,14 @@ def _stations(
 
 
 def _booked(sky: Sky, winners: _Winners, horizon: Instant) -> BookedPasses:
-    """Return the bookings that end after `horizon`, at the stations that are booked only."""
-    changes = [change for change, _ in winners.values()]
+    """Return the bookings that end after `horizon`, at the stations that are booked only.
+
+    The versions add to the bookings that the node was started with, and cancel them.
+    """
+    first: list[SkyChange] = [*map(BookingRule, sky.booked.stations)]
+    first += map(BookingChange, sky.booked.passes)
+    changes = [each for each in first if each.key not in winners]
+    changes += [change for change, _ in winners.values()]
     present = {station.name for station in sky.stations}
     rules = (each for each in changes if isinstance(each, BookingRule) and each.is_booked_only)
     stations = present.intersection(rule.site for rule in rules)

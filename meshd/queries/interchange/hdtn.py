@@ -26,6 +26,7 @@ from meshd.queries.interchange.imported import (
     LIGHT_MAX_S,
     DirectedContact,
     ImportedPlan,
+    ListedContacts,
     Notation,
     first_few,
     nodes_of,
@@ -81,6 +82,13 @@ class _Contact(msgspec.Struct, frozen=True, rename="camel"):
         exact = self.light_time
         return _ns(exact if exact is not None and round(exact) == self.owlt else self.owlt)
 
+    def directed(self, zero: Instant) -> DirectedContact:
+        """Return the contact with its times counted from `zero`."""
+        begin = min(zero + _ns(self.start_time), _END_MAX_NS - 1)
+        finish = min(zero + _ns(self.end_time), _END_MAX_NS)
+        rate_bps = self.rate_bps or UNLIMITED_BPS
+        return DirectedContact(self.source, self.dest, begin, finish, rate_bps)
+
 
 class _File(msgspec.Struct, frozen=True):
     """The top level of a plan."""
@@ -106,33 +114,18 @@ def read_hdtn(text: str, reference: Instant) -> ImportedPlan:
         InputError: "bad-plan" if the text is no such plan, "empty-plan" if no contact is usable, or
             "plan-too-large" if it has more than `CONTACTS_MAX` contacts.
     """
-    try:
-        file = msgspec.json.decode(text, type=_File)
-    except (msgspec.MsgspecError, RecursionError) as error:
-        raise InputError("bad-plan", f"this is not a contact plan of HDTN: {error}") from None
-    if len(file.contacts) > CONTACTS_MAX:
-        message = f"the plan has more than {CONTACTS_MAX:,} contacts: trim it to a shorter period"
-        raise InputError("plan-too-large", message)
+    file = _decode(text)
     reasons: dict[int, str] = {}
     entries = _consistent(dict(_entries(file.contacts, reasons)), reasons)
-    refused = [
-        RejectedEntry(0, f"entry {number} of the contacts", "bad-line", reason)
-        for number, reason in sorted(reasons.items())
-    ]
+    refused = _refusals(reasons)
     if not entries:
         why = f"{refused[0].name}: {refused[0].reason}" if refused else "its list is empty"
         raise InputError("empty-plan", f"the plan has no usable contact; {why}")
-    is_unix = min(each.start_time for each in entries.values()) >= UNIX_FROM_S
-    zero = 0 if is_unix else parse_ccsds_time(file.epoch) if file.epoch else reference
-    zero -= zero % SECOND
-    contacts = []
+    zero, is_unix = _zero(file, entries, reference)
+    contacts = [each.directed(zero) for each in entries.values()]
     ranges: dict[tuple[int, int], list[tuple[Instant, Duration]]] = {}
-    for each in entries.values():
-        begin = min(zero + _ns(each.start_time), _END_MAX_NS - 1)
-        finish = min(zero + _ns(each.end_time), _END_MAX_NS)
-        rate_bps = each.rate_bps or UNLIMITED_BPS
-        contacts.append(DirectedContact(each.source, each.dest, begin, finish, rate_bps))
-        ranges.setdefault((each.source, each.dest), []).append((begin, each.light_ns))
+    for each, contact in zip(entries.values(), contacts, strict=True):
+        ranges.setdefault((each.source, each.dest), []).append((contact.begin, each.light_ns))
     plan = plan_of_directed(contacts, ranges, file.names)
     cautions = one_way_cautions(plan)
     if unlimited := [str(number) for number, each in entries.items() if not each.rate_bps]:
@@ -143,6 +136,41 @@ def read_hdtn(text: str, reference: Instant) -> ImportedPlan:
         notation = Notation(nodes_of(contacts), zero, "dated" if file.epoch else "undated")
         plan = replace(plan, start=zero)
     return ImportedPlan(plan, notation, tuple(refused), cautions)
+
+
+def hdtn_contacts(text: str, reference: Instant) -> ListedContacts:
+    """Parse the contacts of HDTN's JSON, whatever their light times are. See `read_hdtn`."""
+    file = _decode(text)
+    reasons: dict[int, str] = {}
+    entries = dict(_entries(file.contacts, reasons))
+    zero, _ = _zero(file, entries, reference)
+    contacts = [(number, each.directed(zero)) for number, each in entries.items()]
+    return ListedContacts(contacts, file.names, _refusals(reasons))
+
+
+def _decode(text: str) -> _File:
+    try:
+        file = msgspec.json.decode(text, type=_File)
+    except (msgspec.MsgspecError, RecursionError) as error:
+        raise InputError("bad-plan", f"this is not a contact plan of HDTN: {error}") from None
+    if len(file.contacts) > CONTACTS_MAX:
+        message = f"the plan has more than {CONTACTS_MAX:,} contacts: trim it to a shorter period"
+        raise InputError("plan-too-large", message)
+    return file
+
+
+def _refusals(reasons: dict[int, str]) -> list[RejectedEntry]:
+    return [
+        RejectedEntry(0, f"entry {number} of the contacts", "bad-line", reason)
+        for number, reason in sorted(reasons.items())
+    ]
+
+
+def _zero(file: _File, entries: dict[int, _Contact], reference: Instant) -> tuple[Instant, bool]:
+    """Return the whole second from which a plan's times count, and whether they are Unix times."""
+    is_unix = all(each.start_time >= UNIX_FROM_S for each in entries.values())
+    zero = 0 if is_unix else parse_ccsds_time(file.epoch) if file.epoch else reference
+    return zero - zero % SECOND, is_unix
 
 
 def _ns(seconds: float) -> Duration:

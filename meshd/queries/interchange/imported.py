@@ -57,6 +57,16 @@ class DirectedContact(NamedTuple):
     rate_bps: float
 
 
+class ListedContacts(NamedTuple):
+    """The contacts of a plan's file as they are written, before ranges or overlaps count."""
+
+    contacts: list[tuple[int, DirectedContact]]
+    """Each contact after its line in an ION plan, or its position in an HDTN plan."""
+    names: Mapping[int, str]
+    refused: list[RejectedEntry]
+    warnings: tuple[str, ...] = ()
+
+
 @dataclass(frozen=True, slots=True)
 class ImportedPlan:
     """An imported contact plan, with its rejected entries and one-line warnings."""

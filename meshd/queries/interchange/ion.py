@@ -37,6 +37,7 @@ from meshd.queries.interchange.imported import (
     LIGHT_MAX_S,
     DirectedContact,
     ImportedPlan,
+    ListedContacts,
     Notation,
     first_few,
     joined_spans,
@@ -111,13 +112,7 @@ def read_ion(text: str, reference: Instant) -> ImportedPlan:
         InputError: "empty-plan" if no contact is usable, "bad-line" if an `@` line is invalid, or
             "plan-too-large" if the text has more than `LINES_MAX` lines.
     """
-    if text.count("\n") > LINES_MAX:
-        message = f"the plan has more than {LINES_MAX:,} lines: trim it to the period that you need"
-        raise InputError("plan-too-large", message)
-    reference -= reference % SECOND
-    read = _Commands(reference, reference)
-    for number, line in enumerate(plain_exponents(plain_blanks(text)).split("\n"), start=1):
-        read.add(number, line.strip())
+    read = _parse(text, reference)
     refused = read.refused
     contacts, ranges = (_disjoint(table, refused) for table in (read.contacts, read.ranges))
     turned = {(b, a): rows for (a, b), rows in ranges.items() if a > b and (b, a) not in ranges}
@@ -133,8 +128,7 @@ def read_ion(text: str, reference: Instant) -> ImportedPlan:
         for pair, rows in ranges.items()
     }
     plan = plan_of_directed(pieces, light, read.names)
-    warnings = one_way_cautions(plan)
-    warnings += tuple(f"{note}: lines {first_few(lines)}" for note, lines in read.notes.items())
+    warnings = one_way_cautions(plan) + read.warnings()
     if turned:
         lines = first_few([str(row.line) for rows in turned.values() for row in rows])
         warnings += (
@@ -142,6 +136,30 @@ def read_ion(text: str, reference: Instant) -> ImportedPlan:
             f"but meshd applies it to both: lines {lines}",
         )
     return ImportedPlan(plan, read.notation(nodes_of(pieces), plan.start), tuple(refused), warnings)
+
+
+def ion_contacts(text: str, reference: Instant) -> ListedContacts:
+    """Parse the contacts of ION commands, whether they have a range or not. See `read_ion`."""
+    read = _parse(text, reference)
+    contacts = [
+        (row.line, DirectedContact(row.a, row.b, row.begin, row.finish, 8 * row.value))
+        for rows in read.contacts.values()
+        for row in rows
+    ]
+    if read.unscheduled:
+        read.notes["contacts that are not scheduled are left out"] = read.unscheduled
+    return ListedContacts(contacts, read.names, read.refused, read.warnings())
+
+
+def _parse(text: str, reference: Instant) -> _Commands:
+    if text.count("\n") > LINES_MAX:
+        message = f"the plan has more than {LINES_MAX:,} lines: trim it to the period that you need"
+        raise InputError("plan-too-large", message)
+    reference -= reference % SECOND
+    read = _Commands(reference, reference)
+    for number, line in enumerate(plain_exponents(plain_blanks(text)).split("\n"), start=1):
+        read.add(number, line.strip())
+    return read
 
 
 @dataclass(slots=True)
@@ -159,10 +177,16 @@ class _Commands:
     refused: list[RejectedEntry] = field(default_factory=list)
     notes: dict[str, list[str]] = field(default_factory=dict)
     """The numbers of the lines that each warning concerns."""
+    unscheduled: list[str] = field(default_factory=list)
+    """The numbers of the lines with contacts that are registrations or may be discovered."""
     zeros: set[Instant] = field(default_factory=set)
     """The reference times from which the starts of contacts count."""
     has_dates: bool = False
     """Whether an `@` line or a contact gives a calendar time."""
+
+    def warnings(self) -> tuple[str, ...]:
+        """Return a warning for each of `notes`, with the lines that it concerns."""
+        return tuple(f"{note}: lines {first_few(lines)}" for note, lines in self.notes.items())
 
     def notation(self, nodes: tuple[int, ...], start: Instant) -> Notation:
         """Return the notation of the lines that were read, whose first contact is at `start`."""
@@ -205,7 +229,9 @@ class _Commands:
             self.ranges.setdefault((row.a, row.b), []).append(row)
         elif words[:2] != ["a", "contact"]:
             _check_other(words)
-        elif not _unscheduled(words[2:]):
+        elif _unscheduled(words[2:]):
+            self.unscheduled.append(str(number))
+        else:
             row = _row(words[2:], self.reference, number)
             if not row.value:
                 raise InputError("bad-line", "the rate must be greater than 0")
