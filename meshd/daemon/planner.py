@@ -2,7 +2,7 @@
 
 A contact plan covers a window of time that starts at a tick, a multiple of `TICK_NS` (ten minutes).
 `ContactPlanner` builds the next plan halfway through the window, and replaces the current plan
-whenever new orbital elements take effect. On demand (`plan_horizon.py`), a window grows to a week.
+whenever the constellation changes. On demand (`plan_horizon.py`), a window grows to a week.
 Contacts do not depend on the window, so nodes with different windows agree on their links.
 """
 
@@ -39,6 +39,7 @@ from meshd.orbits.sky.propagate import Sgp4
 from meshd.orbits.sky.rules import SKY_RULES
 from meshd.orbits.sky.sources import LoadedSky, sky_from_constellation
 from meshd.orbits.sky.timescale import DAY
+from meshd.orbits.sky.versions import SkyVersion, sky_with_updates, sky_with_versions
 from meshd.orbits.sunlight import sunlight
 from meshd.routing.graph import graph_of
 from meshd.routing.own_rule import check_rule
@@ -104,10 +105,16 @@ _PlanKey: TypeAlias = tuple[str, str, Instant, Instant]
 
 
 class PendingUpdates:
-    """The accepted updates to a constellation's orbital elements, with a change signal."""
+    """The accepted element updates and the versions of a constellation, with a change signal."""
 
     def __init__(self, updates: tuple[ElementUpdate, ...] = ()) -> None:
         self.updates = updates
+        self.versions: tuple[SkyVersion, ...] = ()
+        """The published versions of the sky that the node holds, pending or in effect."""
+        self.has_had_versions = False
+        """Whether a plan may have been built from versions, even if none is held any more."""
+        self.sites_named = 0
+        """Number of sites that the versions name."""
         self.news = trio.Event()
         """An event that wakes the planner. `wake` sets it and replaces it with a new one."""
         self.rules_since: dict[int, Instant | None] = {}
@@ -133,6 +140,18 @@ class PendingUpdates:
         self._skies = {}
         self.wake()
 
+    def take_versions(self, versions: tuple[SkyVersion, ...], sites_named: int = 0) -> None:
+        """Replace the versions of the sky and wake the planner."""
+        self.versions = versions
+        self.has_had_versions |= bool(versions)
+        self.sites_named = sites_named
+        self.take(self.updates)
+
+    @property
+    def instants(self) -> set[Instant]:
+        """The instants at which an update or a version takes effect."""
+        return {each.at for each in self.updates} | {each.at for each in self.versions}
+
     def wake(self) -> None:
         """Wake the planner so that it rechecks the updates and the clock."""
         self.news.set()
@@ -140,13 +159,14 @@ class PendingUpdates:
 
     def sky_at(self, first: Sky, at: Instant) -> Sky:
         """Return the constellation `first` with all updates applied that are in effect at `at`."""
-        past = max((u.at for u in self.updates if u.at <= at), default=None)
         if len(self._skies) > SKIES_MAX:
             self._skies = {}
+        skies = self._skies  # read first, so that a thread never caches an outdated sky
+        past = max((instant for instant in self.instants if instant <= at), default=None)
         key = (first.digest, past, at // TICK_NS if first.history else 0)
-        skies = self._skies
         if key not in skies:
-            skies[key] = ElementSchedule(_of_tick(first, at), self.updates).sky_at(at)
+            schedule = ElementSchedule(_of_tick(first, at), self.updates)
+            skies[key] = sky_with_updates(schedule, self.versions, at)
         return skies[key]
 
 
@@ -171,7 +191,7 @@ class PlanSource:
     """The constellation together with details of the files that it was read from, if known."""
 
     updates: PendingUpdates = field(default_factory=PendingUpdates)
-    """The orbital element updates that have been accepted since the files were loaded."""
+    """The element updates and versions that have been accepted since the files were loaded."""
 
     earlier_rules: tuple[PlanSource, ...] = ()
     """The same files under earlier versions of the sky rules, oldest first, for earlier releases.
@@ -184,6 +204,11 @@ class PlanSource:
         """The instant at which each version that follows one of `earlier_rules` takes effect."""
         versions = (earlier.policy.rules + 1 for earlier in self.earlier_rules)
         return {version: self.updates.rules_since.get(version, 0) for version in versions}
+
+    @property
+    def size(self) -> int:
+        """An estimate of the number of sites, which decides how long plans are."""
+        return max(self.sky.n_sites, self.updates.sites_named)
 
     @property
     def ids(self) -> tuple[str, str]:
@@ -214,7 +239,7 @@ class PlanSource:
         if not source.sky.history:
             return self.at(start)
         schedule = ElementSchedule(source.sky.during(start, end), self.updates.updates)
-        return PlanSource(schedule.sky_at(start), source.policy)
+        return PlanSource(sky_with_updates(schedule, self.updates.versions, start), source.policy)
 
     def has_later_sets(self, start: Instant, end: Instant) -> bool:
         """Return whether the files have element sets that take effect during a time span.
@@ -225,21 +250,24 @@ class PlanSource:
         return any(start - start % TICK_NS < epoch < end for epoch in epochs)
 
     def filed_sky(self, at: Instant) -> Sky:
-        """Return the constellation at an instant according to its files, without any updates."""
-        return _of_tick(self._by_rules(at).sky, at)
+        """Return the constellation at an instant by its files and versions, without updates."""
+        return sky_with_versions(_of_tick(self._by_rules(at).sky, at), self.updates.versions, at)
 
     def next_change(self, at: Instant) -> Instant | None:
-        """Return the first instant after `at` at which the elements or sky rules change,
-        or None.
-        """
+        """Return the first instant after `at` at which the sky or its rules change, or None."""
         epochs = (e.epoch for sets in self.sky.history.values() for e in sets[1:])
         changes = [-(-epoch // TICK_NS) * TICK_NS for epoch in epochs]
-        changes += [*filter(None, self.switchovers.values()), *(u.at for u in self.updates.updates)]
+        changes += [*filter(None, self.switchovers.values()), *self.updates.instants]
         return min((change for change in changes if change > at), default=None)
 
     def warnings(self, at: Instant) -> list[str]:
-        """Return warnings for the user about the element files as of `at`, one line each."""
-        return self.loaded.during(at, (1 << 63) - 1).warnings(at) if self.loaded else []
+        """Return warnings for the user about the files and the orbits at `at`, one line each."""
+        if self.loaded is None:
+            return []
+        loaded = self.loaded.during(at, (1 << 63) - 1)
+        if self.updates.instants:
+            loaded = replace(loaded, sky=self.at(at).sky)
+        return loaded.warnings(at)
 
 
 def plan_source_of(config: Config, *, both_rules: bool = False) -> PlanSource | None:
@@ -362,13 +390,14 @@ class ContactPlanner:
 
     def _latest_end(self, source: PlanSource, now: Instant) -> Instant:
         """Return the end of the longest plan that may be built now."""
-        fitting_ns = STATES_MAX // source.sky.n_sites * STEP_NS
+        fitting_ns = STATES_MAX // source.size * STEP_NS
         span_ns = min(HORIZON_MAX_NS + _window_ns(source), fitting_ns)
         return _tick_of(now + min(span_ns, self._span_max.get(source.ids, span_ns)))
 
     async def _is_old(self, plan: ContactPlan, source: PlanSource, now: Instant) -> bool:
         """Return whether a plan was built from elements or rules that are no longer in effect."""
-        if not (source.updates.updates or source.earlier_rules or source.sky.history):
+        has_updates = source.updates.updates or source.updates.has_had_versions
+        if not (has_updates or source.earlier_rules or source.sky.history):
             return False
         return (await trio.to_thread.run_sync(source.at, now)).ids != (
             plan.sky_digest,
@@ -385,8 +414,8 @@ class ContactPlanner:
         """Return the plan whose window starts at the last tick up to `now`, building it
         if needed.
         """
-        source = await trio.to_thread.run_sync(source.at, now)
         window = (_tick_of(now), _tick_of(now) + _window_ns(source))
+        source = await trio.to_thread.run_sync(source.at, now)
         key = (*source.ids, *window)
         # Reuse the satellite states already propagated for the newest plan of this constellation.
         last = next((p for k, p in reversed(self._plans.items()) if k[:2] == key[:2]), None)
@@ -414,7 +443,7 @@ def _tick_of(at: Instant) -> Instant:
 
 def _window_ns(source: PlanSource) -> Duration:
     """Return the length of a plan that has not been extended."""
-    is_small = source.sky.n_sites <= SMALL and source.policy.links is None
+    is_small = source.size <= SMALL and source.policy.links is None
     return WINDOW_SMALL_NS if is_small else WINDOW_NS
 
 
@@ -448,23 +477,27 @@ def _with_elements(plan: ContactPlan, sky: Sky, policy: LinkPolicy) -> ContactPl
     The plan is patched if only a few satellites changed, and rebuilt otherwise. Both methods give
     the same result.
     """
-    alike = (plan.names, plan.policy_code) == (sky.names, policy.code)
-    before = _elements(plan) if alike else None
-    after = sky.elements
-    changed = [site for site, e in enumerate(after) if before is None or before[site] != e]
-    if not (before and isinstance(sky.satellites, Sgp4)) or len(changed) > PATCHED_MAX:
+    changed = _patches(plan, sky) if plan.policy_code == policy.code else None
+    if changed is None:
         return build_plan(sky, policy, plan.start, plan.end)
-    for site in changed:
-        plan = update_plan(plan, site, after[site])
+    for site, elements in changed.items():
+        plan = update_plan(plan, site, elements)
     assert plan.sky_digest == sky.digest and plan.trajectory is not None
     plan.trajectory.all_states()  # propagate in this thread, not later on the event loop
     return plan
 
 
-def _elements(plan: ContactPlan) -> tuple[Elements, ...] | None:
-    """Return the orbital elements that a plan was computed from, or None if they are unknown."""
-    sky = sky_of(plan)
-    return None if sky is None else sky.elements
+def _patches(plan: ContactPlan, sky: Sky) -> dict[int, Elements] | None:
+    """Return the few element sets that turn a plan's sky into `sky`, or None if more differs."""
+    before = sky_of(plan)
+    if before is None or before.names != sky.names:
+        return None
+    if not (isinstance(before.satellites, Sgp4) and isinstance(sky.satellites, Sgp4)):
+        return None
+    pairs = enumerate(zip(before.elements, sky.elements, strict=False))
+    changed = {site: new for site, (old, new) in pairs if old != new}
+    is_patch = len(changed) <= PATCHED_MAX and before.with_newer(changed).digest == sky.digest
+    return changed if is_patch else None
 
 
 async def _until(clock: ClockPort, instant: Instant, news: trio.Event) -> None:

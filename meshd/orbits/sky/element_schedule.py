@@ -209,6 +209,20 @@ class ElementSchedule:
         }
         return self.sky.with_newer(newest) if newest else self.sky
 
+    def issued_after(self, others: Iterable[tuple[Elements, Instant]]) -> ElementSchedule:
+        """Keep only the sets that were issued after another one of the same satellite.
+
+        Args:
+            others: Element sets from elsewhere, each with the instant at which it was issued.
+        """
+        issued = {_key(elements): at for elements, at in others}
+
+        def is_later(new: _ElementSet) -> bool:
+            return new.source.said_at > issued.get(_key(new.elements), new.source.said_at)
+
+        later = (_update(update.at, filter(is_later, update.sets)) for update in self.updates)
+        return replace(self, updates=tuple(update for update in later if update.elements))
+
     def pending(self, now: Instant) -> tuple[ElementUpdate, ...]:
         """Return the updates that take effect after `now`."""
         return tuple(u for u in self.updates if u.at > now)
@@ -280,6 +294,11 @@ def epoch_error(e: Elements, at: Instant) -> str:
     return f"its epoch, {format_time(e.epoch)}, is more than a day after {format_time(at)}"
 
 
+def first_tick(now: Instant) -> Instant:
+    """Return the earliest instant at which an update that is submitted at `now` can take effect."""
+    return -(-(now + LEAD_NS) // TICK_NS) * TICK_NS
+
+
 def check_time(at: Instant, now: Instant) -> None:
     """Check that an element update submitted at `now` may take effect at `at`.
 
@@ -287,7 +306,7 @@ def check_time(at: Instant, now: Instant) -> None:
         InputError: "bad-time" if `at` is not a multiple of `TICK_NS`, is less than `LEAD_NS` away,
             or is more than `AHEAD_MAX_NS` away.
     """
-    first = -(-(now + LEAD_NS) // TICK_NS) * TICK_NS
+    first = first_tick(now)
     if at % TICK_NS:
         tick = format_time(max(first, at - at % TICK_NS))
         message = f"new elements must take effect at a multiple of ten minutes UTC, such as {tick}"

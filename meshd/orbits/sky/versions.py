@@ -27,6 +27,7 @@ from meshd.orbits.sky.changes import (
     Retirement,
     SkyChange,
 )
+from meshd.orbits.sky.element_schedule import ElementSchedule
 from meshd.orbits.sky.elements import Elements
 from meshd.orbits.sky.ephemeris_identity import ids_of
 from meshd.orbits.sky.propagate import Sgp4
@@ -101,6 +102,22 @@ def sky_with_versions(sky: Sky, versions: Sequence[SkyVersion], at: Instant) -> 
     changed = replace(changed, booked=sky.booked)
     horizon = max(each.at for each in versions if each.at <= at) - BOOKINGS_KEPT_NS
     return changed.with_links(_booked(changed, winners, horizon), _kept_pairs(changed, winners))
+
+
+def sky_with_updates(schedule: ElementSchedule, versions: Sequence[SkyVersion], at: Instant) -> Sky:
+    """Return the constellation of an instant, after both single element sets and versions.
+
+    A version replaces the sets that were issued before it, and competes by epoch with later ones.
+    """
+    sky = sky_with_versions(schedule.sky_at(at), versions, at)
+    if not (versions and schedule.updates and isinstance(sky.satellites, Sgp4)):
+        return sky
+    published = (
+        (change.elements, version.issued_at)
+        for change, version in changes_in_effect(versions, at).values()
+        if isinstance(change, NewElements)
+    )
+    return replace(schedule, sky=sky).issued_after(published).sky_at(at)
 
 
 def has_own_satellites(sky: Sky) -> bool:
