@@ -90,15 +90,16 @@ Ground: TypeAlias = Annotated[
     typer.Option(
         "--ground",
         help="Satellites that a ground station links to: all (every one in view), highest (by "
-        "elevation) or longest (by time in view). A lattice takes all or relays. Default: all.",
+        "elevation), longest (by time in view) or fair (each in turn). A lattice takes all or "
+        "relays. Default: all.",
     ),
 ]
 Antennas: TypeAlias = Annotated[
     int | None,
     typer.Option(
         "--antennas",
-        help="Number of satellites that a ground station links to at once with --ground highest "
-        "or longest. Default: 1.",
+        help="Number of satellites that a ground station links to at once with --ground highest, "
+        "longest or fair. Default: 1.",
     ),
 ]
 Start: TypeAlias = Annotated[

@@ -127,8 +127,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     constellation's value.
     """
     ground: Text = ""
-    """The satellites that a ground station links to: `all` in view (the default), the `highest`, or
-    the ones that stay in view the `longest`.
+    """The satellites that a ground station links to: `all` in view (the default), the `highest`,
+    the ones that stay in view the `longest`, or each in turn for a `fair` share of the time.
     """
     antennas: Annotated[int, Meta(ge=1, le=64)] | None = None
     """Number of antennas at each ground station. Ignored if stations link to all satellites in

@@ -24,7 +24,7 @@ from protocols.errors import InputError
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
 
 Lasers: TypeAlias = Literal["plus-grid", "fitted", "nearest", "listed", "lattice", "none"]
-Ground: TypeAlias = Literal["all", "highest", "longest", "relays"]
+Ground: TypeAlias = Literal["all", "highest", "longest", "fair", "relays"]
 
 BUILT_IN_ROUTING = "delay"
 """The name by which users select the built-in routing rule, which minimises arrival time."""
@@ -118,9 +118,9 @@ class LinkPolicy:
     ground: Ground = "all"
     """The method by which a ground station selects satellites.
 
-    `all` links to every satellite in view. Two methods give each antenna one satellite per 15 s
-    slot: the `highest` ones, or those that stay in view `longest`. Under `lattice`, `all` means the
-    access shells, and `relays` only the relay shells.
+    `all` links to every satellite in view. Three methods give each antenna one satellite per 15 s
+    slot: the `highest` ones, those that stay in view `longest`, or each in turn for a `fair` share
+    of the time. Under `lattice`, `all` means the access shells, and `relays` only the relay shells.
     """
     ground_range_max_km: float | None = None
     """Maximum length of a ground link.

@@ -311,7 +311,8 @@ class PlanBuilder:
 
     def _station_contacts(self, satellites: IntArray, stations: IntArray) -> ContactColumns:
         pairs = ground_site_pairs(satellites, stations)
-        usable = antenna_contacts(self.geometry, self.policy, pairs, self._visible(pairs))
+        visible = self._visible(pairs)
+        usable = antenna_contacts(self.geometry, self.policy, pairs, visible, self.sky.names)
         return self._contacts(pairs.a, pairs.b, usable, self.policy.down_bps)
 
     def _booked_contacts(self, satellites: IntArray) -> ContactColumns:

@@ -1,18 +1,27 @@
 """Selection of the satellites that a ground station links to.
 
 The policy `all` links a station to every satellite in view. The others give each antenna one
-satellite: `highest` takes the highest ones in each time slot, and `longest` takes those that stay
-in view longest.
+satellite: `highest` takes the highest ones in each time slot, `longest` takes those that stay in
+view longest, and `fair` lets the satellites in view take turns.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import hashlib
+from collections.abc import Callable, Sequence
 
 import numpy as np
 
 from meshd.orbits.contacts.geometry import VisibilityModel
-from meshd.orbits.contacts.intervals import Intervals, intersect, merge_adjacent, overlapping_rows
+from meshd.orbits.contacts.intervals import (
+    AGE_MARGIN_MAX_NS,
+    BoolArray,
+    Intervals,
+    clip,
+    intersect,
+    merge_adjacent,
+    overlapping_rows,
+)
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from meshd.orbits.kernels.contact_edges import SitePairs
@@ -23,10 +32,13 @@ SLOT_NS = 15 * SECOND
 """Interval, aligned to UTC, at which a ground station may switch satellites, as Starlink's do."""
 
 HOLD_NS = 30 * MINUTE
-"""Interval, aligned to UTC, at which the `longest` policy reselects all of a station's satellites.
+"""Interval, aligned to UTC, at which `longest` and `fair` reselect all of a station's satellites.
 
 The reset lets a node compute the selection without knowing the station's earlier history.
 """
+
+_PARTS = 720_720
+"""Number of parts into which `fair` divides a slot. Every number up to 16 divides it exactly."""
 
 
 def ground_site_pairs(satellites: IntArray, stations: IntArray) -> SitePairs:
@@ -41,21 +53,28 @@ def lead_ns(policy: LinkPolicy) -> int:
 
     A plan needs positions for this long before and after its window.
     """
+    if policy.ground == "fair":
+        return HOLD_NS + (AGE_MARGIN_MAX_NS if policy.age_margin else 0)
     return {"all": 0, "highest": SLOT_NS, "longest": HOLD_NS}[policy.ground]
 
 
 def antenna_contacts(
-    geometry: VisibilityModel, policy: LinkPolicy, pairs: SitePairs, visible: Intervals
+    geometry: VisibilityModel,
+    policy: LinkPolicy,
+    pairs: SitePairs,
+    visible: Intervals,
+    names: Sequence[str],
 ) -> Intervals:
     """Return the parts of the passes in `visible` during which a station holds a link.
 
-    Unless the ground policy is `all`, `pairs` must all belong to the same station.
+    Unless the ground policy is `all`, `pairs` must all belong to the same station. `names` holds
+    the name of each site.
     """
     if policy.ground == "all":
         return visible
     start = geometry.trajectory.start
     end = geometry.trajectory.end
-    period = HOLD_NS if policy.ground == "longest" else SLOT_NS
+    period = SLOT_NS if policy.ground == "highest" else HOLD_NS
     slots = range(-(-start // period) * period, end, SLOT_NS)
 
     def elevation(rows: np.ndarray, at: Instant) -> FloatArray:
@@ -64,6 +83,8 @@ def antenna_contacts(
 
     if policy.ground == "longest":
         held = _longest(visible, slots, policy.antennas)
+    elif policy.ground == "fair":
+        held = _fair(visible, slots, policy.antennas, pairs, names)
     else:
         held = _highest(visible, slots, policy.antennas, elevation)
     rows = np.array(sorted(held), dtype=np.int64).reshape(-1, 3)
@@ -110,3 +131,121 @@ def _longest(visible: Intervals, slots: range, antennas: int) -> list[tuple[int,
                 current.append(row)
         held += [(int(visible.pair[row]), at, at + SLOT_NS) for row in current]
     return held
+
+
+def _fair(
+    visible: Intervals, slots: range, antennas: int, pairs: SitePairs, names: Sequence[str]
+) -> list[tuple[int, int, int]]:
+    """Share the antennas by fair queueing, separately in each period of `HOLD_NS`.
+
+    A satellite is owed the time that it would get if all satellites in view shared the antennas
+    equally at every instant (processor sharing). It usually receives that time in one turn.
+
+    Returns:
+        One row (pair, begin, finish) per busy antenna and time slot.
+    """
+    held = []
+    for start in slots[:: HOLD_NS // SLOT_NS]:
+        passes = clip(visible, (start, start + HOLD_NS))
+        if not passes.pair.size:
+            continue
+        order = _by_deadline(passes, lambda pair: names[pairs.a[pair]])
+        in_view_ns = _in_view_ns(passes, order, start)
+        seed = hashlib.sha256(f"{names[pairs.b[0]]} {start}".encode()).digest()
+        for row, slot in np.argwhere(_fair_slots(in_view_ns, antennas, seed)).tolist():
+            held.append((order[row], start + slot * SLOT_NS, start + (slot + 1) * SLOT_NS))
+    return held
+
+
+def _by_deadline(passes: Intervals, name_of: Callable[[int], str]) -> list[int]:
+    """Return the pairs in the order in which they set, then in which they rise, then by name."""
+    keys = {
+        pair: (finish, begin, name_of(pair))
+        for pair, begin, finish in zip(*(column.tolist() for column in passes), strict=True)
+    }
+    return sorted(keys, key=keys.__getitem__)
+
+
+def _in_view_ns(passes: Intervals, order: Sequence[int], start: Instant) -> IntArray:
+    """Return the time in view of each pair of `order` in each slot of a period, (pairs, slots)."""
+    edges = np.arange(start, start + HOLD_NS + 1, SLOT_NS)
+    overlaps = np.diff(np.clip(edges, passes.begin[:, None], passes.finish[:, None]))
+    row_of = {pair: row for row, pair in enumerate(order)}
+    in_view_ns = np.zeros((len(order), edges.size - 1), dtype=np.int64)
+    np.add.at(in_view_ns, [row_of[pair] for pair in passes.pair.tolist()], overlaps)
+    return in_view_ns
+
+
+def _fair_slots(in_view_ns: IntArray, antennas: int, seed: bytes) -> BoolArray:
+    """Return a mask of the slots in which each satellite has an antenna.
+
+    Each gets at least its equal share, rounded down, of the slots in which it is in view
+    throughout. Systematic sampling decides which shares are rounded up. If there are more
+    satellites than slots, different ones therefore get a turn in each pass.
+
+    Args:
+        in_view_ns: The time in view of each satellite in each slot, with the rows by deadline.
+        antennas: The maximum number of satellites in one slot.
+        seed: Pseudo-random bytes that start the sampling.
+    """
+    is_whole = in_view_ns == SLOT_NS
+    parts = np.minimum(antennas * _PARTS // np.maximum(is_whole.sum(axis=0), 1), _PARTS)
+    shares = (is_whole * parts).sum(axis=1)
+    offset = int.from_bytes(seed, "big") % _PARTS
+    owed = np.diff((np.cumsum(shares) + offset) // _PARTS, prepend=0)
+    is_held = _take_turns(in_view_ns, owed, antennas)
+    surplus = (is_held & is_whole).sum(axis=1) - shares // _PARTS
+    while surplus.min() < 0:
+        row = int(surplus.argmin())
+        surplus[_augment(is_held, is_whole, surplus > 0, row)] -= 1
+        surplus[row] += 1
+    return is_held
+
+
+def _take_turns(in_view_ns: IntArray, owed: IntArray, antennas: int) -> BoolArray:
+    """Schedule the owed slots by earliest deadline first until zero laxity (EDZL), as a mask.
+
+    The satellite that sets first is served first, unless another needs all its remaining slots. An
+    antenna that owes nothing stays on its satellite, unless another is in view for more of a slot.
+    """
+    is_whole = in_view_ns == SLOT_NS
+    is_held = np.zeros_like(is_whole)
+    remaining = np.cumsum(is_whole[:, ::-1], axis=1)[:, ::-1]
+    owed = owed.copy()
+    for slot in np.flatnonzero(in_view_ns.any(axis=0)).tolist():
+        rows = np.flatnonzero(in_view_ns[:, slot])
+        if rows.size > antennas:
+            is_owed = is_whole[rows, slot] & (owed[rows] > 0)
+            is_urgent = is_owed & (owed[rows] >= remaining[rows, slot])
+            stays = ~is_owed & is_held[rows, max(slot - 1, 0)]
+            order = np.lexsort((~stays, -in_view_ns[rows, slot], ~is_owed, ~is_urgent))
+            rows = rows[order[:antennas]]
+        owed[rows] -= is_whole[rows, slot]
+        is_held[rows, slot] = True
+    return is_held
+
+
+def _augment(is_held: BoolArray, is_whole: BoolArray, has_surplus: BoolArray, needy: int) -> int:
+    """Give the row `needy` one more slot along an augmenting path, and return the row that pays.
+
+    EDZL is not optimal for several antennas. The path exists, because equal sharing is a fractional
+    flow that gives every satellite its share. Slots next to a satellite's own are taken first.
+    """
+    taken_by = {needy: (needy, 0)}
+    queue = [needy]
+    for taker in queue:
+        wanted = np.flatnonzero(is_whole[taker] & ~is_held[taker])
+        is_adjacent = np.convolve(is_held[taker], (True, False, True), "same")[wanted]
+        wanted = wanted[np.argsort(~is_adjacent, kind="stable")]
+        for column, giver in np.argwhere(is_held[:, wanted].T).tolist():
+            if giver not in taken_by:
+                taken_by[giver] = taker, int(wanted[column])
+                queue.append(giver)
+        if has_surplus[queue].any():
+            break
+    payer = giver = next(row for row in queue if has_surplus[row])
+    while giver != needy:
+        taker, slot = taken_by[giver]
+        is_held[[giver, taker], slot] = False, True
+        giver = taker
+    return payer
