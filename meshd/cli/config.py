@@ -130,7 +130,7 @@ def _check_value(key: str, values: list[str]) -> None:
                 from meshd.scheduler.placement.own_rule import check_placement  # imports NumPy
 
                 check_placement(read_user_function(value))
-            case "catalog" | "trust" | "certificate" | "python" if not Path(
+            case "catalog" | "bookings" | "trust" | "certificate" | "python" if not Path(
                 _absolute(value)
             ).exists():
                 print_warning(f"{_absolute(value)} does not exist, and the next start needs it")

@@ -11,6 +11,7 @@ import typer
 
 from meshd.base.intake.places import split_places
 from meshd.cli.output import (
+    BookingFiles,
     Catalog,
     Constellation,
     Json,
@@ -83,6 +84,7 @@ def export(
     constellation: Constellation = None,
     catalog: Catalog = None,
     plan: PlanFile = None,
+    bookings: BookingFiles = None,
     link: LinkRules = None,
     json: Json = False,
 ) -> None:
@@ -98,8 +100,8 @@ def export(
     from meshd.host.offline import OfflineSource
 
     unused = _check_options(command.params)
-    context = OfflineSource(constellation, catalog, plan, link).open(split_places(stations))
-    context = context.with_named_stations()
+    source = OfflineSource(constellation, catalog, plan, link, bookings)
+    context = source.open(split_places(stations)).with_named_stations()
     begin, end = _period(format_, context, start, duration)
     about = context.report_source(begin, end - begin)
     contacts = _contacts(context, begin, end)

@@ -49,6 +49,14 @@ Catalog: TypeAlias = Annotated[
         "operators' ephemerides. Can be repeated.",
     ),
 ]
+BookingFiles: TypeAlias = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--bookings",
+        help="File of booked passes to compute with, without a daemon, as for `meshd up`. Its "
+        "stations must be named too. Can be repeated.",
+    ),
+]
 PlanFile: TypeAlias = Annotated[
     str | None,
     typer.Option(

@@ -16,6 +16,7 @@ from meshd.base.intake.places import split_places
 from meshd.cli.completion import complete_node
 from meshd.cli.output import (
     NO_ROUTE,
+    BookingFiles,
     Catalog,
     Columns,
     Home,
@@ -147,7 +148,7 @@ Routing = Annotated[
 QUERY = ("at", "timeline", "step", "by", "stay_percent", "k", "disjoint", "explain", "size")
 """Parameters of `meshd route` that work both with a daemon and offline."""
 
-OFFLINE_OPTIONS = ("plot", "stations", "isl", "routing")
+OFFLINE_OPTIONS = ("plot", "stations", "isl", "routing", "bookings")
 """Options of `meshd route` that are rejected when a daemon computes the route."""
 
 OFFLINE_ONLY = "only works offline: add --constellation, --catalog or --plan"
@@ -176,6 +177,7 @@ def route(
     constellations: Constellations = None,
     catalog: Catalog = None,
     plan: PlanFile = None,
+    bookings: BookingFiles = None,
     link: LinkRules = None,
     isl: Isl = None,
     routing: Routing = None,
@@ -241,7 +243,7 @@ def _offline_answers(pairs: list[tuple[str, str]], options: dict[str, Any]) -> l
     rules = [f"{key}={options[key]}" for key in ("isl", "routing") if options[key]]
     others = list(options["catalog"] or ()), options["plan"], [*(options["link"] or ()), *rules]
     names = dict.fromkeys(options["constellations"] or (None,))
-    sources = [OfflineSource(name, *others) for name in names]
+    sources = [OfflineSource(name, *others, options["bookings"]) for name in names]
     found = offline_routes(pairs, split_places(options["stations"]), sources, query)
     if plot:
         from meshd.cli.plot import draw_rtt  # imports matplotlib (0.5 s)

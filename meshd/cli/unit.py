@@ -103,7 +103,8 @@ def unit(
 
 def _systemd(service: _Service, config: Config) -> str:
     home = str(service.home)
-    paths = (home, sys.executable, __file__, config.certificate, *config.trust, *config.catalog)
+    files = (config.certificate, *config.trust, *config.catalog, *config.bookings)
+    paths = (home, sys.executable, __file__, *files)
     in_tmp = any(path.startswith(("/tmp/", "/var/tmp/")) for path in paths)
     owner = ["-o", service.user] if service.user else []
     script = 'test -e "$0" || exec install -d -m 700 "$@" "$0"'

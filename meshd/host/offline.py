@@ -17,6 +17,7 @@ from typing import Any, ClassVar, NamedTuple
 
 from meshd.base.intake.places import name_of_place
 from meshd.host.adapters.atomic_file import write_atomically
+from meshd.host.adapters.booking_files import load_bookings
 from meshd.host.adapters.clock import MissionClock
 from meshd.host.adapters.compiler import prepare_kernels
 from meshd.host.adapters.sky_files import check_memory, fits_memory, load_sky, load_stations
@@ -72,6 +73,8 @@ class OfflineSource:
     """The path of a contact plan in the format of ION or HDTN."""
     link: Sequence[str] | None = None
     """Link rules that override the defaults, each as KEY=VALUE."""
+    bookings: Sequence[str] | None = None
+    """Paths of files of booked passes, to which their stations are then restricted."""
 
     @property
     def name(self) -> str:
@@ -89,6 +92,8 @@ class OfflineSource:
         """
         if sum(map(bool, (self.constellation, self.catalog, self.plan))) != 1:
             raise InputError("usage", "give one of --constellation, --catalog and --plan")
+        if self.plan and self.bookings:
+            raise InputError("usage", "--bookings needs orbits: give --constellation or --catalog")
         if not self.constellation:
             prepare_kernels(print_notice)
         now = MissionClock().now()
@@ -113,7 +118,10 @@ class OfflineSource:
         if self.constellation and kind is OfflineContext:
             prepare_kernels(print_notice)
             now = MissionClock().now()  # Without a cache folder, the kernels were compiled now.
-        return kind(names, first_instant(sky, now), replace(loaded, sky=sky), policy)
+        loaded = replace(loaded, sky=sky)
+        if self.bookings:
+            loaded = load_bookings(self.bookings, loaded, policy)
+        return kind(names, first_instant(sky, now), loaded, policy)
 
     def load(self, rules: int) -> LoadedSky:
         """Load the constellation or catalog, using version `rules` of `orbits/sky/rules.py`."""

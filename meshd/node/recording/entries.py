@@ -7,6 +7,7 @@ from typing import Literal, TypeAlias
 import msgspec
 
 from meshd.node.node import NodeConfig
+from meshd.orbits.sky.booked_passes import BookedPasses
 from meshd.orbits.sky.propagate import PropagationFailure
 from meshd.orbits.sky.sky import Kind
 from protocols.types import Duration, Instant
@@ -75,6 +76,8 @@ class RecordedPlan(msgspec.Struct, frozen=True, array_like=True, tag="plan"):
     sites_failed: tuple[PropagationFailure, ...]
     back_bps: bytes = b""
     """The rates from b to a as little-endian float64, or empty if they equal those from a to b."""
+    booked: BookedPasses = BookedPasses()
+    """The stations with bookings, and their booked passes in the window."""
 
 
 class RecordedEvent(msgspec.Struct, frozen=True, array_like=True, tag="event"):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import numpy as np
 import numpy.typing as npt
 
@@ -34,6 +36,7 @@ def encode_plan(plan: ContactPlan) -> RecordedPlan:
         states=(_bytes(trajectory.positions), _bytes(trajectory.velocities)),
         sites_failed=plan.sites_failed,
         back_bps=b"" if plan.is_symmetric else _bytes(plan.back_bps),
+        booked=plan.booked,
     )
 
 
@@ -60,7 +63,8 @@ def decode_plan(recorded: RecordedPlan) -> ContactPlan:
         trajectory = trajectory_of(recorded.first, recorded.step_ns, (positions, velocities))
         light = trajectory, trajectory.light_time_ns
         back_bps = _floats(recorded.back_bps or rate)
-        return assemble(header, columns, *light, recorded.sites_failed, back_bps=back_bps)
+        plan = assemble(header, columns, *light, recorded.sites_failed, back_bps=back_bps)
+        return replace(plan, booked=recorded.booked)
     except (ValueError, IndexError) as error:
         message = f"plan {recorded.digest[:12]} cannot be read: {error}"
         raise InputError("recording-damaged", message) from None

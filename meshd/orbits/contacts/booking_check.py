@@ -18,7 +18,7 @@ A station stays restricted to booked passes when its last booking has ended or i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from statistics import median_low
 from typing import NamedTuple
@@ -35,7 +35,7 @@ from meshd.orbits.sky.timescale import DAY, format_time
 from protocols.errors import InputError, NotFound
 from protocols.types import HOUR, MILLISECOND, SECOND, Duration, Instant
 
-BOOKINGS_MAX = 20_000
+BOOKINGS_MAX = 10_000
 """Maximum number of passes that are booked or cancelled at once."""
 
 SEARCHED_NS = DAY
@@ -152,14 +152,9 @@ def with_bookings(sky: Sky, policy: LinkPolicy, book: BookingList) -> tuple[Sky,
     begins = [sky.history.get(site, (last,))[0].epoch for site, last in enumerate(sky.elements)]
     begins += {each.name: each.begin for each in reversed(sky.segments)}.values()
     result = check_bookings(sky, policy, book, BookingList(), median_low(begins or [0]))
-    if refused := result.refused:
-        lines = [
-            f"{each.file} line {each.line}".removesuffix(" line 0")
-            + f": {each.name}: {each.reason}".replace(": : ", ": ")
-            for each in refused
-        ]
-        message = f"correct or remove these bookings: {_first_few(lines, '; ')}"
-        raise InputError("bad-bookings", message)
+    if result.refused:
+        lines = _first_few([*map(_described, result.refused)], ". ")
+        raise InputError("bad-bookings", f"correct or remove these bookings. {lines}")
     passes = sorted({*result.booked, *result.past})
     booked = BookedPasses(tuple(sorted(result.restricted)), tuple(passes))
     return sky.with_links(booked, sky.kept_pairs), result.warnings
@@ -185,26 +180,26 @@ class _Checker:
         self._changes: dict[tuple[str | int, ...], BookingChange] = {}
         self._notes: dict[str, list[str]] = {}
 
-    def passes_of(self, rows: Sequence[BookingRow]) -> Iterator[tuple[BookingRow, BookedPass]]:
-        """Yield the rows that name a pass which the author may change, and report the others."""
-        count = 0
+    def passes_of(self, rows: Sequence[BookingRow]) -> list[tuple[BookingRow, BookedPass]]:
+        """Return the rows that name a pass which the author may change, and report the others."""
+        passes: list[tuple[BookingRow, BookedPass]] = []
         for row in rows:
             try:
                 booking = self._pass_of(row)
             except (InputError, NotFound) as error:
-                if row.finish <= self._at:
-                    self._note("past bookings that name no known pass are left out", row)
+                if isinstance(error, NotFound) and row.begin < row.finish <= self._at:
+                    self._note("past bookings of unknown sites are left out", row)
                 else:
                     self.result.refused.append(row.refusal(error.code, error.message))
                 continue
             if booking is None:
                 self._note("contacts between two satellites or two stations are not passes", row)
                 continue
-            count += 1
-            if count > BOOKINGS_MAX:
+            if len(passes) == BOOKINGS_MAX:
                 message = f"{row.place}: more than {BOOKINGS_MAX:,} passes; book a shorter period"
                 raise InputError("too-many-bookings", message)
-            yield row, booking
+            passes.append((row, booking))
+        return passes
 
     def _pass_of(self, row: BookingRow) -> BookedPass | None:
         """Return the pass that a row names, or None for a plan's contact that is no pass."""
@@ -281,7 +276,7 @@ class _Checker:
         held = self._held.setdefault(booking.station, {})
         if booking.finish <= self._at:
             self.result.past.append(booking)
-            self._note(f"bookings that end by {format_time(self._at)} are over", row)
+            self._note(f"bookings that end by {format_time(self._at)} are already over", row)
             self._rules[booking.station] = True
             return
         if booking in held:
@@ -321,12 +316,13 @@ class _Checker:
         seen_ns = _visible_ns(self._sky, self._policy, searched)
         limit = f"above {self._policy.min_elevation_deg:g} degrees (--min-elevation)"
         limit = "in range" if self._policy.ground_range_max_km else limit
-        if not seen_ns:
+        ends = [each.finish for each in self._sky.segments if each.name == booking.satellite]
+        if max(ends, default=searched.finish) < searched.finish:
+            self._note("some passes lie beyond their ephemerides, and need newer ones", row)
+        elif not seen_ns:
             return f"the station does not see the satellite {limit} {_span(searched)}"
-        if seen_ns + SECOND < searched.finish - searched.begin:
+        elif seen_ns + SECOND < searched.finish - searched.begin:
             self._note(f"some passes are used only in part, while the satellite is {limit}", row)
-        if booking.begin < self._at:
-            self._note(f"passes under way are booked only from {format_time(self._at)}", row)
         return ""
 
     def _change(self, change: BookingChange) -> None:
@@ -378,6 +374,11 @@ def _alone(sky: Sky, site: int) -> tuple[Sky, int]:
         return sky_from_parts(Sgp4.of_histories([sets]), None), 0
     segments = [each for each in sky.segments if each.name == sky.names[site]]
     return sky_from_parts(None, Tables.of(segments)), 0
+
+
+def _described(entry: RejectedEntry) -> str:
+    place = f"{entry.file} line {entry.line}" if entry.line else entry.file
+    return ": ".join(filter(None, (place, entry.name, entry.reason)))
 
 
 def _span(booking: BookedPass) -> str:

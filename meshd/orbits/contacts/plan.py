@@ -22,6 +22,7 @@ from meshd.orbits.contacts.contact_list import NO_CONTACTS, ContactList
 from meshd.orbits.contacts.contact_list import Contact as Contact
 from meshd.orbits.contacts.terrestrial import FibreLightTimes
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray, Trajectory
+from meshd.orbits.sky.booked_passes import BookedPasses
 from meshd.orbits.sky.propagate import PropagationFailure
 from meshd.orbits.sky.sky import Kind
 from meshd.orbits.sky.timescale import DAY
@@ -97,6 +98,23 @@ class ContactPlan:
     routing: UserFunction | None = None
     """The user's routing function for this plan, or None to route by earliest arrival."""
     _back_bps: FloatArray | None = field(default=None, repr=False)
+    booked: BookedPasses = field(default=BookedPasses(), repr=False)
+    """The stations with bookings, and the times at which their antennas serve each satellite."""
+
+    def booked_spans(self, a: int, b: int) -> list[tuple[Instant, Instant]] | None:
+        """Return the sorted times for which two sites are booked, or None if they need no booking.
+
+        A contact covers only the visible part of such a span, and a link must never leave it.
+        """
+        satellite, station = sorted((a, b))
+        ends = self.names[station], self.names[satellite]
+        if ends[0] not in self.booked.stations or self.kinds[satellite] == "ground":
+            return None
+        spans: list[tuple[Instant, Instant]] = []
+        for each in (each for each in self.booked.passes if each[:2] == ends):
+            is_joined = spans and spans[-1][1] == each.begin
+            spans.append((spans.pop()[0] if is_joined else each.begin, each.finish))
+        return spans
 
     @property
     def back_bps(self) -> FloatArray:
@@ -359,7 +377,7 @@ def plan_with_rows(
     columns = ContactColumns(a, b, begin, finish, plan.rate_bps[rows])
     light = plan.trajectory, plan.light_time_ns
     rest = assemble(plan.header, columns, *light, plan.sites_failed, plan, plan.back_bps[rows])
-    return replace(rest, routing=plan.routing)
+    return replace(rest, routing=plan.routing, booked=plan.booked)
 
 
 def plan_digest(sky_digest: str, policy_code: str, start: Instant, end: Instant) -> str:

@@ -47,6 +47,7 @@ from meshd.orbits.contacts.policies.plus_grid import LaserPairs, grid_pairs, lis
 from meshd.orbits.contacts.trajectory import IntArray, Trajectory, make_trajectory
 from meshd.orbits.kernels.contact_edges import SitePairs
 from meshd.orbits.kernels.interval_diff import PairIntervals, differing_pairs
+from meshd.orbits.sky.booked_passes import BookedPasses
 from meshd.orbits.sky.elements import Elements
 from meshd.orbits.sky.propagate import PropagationFailure, Sgp4
 from meshd.orbits.sky.sky import Sky
@@ -259,6 +260,14 @@ class PlanBuilder:
         # A short-lived pair can turn into a long-lived one. Merge the two into a single contact.
         return merge_adjacent(sorted_intervals(lasting, self.nearest.runs(*span, lasting)))
 
+    @cached_property
+    def booked(self) -> BookedPasses:
+        """The stations with bookings, and the passes in the window for which they have antennas."""
+        start, end = self.window
+        served = self.sky.booked.served(self.policy.antennas)
+        passes = sorted(each for each in served if each.begin < end and start < each.finish)
+        return BookedPasses(self.sky.booked.stations, tuple(passes))
+
     def laser_pairs(self) -> LaserPairs:
         """Return the pairs of satellites that the policy selects at any time in the window."""
         if self.policy.isl == "plus-grid":
@@ -320,7 +329,7 @@ class PlanBuilder:
 
         There is no age margin: the antenna is paid for, and has no other satellite to serve.
         """
-        pairs, booked = booked_intervals(self.sky, self.policy.antennas, satellites, self.window)
+        pairs, booked = booked_intervals(self.sky, self.booked.passes, satellites)
         if booked.pair.size:
             visible = unobstructed(self.geometry.visible(pairs), pairs, self.sky, self.trajectory)
             booked = intersect(visible, booked)
@@ -374,7 +383,7 @@ class PlanBuilder:
         back_bps = np.where(is_radio, policy.up_bps, columns.rate_bps)
         plan = assemble(header, columns, self.trajectory, light_time_ns, failures, like, back_bps)
         plan.cache[_BUILDER] = self
-        return replace(plan, routing=policy.routing)
+        return replace(plan, routing=policy.routing, booked=self.booked)
 
 
 def _reach(policy: LinkPolicy) -> tuple[Duration, Duration, Duration]:

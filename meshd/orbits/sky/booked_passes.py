@@ -27,7 +27,7 @@ class BookedPasses(NamedTuple):
     passes: tuple[BookedPass, ...] = ()
 
     def served(self, antennas: int) -> list[BookedPass]:
-        """Return the parts of the passes for which their stations have an antenna, in time order.
+        """Return the parts of the passes for which their stations have an antenna.
 
         Bookings overlap if two authors made them at the same time. The one that begins first keeps
         its antenna, and the other gets the time that remains. No two parts of one pair overlap.
