@@ -35,6 +35,7 @@ from protocols.bounds import (
 from protocols.certificate import Revocations, SignedCertificate
 from protocols.errors import MALFORMED, BrokenProtocol, ProtocolError
 from protocols.outage import OutageSchedule
+from protocols.sky import SkyHoldings, SkyManifest
 from protocols.tag import Tag
 from protocols.types import NodeId
 
@@ -253,6 +254,8 @@ Body: TypeAlias = (
     | OutageSchedule
     | Bookings
     | PassReport
+    | SkyManifest
+    | SkyHoldings
 )
 """The content of any gossip statement that this release understands."""
 
@@ -266,6 +269,8 @@ KINDS: dict[type, str] = {
     OutageSchedule: "outages",
     Bookings: "bookings",
     PassReport: "passes",
+    SkyManifest: "sky",
+    SkyHoldings: "sky-held",
 }
 """The name of each kind of statement, which is also its wire tag, by the type of its body."""
 

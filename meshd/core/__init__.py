@@ -40,9 +40,11 @@ from meshd.core.effects import (
     ReportJob,
     RunShard,
     SendFrame,
+    SkyVersionsHeld,
     StopShard,
     WriteBlob,
 )
+from meshd.core.effects import HeldVersion as HeldVersion
 from meshd.core.events import (
     AddressesChanged,
     BlobKept,
@@ -74,6 +76,7 @@ from meshd.core.events import (
     ShardCheckpointed,
     ShardFinished,
     ShardLogged,
+    SkyBlobLost,
     SkyRulesChanged,
     Started,
     StoreChanged,
@@ -102,6 +105,7 @@ from meshd.core.signals import (
     Publish,
     RoutesChanged,
     Signal,
+    SkyStatementAccepted,
     StandingLinkRequested,
     StatementAccepted,
     TrustRevoked,
@@ -151,6 +155,7 @@ Event: TypeAlias = (
     | AddressesChanged
     | StoreChanged
     | SkyRulesChanged
+    | SkyBlobLost
     | ModelsChanged
     | ReplicaLoadChanged
     | Leaving
@@ -187,6 +192,7 @@ Effect: TypeAlias = (
     | ReportJob
     | Note
     | ElementsReceived
+    | SkyVersionsHeld
     | LetterKept
     | LetterSettled
     | LetterArrived

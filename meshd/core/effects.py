@@ -10,6 +10,7 @@ from msgspec import UNSET, UnsetType
 from protocols.jobspec import NO_OPTIONS, RunOptions
 from protocols.priority import Priority
 from protocols.record import Orbit
+from protocols.sky import ListedVersion
 from protocols.types import Cid, Duration, Instant, JobId, LinkId, NodeId, PacketId
 
 
@@ -218,6 +219,28 @@ class ElementsReceived:
     orbit: Orbit
     author: NodeId
     issued_at: Instant
+
+
+@dataclass(frozen=True, slots=True)
+class HeldVersion:
+    """A version of the sky whose blob this node has stored, with the authority of its author."""
+
+    author: NodeId
+    operator: str
+    """The id of the operator whose sites the version may change, or "" in an open mesh."""
+    only_site: str
+    """The satellite whose orbit is all that the version may change, or "" for no such limit."""
+    listed: ListedVersion
+
+
+@dataclass(frozen=True, slots=True)
+class SkyVersionsHeld:
+    """A notification of all versions of the sky that the node now holds, pending or in effect.
+
+    It replaces the previous one. The driver must compute its contact plans with these versions.
+    """
+
+    versions: tuple[HeldVersion, ...]
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,8 +13,10 @@ from typing import Literal, TypeAlias
 from msgspec import UNSET, UnsetType
 
 from protocols import LinkMessage
+from protocols.certificate import Revocations
 from protocols.priority import Priority
 from protocols.record import Body, Record
+from protocols.sky import SkyHoldings, SkyManifest
 from protocols.types import Cid, Duration, Instant, LinkId, NodeId, PacketId
 
 
@@ -164,6 +166,15 @@ class StatementAccepted:
 
 
 @dataclass(frozen=True, slots=True)
+class SkyStatementAccepted:
+    """A signal like `StatementAccepted` for the few statements that concern versions of the sky."""
+
+    author: NodeId
+    body: SkyManifest | SkyHoldings | Revocations
+    issued_at: Instant
+
+
+@dataclass(frozen=True, slots=True)
 class VerdictChanged:
     """A signal that failure detection now considers a node alive, suspect or dead ("gone")."""
 
@@ -295,6 +306,7 @@ Signal: TypeAlias = (
     | MessageReceived
     | Publish
     | StatementAccepted
+    | SkyStatementAccepted
     | PassMissed
     | VerdictChanged
     | TrustRevoked

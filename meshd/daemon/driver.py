@@ -44,6 +44,7 @@ from meshd.core import (
     RunShard,
     SendFrame,
     ShardFinished,
+    SkyVersionsHeld,
     Started,
     StopShard,
     StoreChanged,
@@ -532,6 +533,8 @@ class Driver:
             case ElementsReceived():
                 ports.on_elements(effect)
                 self._notify(effect)
+            case SkyVersionsHeld():
+                pass
             case report if isinstance(report, _REPORTED):
                 self._notify(report)
             case _:

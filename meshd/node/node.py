@@ -53,6 +53,7 @@ from meshd.network.gossip.gossip import Gossip
 from meshd.network.gossip.scope import scope_of
 from meshd.network.letters.letters import Letters
 from meshd.network.membership.membership import PRESENCE_TTL_NS, Membership
+from meshd.network.sky.versions import SkyVersions
 from meshd.node.stored_rows import check_rows
 from meshd.node.subscribers import Part, subscribers_among
 from meshd.routing.lattice_router import LatticeRouter, SourceKeys
@@ -225,6 +226,7 @@ class Node:
         self.blobs = self.blobs_type(me, self.router)
         self.files = PublishedFiles(me, self.blobs.pins)
         self.listings = FileListings(me, self.router, self.files)
+        self.sky = SkyVersions(me, self.router, self.trust, self.blobs.pins, self._is_neighbour)
         self.letters = Letters(me, self.router)
         receipts = ReceiptSigner(me, signer, verifier, self.blobs.pins.take_byte_hops)
         zones = self.roll_calls.directory if self.roll_calls else None
@@ -279,8 +281,12 @@ class Node:
             self.services,
             self.standing,
             self.standing_member,
+            self.sky,
             *([self.roll_calls] if self.roll_calls else []),
         )
+
+    def _is_neighbour(self, node: NodeId) -> bool:
+        return self.neighbours.ready_link(node) is not None
 
     def _new_neighbours(self, config: NodeConfig) -> Neighbours:
         return Neighbours(

@@ -28,6 +28,7 @@ from meshd.network.gossip.gossip import SEQUENCE_ROW
 from meshd.network.gossip.saved_statements import SAVED_ROW
 from meshd.network.letters.mailbox import EARLY_ROW, MAIL_ROW, STREAM_ROW, TAKEN_ROW, StoredLetter
 from meshd.network.letters.outbox import COUNT_ROW, LETTER_ROW, PostedLetter
+from meshd.network.sky.manifests import ADOPTED_ROW, adopted_rows
 from meshd.routing.node_sites import SITE_ROW
 from meshd.scheduler.jobs.departed import DEPARTED_ROW
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, RecordCheck
@@ -79,6 +80,7 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
         (SEQUENCE_ROW, COUNT_ROW, STREAM_ROW, SITE_ROW), partial(msgspec.json.decode, type=Count)
     ),
     **dict.fromkeys((STANDING_ROW, BOOTSTRAP_ROW, OLDER_ROW, CALLER_ROW), bytes.decode),
+    ADOPTED_ROW: adopted_rows.decode,
     JOINED_ROW: partial(_decode, type=JoinRecord),
 }
 """The decoder of a row's value for each key prefix. A decoder raises if the value is invalid."""

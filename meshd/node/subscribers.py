@@ -69,7 +69,9 @@ from meshd.core import (
     ShardCheckpointed,
     ShardFinished,
     ShardLogged,
+    SkyBlobLost,
     SkyRulesChanged,
+    SkyStatementAccepted,
     StandingJobRemoved,
     StandingJobStopped,
     StandingJobWanted,
@@ -106,7 +108,8 @@ class Part(IntEnum):
     SERVICES = 14
     STANDING = 15
     STANDING_MEMBER = 16
-    ROLL_CALLS = 17
+    SKY = 17
+    ROLL_CALLS = 18
     """This machine comes last, because only some nodes have it."""
 
 
@@ -134,6 +137,8 @@ def subscribers_among(parts: tuple[Part, ...]) -> Mapping[type, tuple[int, ...]]
         table[kind] = (*table[kind], Part.LISTINGS)
     for kind in (Started, LinkReady, LinkLost, PayloadArrived, ZonesWanted, RollCallModelled):
         table[kind] = (*table.get(kind, ()), Part.ROLL_CALLS)
+    for kind in (Started, SkyStatementAccepted, SkyBlobLost, BlobStored, BlobFailed, LinkReady):
+        table[kind] = (*table.get(kind, ()), Part.SKY)
     for kind, machines in _standing_subscribers().items():
         table[kind] = (*table.get(kind, ()), *machines)
     return {

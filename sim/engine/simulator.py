@@ -30,6 +30,7 @@ from meshd.core import (
     PayloadOffered,
     Persist,
     ReportJob,
+    SkyVersionsHeld,
     TimerFired,
 )
 from meshd.core.commits import split_commit
@@ -165,6 +166,7 @@ class Simulator(ABC):
             LetterSettled: self._record,
             LetterArrived: self._read_letter,
             ElementsReceived: self._record,
+            SkyVersionsHeld: self._record,
             PayloadOffered: self.post,
         }
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from meshd.core import (
     Effect,
     Event,
@@ -27,10 +29,23 @@ from protocols.certificate import (
 from protocols.errors import MeshError, ProtocolError
 from protocols.outage import OutageSchedule
 from protocols.record import CarriedStatement, Orbit, Presence, Statement, Verifier
-from protocols.types import Instant, NodeId
+from protocols.sky import SkyManifest
+from protocols.types import MINUTE, Instant, NodeId
 
 UNKNOWN = "unknown-author"
 """Error code for a statement whose author's certificate has not arrived yet, but still may."""
+
+SIGNING_SKEW_NS = MINUTE
+"""Time by which a version of the sky may be dated after its manifest, by another clock."""
+
+
+class SkyAuthority(NamedTuple):
+    """The part of the sky that the author of a manifest may change."""
+
+    operator: str = ""
+    """The id of the operator whose sites it may change, or "" for all sites in an open mesh."""
+    only_site: str = ""
+    """The satellite whose orbit is all that it may change, or "" if there is no such limit."""
 
 
 class Trust:
@@ -187,6 +202,9 @@ class Trust:
         body = statement.body
         if isinstance(body, Orbit):
             self._check_orbit(author, body, now)
+        elif isinstance(body, SkyManifest):
+            _check_versions(body, statement.issued_at)
+            self.sky_authority(author, body.certificate, statement.issued_at)
         elif isinstance(body, OutageSchedule):
             self.check_schedule(author, body, now)
         elif isinstance(body, Revocations):
@@ -225,6 +243,30 @@ class Trust:
             message = f"only {schedule.node} itself or its operator may plan its outages"
             raise ProtocolError("not-entitled", message)
 
+    def sky_authority(
+        self, author: NodeId, sealed: SignedCertificate | None, issued_at: Instant
+    ) -> SkyAuthority:
+        """Return the part of the sky that a manifest with this author and certificate may change.
+
+        The certificate must have been valid at `issued_at`, and must not have been revoked since.
+        Its later expiry does not matter, because that would revert the sky.
+
+        Raises:
+            ProtocolError: "not-entitled" if the author may change nothing, or one of
+                `CERTIFICATE_ERRORS`.
+        """
+        if self.policy.open:
+            return SkyAuthority()
+        if self.policy.trusts(author):
+            return SkyAuthority(author)
+        certificate = self._valid_certificate(sealed, author, issued_at)
+        if ELEMENTS in certificate.roles:
+            return SkyAuthority(certificate.operator)
+        if certificate.site and self.policy.owner_of(certificate.site) == certificate.operator:
+            return SkyAuthority(certificate.operator, certificate.site)
+        message = f"{author} may not publish versions of the sky without the role {ELEMENTS!r}"
+        raise ProtocolError("not-entitled", message)
+
     def _check_orbit(self, author: NodeId, orbit: Orbit, now: Instant) -> None:
         """Check that orbital elements are plausible and that `author` is entitled to publish them.
 
@@ -249,3 +291,22 @@ class Trust:
         if operator is None or operator != self.policy.owner_of(orbit.name):
             message = f"{author} is not authorised to publish elements for {orbit.name}"
             raise ProtocolError("not-entitled", message)
+
+
+def _check_versions(manifest: SkyManifest, issued_at: Instant) -> None:
+    """Check the times in a manifest against that of its statement, so that all nodes agree.
+
+    Raises:
+        ProtocolError: "bad-time" if a time is impossible, or "bad-version" if a version is listed
+            twice.
+    """
+    latest = issued_at + SIGNING_SKEW_NS
+    for version in manifest.versions:
+        if version.at % TICK_NS or version.at > latest + AHEAD_MAX_NS:
+            message = "a version must take effect at a multiple of ten minutes, within a week"
+            raise ProtocolError("bad-time", message)
+        if version.issued_at > latest:
+            raise ProtocolError("bad-time", f"version {version.number} is dated in the future")
+    identities = {(each.number, each.at, each.issued_at) for each in manifest.versions}
+    if len(identities) < len(manifest.versions):
+        raise ProtocolError("bad-version", "a manifest lists the same version twice")

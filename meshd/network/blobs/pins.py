@@ -89,6 +89,11 @@ class PinSet:
         self._pins[cid] -= 1
         return [] if self._pins[cid] > 0 else self._release(cid)
 
+    def forget_lost(self, cid: Cid) -> None:
+        """Drop all pins of a blob that has vanished from the store, so that it can be fetched."""
+        self._pins.pop(cid, None)
+        self._idle_until.pop(cid, None)
+
     def keep(self, cid: Cid, now: Instant) -> list[Effect]:
         """Pin a blob persistently on behalf of a user, even if the blob is not stored here yet."""
         if cid in self._user_pins:

@@ -29,6 +29,7 @@ from meshd.core import (
     RecordsLoaded,
     RosterLoaded,
     SendFrame,
+    SkyStatementAccepted,
     Started,
     StatementAccepted,
     TimerFired,
@@ -44,6 +45,7 @@ from meshd.network.gossip.peer import BEACON_WAIT_MAX_NS, FLUSH_NS, GossipPeer
 from meshd.network.gossip.pending_statements import PendingStatement, PendingStatements
 from meshd.network.gossip.saved_statements import SavedStatements
 from meshd.network.gossip.scope import WHOLE_MESH, GossipScope
+from meshd.network.gossip.sky_manifests import SkyManifests, merged
 from meshd.network.gossip.table import StatementTable
 from meshd.network.gossip.want_list import WantList
 from meshd.routing.clocks import ClockOffsets
@@ -51,6 +53,7 @@ from meshd.routing.local_health import LocalHealth
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols import LinkMessage
 from protocols.bounds import HOPS_EVERYWHERE
+from protocols.certificate import Revocations
 from protocols.errors import ProtocolError
 from protocols.features import CARRY
 from protocols.gossip import Ask, Digest, Have, Held, Listing, Records
@@ -76,6 +79,7 @@ from protocols.record import (
     sign,
     verify,
 )
+from protocols.sky import SKY_TTL_NS, VERSIONS_MAX, SkyHoldings, SkyManifest
 from protocols.tag import tag_of
 from protocols.types import SECOND, Duration, Instant, NodeId
 
@@ -100,6 +104,12 @@ SEQUENCE_BLOCK = 1_000
 
 SEQUENCE_ROW = "sequence"
 """Key of the stored row that holds the highest reserved statement sequence number."""
+
+_OWN_KINDS = sorted(kind for body, kind in KINDS.items() if body is not SkyManifest)
+"""The kinds of statement for which a node's present state overrides what it signed earlier."""
+
+_NEED_CARRY = (UnknownBody, OutageSchedule, Bookings, PassReport, SkyManifest, SkyHoldings)
+"""The kinds of statement that release 0.1.0 does not know."""
 
 
 class GossipTables(NamedTuple):
@@ -134,7 +144,8 @@ class Gossip:
         self._clocks = clocks or ClockOffsets()
         self._scope = scope
         self._me = me
-        self._own_tags = tuple(tag_of(me, kind) for kind in sorted(KINDS.values()))
+        self._own_tags = tuple(tag_of(me, kind) for kind in _OWN_KINDS)
+        self._manifest_tag = tag_of(me, KINDS[SkyManifest])
         self._signer = signer
         self._verifier = verifier
         self._trust = trust
@@ -147,6 +158,7 @@ class Gossip:
         They are emitted after the event's other effects, so that those do not wait for the disk.
         """
         self._table = StatementTable(scope.kinds)
+        self._manifests = SkyManifests(self._table)
         self._peers: dict[NodeId, GossipPeer] = {}
         self._wants = WantList()
         self._anti_entropy = AntiEntropy(me, self._table, self._wants)
@@ -303,6 +315,8 @@ class Gossip:
         return [Persist(SEQUENCE_ROW, str(self._reserved).encode())]
 
     def _publish(self, event: Publish, now: Instant) -> list[Effect]:
+        if isinstance(event.body, SkyManifest):
+            return self._publish_manifest(event.body, now)
         tag = tag_of(self._me, kind_of(event.body))
         roster = self._table.roster
         unchanged = self._table.get(tag) is roster.entries.get(tag)
@@ -321,6 +335,27 @@ class Gossip:
         self._store(replace(entry, hops=self._scope.hop_limit(body)), now)
         self._rows += self._saved.keep(entry, neighbour=False)
         return [*self._reserve(), _accepted(statement)]
+
+    def _publish_manifest(self, manifest: SkyManifest, now: Instant) -> list[Effect]:
+        """Sign and store this node's manifest of the sky, unless other nodes would refuse it."""
+        if code := self._trust.refusal(Statement(self._me, 0, now, SKY_TTL_NS, manifest), now):
+            return [Note(code, {"author": self._me, "kind": KINDS[SkyManifest], "via": self._me})]
+        self._manifests.tags[self._manifest_tag] = None
+        return self._sign_and_store(manifest, SKY_TTL_NS, now)
+
+    def _on_own_manifest(
+        self, stored: StatementEntry, known: StatementEntry | None, now: Instant
+    ) -> list[Effect]:
+        """Take back a manifest that this node had forgotten, and add what it has signed since."""
+        self._sequence = max(self._sequence, stored.statement.sequence)
+        effects = self._reserve()
+        manifest = merged(stored.statement, known.statement) if known else None
+        if manifest is not None and len(manifest.versions) > VERSIONS_MAX:
+            effects.append(Note("sky-versions-full", {"author": self._me, "max": VERSIONS_MAX}))
+        elif manifest is not None:
+            effects += self._publish_manifest(manifest, now)
+        is_in_use = self._table.get(stored.tag) is stored
+        return effects + self._on_stored(stored, now) if is_in_use else effects
 
     def _is_implied(self, body: Body) -> bool:
         """Return whether `body` equals the idle beacon that this node's presence already
@@ -442,7 +477,8 @@ class Gossip:
         if known is not None and not news:
             self._on_known(node, entry, known, now, hops)
             return []
-        if statement.author == self._me and entry.tag in self._own_tags:
+        is_runaway = entry.tag == self._manifest_tag and statement.sequence > OWN_SEQUENCE_MAX
+        if statement.author == self._me and (entry.tag in self._own_tags or is_runaway):
             return self._on_own(statement, known, node, now)
         if statement.issued_at > now + FUTURE_MAX_NS:
             return [Note("record-from-future", {"author": statement.author, "via": node})]
@@ -452,12 +488,14 @@ class Gossip:
             return []
         if known is None and len(self._table) >= TABLE_MAX:
             return [Note("gossip-table-full", {"author": statement.author, "max": TABLE_MAX})]
-        code = self._trust.refusal(statement, now)
+        code = self._trust.refusal(statement, now) or self._manifests.refusal(statement)
         if code:
             return self._pending.refuse(code, PendingStatement(node, entry, hops), now)
         if isinstance(statement.body, self._scope.kinds):
             entry = replace(entry, hops=min(hops, self._scope.hops - 1))
         self._store(entry, now, holders)
+        if entry.tag == self._manifest_tag:
+            return self._on_own_manifest(entry, known, now)
         return self._on_stored(entry, now)
 
     def _on_known(
@@ -498,7 +536,7 @@ class Gossip:
                 self._rows.append(Note("duplicate-key", {"node": self._me, "via": via}))
             self._overtaken.add(known.tag)
         self._sequence = max(self._sequence, statement.sequence)
-        restored = StatementAccepted(self._me, statement.body, statement.issued_at)
+        restored = _accepted(statement)
         return self._reserve() + (self._publish_again(known, now) if known else [restored])
 
     def _on_stored(self, entry: StatementEntry, now: Instant) -> list[Effect]:
@@ -514,6 +552,12 @@ class Gossip:
         if isinstance(body, Presence):
             for via, waiting, hops in self._pending.of(author):
                 effects += self._accept(via, waiting, now, hops)
+        elif isinstance(body, SkyManifest):
+            self._manifests.tags[entry.tag] = None
+        elif isinstance(body, Revocations) and self._manifests.tags:
+            for revoked in self._manifests.drop_revoked():
+                self._rows += self._saved.forget(revoked)
+            effects.append(SkyStatementAccepted(author, body, entry.statement.issued_at))
         self._rows += self._saved.keep(entry, neighbour=author in self._peers)
         return effects
 
@@ -567,9 +611,7 @@ class Gossip:
         if isinstance(entry.statement.body, Beacon) and author != self._me:
             is_planned = self._peers[node].planned
             return not is_planned or self._scope.relays_beacon(author, node, author in self._peers)
-        if not isinstance(
-            entry.statement.body, UnknownBody | OutageSchedule | Bookings | PassReport
-        ):
+        if not isinstance(entry.statement.body, _NEED_CARRY):
             return True
         known = self._table.get(tag_of(node, KINDS[Presence]))
         presence = known.statement.body if known else None
@@ -594,8 +636,12 @@ class Gossip:
         tags = (self._schedules[end] for end in (self._me, node) if end in self._schedules)
         schedules = [e for e in map(self._table.get, tags) if e and self._may_have(node, e)]
         for entry in (*self._own_entries(), *nearby, *schedules):
-            if entry is not self._table.roster.entries.get(entry.tag):
+            is_listed = entry is self._table.roster.entries.get(entry.tag)
+            is_holdings = isinstance(entry.statement.body, SkyHoldings)
+            if not is_listed and (not is_holdings or self._may_have(node, entry)):
                 peer.to_send[entry.tag] = None
+        # A digest may take many round trips to find a manifest, which a short pass does not have.
+        peer.to_announce.update(self._manifests.tags)
         effects = peer.flush(self._table, now)
         return [*effects, *self._anti_entropy.open(node, peer), *self._ask(now)]
 
@@ -657,9 +703,12 @@ def _accepted(statement: Statement) -> Effect:
     """Return the effect that reports an accepted statement to the rest of the node.
 
     Orbital elements become `ElementsReceived` for the driver, which computes the contact plans.
-    Everything else becomes `StatementAccepted`.
+    Manifests and holdings become `SkyStatementAccepted`, and everything else
+    `StatementAccepted`.
     """
     body = statement.body
     if isinstance(body, Orbit):
         return ElementsReceived(body, statement.author, statement.issued_at)
+    if isinstance(body, SkyManifest | SkyHoldings):
+        return SkyStatementAccepted(statement.author, body, statement.issued_at)
     return StatementAccepted(statement.author, body, statement.issued_at)

@@ -1,7 +1,7 @@
 """Persistence of the gossiped statements that must survive a restart.
 
 - Revocations are stored so that a revoked certificate stays revoked.
-- Orbital elements and outage schedules are stored.
+- Orbital elements, manifests of the sky and outage schedules are stored.
 - Presences of neighbours are stored so that their addresses can be dialled after a restart.
 - This node's own link state and suspicions are stored, because it may be the only node close enough
   to a dead node to know of the failure.
@@ -16,6 +16,7 @@ from meshd.core.roster import StatementEntry, decode_entry
 from protocols.certificate import Revocations
 from protocols.outage import OutageSchedule
 from protocols.record import LinkState, Orbit, Presence, Record, SuspicionReport
+from protocols.sky import SkyManifest
 from protocols.types import Instant, NodeId
 
 SAVED_ROW = "kept/"
@@ -70,7 +71,7 @@ class SavedStatements:
         if entry is None:
             return []
         match entry.statement.body:
-            case Revocations() | Orbit() | OutageSchedule():
+            case Revocations() | Orbit() | OutageSchedule() | SkyManifest():
                 return [_row(entry)]
             case SuspicionReport() | LinkState() if entry.statement.author == self._me:
                 return [_row(entry)]
@@ -86,7 +87,8 @@ class SavedStatements:
 
         Revocation lists stay on disk, and so do presences, whose addresses remain useful.
         """
-        if isinstance(entry.statement.body, Orbit | OutageSchedule | SuspicionReport | LinkState):
+        body = entry.statement.body
+        if isinstance(body, Orbit | OutageSchedule | SkyManifest | SuspicionReport | LinkState):
             return [Persist(f"{SAVED_ROW}{entry.tag}", None)]
         return []
 

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from meshd.core.roster import EMPTY_ROSTER, Roster, StatementEntry
 from protocols.gossip import Held, Listed, Span
 from protocols.record import Beacon
+from protocols.sky import SkyManifest
 from protocols.tag import TAG_MAX
 from protocols.types import Instant, NodeId
 
@@ -93,7 +94,7 @@ class StatementTable:
             newer = entry.statement.sequence > known.statement.sequence
             same = entry.statement.body == known.statement.body
             if same if entry.statement.author == me else not newer:
-                self._drop(entry)
+                self.drop(entry)
         self._whole = None
 
     def forget_expired(self, now: Instant) -> list[StatementEntry]:
@@ -104,19 +105,28 @@ class StatementTable:
             return []
         expired = [entry for entry in self._received.values() if entry.expired(now)]
         for entry in expired:
-            self._drop(entry)
+            self.drop(entry)
         ends = (entry.expires_at for entry in self._received.values())
         self.earliest_expiry = min(ends, default=None)
         return expired
 
     def forget_author(self, author: NodeId) -> list[StatementEntry]:
-        """Remove and return all received statements by one author."""
-        entries = [entry for entry in self._received.values() if entry.statement.author == author]
+        """Remove and return all received statements by one author, but for its manifest.
+
+        A manifest of the sky outlives its author's certificate (see `SkyManifests`).
+        """
+        entries = [
+            entry
+            for entry in self._received.values()
+            if entry.statement.author == author
+            and not isinstance(entry.statement.body, SkyManifest)
+        ]
         for entry in entries:
-            self._drop(entry)
+            self.drop(entry)
         return entries
 
-    def _drop(self, entry: StatementEntry) -> None:
+    def drop(self, entry: StatementEntry) -> None:
+        """Remove a received statement."""
         del self._received[entry.tag]
         self._index.drop(entry.tag)
         self._whole = None

@@ -97,5 +97,8 @@ TAGS: dict[type, str] = {
     core.NodeLocated: "NodeLocated",
     core.PresenceCarried: "PresenceCarried",
     core.NodeForgotten: "NodeForgotten",
+    core.SkyStatementAccepted: "SkyStatementAccepted",
+    core.SkyVersionsHeld: "SkyVersionsHeld",
+    core.SkyBlobLost: "SkyBlobLost",
 }
 """The stored name of each event, effect and signal class."""

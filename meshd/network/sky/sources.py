@@ -1,0 +1,143 @@
+"""Chooses the node from which the blobs of a manifest of the sky are fetched.
+
+Blobs spread hop by hop, as in an epidemic: a node fetches from a neighbour that holds them, and
+waits while a node between it and the nearest holder has yet to fetch them. Satellites that are
+joined by lasers leave the uplink to the one that began first.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from math import inf
+
+from meshd.routing.earliest_arrival import transmission_ns
+from meshd.routing.route_rates import THIN_BPS, RouteRates
+from meshd.routing.router import Router
+from protocols.features import V5
+from protocols.sky import HeldManifest, SkyHoldings
+from protocols.types import MINUTE, Duration, Instant, NodeId
+
+RELAY_PATIENCE_NS = 10 * MINUTE
+"""Time in contact for which a node waits for a nearer node to fetch a version first."""
+
+THIN_PATIENCE = 4
+"""Number of transmission times of the blobs on a thin route that are added to that wait."""
+
+NOTHING_HELD = SkyHoldings()
+"""The holdings of a node that has not reported any."""
+
+
+@dataclass(slots=True)
+class Download:
+    """The progress of a node in getting the missing blobs of one author."""
+
+    source: NodeId | None = None
+    failures: Counter[NodeId] = field(default_factory=Counter)
+    """The number of failed attempts at each source."""
+    retry_at: Instant = 0
+    """Time before which no new attempt begins, after a failure."""
+    waiting: tuple[NodeId, Instant] | None = None
+    """The nearest holder, and the time since which this node has left it to a nearer node."""
+
+
+class Holders:
+    """The reports of other nodes on the manifests that they hold, and the choice among them."""
+
+    def __init__(self, me: NodeId, router: Router, is_neighbour: Callable[[NodeId], bool]) -> None:
+        self._me = me
+        self._router = router
+        self._is_neighbour = is_neighbour
+        self._rates = RouteRates(me, router)
+        self.reports: dict[NodeId, SkyHoldings] = {}
+
+    def held_by(self, node: NodeId, author_tag: int) -> HeldManifest | None:
+        """Return the manifest of one author that a node reports to hold, or None."""
+        held = self.reports.get(node, NOTHING_HELD).manifests
+        return next((each for each in held if each.author == author_tag), None)
+
+    def is_uplink(self, source: NodeId) -> bool:
+        """Return whether this node is a satellite with lasers, and a source is on the ground."""
+        is_upwards = self._is_satellite(self._me) and not self._is_satellite(source)
+        return is_upwards and self._router.has_lasers
+
+    def choose(
+        self, wanted: HeldManifest, size: int, download: Download, since: Instant, now: Instant
+    ) -> NodeId | None:
+        """Return the node from which to fetch a manifest's blobs now, or None to wait.
+
+        Args:
+            size: The total size of the missing blobs, in bytes.
+            download: The state of the download, whose `waiting` is updated.
+            since: This node's own `SkyHoldings.uplink_since`.
+        """
+        is_gone = self._router.directory.is_gone
+        holders = [node for node in self.reports if self._holds(node, wanted) and not is_gone(node)]
+        fewest = min((download.failures[node] for node in holders), default=0)
+        holders = [node for node in holders if download.failures[node] == fewest]
+        if any(map(self.is_uplink, holders)) and self._is_uplink_taken(since or now, now):
+            holders = [node for node in holders if not self.is_uplink(node)]
+        neighbours = [node for node in holders if self._is_neighbour(node)]
+        if neighbours:
+            is_up = self._is_satellite(self._me)
+            return min(
+                neighbours,
+                key=lambda node: (self._is_satellite(node) != is_up, node != download.source, node),
+            )
+        return self._distant(holders, size, download, now)
+
+    def _distant(
+        self, holders: list[NodeId], size: int, download: Download, now: Instant
+    ) -> NodeId | None:
+        """Return the holder that is reached first, unless a node on the path will fetch from it."""
+        waiting = download.waiting
+        download.waiting = None
+        if not holders:
+            return None
+        delays = self._router.delays_from(self._me, now)
+        nearest = min(holders, key=lambda node: (delays.get(node, inf), node))
+        if download.source in holders:  # a download that has begun continues over any route
+            return download.source if download.source in delays else nearest
+        route = self._router.predict(nearest, self._me, now)
+        if route is None:
+            return None
+        if not any(self._will_fetch(node, download) for node in route.path[1:-1]):
+            return nearest
+        if route.wait_ns:
+            return None
+        download.waiting = waiting if waiting and waiting[0] == nearest else (nearest, now)
+        is_overdue = now >= download.waiting[1] + self._patience_ns(nearest, size, now)
+        return nearest if is_overdue else None
+
+    def _patience_ns(self, holder: NodeId, size: int, now: Instant) -> Duration:
+        rate_bps = self._rates.from_bps(holder, now)
+        sending_ns = transmission_ns(size, rate_bps) if rate_bps < THIN_BPS else 0
+        return self._router.pace.stretch(RELAY_PATIENCE_NS) + THIN_PATIENCE * sending_ns
+
+    def _holds(self, node: NodeId, wanted: HeldManifest) -> bool:
+        held = self.held_by(node, wanted.author)
+        return held is not None and held.mark == wanted.mark
+
+    def _will_fetch(self, node: NodeId, download: Download) -> bool:
+        """Return whether a node can be expected to become a source for this one."""
+        member = self._router.directory.members.get(node)
+        is_able = member is not None and V5 in member.presence.features
+        is_failing = download.failures[node] or self.reports.get(node, NOTHING_HELD).is_stalled
+        return is_able and not is_failing
+
+    def _is_uplink_taken(self, since: Instant, now: Instant) -> bool:
+        """Return whether a satellite within reach of lasers began to fetch before this one."""
+        for node, report in self.reports.items():
+            is_earlier = report.uplink_since and (report.uplink_since, node) < (since, self._me)
+            if is_earlier and not self._is_suspect(node):
+                route = self._router.predict(node, self._me, now)
+                if route and not route.wait_ns and all(map(self._is_satellite, route.path)):
+                    return True
+        return False
+
+    def _is_satellite(self, node: NodeId) -> bool:
+        return self._router.geometry.is_satellite(self._router.directory.site(node))
+
+    def _is_suspect(self, node: NodeId) -> bool:
+        return node in self._router.directory.suspects
