@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import difflib
 import unicodedata
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from itertools import islice
 
 from protocols.errors import NotFound
@@ -61,6 +61,12 @@ def did_you_mean(name: str, known: Iterable[str], count_max: int = 1) -> str:
     if near := nearest(name, names, count_max):
         return f"; did you mean {' or '.join(near)}?"
     return f"; known names: {', '.join(sorted(names))}" if 0 < len(names) <= LISTED_MAX else ""
+
+
+def some_names(names: Sequence[str], count_max: int = 10) -> str:
+    """Join the first `count_max` names for a message, and say how many more there are."""
+    more = f" and {len(names) - count_max:,} more" if len(names) > count_max else ""
+    return ", ".join(names[:count_max]) + more
 
 
 def check_key(key: str, known: Collection[str]) -> None:

@@ -16,6 +16,7 @@ from typing import Any, Literal
 
 import typer
 
+from meshd.base.names import some_names
 from meshd.cli.output import FAILED, Home, Json
 from meshd.cli.sandbox_report import describe_sandbox, expected_sandbox, judge_sandbox
 from meshd.client.connection import Client
@@ -43,10 +44,15 @@ FILES_MIN = 1_024
 A daemon needs one file descriptor for each link, and a few more for its files on disk.
 """
 
-NAMES_MAX = 10
-"""Maximum number of nodes that the check of encryption names."""
-
-MILD_PROBLEMS = ("address-gone", "messages-refused", "row-set-aside", "mailbox-full")
+MILD_PROBLEMS = (
+    "address-gone",
+    "messages-refused",
+    "row-set-aside",
+    "mailbox-full",
+    "orbit-expiring",
+    "orbit-expired",
+    "satellite-starved",
+)
 """Codes of daemon problems that count as warnings. Any other problem fails the check."""
 
 
@@ -234,8 +240,7 @@ def _encryption(status: dict[str, Any]) -> Finding:
         return Finding("encryption", "warning", found, "upgrade it")
     if not names:
         return Finding("encryption", "ok", "every known node encrypts payloads end to end")
-    more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
-    listed = ", ".join(names[:NAMES_MAX]) + more
+    listed = some_names(names)
     if status["requires_encryption"]:
         found = f"payloads to and from these nodes are refused, as they cannot encrypt: {listed}"
         return Finding("encryption", "warning", found, "upgrade them")

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from meshd.daemon.api.schema import Problem
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
+from meshd.daemon.sky_health import sky_problems
 from meshd.host.adapters.clock import format_epoch
 from meshd.host.adapters.lost_store import STORE
 from meshd.network.forwarding.neighbours import DUPLICATE, EDGE_NS, Neighbour
@@ -85,6 +86,7 @@ def problems_of(context: DaemonContext, events: EventLog) -> Iterator[Problem]:
         yield problem
     yield from _refused_messages(context)
     yield from _full_ports(context)
+    yield from sky_problems(context)
     neighbours = context.node.neighbours
     name = context.names.name_of
     for neighbour in neighbours.view():

@@ -30,6 +30,7 @@ from meshd.orbits.contacts.plan_builder import check_plannable
 from meshd.orbits.contacts.plan_diff import diff_plans
 from meshd.orbits.contacts.plan_file import NAME, decode_plan, encode_plan
 from meshd.orbits.contacts.shell_detection import FittedShell, structure_of
+from meshd.orbits.contacts.starvation import can_starve, starvation_warnings
 from meshd.orbits.lattice import Lattice
 from meshd.orbits.lattice.kernels import PACKAGE
 from meshd.orbits.sky import Sky, format_time, parse_time
@@ -56,6 +57,12 @@ LONGER_NS = (HOUR, 6 * HOUR, DAY, 3 * DAY, 7 * DAY)
 
 SEARCHED_SITES_MAX = 200
 """Maximum number of sites for which the search for a path looks more than one day ahead."""
+
+STARVATION_SITE_HOURS = 8_000
+"""Size, in sites times hours, of the plan in which `meshd links` looks for starving satellites."""
+
+STARVATION_SITES_MAX = 2_000
+"""Maximum number of sites for which `meshd links` plans all lasers to find starving satellites."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -238,6 +245,21 @@ class OfflineContext:
         """Raise MeshError if following every satellite for `length` would exhaust the memory."""
         check_memory(self.loaded.sky.n_sites if self.loaded else 0, length)
 
+    def report_starvation(self, at: Instant, length: Duration) -> list[str]:
+        """Print and return a warning if the ground policy starves satellites early in a period."""
+        if self.loaded is None or self.policy is None or not can_starve(self.policy):
+            return []
+        sky = self.loaded.sky
+        length = min(length, DAY, STARVATION_SITE_HOURS * HOUR // sky.n_sites)
+        if not sky.stations or (self.policy.isl != "none" and sky.n_sites > STARVATION_SITES_MAX):
+            return []
+        warnings = starvation_warnings(
+            self.plan(at, at + length), self.policy, "--link ground=fair"
+        )
+        for line in warnings:
+            print_warning(line)
+        return warnings
+
     def report_source(self, at: Instant, length: Duration) -> dict[str, Any]:
         """Print warnings about the source data, and return the fields that describe it in JSON.
 
@@ -313,6 +335,7 @@ def offline_links(
     begin = context.at(start)
     end = context.end_of(begin, length)
     about = context.report_source(begin, length)
+    about["warnings"] += context.report_starvation(begin, length)
     now = format_time(context.now)
     return {
         "node": name,

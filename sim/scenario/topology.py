@@ -20,6 +20,7 @@ from meshd.orbits.contacts import (
     policy_with,
 )
 from meshd.orbits.contacts.link_policy import routing_of
+from meshd.orbits.contacts.starvation import starvation_warnings
 from meshd.orbits.sky import Kind, Sky, parse_duration, sky_from_preset
 from meshd.orbits.sky.rules import SKY_RULES
 from meshd.orbits.sky.sources import LoadedSky, sky_from_documents
@@ -232,6 +233,7 @@ def _topology(scenario: Scenario, folder: Path) -> Topology:
         where = "duration" if error.code == "plan-too-large" else "link"
         raise ScenarioError(error.message, where) from None
     warnings = tuple(loaded.warnings(scenario.start)) if scenario.catalog else ()
+    warnings += tuple(starvation_warnings(plan, policy, 'ground = "fair" in [link]'))
     own = tuple(kinds[name] for name in names)
     return Topology(
         names, own, plan, sky, policy, folder=folder, warnings=warnings, lattice=lattice

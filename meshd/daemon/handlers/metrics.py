@@ -22,11 +22,15 @@ from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.nodes import queue_waits_ns
 from meshd.daemon.handlers.power import own_supply
 from meshd.daemon.pass_log import PassLog
+from meshd.daemon.sky_health import expiring_orbits
 from meshd.host.adapters.libp2p.links import Libp2pLinks
 from meshd.scheduler.jobs.shard_runner import RunState
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
 from protocols.types import SECOND, NodeId
+
+SATELLITES_NAMED_MAX = 20
+"""Maximum number of satellites that have a series of their own, to bound a scrape's size."""
 
 
 class MetricsCollector(Collector):
@@ -59,6 +63,7 @@ class MetricsCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         yield from self._node()
+        yield from self._sky()
         yield from self._links()
         yield from self._full_links()
         yield self._pass_counts()
@@ -108,6 +113,26 @@ class MetricsCollector(Collector):
         for event, count in sorted(self._events.counts.items()):
             events.add_metric((event,), count)
         yield events
+
+    def _sky(self) -> Iterator[Metric]:
+        source = self._context.plan_source
+        now = self._context.clock.now()
+        found = expiring_orbits(source, now) if source else []
+        expired = sum(each.at <= now for each in found)
+        yield _labelled(
+            "meshd_orbits_running_out",
+            "Satellites whose elements or ephemeris have `expired`, or are `expiring` in a day.",
+            "state",
+            {"expired": expired, "expiring": len(found) - expired},
+        )
+        yield _labelled(
+            "meshd_orbit_expiry_seconds",
+            "Time at which an orbit runs out, in seconds since the Unix epoch, for the first "
+            "20 satellites of `meshd_orbits_running_out`. `meshd elements` "
+            "renews it.",
+            "satellite",
+            {each.name: each.at / SECOND for each in found[:SATELLITES_NAMED_MAX]},
+        )
 
     def _links(self) -> Iterator[Metric]:
         context = self._context

@@ -190,6 +190,15 @@ def sky_of(plan: ContactPlan) -> Sky | None:
     return None if builder is None else builder.sky
 
 
+def passes_in_view(plan: ContactPlan) -> list[ContactColumns]:
+    """Return the ground contacts that a predicted plan would have with unlimited antennas."""
+    builder = _builder_of(plan)
+    if builder is None:
+        return []
+    unlimited = replace(builder, policy=replace(builder.policy, ground="all"))
+    return unlimited.ground_contacts(np.arange(builder.sky.n_satellites))
+
+
 class LaserCounts(NamedTuple):
     """The number of laser links that a policy asks for, and the number of those that work."""
 

@@ -51,7 +51,7 @@ manoeuvres dominate.
 """
 
 
-_LOST_NS = 14 * DAY
+LOST_NS = 14 * DAY
 """Age of elements beyond which a satellite's position along its orbit counts as unknown.
 
 Errors from drag and manoeuvres grow with the square of time, so by then 1 satellite in 20 is off by
@@ -118,7 +118,7 @@ def _describe_error(band: _Band, age_ns: Duration) -> str:
             median = m0 + share * (m1 - m0)
             p95 = p0 + share * (p1 - p0)
             return f"expect about {median:.0f} km of along-track error, {p95:.0f} km for 1 in 20"
-    if age_ns > _LOST_NS:
+    if age_ns > LOST_NS:
         return "at that age a satellite's position along its orbit is unknown"
     _, median, p95 = band.drift_km[-1]
     return f"expect more than {median:.0f} km of along-track error, {p95:.0f} km for 1 in 20"
