@@ -110,6 +110,8 @@ class LinkCodec(Codec[LinkMessage]):
     def encode(self, message: LinkMessage) -> bytes:
         if type(message) is Accepted and message.reply is None:  # `shortened` is much slower
             return self._encoder.encode((_ACCEPTED_TAG, message.packet, message.hop))
+        if type(message) is Hello:
+            return super().encode(message)
         if type(message) is not ExtendedPacket:
             return self._encoder.encode(message)
         *known, tail = msgspec.structs.astuple(message)

@@ -7,6 +7,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
+from protocols.appended import LastFieldOptional
 from protocols.bounds import FEATURES_MAX, Code, Name, Nanoseconds, Node_, Text
 from protocols.certificate import SignedCertificate
 
@@ -26,14 +27,13 @@ INSTANCE_FEATURE = "instance"
 """The additional link feature of a node that sends and understands `Instance` messages."""
 
 
-class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
+class Hello(LastFieldOptional, frozen=True, tag="hello"):
     """The handshake message, which both ends send as the first frame on a new link.
 
     Each end answers the other's first hello with a second one, which measures the round-trip time.
 
-    `sky` and `policy` identify the sender's contact plan. Two nodes that predict different links
-    cannot route for each other by plan, so on a mismatch the link is treated as a standing
-    (unplanned) link.
+    `sky` and `policy` identify the sender's contact plan. If they differ between the two ends, the
+    link lasts until both of their predictions have ended.
     """
 
     version: int
@@ -52,6 +52,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     """The certificate that the sender's operator has issued to it, or None if it has none."""
     features: Annotated[tuple[Name, ...], Meta(max_length=FEATURES_MAX)] = ()
     """The optional link features that the sender supports. Unknown names are ignored."""
+    pass_left_ns: Nanoseconds | None = None
+    """Time for which the sender's plan still expects this link, in an answer to another sky."""
 
 
 class Bye(msgspec.Struct, frozen=True, array_like=True, tag="bye"):

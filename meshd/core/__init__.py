@@ -69,6 +69,8 @@ from meshd.core.events import (
     PlanLoaded,
     RecordsLoaded,
     ReplicaLoadChanged,
+    RetiredSite,
+    RetirementsChanged,
     RosterLoaded,
     ServiceEnded,
     ServiceRequested,
@@ -131,6 +133,7 @@ Event: TypeAlias = (
     | RosterLoaded
     | BootstrapAddressChanged
     | PlanLoaded
+    | RetirementsChanged
     | PathFound
     | LivenessHinted
     | NodeLocated

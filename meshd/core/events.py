@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import UNSET, UnsetType
 
@@ -114,6 +114,22 @@ class PlanLoaded:
     """An event that replaces the node's contact plan, the prediction of which links exist when."""
 
     plan: ContactPlan
+
+
+class RetiredSite(NamedTuple):
+    """A satellite or station that a version of the sky removes at the instant `at`."""
+
+    site: str
+    at: Instant
+    until: Instant | None = None
+    """The instant at which a later version brings the site back, or None if none does."""
+
+
+@dataclass(frozen=True, slots=True)
+class RetirementsChanged:
+    """An event that replaces the node's list of retirements, both past and pending."""
+
+    sites: tuple[RetiredSite, ...]
 
 
 @dataclass(frozen=True, slots=True)

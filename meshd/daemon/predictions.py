@@ -141,7 +141,7 @@ class Predictions(ABC):
         fleet = Fleet.idle(sky, 0, "gossip")
         delays = router.peek_delays_from(context.me, now)
         for node, (beacon, issued_at) in context.node.scheduler.loads.view(now).items():
-            site = router.directory.site(node)
+            site = self.site_in_sky(sky, node)
             if site is None or site >= sky.n_satellites or node in router.directory.suspects:
                 continue
             if blocked := router.outages.blocked_starts(node, 0):
@@ -154,6 +154,15 @@ class Predictions(ABC):
             if node in delays:
                 fleet.round_trip_ms[site] = 2 * delays[node] / MILLISECOND
         return fleet
+
+    def site_in_sky(self, sky: Sky, node: NodeId) -> int | None:
+        """Return a node's site in a sky, which may be a version ahead of the node's plan."""
+        site = self._router.directory.site(node)
+        if site is None or sky.digest == self._router.plan_ids[0]:
+            return site
+        with suppress(NotFound):
+            return sky.index_of(self._router.geometry.names[site])
+        return None
 
     def _route_of_nodes(self, source: NodeId, target: NodeId, at: Instant) -> JsonObject:
         router = self._router
@@ -235,7 +244,8 @@ class PlanPredictions(Predictions):
         plan = await self._plan(window)
         sites = self._site_at(plan, ends[0]), self._site_at(plan, ends[1])
         digest = source.sky.digest if source else plan.sky_digest
-        members = digest == router.plan_ids[0] and None not in map(router.directory.node_at, sites)
+        is_own = digest == router.plan_ids[0] and plan.names == router.geometry.names
+        members = is_own and None not in map(router.directory.node_at, sites)
         overlay = router.overlay if members else EMPTY
         now = self._context.clock.now()
 
@@ -341,7 +351,8 @@ class PlanPredictions(Predictions):
 
     def _site_at(self, plan: ContactPlan, text: str) -> int:
         """Resolve a node name or site name to the index of a site in `plan`."""
-        source = self._context.plan_source
+        loaded = self._context.plan_source
+        source = loaded and loaded.at(max(plan.start, self._context.clock.now()))
         with suppress(NotFound):
             if source is not None and name_of_place(text) != text:
                 site_in(source.sky, text)

@@ -11,12 +11,17 @@ An outage is approached in steps, so that each step has time to complete before 
 The times of an outage are on the clock of its node. Neighbours translate them into their own,
 so that both ends of a link take each step together. Nobody knows which clock is right, so steps 1,
 2 and 5 also allow for the clock offsets that the node knows of.
+
+The retirement of a site is an outage without an end. Steps 1 and 2 precede the end of the node's
+last contact. Its contacts end at the instant itself, and no link is forbidden afterwards, because
+only a link can bring a retired node the version of the sky that takes it back.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -58,6 +63,19 @@ PACE_PER_LEAD = 4
 SCHEDULES_MAX = 65_536
 """Maximum number of nodes whose outage schedules a node keeps."""
 
+FOREVER = 1 << 61
+"""The end of the outage of a site that is retired for good."""
+
+
+class Departure(NamedTuple):
+    """The retirement of the site that a node occupies, in the interval [begin, finish)."""
+
+    site: str
+    last_contact: Instant
+    """The time, at most `begin`, after which the node cannot deliver anything any more."""
+    begin: Instant
+    finish: Instant
+
 
 class Outages:
     """The state machine that keeps each node's newest outage schedule.
@@ -67,6 +85,7 @@ class Outages:
 
     Attributes:
         schedules: The newest schedule of each node that has published one.
+        departures: The retirement of each node whose site is retired, or will be.
         changed_at: The time of the latest `OutagesChanged`. No step has been reached since.
     """
 
@@ -79,6 +98,7 @@ class Outages:
         self._route_lead_ns = self._lead.stretch(ROUTE_LEAD_NS)
         self._allow_for(0, 0)
         self.schedules: dict[NodeId, OutageSchedule] = {}
+        self.departures: Mapping[NodeId, Departure] = {}
         self.changed_at: Instant = 0
         self._steps: list[Instant] = []
         """The times of all future steps, in order."""
@@ -115,6 +135,16 @@ class Outages:
     def next_deadline(self) -> Instant | None:
         return self._steps[0] if self._steps else None
 
+    def set_departures(self, departures: Mapping[NodeId, Departure], now: Instant) -> list[Effect]:
+        """Replace the known retirements, and return `OutagesChanged` if they differ."""
+        if departures == self.departures:
+            return []
+        self.departures = departures
+        self._find_steps()
+        del self._steps[: bisect_right(self._steps, now)]
+        self.changed_at = now
+        return [OutagesChanged()]
+
     def _store(self, schedule: OutageSchedule, now: Instant) -> bool:
         """Keep a schedule if it is the node's newest, and return whether it is."""
         known = self.schedules.get(schedule.node)
@@ -131,7 +161,11 @@ class Outages:
     def _find_steps(self) -> None:
         self._allow_for(*self._clocks.extremes_ns())
         outages = (outage for node in self.schedules for outage in self._outages_of(node))
-        self._steps = sorted({at for outage in outages for at in self._steps_of(outage)})
+        steps = {at for outage in outages for at in self._steps_of(outage)}
+        for each in self.departures.values():
+            steps.update(self._steps_of(PlannedOutage(each.last_contact, each.finish)))
+            steps.update((each.begin, each.finish))
+        self._steps = sorted(at for at in steps if at < FOREVER)
 
     def _steps_of(self, outage: PlannedOutage) -> tuple[Instant, ...]:
         leads = (self._replica_lead_ns, self._work_lead_ns, self._route_lead_ns, 0)
@@ -168,6 +202,36 @@ class Outages:
         outages = self._outages_of(node)
         return [each for each in outages if each.begin - before_ns <= now < each.finish + after_ns]
 
+    def _stops_of(self, node: NodeId) -> Sequence[PlannedOutage]:
+        """Return the periods in which a node can do no work: its outages and its retirement."""
+        departure = self.departures.get(node)
+        if departure is None:
+            return self._outages_of(node)
+        return (*self._outages_of(node), PlannedOutage(departure.last_contact, departure.finish))
+
+    def _stops_within(
+        self, node: NodeId, now: Instant, before_ns: Duration, after_ns: Duration
+    ) -> list[PlannedOutage]:
+        """Return the same as `_within`, but including the node's retirement."""
+        stops = self._stops_of(node)
+        return [each for each in stops if each.begin - before_ns <= now < each.finish + after_ns]
+
+    def may_stop(self, node: NodeId | None) -> bool:
+        """Return whether a node has a schedule of outages or a retirement."""
+        return node in self.schedules or node in self.departures
+
+    def is_retired(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a version of the sky that is in effect has removed a node's site."""
+        departure = self.departures.get(node)
+        return departure is not None and departure.begin <= now < departure.finish
+
+    def is_retiring(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a node is retired, or so near its last contact that its roles move."""
+        departure = self.departures.get(node)
+        if departure is None:
+            return False
+        return departure.last_contact - self._replica_lead_ns <= now < departure.finish
+
     def begins_within(self, node: NodeId, now: Instant, lead_ns: Duration) -> bool:
         """Return whether a node is out now, or will be within `lead_ns`."""
         return bool(self._within(node, now, lead_ns, 0))
@@ -175,25 +239,25 @@ class Outages:
     def is_leaving(self, node: NodeId | None) -> bool:
         """Return whether a node is out, or will be so soon that it should host no model replica."""
         leads = self._replica_lead_ns, self._route_lead_ns
-        return node is not None and bool(self._within(node, self.changed_at, *leads))
+        return node is not None and bool(self._stops_within(node, self.changed_at, *leads))
 
     def work_ends_at(self, node: NodeId, now: Instant) -> Instant | None:
         """Return when a node must end its shards for its next outage, or None if it has none.
 
         The time is in the past while the node is out.
         """
-        outages = self._within(node, now, 1 << 62, self._margin_ns)
+        outages = self._stops_within(node, now, 1 << 62, self._margin_ns)
         return min((each.begin - self._work_lead_ns for each in outages), default=None)
 
     def obstacle(self, node: NodeId, start: Instant, run_ns: Duration) -> PlannedOutage | None:
         """Return the first outage that a shard with this start and expected run time could meet."""
         before_ns = round(RUN_FACTOR * run_ns) + self._work_lead_ns
-        return min(self._within(node, start, before_ns, self._margin_ns), default=None)
+        return min(self._stops_within(node, start, before_ns, self._margin_ns), default=None)
 
     def blocked_starts(self, node: NodeId, run_ns: Duration) -> tuple[tuple[Instant, Instant], ...]:
         """Return the intervals in which `obstacle` keeps a shard from starting, in order."""
         before_ns = round(RUN_FACTOR * run_ns) + self._work_lead_ns
-        outages = sorted(self._outages_of(node))
+        outages = sorted(self._stops_of(node))
         return tuple((each.begin - before_ns, each.finish + self._margin_ns) for each in outages)
 
     def is_avoided(self, node: NodeId, now: Instant, *, by_laser: bool = False) -> bool:
@@ -246,6 +310,9 @@ class Outages:
                 finish = outage.finish + self._route_lead_ns
                 if site is not None:
                     found.append(Interruption(site, begin, finish, outage.lasers_only))
+        for departure in self.departures.values():
+            if (site := site_of(departure.site)) is not None:
+                found.append(Interruption(site, departure.begin, departure.finish, False))
         return tuple(sorted(found))
 
     def applied_to(self, plan: ContactPlan) -> ContactPlan:

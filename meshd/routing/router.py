@@ -31,6 +31,8 @@ from meshd.core import (
     PathFound,
     PlanLoaded,
     Publish,
+    RetiredSite,
+    RetirementsChanged,
     RosterLoaded,
     RoutesChanged,
     Started,
@@ -51,6 +53,7 @@ from meshd.routing.node_index import NodeIndex, index_roster, pairs_of
 from meshd.routing.outages import Outages
 from meshd.routing.overlay import Overlay
 from meshd.routing.pass_reports import Correction, PassReports, corrected
+from meshd.routing.retirements import departures_of
 from meshd.routing.route_cache import DeadLinks, Delays, RouteCache
 from meshd.routing.table import TableRequest
 from meshd.routing.tolerances import Tolerance
@@ -59,7 +62,7 @@ from protocols.features import V5
 from protocols.forward import Authenticator, Packet, authentic, is_authentic
 from protocols.record import LinkState, PassReport, Presence, StandingLink
 from protocols.tag import tag_of
-from protocols.types import HOUR, SECOND, Duration, Instant, NodeId
+from protocols.types import HOUR, SECOND, Duration, Instant, LinkId, NodeId
 
 LINK_STATE_TTL_NS = 24 * HOUR
 """Lifetime of the gossiped statement that lists a node's standing and failed links."""
@@ -195,11 +198,13 @@ class Router(ABC):
         """The latest link state that each node has published."""
         self._standing: dict[NodeId, Duration] = {}
         """One-way delay to each neighbour that is connected by a standing (unplanned) link."""
+        self._unplanned_links: dict[NodeId, LinkId] = {}
         self._thin_bps: dict[NodeId, int | None] = {}
-        """The measured rate of each of those links, or None unless it is thin."""
+        """The measured rate of each standing link, or None unless it is thin."""
         self._thin_links: dict[tuple[NodeId, NodeId], int] | None = None
         self._down: dict[NodeId, Instant] = {}
         """Neighbours whose planned link has failed, each with the end of its current contact."""
+        self._retired: tuple[RetiredSite, ...] = ()
         self._pass_reports = PassReports(me)
         self._corrections: tuple[Correction, ...] = ()
         self._node_index: NodeIndex | None = None
@@ -226,7 +231,9 @@ class Router(ABC):
         """
         match event:
             case PlanLoaded() | OutagesChanged():
-                self._update_plan(event)
+                self._update_plan(event, now)
+            case RetirementsChanged(sites=sites):
+                self._retired = sites
             case RosterLoaded(roster=roster):
                 self.directory.load_roster(roster)
             case StatementAccepted(author=author, body=Presence() as presence):
@@ -251,7 +258,17 @@ class Router(ABC):
                 return []
         self._node_index = None
         self._corrections = self._pass_reports.corrections(self.directory)
-        return self._routes_changed()
+        changed = self._routes_changed()
+        return self._review_departures(now) + changed
+
+    def _review_departures(self, now: Instant) -> list[Effect]:
+        """Find the nodes at retired sites and their last contacts, and signal any change."""
+        if not (self._retired or self.outages.departures):
+            return []
+        states = {**self._link_states, self._me: self._link_state()}
+        wired = {node for node, state in states.items() if state.standing}
+        departures = departures_of(self._retired, self.directory, self._loaded_plan, wired)
+        return self.outages.set_departures(departures, now)
 
     def next_deadline(self) -> Instant | None:
         """Return when the first contact of a failed link ends, or None if no link is down."""
@@ -285,14 +302,17 @@ class Router(ABC):
             self.directory.grew_at = now
         return self.directory.update(member)
 
-    def _update_plan(self, event: PlanLoaded | OutagesChanged) -> None:
+    def _update_plan(self, event: PlanLoaded | OutagesChanged, now: Instant) -> None:
         """Apply the known outages to the contact plan that was loaded last."""
+        before = self.plan_ids
         if isinstance(event, PlanLoaded):
             self._loaded_plan = event.plan
             self.plan_ids = (event.plan.sky_digest, event.plan.policy_code)
         if self._loaded_plan is not None:
             self.plan = self.outages.applied_to(self._loaded_plan)
             self.directory.geometry = PlanGeometry(self.plan)
+        if self.plan_ids != before:
+            self._down = {node: self.contact_end(node, now) or now for node in self._down}
 
     def _link_changed(self, event: LinkReady | LinkLost, now: Instant) -> list[Effect]:
         """Record that a link of this node came up or went down, and publish any deviation."""
@@ -301,10 +321,16 @@ class Router(ABC):
         match event:
             case LinkReady(planned=planned, delay_ns=delay):
                 self._down.pop(node, None)
-                if not planned:
+                if planned and self._unplanned_links.get(node) == event.link:  # by a new sky
+                    del self._unplanned_links[node], self._standing[node], self._thin_bps[node]
+                elif not planned:
+                    self._unplanned_links[node] = event.link
                     self._standing[node] = delay
                     self._thin_bps[node] = event.thin_bps
             case LinkLost(expected=expected):
+                if expected and (node, event.link) in self._unplanned_links.items():
+                    self._withdraw_link_from(node)
+                self._unplanned_links.pop(node, None)
                 self._standing.pop(node, None)
                 self._thin_bps.pop(node, None)
                 end = self.contact_end(node, now)
@@ -313,6 +339,12 @@ class Router(ABC):
         if before == (self._standing, self._thin_bps, self._down):
             return []
         return [self._publish(), *self._links_changed(node)]
+
+    def _withdraw_link_from(self, node: NodeId) -> None:
+        """Drop a neighbour's end of an unforeseen pass, which it cannot withdraw across the gap."""
+        if (state := self._link_states.get(node)) is not None:
+            others = tuple(link for link in state.standing if link.peer != tag_of(self._me))
+            self._link_states[node] = msgspec.structs.replace(state, standing=others)
 
     def _forget_ended(self, now: Instant) -> list[Effect]:
         """Stop reporting links as down once their contacts have ended."""
@@ -386,7 +418,10 @@ class Router(ABC):
                 for node, state in sorted(states.items())
                 if state.standing and node in vertex
             }
-            gone = [vertex[node] for node in self.directory.gone if node in vertex]
+            # A retired node has no contacts, and stays in reach of whoever links to it anyway.
+            at = self.outages.changed_at
+            lost = (node for node in self.directory.gone if not self.outages.is_retired(node, at))
+            gone = [vertex[node] for node in lost if node in vertex]
             self._overlay = Overlay(
                 absent=index.absent.union(gone),
                 dead=frozenset(pairs_of(vertex, self._down_links())),
@@ -457,6 +492,13 @@ class Router(ABC):
         """Whether satellites may link to each other, which only the link policy `none` forbids."""
         _, policy_code = self.plan_ids
         return not policy_code.startswith("none;")
+
+    @property
+    def is_booked_only(self) -> bool:
+        """Whether this node is at a ground station that links only during booked passes."""
+        plan = self._loaded_plan
+        site = self.directory.site(self._me)
+        return plan is not None and site is not None and plan.names[site] in plan.booked.stations
 
     def is_mine(self, destination: NodeId) -> bool:
         """Return whether packets with this destination are delivered at this node."""

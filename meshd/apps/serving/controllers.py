@@ -389,7 +389,8 @@ class ModelControllers:
                     "bad-service", message + ", or start the daemon with --constellation"
                 )
             outline = request.outlines.get(text, "")
-            station = None if outline else _station_at(source.sky, text)
+            sky = source.at(self._context.clock.now()).sky
+            station = None if outline else _station_at(sky, text)
             point = f"{station.latitude_deg:f},{station.longitude_deg:f}" if station else text
             radius_km = RADIUS_KM if request.radius_km is None else request.radius_km
             motion = (request.speed_km_h, request.heading_deg)

@@ -14,6 +14,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import check_candidates, read_spec
 from meshd.daemon.plan_horizon import plan_until, prepare_regions
 from meshd.daemon.planner import HORIZON_MAX_NS
+from meshd.daemon.predictions import predictions_of
 from meshd.orbits.sky.regions import SUNLIT
 from meshd.orbits.sky.timescale import format_time
 from meshd.queries.region_windows import Need, Window, first_window
@@ -95,19 +96,20 @@ async def forecast_start(
         return None
     await prepare_regions(context, regions)
     now = context.clock.now()
+    sky = (await trio.to_thread.run_sync(context.plan_source.at, now)).sky
+    predictions = predictions_of(context)
     loads = context.node.scheduler.loads
     beacons = loads.view(now)
     work = spec.work(shard)
     needs = {}
     for node in check_candidates(context, spec):
         beacon = beacons[node][0]
-        site = context.node.router.directory.site(node)
+        site = predictions.site_in_sky(sky, node)
         if site is not None and (work.kind in beacon.kinds or node == context.me):
             speed = max(beacon.speed, (loads.idle_beacon(node) or beacon).speed)
             run_ns = round(work.estimate_s * shard.weight / speed * SECOND)
             blocked = context.node.router.outages.blocked_starts(node, run_ns)
             needs[site] = Need(run_ns, blocked=blocked)
-    sky = (await trio.to_thread.run_sync(context.plan_source.at, now)).sky
     window = await trio.to_thread.run_sync(first_window, sky, regions, needs, now)
     phrases = [_phrase(region.area.name if region.area else "the region") for region in regions]
     run_s = min((need.run_ns for need in needs.values()), default=0) / SECOND
@@ -176,7 +178,7 @@ def outage_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
 def _has_outage_now(context: DaemonContext) -> bool:
     outages = context.node.router.outages
     now = context.clock.now()
-    return any(outages.obstacle(node, now, 0) for node in outages.schedules)
+    return any(outages.obstacle(node, now, 0) for node in (*outages.schedules, *outages.departures))
 
 
 def longest_shard(spec: JobSpec, view: JobView | None = None) -> ShardSpec:

@@ -45,11 +45,11 @@ class OutagesApi:
     def catalog(self) -> list[CatalogEntry]:
         """List the nodes whose satellites have catalogue numbers."""
         source = self._context.plan_source
-        sky = None if source is None else source.sky
+        sky = None if source is None else source.at(self._context.clock.now()).sky
         entries = []
         directory = self._router.directory
-        for site, elements in enumerate(sky.elements if sky else ()):
-            if elements.norad_id and (node := directory.node_at(site)) is not None:
+        for name, elements in zip(sky.names, sky.elements, strict=False) if sky else ():
+            if elements.norad_id and (node := directory.node_named(name)) is not None:
                 entries.append(CatalogEntry(elements.norad_id, node, directory.name_of(node)))
         return entries
 

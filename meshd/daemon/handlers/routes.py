@@ -68,7 +68,8 @@ class RoutesApi:
         except NotFound:
             if self._source is None:
                 raise
-            return self._source.sky.names[site_in(self._source.sky, node)]
+            sky = self._source.at(self._clock.now()).sky
+            return sky.names[site_in(sky, node)]
         if not site:
             raise NotFound("no-site", f"{node} has no orbit and no city, so no predicted contacts")
         return site

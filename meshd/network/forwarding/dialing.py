@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator
+from typing import Literal, TypeAlias
 
 from meshd.base.waits import REAL_TIME, Backoff, Pace
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
@@ -31,6 +32,13 @@ Such a node has no links over which to announce a renewed certificate, so it has
 
 SETUP_LIGHT_TIMES = 20
 """Upper bound of the number of one-way light times from a dial until its link is ready."""
+
+Purpose: TypeAlias = Literal["seed", "optional"]
+"""The reason for a dial whose failure says nothing about the peer.
+
+A "seed" is dialled only to join the mesh. An "optional" dial is made outside a contact, and usually
+fails.
+"""
 
 
 def dial_timeout_ns(pace: Pace) -> Duration:

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from meshd.core import Effect, LinkReady, SendFrame
+from meshd.core import Effect, LinkReady, Note, SendFrame
 from meshd.network.forwarding.lanes import FLIGHT_BYTES_MAX
 from meshd.orbits.contacts.link_policy import function_digests
 from meshd.routing.router import Router
@@ -23,6 +23,9 @@ REFUSED = "refused-there"
 """Error code for a link that the other end has refused with a `Bye` message."""
 FUNCTION_MISMATCH = "function-mismatch"
 """Error code for a neighbour that uses a different user-supplied link policy or routing rule."""
+
+DUPLICATE = "duplicate-key"
+"""Error code for two running daemons that use the same node key."""
 
 
 class Neighbour(msgspec.Struct, frozen=True, gc=False):
@@ -50,10 +53,13 @@ class Neighbour(msgspec.Struct, frozen=True, gc=False):
     """The identity of the peer's daemon process, or None if the peer has not sent it."""
     dialled_back: bool = False
     """Whether this node dialled only because the peer previously had a standing link to it."""
+    is_unforeseen: bool = False
+    """Whether the two ends have different skies, and only one of them predicts this pass."""
 
     def ready_signal(self) -> LinkReady:
         """Return the signal that this link is in use, with its latest measurements."""
-        return LinkReady(self.link, self.node, not self.standing, self.delay_ns, self.thin_bps)
+        is_planned = not (self.standing or self.is_unforeseen)
+        return LinkReady(self.link, self.node, is_planned, self.delay_ns, self.thin_bps)
 
 
 def are_two_daemons(one: Neighbour, other: Neighbour) -> bool:
@@ -61,6 +67,19 @@ def are_two_daemons(one: Neighbour, other: Neighbour) -> bool:
     if one.node != other.node or one.instance is None or other.instance is None:
         return False
     return one.instance.id != other.instance.id
+
+
+def duplicate_effects(
+    first: Neighbour, copy: Neighbour, me: NodeId, instance: Instance
+) -> list[Effect]:
+    """Return the effects that warn the peer of `first`, and refuse a daemon that has its key."""
+    why = ProtocolError(DUPLICATE, "another daemon with the same key is linked here")
+    warning = msgspec.structs.replace(instance, duplicate=True)
+    return [
+        Note(DUPLICATE, {"node": first.node, "via": me}),
+        SendFrame(first.link, LINK.encode(warning)),
+        *bye_effects(copy.link, copy.features, why),
+    ]
 
 
 def check_hello(hello: Hello, node: NodeId) -> None:

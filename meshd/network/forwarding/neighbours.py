@@ -9,8 +9,6 @@ existing ones. The link of a pass is also required for a while before and after 
 
 from __future__ import annotations
 
-from typing import Literal, TypeAlias
-
 from msgspec.structs import replace
 
 import protocols
@@ -48,22 +46,25 @@ from meshd.network.forwarding.dialing import (
     NOT_DIALLED_NS,
     DialBackoff,
     DialRoles,
+    Purpose,
     dial_timeout_ns,
-    light_allowance_ns,
 )
 from meshd.network.forwarding.failure_detector import FailureDetector, HandshakeResult
 from meshd.network.forwarding.handshake import (
+    DUPLICATE,
     REFUSED,
     LinkRefusals,
     are_two_daemons,
     bye_effects,
     check_functions,
     check_hello,
+    duplicate_effects,
     full_queue_ns,
 )
 from meshd.network.forwarding.handshake import Neighbour as Neighbour
 from meshd.network.forwarding.passes import Passes
 from meshd.network.forwarding.rate_probes import RateProbe
+from meshd.network.forwarding.sky_mismatch import SkyMismatches
 from meshd.network.forwarding.standing_links import StandingLinks
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
@@ -86,16 +87,6 @@ A link that goes down within this time of the contact's end is not treated as a 
 
 STANDING_MAX = 64
 """Maximum number of nodes to which this node requests standing (unplanned) links."""
-
-DUPLICATE = "duplicate-key"
-"""Error code for two running daemons that use the same node key."""
-
-Purpose: TypeAlias = Literal["seed", "optional"]
-"""The reason for a dial whose failure says nothing about the peer.
-
-A "seed" is dialled only to join the mesh. An "optional" dial is made outside a contact, and usually
-fails.
-"""
 
 _LINK_CONTROL = frozenset((Hello, Bye, Instance, Heartbeat))
 """The types of the messages that concern the link itself, which no other machine receives."""
@@ -129,10 +120,6 @@ class Neighbours:
         self._trust = trust
         self._has_heartbeats = beat_ns > 0
         self._detector = FailureDetector(beat_ns, router.local_health)
-        self._plan_ids = router.plan_ids
-        """The constellation digest and policy string of this node's plan, as sent in its hello."""
-        self._ids_by_rules: tuple[tuple[str, str], ...] = ()
-        """The plan ids under each known set of rules. A peer may present any of them."""
         self._links: dict[LinkId, Neighbour] = {}
         self._rate_probes: dict[LinkId, RateProbe] = {}
         """The rate measurement of each link that is unplanned, or is still in its handshake."""
@@ -141,6 +128,7 @@ class Neighbours:
         self._probed_at: dict[LinkId, Instant] = {}
         """The time at which a heartbeat asked whether a link still works after its contact."""
         self._passes = Passes(me, router, pass_tolerance_ns)
+        self.skies = SkyMismatches(router, self._passes)
         self._optional: set[NodeId] = set()
         """The required nodes that have no contact, but might be in reach early or late."""
         self._ready: dict[NodeId, LinkId] = {}
@@ -221,7 +209,7 @@ class Neighbours:
         if isinstance(event, TimerFired):
             return self._wake(now)
         if isinstance(event, SkyRulesChanged):
-            self._ids_by_rules = event.plan_ids
+            self.skies.ids_by_rules = event.plan_ids
             return []
         if type(event) is LinkDown and event.link not in self._links and self._reviewed_at == now:
             return []  # the driver only confirms a closure that has just been reviewed
@@ -242,8 +230,8 @@ class Neighbours:
                 return self._on_request(event, now)
             case TrustRevoked(node=node, code=code):
                 return self._close_links(node, code, now) + self._review(now)
-            case PlanLoaded(plan=plan):
-                self._plan_ids = (plan.sky_digest, plan.policy_code)
+            case PlanLoaded(plan=plan) if self.skies.follow(plan):
+                return self._on_new_sky(now)
             case Started(rows=rows):
                 self._wanted.restore(rows)
                 self._callers.restore(rows)
@@ -256,8 +244,28 @@ class Neighbours:
             case OutagesChanged():
                 self._admitted.clear()
             case _:
-                assert isinstance(event, RosterLoaded | NodeForgotten)
+                assert isinstance(event, PlanLoaded | RosterLoaded | NodeForgotten)
         return self._review(now)
+
+    def _on_new_sky(self, now: Instant) -> list[Effect]:
+        """Judge the open links by a new plan, and tell the peers that had another sky."""
+        self._passes.on_new_sky()
+        effects: list[Effect] = []
+        for link in [each for each in self.view() if each.ready]:
+            if link.link not in self._probed_at and self._passes.is_near(link.node, now):
+                self._contact_ends.pop(link.link, None)  # The pass has only moved.
+            judged, theirs = self.skies.on_new_sky(link, now)
+            if theirs is not None:
+                effects.append(SendFrame(link.link, self._hello(link.standing, now, theirs)))
+            effects += self._update(judged)
+        return effects + self._review(now)
+
+    def _update(self, link: Neighbour) -> list[Effect]:
+        """Store the new state of a link, and signal it if it has changed and the link is in use."""
+        before = self._links[link.link]
+        self._links[link.link] = link
+        is_news = link != before and self._ready.get(link.node) == link.link
+        return [link.ready_signal()] if is_news else []
 
     def _concerns(self, event: StatementAccepted, now: Instant) -> bool:
         """Return whether a gossiped statement can affect this node's links.
@@ -300,7 +308,7 @@ class Neighbours:
         for probed in self._probed_at:
             times.append(self._probe_due(self._links[probed]))
         others = [self._roles.next_deadline(), self._callers.next_deadline(), self._next_change]
-        others.append(self._passes.next_deadline())
+        others += [self._passes.next_deadline(), self.skies.next_deadline()]
         for probe in self._rate_probes.values():
             others.append(probe.due_at)
         times += [at for at in others if at is not None]
@@ -312,16 +320,11 @@ class Neighbours:
         return min(times) if times else None
 
     def _hello_due(self, link: Neighbour) -> Instant:
-        light_ns = self._light_allowance_ns(link.node, link.opened_at)
+        light_ns = self._passes.light_allowance_ns(link.node, link.opened_at)
         return link.opened_at + self._router.pace.stretch(HANDSHAKE_NS) + light_ns
 
     def _probe_due(self, link: Neighbour) -> Instant:
         return self._probed_at[link.link] + self._router.pace.stretch(EDGE_NS) + 2 * link.delay_ns
-
-    def _light_allowance_ns(self, node: NodeId, at: Instant) -> Duration:
-        if self._router.contact(node, at) is None:
-            return 0
-        return light_allowance_ns(self._router.light_time_ns(self._me, node, at) or 0)
 
     def _on_link_up(self, event: LinkUp, now: Instant) -> list[Effect]:
         node = event.node
@@ -341,10 +344,7 @@ class Neighbours:
         return [SendFrame(link, hello), *reached]
 
     def _hello(self, standing: bool, now: Instant, theirs: Hello | None = None) -> bytes:
-        sky, policy = self._plan_ids
-        if theirs is not None and (theirs.sky, theirs.policy) in self._ids_by_rules:
-            sky = theirs.sky
-            policy = theirs.policy
+        sky, policy = self.skies.plan_ids
         hello = Hello(
             version=VERSION,
             node=self._me,
@@ -353,11 +353,10 @@ class Neighbours:
             policy=policy,
             standing=standing,
             sent_at=now,
-            answers=theirs.sent_at if theirs else 0,
             certificate=self._trust.policy.certificate,
             features=(*FEATURES, INSTANCE_FEATURE) if self._instance else FEATURES,
         )
-        return protocols.LINK.encode(hello)
+        return protocols.LINK.encode(self.skies.answer(hello, theirs, now) if theirs else hello)
 
     def _on_frame(self, link: LinkId, frame: bytes, now: Instant) -> list[Effect]:
         neighbour = self._links.get(link)
@@ -438,7 +437,7 @@ class Neighbours:
 
         A daemon always does, because TCP can deliver the frames of a handshake together.
         """
-        if not ready.standing or self._planned(ready.node, now):
+        if not (ready.standing or ready.is_unforeseen) or self._planned(ready.node, now):
             self._rate_probes.pop(ready.link, None)
         probe = self._rate_probes.get(ready.link)
         if probe is None or not (probe.looks_thin or self._instance):
@@ -453,11 +452,7 @@ class Neighbours:
         self._moved = True
         effects = probe.start(now)
         self._detector.allow_queue(link, probe.queue_ns)
-        if probe.thin_bps != neighbour.thin_bps:
-            self._links[link] = replace(neighbour, thin_bps=probe.thin_bps)
-            if self._ready.get(neighbour.node) == link:
-                effects.append(self._links[link].ready_signal())
-        return effects
+        return effects + self._update(replace(neighbour, thin_bps=probe.thin_bps))
 
     def _measure_clock(self, link: LinkId, reply: Hello | Heartbeat, now: Instant) -> list[Effect]:
         ahead_ns, effects = self.clocks.measure(link, self._links[link].node, reply, now)
@@ -483,21 +478,19 @@ class Neighbours:
     def _on_hello(self, neighbour: Neighbour, hello: Hello, now: Instant) -> list[Effect]:
         check_hello(hello, neighbour.node)
         self._trust.check_neighbour(hello.node, hello.certificate, now)
-        check_functions(hello, self._plan_ids[1])
+        check_functions(hello, self.skies.plan_ids[1])
         self._router.check_neighbour((hello.sky, hello.policy))
         if hello.answers == 0:
             return self._answer_hello(neighbour, hello, now)
-        if neighbour.ready:
+        if neighbour.ready and not self.skies.has_view(neighbour.link):
             return []
         self._moved = True
-        known = (hello.sky, hello.policy) in (self._plan_ids, *self._ids_by_rules)
-        mismatch = "" not in (hello.sky, self._plan_ids[0]) and not known
-        notes: list[Effect] = []
-        if mismatch:
-            notes.append(Note("sky-mismatch", {"node": hello.node, "sky": hello.sky[:16]}))
+        if neighbour.ready:  # The peer has changed its sky.
+            return self._update(self.skies.classify(neighbour, hello, now)) + self._review(now)
         delay = max(0, now - hello.answers) // 2
-        standing = neighbour.standing or hello.standing or mismatch
-        ready = replace(neighbour, ready=True, delay_ns=delay, standing=standing)
+        ready = replace(neighbour, delay_ns=delay, standing=neighbour.standing or hello.standing)
+        ready = replace(self.skies.classify(ready, hello, now), ready=True)
+        notes = self.skies.report(ready, hello, now)
         self._links[ready.link] = ready
         measured = self._measure_clock(ready.link, hello, now)
         if contact_end := self._router.contact_end(ready.node, now):
@@ -519,6 +512,9 @@ class Neighbours:
         link = neighbour.link
         node = neighbour.node
         standing = neighbour.standing or hello.standing
+        if not standing and self.skies.is_unbooked(hello, now):
+            notes = self.skies.report(neighbour, hello, now)
+            return notes + self._close(link, "contact-ended", now)
         if standing != neighbour.standing:
             self._links[link] = replace(neighbour, standing=standing)
         effects: list[Effect] = [SendFrame(link, self._hello(standing, now, hello))]
@@ -562,14 +558,8 @@ class Neighbours:
         effects: list[Effect] = []
         for other in [each for each in self._links.values() if are_two_daemons(first, each)]:
             if self._instance and first.link < other.link and other.opened_at <= alive_at:
-                why = ProtocolError(DUPLICATE, "another daemon with the same key is linked here")
-                warning = replace(self._instance, duplicate=True)
-                effects += [
-                    Note(DUPLICATE, {"node": first.node, "via": self._me}),
-                    SendFrame(first.link, protocols.LINK.encode(warning)),
-                    *bye_effects(other.link, other.features, why),
-                    *self._close(other.link, DUPLICATE, now),
-                ]
+                effects += duplicate_effects(first, other, self._me, self._instance)
+                effects += self._close(other.link, DUPLICATE, now)
         return effects
 
     def _close(self, link: LinkId, code: str, now: Instant) -> list[Effect]:
@@ -583,6 +573,7 @@ class Neighbours:
             return []
         self._detector.end(link)
         self.clocks.end(link)
+        self.skies.end(link)
         self._rate_probes.pop(link, None)
         contact_end = self._contact_ends.pop(link, now)
         if self._probed_at.pop(link, None) is not None:
@@ -598,7 +589,7 @@ class Neighbours:
         if standby is not None:
             self._ready[gone.node] = standby.link
             return [standby.ready_signal()]
-        self._passes.on_link_lost(gone.node, now)
+        self._passes.on_link_lost(gone.node, now, was_unforeseen=gone.is_unforeseen)
         expected = not gone.standing and not self._is_due(gone.node, contact_end, now)
         return [LinkLost(link, gone.node, expected, code)]
 
@@ -613,7 +604,7 @@ class Neighbours:
         return contact.begin <= since and not self._passes.is_pass(node, now)
 
     def _on_dial_failed(self, node: NodeId, code: str, message: str, now: Instant) -> list[Effect]:
-        timeout_ns = dial_timeout_ns(self._router.pace) + self._light_allowance_ns(node, now)
+        timeout_ns = dial_timeout_ns(self._router.pace) + self._passes.light_allowance_ns(node, now)
         until = self._opening.pop(node, now + timeout_ns)
         # Measure the backoff from the start of the dial: one that timed out has already waited.
         self._backoff.failed(
@@ -688,7 +679,7 @@ class Neighbours:
         for node, addresses in required.items():
             if node in linked or node in self._opening:
                 continue
-            light_ns = self._light_allowance_ns(node, now)
+            light_ns = self._passes.light_allowance_ns(node, now)
             if not self._we_dial(node):
                 is_optional = node in self._optional
                 if is_optional or not self._roles.take_over(node, patience_ns + light_ns, now):
@@ -725,6 +716,7 @@ class Neighbours:
             effects += self._on_dial_failed(node, "dial-timeout", "no answer to our dial", now)
         for neighbour in self.view():
             code = ""
+            is_expected_there = self.skies.is_expected_there(neighbour.link, now)
             if not neighbour.ready and self._hello_due(neighbour) <= now:
                 code = "no-hello"
             elif neighbour.ready and self._router.outages.forbids_link(neighbour.node, now):
@@ -733,7 +725,8 @@ class Neighbours:
                 code = "" if is_brief else "contact-ended"
             elif neighbour.ready and not neighbour.standing:
                 effects += self._probe(neighbour, now)
-                code = "" if self._is_covered(neighbour, now) else "contact-ended"
+                is_kept = is_expected_there and neighbour.link not in self._probed_at
+                code = "" if self._is_covered(neighbour, now) or is_kept else "contact-ended"
             if code:
                 effects += self._close(neighbour.link, code, now)
         return effects

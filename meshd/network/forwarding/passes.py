@@ -66,8 +66,8 @@ class Passes:
         """The end of the margin after each pass whose link stopped working as predicted."""
         self._late_from: dict[NodeId, Instant] = {}
         """The time from which each link that an open contact lacks counts as missing."""
-        self._heard_at: dict[int, Instant] = {}
-        """The time at which this node last heard from the node at each site that it has met."""
+        self._heard_at: dict[str, Instant] = {}
+        """The time at which this node last heard from the node at each site, by the site's name."""
         self._unheard: dict[NodeId, Instant] = {}
         """The predicted end of each pass whose peer has not been heard in it so far."""
         self._report = PassReport(())
@@ -79,6 +79,31 @@ class Passes:
             self._is_pass = {peer: known for peer, known in self._is_pass.items() if known[0] > now}
             self._is_pass[node] = now + CLASSIFIED_NS, self._router.is_intermittent(node, now)
         return self._is_pass[node][1]
+
+    def on_new_sky(self) -> None:
+        """Forget what was concluded from another sky, whose passes may no longer be due."""
+        self._is_pass = {}
+        self._is_gap = {}
+        self._over_until = {}
+        self._unheard = {}
+
+    def light_allowance_ns(self, node: NodeId, at: Instant) -> Duration:
+        """Return the extra time for a dial or a handshake in an open contact that is very long."""
+        if self._router.contact(node, at) is None:
+            return 0
+        return light_allowance_ns(self._router.light_time_ns(self._me, node, at) or 0)
+
+    def expected_until(self, node: NodeId, now: Instant) -> Instant:
+        """Return until when the plan explains a link to a node, which is `now` if it does not.
+
+        A peer with another sky may open its margin earlier, by as much as the tolerance.
+        """
+        if self._router.contacts_with(node).open_at(now):
+            return self._pass_at(node, now)[1]
+        margin = self.margin(node, now) or self.margin(node, now + self._tolerance_ns)
+        if margin is None:
+            return now
+        return self._pass_at(node, margin.finish)[1] if margin.is_early else margin.finish
 
     # --- links outside their contacts -------------------------------------------------------------
 
@@ -98,6 +123,11 @@ class Passes:
         if after and now >= (since := after.begin - self._tolerance_ns):
             return Margin(max(since, before.finish) if before else since, after.begin, True)
         return None
+
+    def is_near(self, node: NodeId, now: Instant) -> bool:
+        """Return whether `now` lies in a margin in which the link to a node is worth having."""
+        margin = self.margin(node, now)
+        return margin is not None and self.bridges_gap(node, margin)
 
     def bridges_gap(self, node: NodeId, margin: Margin) -> bool:
         """Return whether the plan has no other prompt route to a node where a margin meets it.
@@ -167,7 +197,9 @@ class Passes:
 
     # --- deviations and missed passes -------------------------------------------------------------
 
-    def on_link_lost(self, node: NodeId, now: Instant) -> None:
+    def on_link_lost(self, node: NodeId, now: Instant, *, was_unforeseen: bool = False) -> None:
+        if was_unforeseen:  # Routes took it for a standing link, which hides that it is a pass.
+            self._is_pass[node] = now + CLASSIFIED_NS, True
         self.on_heard(node, now)
         self._late_from[node] = now
 
@@ -190,7 +222,7 @@ class Passes:
         """Record a sign of life, with which a node has not missed its current pass."""
         self._unheard.pop(node, None)
         if (site := self._router.directory.site(node)) is not None:
-            self._heard_at[site] = now
+            self._heard_at[self._router.geometry.names[site]] = now
 
     def next_deadline(self) -> Instant | None:
         return self._deadline
@@ -246,7 +278,7 @@ class Passes:
             The judgement of the previous pass, if that ended only a moment ago.
         """
         assert self._started_at is not None
-        heard_at = self._heard_at.get(self._router.directory.site(node) or 0)
+        heard_at = self._heard_at.get(self._router.directory.members[node].presence.site)
         is_heard = heard_at is not None and heard_at >= begin - self._tolerance_ns
         if is_heard or finish - max(begin, self._started_at) < EVIDENCE_NS:
             return []

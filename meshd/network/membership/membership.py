@@ -116,7 +116,8 @@ class Membership:
       has lost it. A single accuser suffices only if no later route avoids the link that failed. The
       verdict persists across gaps in the contact plan, until an accuser hears from the node again
       or the node publishes a new presence.
-    - **left**: the node has reported itself as suspect, which announces a graceful shutdown.
+    - **left**: the node has reported itself as suspect, which announces a graceful shutdown, or a
+      version of the sky has retired its site.
 
     A live suspect refutes the suspicion by republishing its presence, which starts a new epoch.
     """
@@ -135,6 +136,9 @@ class Membership:
         """Map from each node that is declared dead to the nodes that suspect it."""
         self._awaited: set[NodeId] = set()
         """The unreachable suspects on which a later contact will give a second opinion."""
+        self._retiring: set[NodeId] = set()
+        """The nodes that had a retirement, past or pending, when outages last changed."""
+        self._plan_ids = router.plan_ids
         self._presence: Presence | None = None
         self._superseded: deque[Instant] = deque(maxlen=_SUPERSEDED_MAX)
         """This node's earlier epochs. Suspicions that name one of them need no refutation."""
@@ -205,6 +209,7 @@ class Membership:
                     self._expect(peers, suspect_at, restored=True)
                 return self._review_suspects(now)
             case PlanLoaded() | RosterLoaded() | OutagesChanged():
+                self._follow_sky(now)
                 return self._review_suspects(now) + self._review_outages(event, now)
             case Started():
                 self._started_at = now
@@ -261,6 +266,16 @@ class Membership:
             if lost.node in self._missing and self._router.contact_end(lost.node, now) is not None:
                 self._missing[lost.node].planned = True
 
+    def _follow_sky(self, now: Instant) -> None:
+        """Excuse the neighbours whose lost links a new sky lacks. They may have switched first."""
+        if self._plan_ids == self._router.plan_ids:
+            return
+        self._plan_ids = self._router.plan_ids
+        for node, missing in list(self._missing.items()):
+            is_unreported = missing.planned and tag_of(node) not in self._own_suspicions
+            if is_unreported and self._router.contact_end(node, now) is None:
+                del self._missing[node]
+
     def _count_missed_passes(self, node: NodeId, passes: int, now: Instant) -> None:
         self._expect([node], now)
         if missing := self._missing.get(node):
@@ -304,12 +319,15 @@ class Membership:
         return away
 
     def _drop_excused(self, now: Instant) -> None:
-        """Stop expecting neighbours that have refuted a suspicion and whose contact has since
-        ended.
+        """Stop expecting retired neighbours, and those that refuted a suspicion in a past contact.
+
+        A node that is retired itself expects nobody.
         """
+        is_retired = self._router.outages.is_retired
         for node, missing in list(self._missing.items()):
             has_refuted = missing.refutations > 0 and missing.planned
-            if has_refuted and self._router.contact_end(node, now) is None:
+            is_over = has_refuted and self._router.contact_end(node, now) is None
+            if is_over or is_retired(node, now) or is_retired(self._me, now):
                 del self._missing[node]
 
     def _is_confirmed(self, node: NodeId, epoch: Instant, now: Instant) -> bool:
@@ -412,7 +430,9 @@ class Membership:
         """Recompute the suspicions and verdicts that a change of planned outages can affect."""
         if not isinstance(event, OutagesChanged):
             return []
-        others = sorted(self._router.outages.schedules.keys() - {self._me})
+        outages = self._router.outages
+        others = sorted({*outages.schedules, *outages.departures, *self._retiring} - {self._me})
+        self._retiring = set(outages.departures)
         reviews = [effect for node in others for effect in self._review(node, now)]
         return [*self._publish_suspicions(now), *reviews]
 
@@ -434,10 +454,10 @@ class Membership:
         suspecting = self.suspecting(node, now)
         accusers = self._accusers.pop(node, frozenset())
         self._awaited.discard(node)
+        if node in suspecting or self._router.outages.is_retired(node, now):
+            return "left"
         if not suspecting:
             return None
-        if node in suspecting:
-            return "left"
         is_away = self._router.outages.is_away(node, now)
         if is_away and node not in self._verdicts:
             return None  # its accusers have not heard of the outage, or run an earlier release
@@ -461,6 +481,8 @@ class Membership:
         this node. An accuser behind a gap may have heard the suspect since it made its report.
         """
         passes = self._suspicions.missed_passes(tag_of(node), self._epoch(node), now)
+        if self._me not in passes and self._is_beyond_plan(node):
+            return True
         if 0 in passes.values():
             return len(passes) == 1 and self._has_second_opinion(node, now)
         if self._is_hearsay(node, passes, now):
@@ -469,6 +491,13 @@ class Membership:
             return max(passes.values()) < MISSED_PASSES_MAX
         near = (each for each in passes if self._router.is_reachable(each, now, PROMPT))
         return sum(map(passes.__getitem__, near)) < MISSED_PASSES_MAX
+
+    def _is_beyond_plan(self, node: NodeId) -> bool:
+        """Return whether a node is at a site that this node's plan lacks, and so has no route."""
+        member = self._router.directory.members.get(node)
+        if member is None or not member.presence.site or self._router.plan is None:
+            return False
+        return self._router.geometry.site_of(member.presence.site) is None
 
     def _is_hearsay(self, node: NodeId, accusers: Collection[NodeId], now: Instant) -> bool:
         """Return whether all accusers are beyond passes, and a route avoids their links to a node.

@@ -19,6 +19,7 @@ TAGS: dict[type, str] = {
     core.RosterLoaded: "RosterLoaded",
     core.BootstrapAddressChanged: "BootstrapWanted",
     core.PlanLoaded: "PlanLoaded",
+    core.RetirementsChanged: "RetirementsChanged",
     core.LetterPosted: "LetterPosted",
     core.LetterTaken: "LetterTaken",
     core.JobSubmitted: "JobSubmitted",

@@ -506,6 +506,7 @@ class JobReplicator:
         raft = RaftNode(self._me, name, self._trip_ns, RecordCheck().faults, self._pace)
         replica = ReplicatedJob(raft)
         replica.raft.readmits = lambda leader: not self.runs_earlier_release(leader)
+        replica.raft.is_retiring = self._router.outages.is_retiring
         replica.raft.gaps = GapWaits(self._gap_ns, self._router.is_gap_planned, self._grace_ns)
         self.replicas[name] = self.live[name] = replica
         return replica
@@ -659,6 +660,7 @@ class JobReplicator:
         router = self._router
         ranked = choose_replicas(router, self._loads, self._me, taken, ends_at, now)
         able = (node for node in ranked if not missing_features(router, node, features))
+        able = (node for node in able if not router.outages.is_retiring(node, now))
         until = ends_at + PASS_TOLERANCE_NS  # A pass may end early, and take the quorum with it.
         steady = (node for node in able if stays_in_contact(router, self._me, node, until, now))
         return list(islice(steady, GUARDIANS_MAX))

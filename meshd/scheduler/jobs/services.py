@@ -528,7 +528,7 @@ class Services:
         """Return whether a turn that starts at `at` could run into a planned outage of a node."""
         spec = service.row.spec
         outages = self._router.outages
-        if node is None or node not in outages.schedules:
+        if node is None or not outages.may_stop(node):
             return False
         expected_ns = self._scheduler.coordinator.broker.expect(spec, spec.shards[0])
         turn_ns = max(_turn_end(service, at) - at, expected_ns + TURN_MARGIN_NS)

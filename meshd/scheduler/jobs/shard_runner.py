@@ -507,7 +507,7 @@ class ShardRunner:
 
     def on_outages_changed(self, now: Instant) -> list[Effect]:
         """Hand back the shards that an outage would interrupt, and start others in their slots."""
-        return self._start(now) if self._me in self._outages.schedules else []
+        return self._start(now) if self._outages.may_stop(self._me) else []
 
     def on_replica_load(self, slots: float, now: Instant) -> list[Effect]:
         """Count the computing of model replicas in the node's load and power. It blocks no slot."""

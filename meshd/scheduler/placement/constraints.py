@@ -15,6 +15,7 @@ from typing import TypeAlias
 from meshd.orbits.geometry import is_sunlit
 from meshd.orbits.sky.regions import SUNLIT, find_region
 from meshd.orbits.sky.timescale import format_time
+from meshd.routing.outages import FOREVER
 from meshd.routing.router import Router
 from meshd.scheduler.placement.candidates import Candidate
 from meshd.scheduler.placement.request import PlacementRequest
@@ -117,7 +118,8 @@ class PlacementConstraints:
         spec = request.spec
         checks = list(self._fixed_checks(spec, request.work))
         checks += self._position_checks(spec.placement, now)
-        checks += [self._outage] if self._router.outages.schedules else []
+        outages = self._router.outages
+        checks += [self._outage] if outages.schedules or outages.departures else []
         reasons: dict[NodeId, str] = {}
         for candidate in candidates if checks else ():
             start = now + _begin_ns(candidate)
@@ -199,6 +201,8 @@ class PlacementConstraints:
         outage = self._router.outages.obstacle(node, start, end - start)
         if outage is None:
             return ""
+        if outage.finish == FOREVER:
+            return f"it retires, and has no contact after {format_time(outage.begin)}"
         period = f"from {format_time(outage.begin)} until {format_time(outage.finish)}"
         return f"it has a planned outage {period}"
 

@@ -126,6 +126,8 @@ class RaftNode:
         """Whether this node stores all of the job's files. Without them it cannot be elected."""
         self.readmits: Callable[[NodeId], bool] = lambda leader: True
         """Returns whether a leader readmits members that lost their record, unlike 0.3.0."""
+        self.is_retiring: Callable[[NodeId, Instant], bool] = lambda node, now: False
+        """Returns whether a node is about to leave for good, and so must give up its role."""
         self.gaps = GapWaits()
         """The predicted gaps towards the other members. By default there are none."""
         self.catch_up_ns = CATCH_UP_NS
@@ -376,7 +378,10 @@ class RaftNode:
         due = self.next_deadline()
         if due is None or due > now:
             return output
-        if self._leader is not None:
+        if self._must_make_way(now):
+            self._follow(None, self.hard_state.term, now)
+            self._persist(output)
+        elif self._leader is not None:
             self._send_due(output, now)
         elif (excused_until := self._leader_excused_until(now)) > now:
             self._election_at = min(excused_until, now + RECHECK_NS)
@@ -385,6 +390,13 @@ class RaftNode:
         else:
             self._start_election(output, now)
         return output
+
+    def _must_make_way(self, now: Instant) -> bool:
+        """Return whether this leader is retiring, and a voter that stays is ready to be elected."""
+        if self._leader is None or not self.is_retiring(self.me, now) or self.is_job_ended:
+            return False
+        current = {*self._leader.holders(self.hard_state.held)} & {*self.hard_state.members}
+        return any(self._followers[n].has_blobs and not self.is_retiring(n, now) for n in current)
 
     # --- the leader -----------------------------------------------------------------------------
 
@@ -644,6 +656,7 @@ class RaftNode:
         """Return this node's election timeout, including the next heartbeat's predicted delay."""
         leader = self.hard_state.voice
         timeout_ns = self.pace.stretch(ELECTION_TIMEOUT_NS + self._rank() * STAGGER_NS)
+        timeout_ns *= 3 if self.is_retiring(self.me, now) else 1  # The others stand first.
         if leader is None or leader == self.me:
             return timeout_ns
         return timeout_ns + self._trip_ns(leader, now + self.pace.stretch(LEADER_HEARTBEAT_NS))

@@ -36,7 +36,7 @@ class MembershipChange:
     """Nodes already invited as learners. They are skipped until no other candidate is left."""
 
     def update(self, raft: RaftNode, find: FindReplicas, now: Instant) -> RaftOutput:
-        """Invite learners in place of missing members, and promote those that have caught up."""
+        """Invite learners for missing or retiring members, and promote those that are ready."""
         output = RaftOutput()
         state = raft.hard_state
         is_due = now >= self.look_at
@@ -50,11 +50,14 @@ class MembershipChange:
         if gone:  # Other silent members probably failed at the same time, so replace them together.
             gone = raft.unresponsive(now, ELECTION_TIMEOUT_NS)
         living = (raft.me, *(n for n in state.members if n != raft.me and n not in gone))
-        missing = self.wanted - len(living)
+        staying = (raft.me, *(n for n in living[1:] if not raft.is_retiring(n, now)))
+        missing = self.wanted - len(staying)
         if is_due:
             output = self._invite(raft, missing, find, now)
         is_early = len(ready) < missing and not (is_due and (ready or not output.messages))
-        chosen = () if is_early else best_members(state.members, living, ready, self.wanted)
+        chosen = (
+            () if is_early else best_members(state.members, living, ready, self.wanted, staying)
+        )
         return output.merge(raft.change_members(chosen, now)) if chosen else output
 
     def _invite(self, raft: RaftNode, missing: int, find: FindReplicas, now: Instant) -> RaftOutput:
@@ -67,7 +70,9 @@ class MembershipChange:
         return raft.set_learners((*active, *invited), now) if invited else RaftOutput()
 
 
-def best_members(members: Members, living: Members, ready: Members, wanted: int) -> Members:
+def best_members(
+    members: Members, living: Members, ready: Members, wanted: int, staying: Members = ()
+) -> Members:
     """Choose a new membership from the live members, followed by the caught-up learners.
 
     The size is always odd, because one more member would not tolerate any more failures.
@@ -77,14 +82,17 @@ def best_members(members: Members, living: Members, ready: Members, wanted: int)
         living: The current members that still respond.
         ready: The learners that have caught up.
         wanted: The maximum number of members.
+        staying: Those of `living` that are not about to retire; by default all of them.
 
     Returns:
         The new members, or an empty tuple if the change would not increase the number of further
             failures that the group tolerates, or if no quorum is left to commit it.
     """
-    chosen = (*living, *ready)[:wanted]
+    staying = staying or living
+    chosen = (*staying, *ready)[:wanted]
     chosen = chosen[: len(chosen) - (len(chosen) + 1) % 2]
-    return chosen if _failure_margin(chosen, chosen) > _failure_margin(members, living) >= 0 else ()
+    is_better = _failure_margin(chosen, chosen) > _failure_margin(members, staying)
+    return chosen if is_better and _failure_margin(members, living) >= 0 else ()
 
 
 def _failure_margin(members: Members, living: Members) -> int:

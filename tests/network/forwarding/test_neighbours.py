@@ -238,7 +238,8 @@ def test_a_later_minor_version_links_with_this_one() -> None:
     """A hello with fields and features unknown to this version still completes the handshake."""
     harness = NeighboursHarness(A)
     harness.neighbours.handle(LinkUp(L1, B, True), BEGIN)
-    fields = ["hello", VERSION, B, "", "", "", False, BEGIN, BEGIN, None, ["bye", "x"], "more", 7]
+    fields = ["hello", VERSION, B, "", "", "", False, BEGIN, BEGIN, None, ["bye", "x"]]
+    fields += [None, "more", 7]
     frame = msgspec.msgpack.encode(fields)
     effects = harness.neighbours.handle(FrameReceived(L1, frame), BEGIN)
     assert effects == [LinkReady(L1, B, True, 0)]
@@ -345,12 +346,17 @@ def test_second_link_takes_over_from_the_first() -> None:
     assert effects == [LinkReady(L2, B, True, 0)]
 
 
-def test_a_peer_with_another_sky_has_no_planned_link() -> None:
-    harness = NeighboursHarness(A)
-    harness.neighbours.handle(LinkUp(L1, B, True), BEGIN)
-    note, ready = harness.hello(L1, BEGIN, sky="other", policy="given")
-    assert note == Note("sky-mismatch", {"node": B, "sky": "other"})
-    assert ready == LinkReady(L1, B, False, 0)
+def test_an_old_release_with_another_sky_gets_a_standing_link_outside_passes() -> None:
+    for at, policy, is_planned in [
+        (BEGIN, "given", True),
+        (BEGIN, "x", False),
+        (3 * FINISH, "given", False),
+    ]:
+        harness = NeighboursHarness(A)
+        harness.neighbours.handle(LinkUp(L1, B, True), at)
+        note, ready = harness.hello(L1, at, sky="other", policy=policy)
+        assert note == Note("sky-mismatch", {"node": B, "sky": "other"})
+        assert ready == LinkReady(L1, B, is_planned, 0)
 
 
 def test_standing_link_is_kept_outside_contacts_and_over_restarts() -> None:
