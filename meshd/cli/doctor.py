@@ -52,6 +52,7 @@ MILD_PROBLEMS = (
     "orbit-expiring",
     "orbit-expired",
     "satellite-starved",
+    "sky-behind",
 )
 """Codes of daemon problems that count as warnings. Any other problem fails the check."""
 

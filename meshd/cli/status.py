@@ -9,6 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from meshd.base.distribution import installed_version
+from meshd.base.names import some_names
 from meshd.cli.output import (
     Columns,
     Home,
@@ -63,6 +64,7 @@ def status(home: Home = None, json: Json = False) -> None:
                 f"up {format_duration(answer['uptime_s'])}",
             ),
             _sky(answer),
+            *_behind(answer),
             ("trust", _trust(answer["trust"])),
             ("links", f"{answer['peers']} up{missing}; {_members(answer)}"),
             ("work", _work(answer)),
@@ -93,6 +95,23 @@ def _sky(answer: dict[str, Any]) -> tuple[str, str]:
         )
     plan = answer["plan"]
     return "plan", _plan(plan) if plan else "none: no constellation or catalog is configured"
+
+
+def _behind(answer: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return a row that names the nodes that are behind with the sky, if there are any."""
+    lags = answer.get("nodes_behind")  # Releases up to 0.4.0 have no versions of the sky.
+    if not lags:
+        return []
+    text = some_names([f"{lag['name']} (lacks {_versions(lag['lacks'])})" for lag in lags])
+    if awaited := answer["versions_awaited"]:
+        text += f"; this node is fetching {_versions(awaited)}"
+    return [("behind", text)]
+
+
+def _versions(numbers: list[int]) -> str:
+    if not numbers:
+        return "a withdrawal"
+    return f"version {numbers[0]}" + (f" and {len(numbers) - 1} more" if numbers[1:] else "")
 
 
 def _plan(plan: dict[str, Any]) -> str:
@@ -252,6 +271,7 @@ def nodes(home: Home = None, json: Json = False) -> None:
     """List all nodes of the mesh with their state and load.
 
     A node is marked as unencrypted if relays can read the payloads that it sends and receives.
+    It is marked as behind if it lacks a published version of the sky.
 
     Example: meshd nodes
     """
@@ -262,6 +282,7 @@ def nodes(home: Home = None, json: Json = False) -> None:
             format_state(row)
             + (f" until {row['dark_until'][11:19]}Z" if row["dark_until"] else "")
             + ("" if row.get("encrypts", True) else ", unencrypted")
+            + (", behind" if row.get("behind") else "")
         ),
         "SITE": lambda row: None if row["site"] in ("", row["name"]) else row["site"],
         "DELAY": lambda row: format_ms(row["delay_ms"]) if row["reachable"] else "no route",

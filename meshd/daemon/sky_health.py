@@ -1,15 +1,20 @@
-"""Reports on a daemon's constellation: orbits that run out, and satellites that starve."""
+"""Reports on a daemon's constellation: expiring orbits, starving satellites and lagging nodes."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from meshd.daemon.api.schema import Problem
+from meshd.base.names import some_names
+from meshd.daemon.api.schema import Problem, SkyLag
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import PlanSource
 from meshd.orbits.contacts.starvation import describe_starvation
 from meshd.orbits.sky.expiry import NOTICE_NS, Expiry, describe_expiries, expiries
-from protocols.types import Instant
+from meshd.orbits.sky.timescale import format_time
+from protocols.types import MINUTE, Instant
+
+SOON_NS = 10 * MINUTE
+"""Time before a version of the sky takes effect from which a node that lacks it is a problem."""
 
 
 def sky_problems(context: DaemonContext) -> Iterator[Problem]:
@@ -18,7 +23,7 @@ def sky_problems(context: DaemonContext) -> Iterator[Problem]:
     if source is None:
         return
     now = context.clock.now()
-    authority = "--publish" if context.node.trust.policy.open else "--operator KEY"
+    authority = "--publish" if context.node.trust.policy.open else "--operator FOLDER"
     advice = f"publish newer orbits: meshd elements FILE --at TIME {authority}"
     for is_over, message in describe_expiries(expiring_orbits(source, now), now):
         yield Problem("orbit-expired" if is_over else "orbit-expiring", message, advice)
@@ -26,6 +31,49 @@ def sky_problems(context: DaemonContext) -> Iterator[Problem]:
     if plan is not None and (message := describe_starvation(plan, source.policy)):
         advice = "to share the antennas, start every node with --ground fair"
         yield Problem("satellite-starved", message, advice)
+    yield from _late_nodes(context, now)
+
+
+def nodes_behind(context: DaemonContext) -> list[SkyLag]:
+    """Return the nodes that lack a published version of the sky, or its withdrawal, by name."""
+    lags = (
+        SkyLag(
+            node=each.node,
+            name=context.names.name_of(each.node),
+            lacks=[version.listed.number for version in each.lacks],
+            effective_at=format_time(each.lacks[0].listed.at) if each.lacks else None,
+            in_effect=each.is_in_effect,
+        )
+        for each in context.node.sky.behind(context.clock.now())
+    )
+    return sorted(lags, key=lambda lag: (lag.name, lag.node))
+
+
+def _late_nodes(context: DaemonContext, now: Instant) -> Iterator[Problem]:
+    """Yield a problem if nodes lack a version that is in effect, or will be within `SOON_NS`.
+
+    A node whose site the sky no longer has is left out, because no pass will bring it news.
+    """
+    directory = context.node.router.directory
+    late = {
+        each.node: each.lacks[0].listed
+        for each in context.node.sky.behind(now)
+        if each.lacks and each.lacks[0].listed.at <= now + SOON_NS
+        if directory.site(each.node) is not None or not directory.members[each.node].presence.site
+    }
+    if not late:
+        return
+    first = min(late.values(), key=lambda version: version.at)
+    message = (
+        f"nodes are behind with the sky: {some_names(sorted(map(context.names.name_of, late)))}; "
+        f"the first version that they lack is {first.number}, which "
+        f"{'took' if first.at <= now else 'takes'} effect at {format_time(first.at)}"
+    )
+    advice = (
+        "each fetches what it lacks at its next contact (see meshd links NODE), unless it runs "
+        "release 0.4.0 or earlier and must be upgraded"
+    )
+    yield Problem("sky-behind", message, advice)
 
 
 def expiring_orbits(source: PlanSource, now: Instant) -> list[Expiry]:

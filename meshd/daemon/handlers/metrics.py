@@ -133,6 +133,14 @@ class MetricsCollector(Collector):
             "satellite",
             {each.name: each.at / SECOND for each in found[:SATELLITES_NAMED_MAX]},
         )
+        behind = self._context.node.sky.behind(now)
+        in_effect = sum(each.is_in_effect for each in behind)
+        yield _labelled(
+            "meshd_nodes_behind",
+            "Nodes that lack a version of the sky, which is `in-effect` or still `pending`.",
+            "version",
+            {"in-effect": in_effect, "pending": len(behind) - in_effect},
+        )
 
     def _links(self) -> Iterator[Metric]:
         context = self._context

@@ -29,6 +29,7 @@ from meshd.daemon.handlers.power import own_supply, reserve_of, sunlight_at
 from meshd.daemon.problems import problems_of, store_problem
 from meshd.daemon.sandbox import runnable_kinds, sandbox_status
 from meshd.daemon.security import trust_status
+from meshd.daemon.sky_health import nodes_behind
 from meshd.daemon.sky_rules import describe_rules
 from meshd.host.adapters.libp2p.links import Libp2pLinks, LinkInfo
 from meshd.network.forwarding.neighbours import Neighbour
@@ -122,6 +123,8 @@ class NodesApi:
             unencrypted_nodes=self._unencrypted_nodes(),
             stopping=self._is_stopping(),
             power=own_supply(node, now),
+            nodes_behind=nodes_behind(context),
+            versions_awaited=sorted(each.listed.number for each in node.sky.awaited()),
         )
 
     def _unencrypted_nodes(self) -> list[str]:
@@ -254,6 +257,7 @@ class NodesApi:
         beacons = node.scheduler.loads.view(now)
         delays = node.router.peek_delays_from(context.me, now)
         drained = drained_nodes(context)
+        behind = {each.node for each in node.sky.behind(now)}
         rows = []
         for member, known in node.router.directory.members.items():
             presence = known.presence
@@ -281,6 +285,7 @@ class NodesApi:
                     drained=member in drained,
                     operator=_operator_of(presence),
                     encrypts=can_decrypt(presence.features),
+                    behind=member in behind,
                 )
             )
         return sorted(rows, key=lambda row: (row.name, row.node))

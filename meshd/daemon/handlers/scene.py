@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from collections import Counter
 from collections.abc import Iterator
 from itertools import pairwise
@@ -90,7 +91,19 @@ class SceneApi:
             has_more=has_more,
             faults=faults if context.light_delay == "held" else None,
         )
-        return self._predictions.complete(update)
+        update = self._predictions.complete(update)
+        return replace(update, sky=update.sky + self._pending_key(now)) if update.sky else update
+
+    def _pending_key(self, now: Instant) -> str:
+        """Return a fingerprint of the pending changes to the sky, which later frames show."""
+        source = self._context.plan_source
+        if source is None or all(at <= now for at in source.updates.instants):
+            return ""
+        versions = [each.order for each in source.updates.versions]
+        updates = [
+            (each.at, each.words[-1:], len(each.elements)) for each in source.updates.updates
+        ]
+        return f" {zlib.crc32(repr((versions, updates)).encode()):08x}"
 
     def _keys(self) -> dict[NodeId, str]:
         """Return the key that identifies each node on the dashboard: its site, or else its name.
@@ -116,7 +129,8 @@ class SceneApi:
         """
         source = self._context.plan_source
         me = keys.get(self._context.me, "")
-        places = [station.name for station in source.sky.stations] if source else []
+        sky = source.at(self._context.clock.now()).sky if source else None
+        places = [station.name for station in sky.stations] if sky else []
         places = places if places[1:] else [me, *places, *sorted(keys.values())]
         first = me if me in places else places[0]
         return [(first, other) for other in dict.fromkeys(places) if other != first][:ROUTES_SHOWN]
@@ -125,11 +139,13 @@ class SceneApi:
         membership = self._node.membership
         beacons = self._node.scheduler.loads.view(now)
         drained = drained_nodes(self._context)
+        behind = {each.node for each in self._node.sky.behind(now)}
         for node, key in keys.items():
             row = SceneNode(
                 key, membership.verdict(node) or "alive", self._router.directory.name_of(node), node
             )
             row.drained = node in drained
+            row.behind = node in behind
             if row.state != "alive":
                 row.accusers = sorted(keys.get(n, n) for n in membership.suspecting(node, now))
             if node == self._context.me:

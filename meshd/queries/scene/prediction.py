@@ -5,7 +5,8 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.contacts.plan import WHOLE, ContactPlan
+from meshd.orbits.contacts.plan_builder import sky_of
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
 from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.stations import to_fixed
@@ -21,8 +22,11 @@ AHEAD_NS = 20 * MINUTE
 def frame_of(plan: ContactPlan, sky: Sky | None, begin: Instant) -> SceneFrame:
     """Return the site positions and contacts for the five-minute frame that starts at `begin`.
 
-    If `sky` is None, the frame has contacts but no positions.
+    If `sky` is None, the frame has contacts but no positions. If a version of the sky has arrived
+    between the two, so that their sites differ, the positions are those of the plan's own sky.
     """
+    if sky is not None and tuple(sky.names) != plan.names:
+        sky = sky_of(plan.cache.get(WHOLE, plan))
     rows = (plan.finish > begin) & (plan.begin < begin + AHEAD_NS)
     columns: list[ArrayLike] = [plan.a[rows], plan.b[rows], plan.begin[rows], plan.finish[rows]]
     contacts = np.column_stack(columns).astype(np.int64)

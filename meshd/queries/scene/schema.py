@@ -177,6 +177,8 @@ class SceneNode(msgspec.Struct, omit_defaults=True):
     """
     drained: bool = False
     """Whether the node is drained, and so accepts no work."""
+    behind: bool = False
+    """Whether the node has yet to report a published version of the sky, or its withdrawal."""
 
 
 class SceneLink(msgspec.Struct, omit_defaults=True):

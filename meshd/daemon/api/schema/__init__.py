@@ -45,6 +45,7 @@ from meshd.daemon.api.schema.daemon import (
     RecordingStatus,
     RestartAnswer,
     SandboxStatus,
+    SkyLag,
     StopAnswer,
     TrustStatus,
     UndrainAnswer,

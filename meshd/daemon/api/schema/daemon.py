@@ -187,6 +187,21 @@ class Problem(msgspec.Struct):
     """Suggested fix, or the consequence of leaving the problem unfixed."""
 
 
+class SkyLag(msgspec.Struct):
+    """A node that is behind: it has not reported the latest published changes to the sky."""
+
+    node: str
+    """Id of the node."""
+    name: str
+    """Name of the node."""
+    lacks: list[int]
+    """Numbers of the versions that it lacks, earliest first; none if it missed a withdrawal."""
+    effective_at: str | None
+    """Time at which the first of those versions takes effect; null if there is none."""
+    in_effect: bool
+    """Whether that time has passed, so that the node's contact plan differs from the mesh's."""
+
+
 class SandboxStatus(msgspec.Struct):
     """The level of the sandbox that a daemon was asked for, and the levels that are in force."""
 
@@ -277,6 +292,10 @@ class DaemonStatus(DaemonIdentity):
     """Whether the daemon is shutting down or about to restart."""
     power: PowerStatus | None
     """Battery and thermal state; null on mains power."""
+    nodes_behind: list[SkyLag]
+    """The nodes that are behind with the sky, including this one while it fetches a version."""
+    versions_awaited: list[int]
+    """Numbers of the versions of the sky that this node knows of, but has yet to fetch."""
 
 
 class DrainAnswer(msgspec.Struct):

@@ -126,6 +126,8 @@ class KnownNode(msgspec.Struct):
     """Whether the node's newest presence offers end-to-end encryption. If not, relays can read the
     payloads that it sends and receives.
     """
+    behind: bool = False
+    """Whether the node has yet to report a published version of the sky, or its withdrawal."""
 
 
 class ConnectRequest(Request, frozen=True):

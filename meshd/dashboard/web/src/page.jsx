@@ -83,9 +83,11 @@ function latticeFactsOf({ frame, nodes }) {
 
 function planFactsOf({ frame, nodes, loads, failed }) {
   const links = `${count(loads.length, "link")}${nodes.size < frame.names.length ? " predicted" : ""}`;
+  const behind = [...nodes.values()].filter((node) => node.behind).length;
   return [
     frame.hasOrbits && count(frame.satellites, "satellite"),
     count(nodes.size, isLive() ? "daemon" : "node"),
+    behind && `${whole(behind)} behind`,
     links,
     failed.length && `${whole(failed.length)} failed`,
   ];

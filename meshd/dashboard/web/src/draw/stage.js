@@ -120,7 +120,7 @@ export class Stage {
       width,
       height,
       legend,
-      hover: this.hover,
+      hover: snapshot.indexOf(this.hover), // by name, because indices shift with the sky
     };
     this.stillS = frame.hasOrbits ? 0.3 / (radius * ORBIT_RAD_S) : Infinity;
     this.base.hidden = view.layout !== "globe";
@@ -201,7 +201,7 @@ export class Stage {
   #onMove({ pointerId, offsetX, offsetY }) {
     const [point, before] = [[offsetX, offsetY], this.#fingers.get(pointerId)];
     if (!before) {
-      const hover = this.#nodeAt(point);
+      const hover = this.picture.snapshot.names[this.#nodeAt(point)];
       if (hover !== this.hover) changes.notify();
       this.hover = hover;
       return this.over.classList.toggle("hit", hover !== undefined);

@@ -243,8 +243,11 @@ function whereabouts(snapshot, key) {
 export const slotsOf = (node) =>
   `${node.used === undefined ? count(node.slots, "slot") : `${node.used} of ${node.slots} used`}, ${node.allocated ?? 0} allocated`;
 
-// The node's state in words, or "" if it is alive and not drained.
-export const stateOf = (node) => [node.drained && "drained", node.state].filter(Boolean).join(", ");
+// The node's state in words, or "" if it is alive, not drained and not behind.
+export const stateOf = (node) =>
+  [node.drained && "drained", node.state, node.behind && "behind with the sky"]
+    .filter(Boolean)
+    .join(", ");
 
 function factsOf(node) {
   const isGossip = node.reserve !== undefined; // which says little of a node that has enough
