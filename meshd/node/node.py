@@ -226,7 +226,7 @@ class Node:
         self.blobs = self.blobs_type(me, self.router)
         self.files = PublishedFiles(me, self.blobs.pins)
         self.listings = FileListings(me, self.router, self.files)
-        self.sky = SkyVersions(me, self.router, self.trust, self.blobs.pins, self._is_neighbour)
+        self.sky = SkyVersions(me, self.router, self.trust, self.blobs, self._is_neighbour)
         self.letters = Letters(me, self.router)
         receipts = ReceiptSigner(me, signer, verifier, self.blobs.pins.take_byte_hops)
         zones = self.roll_calls.directory if self.roll_calls else None

@@ -26,6 +26,7 @@ from meshd.network.forwarding.seeds import BOOTSTRAP_ROW, OLDER_ROW
 from meshd.network.forwarding.standing_links import STANDING_ROW
 from meshd.network.gossip.gossip import SEQUENCE_ROW
 from meshd.network.gossip.saved_statements import SAVED_ROW
+from meshd.network.gossip.sky_manifests import FIRST_MANIFEST_ROW
 from meshd.network.letters.mailbox import EARLY_ROW, MAIL_ROW, STREAM_ROW, TAKEN_ROW, StoredLetter
 from meshd.network.letters.outbox import COUNT_ROW, LETTER_ROW, PostedLetter
 from meshd.network.sky.manifests import ADOPTED_ROW, adopted_rows
@@ -72,7 +73,9 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     CUSTODY_ROW: protocols.LINK.decode,
     SAVED_ROW: lambda value: decode_entry(_decode(value, type=Record)),
     **dict.fromkeys((FILE_ROW, LISTED_ROW), file_rows.decode),
-    LISTING_ROW: partial(msgspec.json.decode, type=Nanoseconds),
+    **dict.fromkeys(
+        (LISTING_ROW, FIRST_MANIFEST_ROW), partial(msgspec.json.decode, type=Nanoseconds)
+    ),
     LETTER_ROW: partial(_decode, type=PostedLetter),
     **dict.fromkeys((TAKEN_ROW, DEPARTED_ROW), partial(msgspec.json.decode, type=Nanoseconds)),
     **dict.fromkeys((MAIL_ROW, EARLY_ROW), partial(_decode, type=StoredLetter)),

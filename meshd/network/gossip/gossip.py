@@ -214,6 +214,7 @@ class Gossip:
                 self._first_sequence = self._sequence
                 self._duplicate_after = now
                 self._digests.start(now)
+                self._manifests.restore(rows)
                 records, outdated = self._saved.restore(rows, now)
                 self._rows += outdated
                 return [*self._reserve(), *self._receive(self._me, records, now)]
@@ -340,22 +341,38 @@ class Gossip:
         """Sign and store this node's manifest of the sky, unless other nodes would refuse it."""
         if code := self._trust.refusal(Statement(self._me, 0, now, SKY_TTL_NS, manifest), now):
             return [Note(code, {"author": self._me, "kind": KINDS[SkyManifest], "via": self._me})]
-        self._manifests.tags[self._manifest_tag] = None
+        if self._manifest_tag not in self._manifests.tags:
+            self._manifests.tags[self._manifest_tag] = None
+            self._rows += self._manifests.set_first_at(now)
         return self._sign_and_store(manifest, SKY_TTL_NS, now)
 
     def _on_own_manifest(
-        self, stored: StatementEntry, known: StatementEntry | None, now: Instant
+        self, entry: StatementEntry, known: StatementEntry | None, now: Instant
     ) -> list[Effect]:
         """Take back a manifest that this node had forgotten, and add what it has signed since."""
-        self._sequence = max(self._sequence, stored.statement.sequence)
+        self._sequence = max(self._sequence, entry.statement.sequence)
         effects = self._reserve()
-        manifest = merged(stored.statement, known.statement) if known else None
+        if entry.statement.issued_at < self._manifests.first_at:
+            self._rows += self._manifests.set_first_at(0)
+        manifest = merged(entry.statement, known.statement) if known else None
         if manifest is not None and len(manifest.versions) > VERSIONS_MAX:
             effects.append(Note("sky-versions-full", {"author": self._me, "max": VERSIONS_MAX}))
         elif manifest is not None:
             effects += self._publish_manifest(manifest, now)
-        is_in_use = self._table.get(stored.tag) is stored
-        return effects + self._on_stored(stored, now) if is_in_use else effects
+        is_in_use = self._table.get(entry.tag) is entry
+        return effects + self._on_stored(entry, now) if is_in_use else effects
+
+    def _on_older_manifest(
+        self, node: NodeId, entry: StatementEntry, known: StatementEntry, now: Instant
+    ) -> list[Effect]:
+        """Answer a neighbour that holds a manifest of this node with a lower sequence number."""
+        statement = entry.statement
+        if node in self._peers:
+            self._peers[node].queue(entry.tag, now, give=True)
+        if statement.issued_at >= self._manifests.first_at:
+            return []
+        verify(entry.record, statement, self._verifier)
+        return [] if self._refusal(statement, now) else self._on_own_manifest(entry, known, now)
 
     def _is_implied(self, body: Body) -> bool:
         """Return whether `body` equals the idle beacon that this node's presence already
@@ -475,8 +492,7 @@ class Gossip:
             self._rows.append(Note("equivocation", {"author": statement.author, "via": node}))
         holders = self._wants.received(entry.tag, statement.sequence, node, now)
         if known is not None and not news:
-            self._on_known(node, entry, known, now, hops)
-            return []
+            return self._on_known(node, entry, known, now, hops)
         is_runaway = entry.tag == self._manifest_tag and statement.sequence > OWN_SEQUENCE_MAX
         if statement.author == self._me and (entry.tag in self._own_tags or is_runaway):
             return self._on_own(statement, known, node, now)
@@ -488,7 +504,7 @@ class Gossip:
             return []
         if known is None and len(self._table) >= TABLE_MAX:
             return [Note("gossip-table-full", {"author": statement.author, "max": TABLE_MAX})]
-        code = self._trust.refusal(statement, now) or self._manifests.refusal(statement)
+        code = self._refusal(statement, now)
         if code:
             return self._pending.refuse(code, PendingStatement(node, entry, hops), now)
         if isinstance(statement.body, self._scope.kinds):
@@ -498,22 +514,28 @@ class Gossip:
             return self._on_own_manifest(entry, known, now)
         return self._on_stored(entry, now)
 
+    def _refusal(self, statement: Statement, now: Instant) -> str:
+        return self._trust.refusal(statement, now) or self._manifests.refusal(statement)
+
     def _on_known(
         self, node: NodeId, entry: StatementEntry, known: StatementEntry, now: Instant, hops: int
-    ) -> None:
+    ) -> list[Effect]:
         """Handle a received statement that does not supersede the stored one, `known`.
 
         In a neighbourhood, a copy that has come by a shorter path is passed on again, because no
         digest would bring it to the nodes that the first copy had too few hops left for.
         """
+        if entry.tag == self._manifest_tag and known.mark != entry.mark:
+            return self._on_older_manifest(node, entry, known, now)
         if self._scope.is_local and known.mark == entry.mark:
             hops = min(hops, self._scope.hops - 1)
             if hops > known.hops:
                 self._store(replace(known, hops=hops), now, (node,))
             if hops + 2 < known.hops < HOPS_EVERYWHERE:
-                return  # our queued copy has more hops left than the neighbour's own
+                return []  # our queued copy has more hops left than the neighbour's own
         if node in self._peers:
             self._peers[node].on_stale(entry, known, now)
+        return []
 
     def _on_own(
         self, statement: Statement, known: StatementEntry | None, via: NodeId, now: Instant
@@ -654,13 +676,22 @@ class Gossip:
         is_full = len(self._table) >= TABLE_MAX
         for item in held:
             sequence = self._table.sequence(item.tag)
-            is_missing = self._table.lacks(item)
+            is_missing = self._table.lacks(item) or self._may_be_forgotten(item, sequence)
             if sequence == item.sequence and not is_missing:
                 peer.mark_known(item.tag)
             is_pending = self._pending.has(item.tag, item.sequence, now)
             if is_missing and not is_pending and (sequence or not is_full):
                 self._wants.announced(item.tag, item.sequence, node)
         return self._ask(now)
+
+    def _may_be_forgotten(self, item: Held, sequence: int) -> bool:
+        """Return whether an announced statement may be a manifest that this node has forgotten.
+
+        Args:
+            sequence: The sequence number of the stored statement with the same tag.
+        """
+        is_own = item.tag == self._manifest_tag and self._manifests.first_at > 0
+        return is_own and item.sequence != sequence
 
     def _ask(self, now: Instant) -> list[Effect]:
         requests = [
@@ -673,6 +704,8 @@ class Gossip:
         self, node: NodeId, peer: GossipPeer, tags: tuple[int, ...], now: Instant
     ) -> list[Effect]:
         for tag in tags:
+            if tag == self._manifest_tag and tag in self._wants:
+                continue  # it could replace the forgotten manifest that this node has requested
             if (entry := self._table.get(tag)) and self._may_have(node, entry):
                 peer.queue(tag, now, give=True)
         return peer.flush(self._table, now)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from meshd.core import Effect, Persist
 from meshd.core.roster import StatementEntry
 from meshd.network.gossip.table import StatementTable
 from protocols.certificate import Revocations, decode_certificate
@@ -16,6 +17,10 @@ from protocols.errors import ProtocolError
 from protocols.record import KINDS, Statement
 from protocols.sky import SKY_TTL_NS, SkyManifest
 from protocols.tag import tag_of
+from protocols.types import Instant
+
+FIRST_MANIFEST_ROW = "first-manifest"
+"""Key of the stored row that holds `SkyManifests.first_at`."""
 
 
 class SkyManifests:
@@ -24,6 +29,20 @@ class SkyManifests:
     def __init__(self, table: StatementTable) -> None:
         self._table = table
         self.tags: dict[int, None] = {}
+        self.first_at: Instant = 0
+        """The time at which this node signed a manifest without knowing an earlier one, or 0.
+
+        A manifest of its own from before that time is one that it has forgotten.
+        """
+
+    def restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
+        self.first_at = max((int(v) for k, v in rows if k == FIRST_MANIFEST_ROW), default=0)
+
+    def set_first_at(self, at: Instant) -> list[Effect]:
+        """Set `first_at`, and return the effects that save it."""
+        is_changed = at != self.first_at
+        self.first_at = at
+        return [Persist(FIRST_MANIFEST_ROW, str(at).encode() if at else None)] if is_changed else []
 
     def refusal(self, statement: Statement) -> str:
         """Return the error code for rejecting a manifest that `Trust` accepts, else "".

@@ -76,6 +76,9 @@ class WantList:
             if wanted.asked == node or (is_source and wanted.asked is None):
                 self._offer_to_first(tag, wanted)
 
+    def __contains__(self, tag: int) -> bool:
+        return tag in self._wanted
+
     def announced(self, tag: int, sequence: int, node: NodeId) -> None:
         """Record that neighbour `node` has announced a statement that this node lacks."""
         source = self._sources.get(node)

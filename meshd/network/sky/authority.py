@@ -9,7 +9,13 @@ from functools import cache
 from meshd.base.names import fold
 from meshd.core import HeldVersion
 from meshd.core.trust.policy import TrustPolicy
-from meshd.orbits.sky.changes import NewElements, NewEphemeris, SkyChange, decode_changes
+from meshd.orbits.sky.changes import (
+    MergedChange,
+    NewElements,
+    NewEphemeris,
+    SkyChange,
+    decode_changes,
+)
 from meshd.orbits.sky.elements import RejectedEntry
 from meshd.orbits.sky.versions import SkyVersion
 from protocols.errors import InputError
@@ -60,6 +66,8 @@ def usable_version(
     listed = held.listed
     refusals: list[RejectedEntry] = []
     try:
+        if len(data) != listed.size:
+            raise InputError("bad-version", "a version of the sky has another size than is listed")
         changes = decode_changes(data)
     except InputError as error:
         changes = ()
@@ -67,7 +75,8 @@ def usable_version(
     is_own = cache(lambda site: may_change(held.operator, held.only_site, site, policy))
     allowed: list[SkyChange] = []
     for change in changes:
-        is_orbit = isinstance(change, NewElements | NewEphemeris)
+        plain = change.change if isinstance(change, MergedChange) else change
+        is_orbit = isinstance(plain, NewElements | NewEphemeris)
         if is_own(change.site) and (is_orbit or not held.only_site):
             allowed.append(change)
         else:

@@ -17,13 +17,16 @@ from meshd.routing.route_rates import THIN_BPS, RouteRates
 from meshd.routing.router import Router
 from protocols.features import V5
 from protocols.sky import HeldManifest, SkyHoldings
-from protocols.types import MINUTE, Duration, Instant, NodeId
+from protocols.types import HOUR, MINUTE, Duration, Instant, NodeId
 
 RELAY_PATIENCE_NS = 10 * MINUTE
 """Time in contact for which a node waits for a nearer node to fetch a version first."""
 
 THIN_PATIENCE = 4
 """Number of transmission times of the blobs on a thin route that are added to that wait."""
+
+UPLINK_CLAIM_NS = 6 * HOUR
+"""Time for which other satellites leave the uplink to one that is fetching from the ground."""
 
 NOTHING_HELD = SkyHoldings()
 """The holdings of a node that has not reported any."""
@@ -36,6 +39,10 @@ class Download:
     source: NodeId | None = None
     failures: Counter[NodeId] = field(default_factory=Counter)
     """The number of failed attempts at each source."""
+    attempts: int = 0
+    """The number of attempts that have failed since the download last got further than before."""
+    missing_bytes: float = inf
+    """The least that has been missing of the blobs so far."""
     retry_at: Instant = 0
     """Time before which no new attempt begins, after a failure."""
     waiting: tuple[NodeId, Instant] | None = None
@@ -52,7 +59,7 @@ class Holders:
         self._rates = RouteRates(me, router)
         self.reports: dict[NodeId, SkyHoldings] = {}
 
-    def held_by(self, node: NodeId, author_tag: int) -> HeldManifest | None:
+    def _held_by(self, node: NodeId, author_tag: int) -> HeldManifest | None:
         """Return the manifest of one author that a node reports to hold, or None."""
         held = self.reports.get(node, NOTHING_HELD).manifests
         return next((each for each in held if each.author == author_tag), None)
@@ -62,22 +69,32 @@ class Holders:
         is_upwards = self._is_satellite(self._me) and not self._is_satellite(source)
         return is_upwards and self._router.has_lasers
 
+    def of(self, wanted: HeldManifest, *, is_publisher: bool) -> list[NodeId]:
+        """Return the nodes that hold a manifest and are not gone.
+
+        A publisher may lack blobs that it has listed before, as after the loss of its store. While
+        nobody holds its manifest, it gets those from the holders of the author's earlier ones.
+        """
+        is_gone = self._router.directory.is_gone
+        held = {n: self._held_by(n, wanted.author) for n in self.reports if not is_gone(n)}
+        exact = [node for node, each in held.items() if each and each.mark == wanted.mark]
+        return exact or [node for node, each in held.items() if each and is_publisher]
+
     def choose(
-        self, wanted: HeldManifest, size: int, download: Download, since: Instant, now: Instant
+        self, holders: list[NodeId], size: int, download: Download, since: Instant, now: Instant
     ) -> NodeId | None:
-        """Return the node from which to fetch a manifest's blobs now, or None to wait.
+        """Return the holder from which to fetch a manifest's blobs now, or None to wait.
 
         Args:
             size: The total size of the missing blobs, in bytes.
             download: The state of the download, whose `waiting` is updated.
             since: This node's own `SkyHoldings.uplink_since`.
         """
-        is_gone = self._router.directory.is_gone
-        holders = [node for node in self.reports if self._holds(node, wanted) and not is_gone(node)]
         fewest = min((download.failures[node] for node in holders), default=0)
         holders = [node for node in holders if download.failures[node] == fewest]
-        if any(map(self.is_uplink, holders)) and self._is_uplink_taken(since or now, now):
-            holders = [node for node in holders if not self.is_uplink(node)]
+        above = [node for node in holders if not self.is_uplink(node)]
+        if len(above) < len(holders) and self._comes_by_laser(above, since or now, now):
+            holders = above
         neighbours = [node for node in holders if self._is_neighbour(node)]
         if neighbours:
             is_up = self._is_satellite(self._me)
@@ -95,10 +112,10 @@ class Holders:
         download.waiting = None
         if not holders:
             return None
-        delays = self._router.delays_from(self._me, now)
-        nearest = min(holders, key=lambda node: (delays.get(node, inf), node))
+        nearest = self._nearest(holders, now)
         if download.source in holders:  # a download that has begun continues over any route
-            return download.source if download.source in delays else nearest
+            is_reachable = download.source in self._router.delays_from(self._me, now)
+            return download.source if is_reachable else nearest
         route = self._router.predict(nearest, self._me, now)
         if route is None:
             return None
@@ -110,14 +127,14 @@ class Holders:
         is_overdue = now >= download.waiting[1] + self._patience_ns(nearest, size, now)
         return nearest if is_overdue else None
 
+    def _nearest(self, nodes: list[NodeId], now: Instant) -> NodeId:
+        delays = self._router.delays_from(self._me, now)
+        return min(nodes, key=lambda node: (delays.get(node, inf), node))
+
     def _patience_ns(self, holder: NodeId, size: int, now: Instant) -> Duration:
         rate_bps = self._rates.from_bps(holder, now)
         sending_ns = transmission_ns(size, rate_bps) if rate_bps < THIN_BPS else 0
         return self._router.pace.stretch(RELAY_PATIENCE_NS) + THIN_PATIENCE * sending_ns
-
-    def _holds(self, node: NodeId, wanted: HeldManifest) -> bool:
-        held = self.held_by(node, wanted.author)
-        return held is not None and held.mark == wanted.mark
 
     def _will_fetch(self, node: NodeId, download: Download) -> bool:
         """Return whether a node can be expected to become a source for this one."""
@@ -126,18 +143,25 @@ class Holders:
         is_failing = download.failures[node] or self.reports.get(node, NOTHING_HELD).is_stalled
         return is_able and not is_failing
 
-    def _is_uplink_taken(self, since: Instant, now: Instant) -> bool:
-        """Return whether a satellite within reach of lasers began to fetch before this one."""
-        for node, report in self.reports.items():
-            is_earlier = report.uplink_since and (report.uplink_since, node) < (since, self._me)
-            if is_earlier and not self._is_suspect(node):
-                route = self._router.predict(node, self._me, now)
-                if route and not route.wait_ns and all(map(self._is_satellite, route.path)):
-                    return True
+    def _comes_by_laser(self, holders: list[NodeId], since: Instant, now: Instant) -> bool:
+        """Return whether a satellite in reach of lasers holds the blobs, or began to fetch first.
+
+        Args:
+            holders: The satellites that hold the blobs.
+            since: The time at which this satellite began to fetch from the ground, or would begin.
+        """
+        earlier = [
+            node
+            for node, report in self.reports.items()
+            if report.uplink_since and now < report.uplink_since + UPLINK_CLAIM_NS
+            if (report.uplink_since, node) < (since, self._me)
+        ]
+        for node in (*earlier, *([self._nearest(holders, now)] if holders else [])):
+            is_suspect = node in self._router.directory.suspects
+            route = None if is_suspect else self._router.predict(node, self._me, now)
+            if route and not route.wait_ns and all(map(self._is_satellite, route.path)):
+                return True
         return False
 
     def _is_satellite(self, node: NodeId) -> bool:
         return self._router.geometry.is_satellite(self._router.directory.site(node))
-
-    def _is_suspect(self, node: NodeId) -> bool:
-        return node in self._router.directory.suspects

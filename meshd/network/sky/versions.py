@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from meshd.base.waits import Backoff
 from meshd.core import (
     BlobFailed,
     BlobStored,
@@ -26,7 +27,7 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.core.trust.trust import Trust
-from meshd.network.blobs.pins import PinSet
+from meshd.network.blobs.blobs import Blobs
 from meshd.network.sky.manifests import (
     ADOPTED_ROW,
     AUTHORS_MAX,
@@ -38,7 +39,7 @@ from meshd.network.sky.manifests import (
 from meshd.network.sky.sources import NOTHING_HELD, Download, Holders
 from meshd.routing.router import Router
 from protocols.errors import MeshError, ProtocolError
-from protocols.sky import HOLDINGS_MAX, SKY_TTL_NS, ListedVersion, SkyHoldings, SkyManifest
+from protocols.sky import HOLDINGS_MAX, SKY_TTL_NS, SkyHoldings, SkyManifest
 from protocols.types import HOUR, MINUTE, SECOND, Cid, Instant, NodeId
 
 SKY_PRIORITY = 100
@@ -47,11 +48,8 @@ SKY_PRIORITY = 100
 FETCH_PATIENCE_NS = MINUTE
 """Time in contact without a piece after which the fetch of a version fails."""
 
-RETRY_NS = 2 * SECOND
-"""Delay before a failed fetch is retried. It doubles with each failure (exponential backoff)."""
-
-RETRY_DOUBLINGS = 8
-"""Maximum number of times that the retry delay doubles."""
+SKY_RETRY = Backoff(2 * SECOND, 5 * MINUTE)
+"""Delays before the failed fetch of a version is retried."""
 
 STALLED_FAILURES = 3
 """Number of failed attempts after which a node tells others not to wait for it."""
@@ -89,13 +87,14 @@ class SkyVersions:
         me: NodeId,
         router: Router,
         trust: Trust,
-        pins: PinSet,
+        blobs: Blobs,
         is_neighbour: Callable[[NodeId], bool],
     ) -> None:
         self._me = me
         self._router = router
         self._trust = trust
-        self._pins = pins
+        self._blobs = blobs
+        self._pins = blobs.pins
         self._is_neighbour = is_neighbour
         self._holders = Holders(me, router, is_neighbour)
         self._newest: dict[NodeId, AcceptedManifest] = {}
@@ -108,6 +107,7 @@ class SkyVersions:
         self._pinned: set[Cid] = set()
         self._held: tuple[HeldVersion, ...] = ()
         self._report = NOTHING_HELD
+        self._has_reported = False
         self._review_at: Instant | None = None
         self._is_started = False
 
@@ -116,6 +116,11 @@ class SkyVersions:
     def held(self) -> tuple[HeldVersion, ...]:
         """Return the versions in use, as in the latest `SkyVersionsHeld`."""
         return self._held
+
+    @property
+    def pins(self) -> Set[Cid]:
+        """The blobs of which this machine holds one pin each."""
+        return self._pinned
 
     def manifest_of(self, author: NodeId) -> SkyManifest | None:
         """Return an author's newest manifest, even if its blobs are still being fetched."""
@@ -183,9 +188,8 @@ class SkyVersions:
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
-            case BlobStored(cid=cid):
-                is_listed = bool(self._downloads) and self._author_needing(cid) is not None
-                return self._update(now) if is_listed else []
+            case BlobStored() if self._downloads:
+                return self._on_stored(event, now)
             case LinkReady() if self._downloads:
                 for download in self._downloads.values():  # a pass may end before the backoff
                     download.retry_at = 0
@@ -236,19 +240,22 @@ class SkyVersions:
             case SkyHoldings() as report:
                 return self._on_report(author, report, now)
             case SkyManifest() if self._router.gossip_hops is not None:
-                return [_dropped(author, "lattice")]
+                return [_dropped(author, "no-plan")]
             case SkyManifest() as manifest:
                 try:
                     self._newest[author] = self._accepted(author, manifest, event.issued_at)
                 except ProtocolError as error:
                     return [_dropped(author, error.code)]
+                if download := self._downloads.get(author):
+                    self._downloads[author] = Download(download.source)
                 return self._on_manifests_changed(now)
             case _:
                 return self._drop_revoked() + self._on_manifests_changed(now)
 
     def _on_report(self, node: NodeId, report: SkyHoldings, now: Instant) -> list[Effect]:
-        if node == self._me:  # it may be from before this node lost its store
-            return [] if report == self._report else [Publish(self._report, HOLDINGS_TTL_NS)]
+        if node == self._me:  # it may be from before a restart
+            is_current = self._has_reported and report == self._report
+            return [] if is_current else [self._publish_report()]
         self._holders.reports[node] = report
         if self._downloads and self._is_neighbour(node):
             return self._update(now)
@@ -308,6 +315,17 @@ class SkyVersions:
         is_newer = now > own.issued_at and authority == own.authority
         return [Publish(renewed, SKY_TTL_NS)] if is_newer else []
 
+    def _on_stored(self, stored: BlobStored, now: Instant) -> list[Effect]:
+        """Use a stored blob, unless it evades the bounds by being larger than its listing."""
+        author = self._author_needing(stored.cid)
+        if author is None:
+            return []
+        if stored.cid in self._pinned or stored.size <= self._newest[author].sizes[stored.cid]:
+            return self._update(now)
+        del self._newest[author]
+        self._newest = self._adopted | self._newest
+        return [_dropped(author, "bad-version"), *self._on_manifests_changed(now)]
+
     def _on_failed(self, cid: Cid, code: str, now: Instant) -> list[Effect]:
         """Back off after a failed fetch. Fetches that fail together count as one attempt."""
         source = self._fetching.pop(cid)
@@ -316,8 +334,8 @@ class SkyVersions:
         download = self._downloads.get(author) if author else None
         if author is None or download is None or now < download.retry_at:
             return []
-        doublings = min(download.failures.total(), RETRY_DOUBLINGS)
-        download.retry_at = now + (RETRY_NS << doublings)
+        download.retry_at = now + SKY_RETRY.delay_ns(download.attempts)
+        download.attempts += 1
         download.failures[source] += 1
         return [Note("sky-fetch-failed", {"author": author, "node": source, "code": code})]
 
@@ -332,7 +350,7 @@ class SkyVersions:
     def _update(self, now: Instant) -> list[Effect]:
         """Bring the pins, the manifests in use, the fetches and this node's report up to date."""
         wanted = self._wanted()
-        self._pin_stored([*self._adopted.values(), *wanted])
+        self._pin_stored([*self._adopted.values(), *wanted], now)
         effects: list[Effect] = []
         for each in wanted:
             if self._is_whole(each) and self._adopted.get(each.author) != each:
@@ -351,16 +369,20 @@ class SkyVersions:
         report = self._new_report(adopted, now)
         if report != self._report:
             self._report = report
-            effects.append(Publish(report, HOLDINGS_TTL_NS))
+            effects.append(self._publish_report())
         return effects
 
-    def _pin_stored(self, manifests: list[AcceptedManifest]) -> None:
+    def _publish_report(self) -> Publish:
+        self._has_reported = True
+        return Publish(self._report, HOLDINGS_TTL_NS)
+
+    def _pin_stored(self, manifests: list[AcceptedManifest], now: Instant) -> None:
         """Pin the stored blobs of some manifests. A fetch that has ended has left a pin itself."""
         for cid in (cid for each in manifests for cid in each.sizes):
             if cid in self._pins and cid not in self._pinned:
                 self._pinned.add(cid)
                 if self._fetching.pop(cid, None) is None:
-                    self._pins.put(cid, 1, 0)
+                    self._pins.put(cid, 1, now)
 
     def _is_whole(self, accepted: AcceptedManifest) -> bool:
         return self._pinned.issuperset(accepted.sizes)
@@ -380,8 +402,11 @@ class SkyVersions:
                 sources |= {cid: self._fetching[cid] for cid in missing if cid in self._fetching}
                 continue
             size = sum(each.sizes[cid] for cid in missing)
+            self._note_progress(download, missing, size)
+            latest = max(each.manifest.versions, key=lambda version: version.issued_at)
+            holders = self._holders.of(each.summary, is_publisher=latest.cid in self._pinned)
             since = self._report.uplink_since
-            download.source = self._holders.choose(each.summary, size, download, since, now)
+            download.source = self._holders.choose(holders, size, download, since, now)
             if download.source is not None:
                 sources |= dict.fromkeys(missing, download.source)
         effects: list[Effect] = [BlobUnwanted(cid) for cid in self._fetching if cid not in sources]
@@ -393,17 +418,25 @@ class SkyVersions:
         self._fetching = sources
         return effects
 
+    def _note_progress(self, download: Download, missing: list[Cid], size: int) -> None:
+        """Reset the backoff of a download that has got further than ever before."""
+        fetches = filter(None, map(self._blobs.progress, missing))
+        missing_bytes = size - sum(each.received_bytes for each in fetches)
+        if missing_bytes < download.missing_bytes:
+            download.missing_bytes = missing_bytes
+            download.attempts = 0
+
     def _new_report(self, adopted: list[AcceptedManifest], now: Instant) -> SkyHoldings:
         whole = tuple(each.summary for each in adopted if each.sizes and self._is_whole(each))
         downloads = self._downloads.values()
-        is_stalled = any(each.failures.total() >= STALLED_FAILURES for each in downloads)
+        is_stalled = any(each.attempts >= STALLED_FAILURES for each in downloads)
         is_uplink = any(each.source and self._holders.is_uplink(each.source) for each in downloads)
         since = (self._report.uplink_since or now) if is_uplink and not is_stalled else 0
         return SkyHoldings(whole[:HOLDINGS_MAX], since, is_stalled)
 
 
 def _versions_of(accepted: AcceptedManifest) -> list[HeldVersion]:
-    versions: tuple[ListedVersion, ...] = accepted.manifest.versions
+    versions = accepted.manifest.versions
     return [HeldVersion(accepted.author, *accepted.authority, each) for each in versions]
 
 

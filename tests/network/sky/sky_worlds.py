@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from random import Random
 
-from meshd.core import BlobStored, Publish
+from meshd.core import BlobStored, Publish, RecordsLoaded, SendFrame
 from meshd.orbits.sky.element_schedule import TICK_NS
+from protocols.priority import Priority
+from protocols.record import Statement, sign
 from protocols.sky import SKY_TTL_NS, ListedVersion, SkyManifest
+from protocols.types import SECOND, NodeId
+from sim.engine.host import Host
+from sim.engine.identity import modelled_signer
 from sim.world import World
 
 
@@ -27,3 +33,26 @@ def publish(world: World, name: str, *versions: ListedVersion) -> None:
 def numbers(world: World, name: str) -> list[int]:
     """Return the numbers of the versions that a node holds."""
     return [each.listed.number for each in world.node(name).sky.held()]
+
+
+def signed(
+    world: World, author: NodeId, manifest: SkyManifest, *, key_of: NodeId | None = None
+) -> RecordsLoaded:
+    """Return the event that loads a manifest, which is signed by its author or with another key."""
+    statement = Statement(author, world.now // SECOND, world.now, SKY_TTL_NS, manifest)
+    return RecordsLoaded((sign(statement, modelled_signer(key_of or author)),))
+
+
+def count_blob_bytes(world: World) -> Counter[tuple[str, str]]:
+    """Return a counter of the bytes of blobs that cross each link from now on, by its ends."""
+    sent: Counter[tuple[str, str]] = Counter()
+
+    def send(host: Host, effect: SendFrame) -> None:
+        if effect.priority == Priority.BULK:
+            links = {each.link: each.node for each in world.node(host.name).neighbours.view()}
+            if effect.link in links:
+                sent[host.name, world.name_of(links[effect.link])] += len(effect.frame)
+        world.links.send(host, effect)
+
+    world.handlers[SendFrame] = send
+    return sent
