@@ -66,7 +66,7 @@ SECTIONS = {
         "connect.trace",
         "sky.constellations",
         "sky.links",
-        "sky.elements",
+        "elements.elements",
         "topology.topology",
         "export.export",
         "outage",

@@ -1,4 +1,4 @@
-"""Commands about orbits and contacts: `meshd links`, `elements` and `constellations`.
+"""Commands about orbits and contacts: `meshd links` and `constellations`.
 
 `links` either asks a daemon, or works offline from a constellation or a contact plan.
 """
@@ -6,16 +6,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import asdict
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from meshd.base.intake.places import split_places
-from meshd.base.intake.text import Document
 from meshd.cli.completion import complete_node
-from meshd.cli.operator import publish_records
 from meshd.cli.output import (
     Catalog,
     Columns,
@@ -27,13 +23,11 @@ from meshd.cli.output import (
     Start,
     Stations,
     format_ms,
-    print_fields,
     print_records,
-    print_table,
 )
 from meshd.cli.passes import show_passes
 from meshd.client.connection import Client
-from meshd.host.adapters.terminal import print_json, print_status, print_warning
+from meshd.host.adapters.terminal import print_json, print_status
 from protocols.errors import InputError
 
 if TYPE_CHECKING:
@@ -150,140 +144,6 @@ def _link_state(row: dict[str, Any]) -> str:
     if not row["open"]:
         return "-"
     return "open" if row["up"] is None else "up" if row["up"] else "not up"
-
-
-# --- meshd elements -------------------------------------------------------------------------------
-
-REFUSED_SHOWN = 5
-"""Maximum number of rejected element sets for which `meshd elements` prints a warning."""
-
-ElementFiles = Annotated[
-    list[str] | None,
-    typer.Argument(
-        metavar="[FILE]...",
-        help="Files of orbital elements, in TLE or OMM format. Without files, list the "
-        "updates that are pending.",
-    ),
-]
-EffectiveAt = Annotated[
-    str | None,
-    typer.Option(
-        "--at",
-        help="Time at which the elements take effect, such as 2026-06-28T12:10:00Z. It must "
-        "be a multiple of ten minutes, and the same on all nodes.",
-    ),
-]
-Publish = Annotated[
-    bool,
-    typer.Option(
-        "--publish",
-        help="Sign the elements with this node's key and gossip them to the whole mesh.",
-    ),
-]
-OperatorFolder = Annotated[
-    Path | None,
-    typer.Option(
-        "--operator",
-        help="Sign the elements with the key in this operator folder and gossip them to the "
-        "whole mesh.",
-    ),
-]
-
-
-def elements(
-    files: ElementFiles = None,
-    at: EffectiveAt = None,
-    publish: Publish = False,
-    operator: OperatorFolder = None,
-    home: Home = None,
-    json: Json = False,
-) -> None:
-    """Update the orbital elements of the satellites.
-
-    At the time given with --at, the contact plan computed from the new elements replaces the
-    current one. The update survives a restart.
-
-    Without --publish, you must load the same files with the same --at on every node, because nodes
-    with different elements plan different links and reject each other's connections. With
-    --publish, the elements are gossiped to the mesh. Each satellite's elements must then be signed
-    by its operator, by a node with the role "elements", or by the satellite itself.
-
-    Example: meshd elements today.tle --publish --at 2026-06-28T12:10:00Z
-    """
-    client = Client(home)
-    if not files:
-        if at:
-            raise InputError("usage", "--at needs files to load: meshd elements FILE --at TIME")
-        answer = client.get("/v1/elements")
-    elif not at:
-        raise InputError("usage", "give the time at which they take effect on all nodes: --at TIME")
-    else:
-        documents = _texts_of(files)
-        if operator is not None:
-            answer = _publish_as(operator, client, at, documents)
-        else:
-            answer = client.post("/v1/elements", at=at, documents=documents, publish=publish)
-    if json:
-        print_json(answer)
-    elif files:
-        _print_accepted(answer)
-    else:
-        _print_waiting(answer)
-
-
-def _texts_of(files: list[str]) -> dict[str, str]:
-    """Read files of orbital elements, and return their text by file name."""
-    from meshd.host.adapters.sky_files import read_sky_documents  # imports NumPy (150 ms)
-
-    texts = {}
-    for each in read_sky_documents([Path(name).expanduser() for name in files]):
-        if not isinstance(each, Document):
-            raise InputError(each.code, ": ".join(filter(None, (each.file, each.reason))))
-        if each.warning:
-            print_warning(each.warning)
-        texts[each.file] = each.text
-    return texts
-
-
-def _publish_as(folder: Path, client: Client, at: str, documents: dict[str, str]) -> dict[str, Any]:
-    """Sign element sets with the operator key in `folder`, and have the daemon gossip them."""
-    from meshd.host.adapters.certificate_authority import CertificateAuthority
-    from meshd.orbits.sky.element_schedule import ORBIT_TTL_NS, orbits_of
-    from meshd.orbits.sky.sources import sky_from_documents
-    from meshd.orbits.sky.timescale import format_time, parse_time
-
-    now = parse_time(client.get("/v1/status")["mission_time"])
-    effective_at = parse_time(at, now)
-    loaded = sky_from_documents([Document(name, text) for name, text in documents.items()]).newest()
-    with CertificateAuthority.locked(folder.expanduser().absolute()) as authority:
-        orbits = orbits_of(loaded.sky.elements, effective_at)
-        records = authority.sign_statements(orbits, now, ORBIT_TTL_NS)
-    publish_records(client, records)
-    return {
-        "at": format_time(effective_at),
-        "taken": len(records),
-        "refused": [asdict(item) for item in loaded.refused],
-        "refused_count": len(loaded.refused),
-    }
-
-
-def _print_accepted(answer: dict[str, Any]) -> None:
-    for item in answer["refused"][:REFUSED_SHOWN]:
-        place = f"line {item['line']}: " if item["line"] else ""
-        print_warning(f"{place}{item['name']}: {item['reason']}")
-    print_fields(
-        [
-            ("accepted", f"{answer['taken']} element sets, {answer['refused_count']} refused"),
-            ("effective at", answer["at"]),
-            *([("new sky", answer["sky"])] if "sky" in answer else []),
-        ]
-    )
-
-
-def _print_waiting(answer: dict[str, Any]) -> None:
-    print_status(f"sky of {answer['at']}: {answer['sky']}")
-    rows = [(row["at"], row["satellites"], row["sky"][:12]) for row in answer["waiting"]]
-    print_table(("EFFECTIVE AT", "SATELLITES", "NEW SKY"), rows, "no new elements wait")
 
 
 # --- meshd constellations -------------------------------------------------------------------------

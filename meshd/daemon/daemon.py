@@ -37,6 +37,7 @@ from meshd.daemon.driver import Driver, NodePorts
 from meshd.daemon.element_updates import read_updates
 from meshd.daemon.handlers.clients import ClientsApi
 from meshd.daemon.handlers.invitations import InvitationsApi
+from meshd.daemon.held_versions import own_site
 from meshd.daemon.laboratory import Laboratory
 from meshd.daemon.lattice_searches import LatticeSearches
 from meshd.daemon.listeners import Listeners
@@ -87,7 +88,6 @@ from meshd.node.node import Node, NodeConfig, work_at
 from meshd.node.recording import Journal, RecordingHeader
 from meshd.orbits.contacts import ContactPlan
 from meshd.orbits.contacts.access_profile import AccessLink
-from meshd.orbits.sky.places import site_in
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.placement.own_rule import check_placement
@@ -250,8 +250,7 @@ class Daemon:
             self.placement = check_placement(read_user_function(config.placement))
         self.site = config.site
         if self.plan_source is not None and config.site:
-            sky = self.plan_source.sky
-            self.site = sky.names[site_in(sky, config.satellite or config.city)]
+            self.site = own_site(self.plan_source.sky, config.satellite or config.city, home)
         self.name = config.name or self.site
         self.access: AccessLink | None = None
         if config.access and not config.satellite:
@@ -428,22 +427,14 @@ class Daemon:
             await self._start_links(nursery)
             self.api = api = DaemonApi(self.context, self.links, self.invitations, self.restarter)
             self.driver.on_notification = api.events.on_notification
-            ports = NodePorts(
-                clock=self.shared.node_clock(self),
-                links=self.links,
-                store=self.store,
-                blobs=self.blobs,
-                workers=api.applications.wrap_workers(self.workers),
-                on_elements=api.elements.on_published,
-                on_work=api.scene.work.on_step,
-                find_path=None if self.lattice is None else self.lattice.find_path,
-            )
             if self.recorder is not None:
                 nursery.start_soon(self.recorder.run)
             nursery.start_soon(api.elements.run)
             if self.shared.records_passes and self.site:
                 api.passes.watch.start(nursery, is_saved=self.shared.standalone)
-            await nursery.start(self.driver.run, ports, self.addresses)
+            await nursery.start(self.driver.run, self._ports(), self.addresses)
+            await api.elements.versions.refresh()  # the first plan needs the stored versions
+            nursery.start_soon(api.elements.versions.run)
             nursery.start_soon(follow_sky_rules, self.context)
             if self.lattice is None:
                 await nursery.start(self._load_plans)
@@ -470,6 +461,20 @@ class Daemon:
             api.applications.close_tunnels()
             await api.shutdown.leave()
             nursery.cancel_scope.cancel()
+
+    def _ports(self) -> NodePorts:
+        api = self.api
+        return NodePorts(
+            clock=self.shared.node_clock(self),
+            links=self.links,
+            store=self.store,
+            blobs=self.blobs,
+            workers=api.applications.wrap_workers(self.workers),
+            on_elements=api.elements.on_published,
+            on_versions=api.elements.versions.on_held,
+            on_work=api.scene.work.on_step,
+            find_path=None if self.lattice is None else self.lattice.find_path,
+        )
 
     async def _start_links(self, nursery: trio.Nursery) -> None:
         """Start listening on the ports of the previous run, or else on the configured ports."""

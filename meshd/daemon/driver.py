@@ -136,6 +136,8 @@ class NodePorts:
     workers: WorkerPort
     on_elements: Callable[[ElementsReceived], None] = lambda received: None
     """A callback that receives orbital elements that have arrived by gossip."""
+    on_versions: Callable[[SkyVersionsHeld], None] = lambda held: None
+    """A callback that receives the versions of the sky that the node holds, when they change."""
     on_work: Callable[[WorkStep], None] = lambda step: None
     """A callback that receives every job report and every start and end of a local shard."""
     find_path: Callable[[FindPath], Awaitable[PathFound]] | None = None
@@ -534,7 +536,7 @@ class Driver:
                 ports.on_elements(effect)
                 self._notify(effect)
             case SkyVersionsHeld():
-                pass
+                ports.on_versions(effect)
             case report if isinstance(report, _REPORTED):
                 self._notify(report)
             case _:

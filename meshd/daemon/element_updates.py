@@ -2,53 +2,47 @@
 
 Each update takes effect at a given instant, so that all nodes switch contact plans together. An
 operator either loads the same update into every daemon, with the same instant, or publishes it
-once, and gossip carries it to every node as signed records. An accepted update is written to disk
-atomically before it is applied, so it survives a restart.
+once (`sky_publisher.py`). Gossip also brings single element sets, as release 0.4.0 publishes them.
+An accepted update is written to disk atomically before it is applied, so it survives a restart.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict
 from pathlib import Path
 
 import msgspec
 import trio
 
 from meshd.base.intake.text import Document
-from meshd.core import ElementsReceived, Note, Publish
+from meshd.core import ElementsReceived, Note
 from meshd.daemon.api.schema import (
     ElementsAnswer,
     ElementsRequest,
     ElementsStatus,
     PendingElements,
-    RefusedElements,
 )
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.held_versions import HeldVersions
 from meshd.daemon.planner import PlanSource
 from meshd.daemon.saved_files import SavedFile
+from meshd.daemon.sky_publisher import SkyPublisher, answer_of, is_local, plan_source
+from meshd.orbits.sky.changes import NewElements, NewEphemeris
 from meshd.orbits.sky.element_schedule import (
-    ORBIT_TTL_NS,
     ElementSchedule,
     ElementUpdate,
     Provenance,
     check_time,
     elements_of,
-    epoch_error,
-    orbits_of,
 )
 from meshd.orbits.sky.elements import Elements, RejectedEntry, check_elements
 from meshd.orbits.sky.sources import sky_from_documents
 from meshd.orbits.sky.timescale import format_time, parse_time
-from protocols.errors import InputError, MeshError, NotFound
-from protocols.record import Statement
+from protocols.errors import InputError, MeshError
 from protocols.types import Instant
 
 UPDATES = "elements.json"
 """Name of the file in the daemon's home that stores the accepted element updates."""
-
-REFUSED_SHOWN_MAX = 100
-"""Maximum number of rejected element sets that one response lists individually."""
 
 RECEIVED_MAX = 16_384
 """Maximum number of gossiped element sets waiting to be applied; further ones are dropped.
@@ -70,6 +64,8 @@ class ElementUpdater:
         """A lock that serialises updates, because each one builds on the previous one."""
         self._received: list[ElementsReceived] = []
         self._news = trio.Event()
+        self.versions = HeldVersions(context)
+        self._publisher = SkyPublisher(context, self.versions)
 
     # --- gossip ---------------------------------------------------------------------------------
 
@@ -101,36 +97,41 @@ class ElementUpdater:
 
     # --- the API --------------------------------------------------------------------------------
 
-    def status(self) -> ElementsStatus:
-        """Return the digest of the elements in use and the updates that are not in effect yet."""
-        source = self._plan_source()
+    async def listing(self) -> ElementsStatus:
+        """Return the digest of the sky in use, its versions and the pending updates."""
+        source = plan_source(self._context)
+        await self.versions.refresh()
         now = self._clock.now()
-        pending = ElementSchedule(source.sky, source.updates.updates).pending(now)
+        for at in sorted({now, *(at for at in source.updates.instants if at > now)}):
+            await trio.to_thread.run_sync(source.at, at)  # so that `status` finds it in the cache
+        return self.status()
+
+    def status(self) -> ElementsStatus:
+        """Return the same as `listing`, without leaving the event loop."""
+        context = self._context
+        source = plan_source(context)
+        now = self._clock.now()
         return ElementsStatus(
             at=format_time(now),
             sky=source.at(now).sky.digest,
-            waiting=[
-                PendingElements(
-                    at=format_time(update.at),
-                    satellites=len(update.elements),
-                    sky=source.at(update.at).sky.digest,
-                )
-                for update in pending
-            ],
+            waiting=[_pending(source, at) for at in sorted(source.updates.instants) if at > now],
+            versions=self.versions.view(),
+            behind=sorted(context.names.name_of(lag.node) for lag in context.node.sky.behind(now)),
+            warnings=self.versions.warnings(),
         )
 
     async def load(self, request: ElementsRequest) -> ElementsAnswer:
-        """Schedule the element sets in the request's files to take effect at `request.at`.
+        """Change the constellation from the time `request.at`.
 
-        With `request.publish` they are gossiped to the whole mesh; otherwise only this daemon
-        applies them.
+        With `request.publish` the change becomes a version of the sky for the whole mesh; otherwise
+        only this daemon applies the new elements.
 
         Raises:
             InputError: If the time or the files are invalid, or no element set is usable.
             NotFound: "no-plan" if this daemon has no constellation.
             MeshError: If the update cannot be saved, or this node is not allowed to publish it.
         """
-        return await (self._publish if request.publish else self._accept)(request)
+        return await (self._accept if is_local(request) else self._publisher.publish)(request)
 
     async def _accept(self, request: ElementsRequest) -> ElementsAnswer:
         """Schedule an element update on this daemon only.
@@ -146,34 +147,9 @@ class ElementUpdater:
         elements, refused = await _read(request.documents)
         update = ElementUpdate(at, elements, (Provenance("", now),) * len(elements))
         rejected = await self._apply(update, by_name=False)
-        answer = _answer(at, len(elements) - len(rejected), (*refused, *rejected))
+        answer = answer_of(at, len(elements) - len(rejected), (*refused, *rejected))
         answer.sky = (await trio.to_thread.run_sync(source.at, at)).sky.digest
         return answer
-
-    async def _publish(self, request: ElementsRequest) -> ElementsAnswer:
-        """Sign the request's element sets with this node's key and gossip them to the mesh.
-
-        Raises:
-            MeshError: If other nodes would reject one of the sets, with the code that they would
-                give for the first such set. Nothing is published then.
-        """
-        node = self._context.node
-        now = self._clock.now()
-        at = parse_time(request.at, now)
-        elements, refused = await _read(request.documents)
-        self._plan_source()
-        check_time(at, now)
-        certificate = node.config.trust.certificate
-        orbits = orbits_of(elements, at, certificate)
-        for orbit in orbits:
-            if fault := epoch_error(elements_of(orbit), at):
-                raise InputError("epoch-ahead", f"{orbit.name}: {fault}")
-            code = node.trust.refusal(Statement(self._context.me, 0, now, 0, orbit), now)
-            if code:
-                raise MeshError(code, f"this node may not publish elements of {orbit.name}")
-        for orbit in orbits:
-            self._context.driver.post(Publish(orbit, ORBIT_TTL_NS))
-        return _answer(at, len(orbits), refused)
 
     async def _apply(
         self, update: ElementUpdate, *, by_name: bool = True
@@ -209,11 +185,8 @@ class ElementUpdater:
         return rejected
 
     def _plan_source(self) -> PlanSource:
-        source = self._context.plan_source
-        if source is None:
-            message = "this daemon has no sky to update; start it with --catalog"
-            raise NotFound("no-plan", message)
-        if not source.sky.elements:
+        source = plan_source(self._context)
+        if not (source.sky.elements or source.updates.versions):
             raise InputError("bad-elements", "the satellites of this sky have no elements")
         return source
 
@@ -229,13 +202,12 @@ async def _read(
     return loaded.sky.elements, loaded.refused
 
 
-def _answer(at: Instant, taken: int, refused: tuple[RejectedEntry, ...]) -> ElementsAnswer:
-    return ElementsAnswer(
-        at=format_time(at),
-        taken=taken,
-        refused=[RefusedElements(**asdict(entry)) for entry in refused[:REFUSED_SHOWN_MAX]],
-        refused_count=len(refused),
-    )
+def _pending(source: PlanSource, at: Instant) -> PendingElements:
+    updates = source.updates
+    names = {each.name for update in updates.updates if update.at == at for each in update.elements}
+    changes = (each for version in updates.versions if version.at == at for each in version.changes)
+    names.update(each.site for each in changes if isinstance(each, NewElements | NewEphemeris))
+    return PendingElements(format_time(at), len(names), source.at(at).sky.digest)
 
 
 def read_updates(home: Path) -> tuple[ElementUpdate, ...]:

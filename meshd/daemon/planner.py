@@ -251,7 +251,11 @@ class PlanSource:
 
     def filed_sky(self, at: Instant) -> Sky:
         """Return the constellation at an instant by its files and versions, without updates."""
-        return sky_with_versions(_of_tick(self._by_rules(at).sky, at), self.updates.versions, at)
+        return sky_with_versions(self.schedule_at(at).sky, self.updates.versions, at)
+
+    def schedule_at(self, at: Instant) -> ElementSchedule:
+        """Return the constellation of the files at an instant, with the single element updates."""
+        return ElementSchedule(_of_tick(self._by_rules(at).sky, at), self.updates.updates)
 
     def next_change(self, at: Instant) -> Instant | None:
         """Return the first instant after `at` at which the sky or its rules change, or None."""

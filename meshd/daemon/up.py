@@ -182,8 +182,6 @@ async def _main(
     shared = replace(DaemonEnvironment.for_config(config), standalone=True)
     with working("meshd: reading the sky"):
         daemon = Daemon(home, config, shared, restarter=restarter)
-    for line in daemon.plan_source.warnings(shared.clock.now()) if daemon.plan_source else ():
-        tell(f"meshd: warning: {line}")
     if (home / STORE).exists() and not (home / "identity.key").exists():
         tell(
             f"meshd: warning: {home / 'identity.key'} is missing: this daemon gets a new id, and "
@@ -197,6 +195,9 @@ async def _main(
         async with trio.open_nursery() as life:
             with working("meshd: predicting contacts" if daemon.plan_source else "meshd: starting"):
                 await life.start(_live, daemon, life.cancel_scope)
+            source = daemon.plan_source
+            for line in source.warnings(shared.clock.now()) if source else ():
+                tell(f"meshd: warning: {line}")
             for problem in problems_at_start(daemon.context):
                 tell(f"meshd: warning: {problem.message}; {problem.advice}")
             if reset is None:

@@ -331,8 +331,10 @@ def test_a_daemon_with_a_sky_resolves_names_of_satellites(tmp_path: Path) -> Non
         later = meshd("route", "London", "Sydney", "--at", "+3h", "--json", home=home).json
         assert later["at"].startswith("2026-01-01T03:58")
         assert_same_routes_offline(home, sky[:2])
+        assert meshd("elements", "--json", home=home).json["versions"] == []
+        tle = "sim/experiments/oneweb-2025-09-23.tle"
         assert_refused(
-            meshd("elements", home=home), 2, "bad-elements"
+            meshd("elements", tle, "--publish", home=home), 2, "bad-elements"
         )  # a Walker shell has no elements
         assert_refused(meshd("elements", "new.tle", home=home), 2, "usage")
         absent = meshd("ping", "iridium-1-1", home=home)

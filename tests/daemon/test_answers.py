@@ -41,9 +41,6 @@ QUERIES = {
 }
 """The query string for each path that has required parameters."""
 
-NO_ELEMENTS = ("/v1/elements",)
-"""Paths that return 400 here, because the test's synthetic satellites have no element sets."""
-
 NO_LATTICE = ("/v1/zones",)
 """Paths that return 404 here, because the test's constellation is not a lattice."""
 
@@ -120,9 +117,7 @@ def test_each_answer_is_of_the_type_that_its_handler_names(tmp_path: Path) -> No
     for operation in OPERATIONS:
         if operation.method == "GET":
             answer = responses[operation.path]
-            if operation.path in NO_ELEMENTS:
-                assert answer.status_code == 400
-            elif operation.path in NO_LATTICE:
+            if operation.path in NO_LATTICE:
                 assert (answer.status_code, "no-sky" in answer.text) == (404, True)
             else:
                 assert (operation.path, answer.status_code) == (operation.path, 200)

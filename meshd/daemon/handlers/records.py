@@ -20,6 +20,7 @@ from protocols.certificate import Revocations
 from protocols.errors import InputError, MeshError
 from protocols.outage import OutageSchedule
 from protocols.record import Orbit, Record, verify
+from protocols.sky import SkyManifest
 
 ANSWER_S = 10.0
 """Timeout for the node's gossip state to include the records that a client has loaded."""
@@ -28,7 +29,7 @@ _record = msgspec.msgpack.Decoder(Record)
 
 
 class RecordsApi:
-    """The handlers for `/v1/records` (revocations and orbital elements) and `/v1/bootstrap`."""
+    """The handlers for `/v1/records` (revocations and changes of the sky) and `/v1/bootstrap`."""
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
@@ -64,8 +65,8 @@ class RecordsApi:
             entry = decode_entry(_record.decode(data))
         except msgspec.DecodeError as error:
             raise InputError("bad-record", f"a record cannot be read: {error}") from None
-        if not isinstance(entry.statement.body, Revocations | Orbit | OutageSchedule):
-            message = "only revocations, orbital elements and outage schedules can be loaded"
+        if not isinstance(entry.statement.body, Revocations | Orbit | SkyManifest | OutageSchedule):
+            message = "only revocations, changes of the sky and outage schedules can be loaded"
             raise InputError("bad-record", message)
         verify(entry.record, entry.statement, self._context.verifier)
         code = self._node.trust.refusal(entry.statement, self._context.clock.now())

@@ -36,6 +36,8 @@ class SkyRequest:
     cancel: BookingList = BookingList()  # noqa: RUF009 - a named tuple is immutable
     released: Sequence[str] = ()
     """The stations that lose their bookings, and may use every pass again."""
+    keeps_lasers: bool = True
+    """False for an author that may publish nothing but its own orbit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +89,8 @@ def draft_version(
     bookings = check_bookings(
         after, policy, request.book, request.cancel, at, may_change, request.released
     )
-    lasers = [each for each in kept_lasers(before, after, policy, at) if may_change(each.site)]
+    kept = kept_lasers(before, after, policy, at) if request.keeps_lasers else []
+    lasers = [each for each in kept if may_change(each.site)]
     changes = (*sites.changes, *bookings.changes, *lasers)
     if bookings.changes or lasers:
         after = sky_with(changes)

@@ -163,9 +163,10 @@ async def test_requests_reach_their_handlers(tmp_path: Path) -> None:
         assert (route["from"], route["to"]) == ("New York", "São Paulo")
         assert (route["at"], route["k"], route["explain"]) == (None, 2, False)
         files = {"at": "2026-01-01T00:10:00Z", "documents": {"a.tle": "1 ..."}}
-        assert (await client.post("/v1/elements", json=files)).json() == {**files, "publish": False}
+        local = await client.post("/v1/elements", json=files)
+        assert local.json().items() >= {**files, "publish": False}.items()
         published = await client.post("/v1/elements", json={**files, "publish": True})
-        assert published.json() == {**files, "publish": True}
+        assert published.json() == local.json() | {"publish": True}
         signed = await client.post("/v1/records", json={"records": ["AAE=", "Ag=="]})
         assert (signed.status_code, signed.json()) == (202, {"records": ["AAE=", "Ag=="]})
         assert (

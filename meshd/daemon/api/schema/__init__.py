@@ -50,6 +50,16 @@ from meshd.daemon.api.schema.daemon import (
     TrustStatus,
     UndrainAnswer,
 )
+from meshd.daemon.api.schema.elements import (
+    ElementsAnswer,
+    ElementsRequest,
+    ElementsStatus,
+    MovedLinks,
+    PendingElements,
+    RefusedElements,
+    VersionEffects,
+    VersionInfo,
+)
 from meshd.daemon.api.schema.invitations import InvitationAnswer, InvitationReply, InvitationUpdate
 from meshd.daemon.api.schema.letters import (
     LetterState,
@@ -80,16 +90,11 @@ from meshd.daemon.api.schema.links import (
 )
 from meshd.daemon.api.schema.routes import (
     ContactsRequest,
-    ElementsAnswer,
-    ElementsRequest,
-    ElementsStatus,
     NearestSatellite,
-    PendingElements,
     PredictedContact,
     PredictedContacts,
     RecordsAnswer,
     RecordsRequest,
-    RefusedElements,
     RegionAnswer,
     RouteEnds,
     SatellitePass,

@@ -1,0 +1,109 @@
+"""Publishes a version of the sky with an operator's key, which never leaves this process.
+
+A daemon prepares the version and stores its blobs. This side checks and signs the manifest, and
+keeps a copy, because each manifest replaces the one before it on all nodes.
+"""
+
+from __future__ import annotations
+
+import base64
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from meshd.base.intake.text import Document
+from meshd.cli.operator import publish_records
+from meshd.client.connection import Client
+from meshd.host.adapters.atomic_file import write_atomically
+from meshd.host.adapters.certificate_authority import CertificateAuthority
+from meshd.orbits.sky.changes import NewElements
+from meshd.orbits.sky.element_schedule import ORBIT_TTL_NS, elements_of
+from meshd.orbits.sky.places import point_of
+from meshd.orbits.sky.signing_check import Intent, check_manifest, unwanted
+from meshd.orbits.sky.sources import sky_from_documents
+from meshd.orbits.sky.timescale import format_time, parse_time
+from protocols.errors import MALFORMED, MeshError
+from protocols.record import Orbit
+from protocols.sky import SKY_TTL_NS, ListedVersion, SkyManifest
+from protocols.types import Instant
+
+SIGNED = "sky-manifest.json"
+"""Name of the file in an operator's folder that holds the last manifest that it published."""
+
+
+def publish_as(folder: Path, client: Client, request: dict[str, Any]) -> dict[str, Any]:
+    """Have a daemon prepare a request for `/v1/elements`, then sign and publish the result.
+
+    Raises:
+        MeshError: "bad-version" if the daemon prepared something else, or "sky-behind" if it does
+            not hold the operator's last manifest.
+    """
+    with CertificateAuthority.locked(folder) as authority:
+        asked_at = parse_time(request["at"], _now(client)) if "at" in request else None
+        timed = request | ({"at": format_time(asked_at)} if asked_at else {})
+        answer: dict[str, Any] = client.post("/v1/elements", **timed, operator=authority.id)
+        previous = answer.pop("previous", None)
+        bodies = [
+            msgspec.msgpack.decode(base64.b64decode(each), type=SkyManifest | Orbit)
+            for each in answer.pop("unsigned", ())
+        ]
+        if not bodies:
+            return answer
+        intent = _intent(request, asked_at or parse_time(answer["at"]))
+        match bodies:
+            case [SkyManifest(versions=versions) as manifest]:
+                signed = _signed(folder / SIGNED, versions, previous, force="force" in request)
+                check_manifest(versions, signed, intent, client.blob)
+                records = authority.sign_statements((manifest,), _now(client), SKY_TTL_NS)
+                publish_records(client, records)
+                write_atomically(folder / SIGNED, msgspec.json.encode(versions))
+            case _:
+                if not all(isinstance(each, Orbit) and each.at == intent.at for each in bodies):
+                    raise unwanted("other statements")
+                intent.check([NewElements(elements_of(each)) for each in bodies])
+                records = authority.sign_statements(tuple(bodies), _now(client), ORBIT_TTL_NS)
+                publish_records(client, records)
+    return answer
+
+
+def _now(client: Client) -> Instant:
+    return parse_time(client.get("/v1/status")["mission_time"])
+
+
+def _intent(request: dict[str, Any], at: Instant) -> Intent:
+    documents = [Document(name, text) for name, text in request.get("documents", {}).items()]
+    return Intent(
+        at,
+        sky_from_documents(documents).newest().sky if documents else None,
+        complete="complete" in request,
+        stations=[point_of(place) for place in request.get("stations", ())],
+        closed=request.get("close", ()),
+        has_bookings=not request.keys().isdisjoint(("bookings", "cancel_bookings", "release")),
+    )
+
+
+def _signed(
+    path: Path, versions: tuple[ListedVersion, ...], previous: list[str], *, force: bool
+) -> tuple[ListedVersion, ...]:
+    """Return the versions that the operator has signed, if the daemon has started from those.
+
+    Args:
+        versions: The prepared manifest, whose earlier versions are taken on trust with `force`.
+        previous: The blobs of the manifest from which the daemon has prepared it.
+    """
+    try:
+        signed = msgspec.json.decode(path.read_bytes(), type=tuple[ListedVersion, ...])
+    except (OSError, *MALFORMED):
+        signed = ()
+    if [each.cid for each in signed] == previous:
+        return signed
+    if not force:
+        message = (
+            f"this daemon's manifest of the operator is not the one in {path}, so publishing "
+            "could undo versions; wait until the daemon has caught up, or add --force to "
+            "continue from the daemon's"
+        )
+        raise MeshError("sky-behind", message)
+    newest = max(versions, key=lambda each: each.issued_at, default=None)
+    return tuple(each for each in versions if each is not newest or each.cid in previous)
