@@ -283,6 +283,8 @@ class PlanPredictor(Predictor):
         first = min((contact.begin for contact in contacts if contact.finish > at), default=None)
         satellites = "satellite" if self.plan.kinds[site] == "ground" else None
         horizon = f"the plan ends at {format_time(self.plan.end)}"
+        if satellites and self.names[site] in self.plan.booked.stations:
+            satellites = "booked satellite"
         return why_dark(self.names[site], satellites, at, first, horizon)
 
     def _why_linked(self, link: Pair, at: Instant) -> str:

@@ -314,7 +314,7 @@ class _Checker:
         """Return why a booking gives no link at all, or "" if it gives one."""
         searched = booking._replace(finish=min(booking.finish, booking.begin + SEARCHED_NS))
         seen_ns = _visible_ns(self._sky, self._policy, searched)
-        limit = f"above {self._policy.min_elevation_deg:g} degrees (--min-elevation)"
+        limit = f"above {self._policy.min_elevation_deg:g} degrees (min_elevation_deg)"
         limit = "in range" if self._policy.ground_range_max_km else limit
         ends = [each.finish for each in self._sky.segments if each.name == booking.satellite]
         if max(ends, default=searched.finish) < searched.finish:

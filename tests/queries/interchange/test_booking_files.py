@@ -7,7 +7,7 @@ import json
 import pytest
 
 from meshd.base.intake.text import Document
-from meshd.host.offline import OfflineSource, offline_links
+from meshd.host.offline import OfflineSource, offline_links, offline_routes
 from meshd.orbits.contacts import LinkPolicy, build_plan
 from meshd.orbits.contacts.booking_check import with_bookings
 from meshd.orbits.sky import parse_time, sky_from_preset
@@ -15,7 +15,8 @@ from meshd.orbits.sky.stations import GroundStation
 from meshd.queries.interchange.bookings import read_bookings
 from meshd.queries.interchange.hdtn import write_hdtn
 from meshd.queries.interchange.ion import write_ion
-from protocols.errors import InputError
+from meshd.queries.query import RouteQuery
+from protocols.errors import InputError, MeshError
 from protocols.types import HOUR, MINUTE, SECOND
 
 NOON = parse_time("2026-06-28T12:00:00Z")
@@ -126,3 +127,6 @@ def test_an_offline_query_uses_only_the_booked_passes(tmp_path):
     answer = offline_links(["Svalbard=78.2,15.4"], source, "2026-06-28T12:00:00Z", "4h")
     rows = [(row["peer"], row["begin"][11:], row["finish"][11:]) for row in answer["links"]]
     assert rows == [("s-1-3", "12:36:00.000Z", "12:38:00.000Z")]
+    query = RouteQuery(at="2026-06-28T12:35:30Z")
+    with pytest.raises(MeshError, match=r"no booked satellite is above .* until 2026-06-28T12:36"):
+        offline_routes([("Svalbard=78.2,15.4", "s-1-3")], (), [source], query)
