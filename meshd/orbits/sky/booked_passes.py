@@ -55,9 +55,9 @@ class BookedPasses(NamedTuple):
         for each in self.passes:
             last[each.station] = max(last[each.station], each.finish)
         return [
-            f"the last booked pass of {station} ends at {format_time(end)}: book more passes"
+            f"the last booked pass of {station} ends at {format_time(end)}"
             if end > now
-            else f"{station} has no booked pass left, so it links to no satellite: book more passes"
+            else f"{station} has no booked pass left, so it links to no satellite"
             for station, end in last.items()
             if end < now + RUNNING_OUT_NS
         ]
