@@ -36,6 +36,15 @@ A node lists `sky-rules.3@SECONDS` only if that version changes its constellatio
 SKY_RULES_2_ONLY = "sky-rules.2.only"
 """Feature of a node that has `JOBS_3`, but was told to stay on version 2 of the sky rules."""
 
+SKY_RULES_4 = "sky-rules.4"
+"""Name of version 4 of the sky rules, which every node with `V5` can use.
+
+A node lists `sky-rules.4@SECONDS` only if that version changes its links.
+"""
+
+SKY_RULES_3_ONLY = "sky-rules.3.only"
+"""Feature of a node that has `V5`, but was told to stay on version 3 of the sky rules."""
+
 WORKERS_2 = "workers.2"
 """Feature of a node whose workers support the kinds of program added after release 0.1.0.
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
+import sim
 from meshd.daemon.planner import plan_source_of
-from meshd.daemon.sky_rules import agreed_since, describe_rules, features_with
+from meshd.daemon.sky_rules import agreed_since, describe_rules, features_with, restore_since
 from meshd.host.config import Config
 from protocols.types import SECOND
 
@@ -46,3 +49,29 @@ def test_rules_3_wait_for_nodes_of_the_last_release_and_those_told_to_stay() -> 
     since = own.updates.rules_since[3] = agreed_since(None, [features_with(own, ())], 0, 3)
     assert since == own.next_change(0) == agreed_since(0, [features_with(own, ())], since, 3)
     assert (own.at(since - 1).ids, own.at(since).ids) == (pinned.ids, own.ids)
+
+
+def test_rules_4_wait_for_nodes_of_0_4_0_and_those_told_to_stay(tmp_path: Path) -> None:
+    lines = (Path(sim.__file__).parent / "experiments/oneweb-2025-09-23.tle").read_text()
+    (tmp_path / "sky.tle").write_text("\n".join(lines.splitlines()[:30]))
+    catalog = (str(tmp_path / "sky.tle"),)
+    own = plan_source_of(Config(catalog=catalog), both_rules=True)
+    pinned = plan_source_of(Config(catalog=catalog, link=("rules=3",)), both_rules=True)
+    assert own is not None and pinned is not None and own.ids != pinned.ids
+    for features in ((*KNOWS, "jobs.3", "v4"), features_with(pinned, ())):
+        own.updates.rules_since[4] = agreed_since(0, [features], 0, 4)
+        assert own.at(0).ids == pinned.ids
+        assert describe_rules(own, 0) == "rules 3, because some member does not support rules 4"
+    since = own.updates.rules_since[4] = agreed_since(None, [features_with(own, ())], 0, 4)
+    assert since == own.next_change(0) == agreed_since(0, [features_with(own, ())], since, 4)
+    assert (own.at(since - 1).ids, own.at(since).ids) == (pinned.ids, own.ids)
+
+
+def test_a_preset_needs_no_switchover_to_rules_4() -> None:
+    own = plan_source_of(Config(constellation="suncatcher"), both_rules=True)
+    assert own is not None and 4 not in own.switchovers
+    assert "sky-rules.3.only" not in features_with(own, ())
+
+
+def test_a_home_of_0_4_0_stays_on_rules_3_until_a_switchover_is_agreed() -> None:
+    assert restore_since(Path(__file__).parents[1] / "released/0.4.0/home") == {2: 0, 3: 0, 4: None}

@@ -254,7 +254,7 @@ def test_a_catalogue_changes_its_rules_when_all_can_and_goes_back(mesh: MixedMes
     mesh.start("a", *first, released=False)
     until(lambda: len(rules()) == 1 and rules().pop().startswith("rules 1, and 2 from"), 60)
     assert plans() == released
-    until(lambda: rules() == {"rules 3"} and len(plans()) == 1 and plans() != released, 60)
+    until(lambda: rules() == {"rules 4"} and len(plans()) == 1 and plans() != released, 60)
     assert meshd("ping", "b", home=mesh.folder / "a").code == 0
     mesh.start("b", *second, released=True)
     until(lambda: plans() == released, 60)

@@ -45,6 +45,7 @@ class VisibilityModel:
     """The states of all sites, excluding later element changes (`Trajectory.moved`)."""
     limits: LinkConstraints
     trajectory: Trajectory
+    sky: Sky
 
     def margins(self, pairs: SitePairs, at: Instant) -> FloatArray:
         """Return each pair's margin at an instant, which is non-negative if a link is possible."""
@@ -143,7 +144,7 @@ def visibility_model_of(sky: Sky, policy: LinkPolicy, trajectory: Trajectory) ->
     states = trajectory.base_states()
     pace_km = trajectory.ground_steps_km()
     scene = Scene(trajectory.first, trajectory.step_ns, *states, zeniths, sun, pace_km)
-    return VisibilityModel(scene, constraints_of(policy), trajectory)
+    return VisibilityModel(scene, constraints_of(policy), trajectory, sky)
 
 
 def constraints_of(policy: LinkPolicy) -> LinkConstraints:

@@ -6,6 +6,8 @@ those pairs (`policies/kept.py`), without having to know the sky that came befor
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import NamedTuple, TypeAlias
 
 import numpy as np
@@ -64,10 +66,9 @@ def kept_lasers(before: Sky, after: Sky, policy: LinkPolicy, at: Instant) -> lis
         moved = laser_changes(before, after, policy, at)
         if moved.lost <= FEW_LINKS * moved.before:
             return []
-    # A pair that is still locking on at `at` has nothing to lose.
-    locked_at = at - policy.acquisition_ns
     peers: dict[str, list[str]] = {name: [] for name in after.names[: after.n_satellites]}
-    for one, other in sorted(_links(_plan_at(before, policy, locked_at))):
+    links, _ = _links_before(_ByDigest(before.digest, policy.code, before, policy), at)
+    for one, other in sorted(links):
         if one in peers and other in peers:
             peers[one].append(other)
     return [KeptLasers(name, tuple(own)) for name, own in peers.items()]
@@ -83,9 +84,9 @@ def laser_changes(before: Sky, after: Sky, policy: LinkPolicy, at: Instant) -> L
     Raises:
         InputError: As `build_plan` does, for example for a lattice.
     """
-    old = _links(_plan_at(before, policy, at))
-    plan = _plan_at(after, policy, at)
-    new = _links(plan)
+    _, old = _links_before(_ByDigest(before.digest, policy.code, before, policy), at)
+    plan = build_plan(after, policy, at, at + SECOND)
+    new = _links(plan, at)
     ended = old - new
     lost = _count_feasible(ended, after, policy, plan)
     return LaserChanges(len(old), len(new), len(old & new), lost, len(ended) - lost, len(new - old))
@@ -102,13 +103,29 @@ def _orbits(sky: Sky) -> set[tuple[str, object]]:
     return orbits.union(zip(sky.names, map(print_of, sky.elements), strict=False))
 
 
-def _plan_at(sky: Sky, policy: LinkPolicy, at: Instant) -> ContactPlan:
-    return build_plan(sky, policy, at, at + SECOND)
+@dataclass(frozen=True, slots=True)
+class _ByDigest:
+    """A sky and a link policy as the key of a cache, which compares only their fingerprints."""
+
+    digest: str
+    code: str
+    sky: Sky = field(compare=False)
+    policy: LinkPolicy = field(compare=False)
 
 
-def _links(plan: ContactPlan) -> set[_Link]:
-    """Return the laser links that are up at the start of a plan."""
-    rows = plan.open_rows(plan.start)
+@lru_cache(1)
+def _links_before(source: _ByDigest, at: Instant) -> tuple[set[_Link], set[_Link]]:
+    """Return the laser links that are up shortly before an instant, and those that are up at it.
+
+    The policy may release pairs at that very instant, and their successors are not up until they
+    have locked on. The result is cached, because a large plan takes seconds.
+    """
+    plan = build_plan(source.sky, source.policy, at - source.policy.acquisition_ns, at + SECOND)
+    return _links(plan, plan.start), _links(plan, at)
+
+
+def _links(plan: ContactPlan, at: Instant) -> set[_Link]:
+    rows = plan.open_rows(at)
     ends = zip(plan.a[rows].tolist(), plan.b[rows].tolist(), strict=True)
     names = ((plan.names[a], plan.names[b]) for a, b in ends if plan.kinds[b] == "satellite")
     return {(min(two), max(two)) for two in names}

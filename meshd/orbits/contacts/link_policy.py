@@ -178,8 +178,8 @@ class LinkPolicy:
         values = {field.name: getattr(self, field.name) for field in fields(self)}
         if self.rules == 1 or self.isl in ("plus-grid", "listed", "lattice", "none"):
             del values["rules"]
-        elif self.isl != "nearest":
-            values["rules"] = 2  # version 3 changed the links of `nearest` only
+        elif self.isl == "own" or (self.isl == "fitted" and self.rules == 3):
+            values["rules"] = 2  # version 3 changed only `nearest`, and version 4 `fitted` too
         values["ground_rate_bps"] = self.down_bps
         values["uplink_rate_bps"] = None if self.up_bps == self.down_bps else self.up_bps
         del values["downlink_rate_bps"]
@@ -210,7 +210,16 @@ def policy_for(sky: Sky) -> LinkPolicy:
     """
     if sky.n_satellites > FITTED_MAX and _unfit_for_lattice(sky) is None:
         return _lattice_policy(sky)
-    return _planned_policy(sky)
+    return _by_rules_of(sky, _planned_policy(sky))
+
+
+def _by_rules_of(sky: Sky, policy: LinkPolicy) -> LinkPolicy:
+    """Keep a preset on version 3 of the rules, because version 4 concerns only catalogues.
+
+    Its policy then has the same code as in release 0.4.0, and its daemons need no switchover.
+    """
+    is_same = policy.rules == 4 and not sky.has_own_satellites
+    return replace(policy, rules=3) if is_same else policy
 
 
 def _lattice_policy(sky: Sky) -> LinkPolicy:
@@ -297,7 +306,7 @@ def policy_with(sky: Sky, rules: Mapping[str, Any]) -> LinkPolicy:
     if "min_elevation_deg" in given:
         # A maximum ground range would override the elevation that the user asked for.
         default = replace(default, ground_range_max_km=None)
-    policy = check_policy(replace(default, **given))
+    policy = _by_rules_of(sky, check_policy(replace(default, **given)))
     if is_lattice:
         return check_lattice(sky, policy)
     if policy.terrestrial_rate_bps and len(sky.stations) > TERRESTRIAL_STATIONS_MAX:

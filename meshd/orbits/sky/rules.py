@@ -9,7 +9,10 @@ All nodes of a mesh must use the same version:
    of release 0.2.0.
 3. Ephemerides are identified by catalogue number or designator (`ephemeris_identity.py`). Files may
    use frames of date, the theory "TLE", Fortran exponents and several segments in one OMM, and must
-   not repeat a keyword. `nearest` ranks distances to the metre instead of the kilometre.
+   not repeat a keyword. `nearest` ranks distances to the metre instead of the kilometre. These
+   are the rules of releases 0.3.0 and 0.4.0.
+4. In a catalogue, `fitted` and `nearest` break ties by hashes of the satellites' names instead of
+   their indices, so that adding or removing one moves few links. Presets keep version 3.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ from meshd.base.names import fold
 from meshd.orbits.sky.elements import Elements, RejectedEntry, print_of
 from protocols.types import MICROSECOND
 
-SKY_RULES = 3
+SKY_RULES = 4
 """The latest and default version of the rules for ordering and linking satellites."""
 
 NO_NUMBER = (0, 99_999)

@@ -92,6 +92,11 @@ class Sky:
         return self.satellites.count
 
     @property
+    def has_own_satellites(self) -> bool:
+        """Whether each satellite has an orbit of its own, unlike those of presets and folders."""
+        return not self.shells and self.wiring is None
+
+    @property
     def elements(self) -> tuple[Elements, ...]:
         """The latest element set of each satellite that is propagated with SGP4."""
         return self._sgp4.elements if self._sgp4 else ()

@@ -12,7 +12,8 @@ ascending node lies further east, which is starboard while the satellite flies n
 it flies south.
 
 `select_pairs` selects the pairs of one block, and `PairSelections` caches and joins the blocks. The
-candidates come from `near_pairs`: satellites that stay close throughout their orbits.
+candidates come from `near_pairs`: satellites that stay close throughout their orbits. For a day
+after a version of the sky takes effect, `_with_kept` prefers the pairs that it has carried over.
 """
 
 from __future__ import annotations
@@ -23,12 +24,26 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from meshd.orbits.contacts.intervals import BoolArray, Intervals, merge_adjacent, sorted_intervals
+from meshd.orbits.contacts.intervals import (
+    BoolArray,
+    Intervals,
+    is_member,
+    merge_adjacent,
+    sorted_intervals,
+)
 from meshd.orbits.contacts.link_policy import LinkPolicy
+from meshd.orbits.contacts.policies.kept import (
+    KeptPairs,
+    hashes_names,
+    identities_of,
+    keep_connected,
+    pair_hashes,
+    take_in_order,
+    terminals_used,
+)
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from meshd.orbits.kernels.matching import match_sides, parts
 from meshd.orbits.kernels.pair_ranking import (
-    ByteArray,
     Orbits,
     PairCriteria,
     RankedPairs,
@@ -114,6 +129,9 @@ HIGH_KM = 2_000.0
 
 The exemption applies only if at most `HIGH_MAX` satellites fly that high.
 """
+
+_TIE_BITS = np.uint64((1 << 40) - 1)
+"""Mask of the bits in a pair's sort key that hold its hash. The higher bits hold its rank."""
 
 _ONE_CLASS_MAX = 12_000
 """Maximum number of satellites for which the candidate search compares every pair."""
@@ -209,13 +227,17 @@ def _join(before: IntArray, after: PairSelection, terminals: int) -> _Join:
     A new pair begins at the later changeover slot of its two satellites. An old link is kept until
     a new one needs its terminal, or until the transition ends. A satellite therefore never needs
     more terminals than it has.
+
+    A version of the sky may take effect during the transition. Its kept pairs therefore begin at
+    once, and are the last to end.
     """
     n = after.every.motion_rad_s.size
     old = np.setdiff1d(before, after.pairs, assume_unique=True)
     new = np.setdiff1d(after.pairs, before, assume_unique=True)
     slot = changeover_slots(_only(after.every, 0))
     from_ns = np.maximum(slot[new // n], slot[new % n]) * SLOT_NS
-    used = np.bincount(before // n, minlength=n) + np.bincount(before % n, minlength=n)
+    from_ns[is_member(new, after.pinned)] = 0
+    used = terminals_used(before, n)
     # List both ends of every link, grouped by satellite, with new links sorted by start time.
     satellite = np.concatenate([new // n, new % n])
     start = np.concatenate([from_ns, from_ns])
@@ -223,7 +245,7 @@ def _join(before: IntArray, after: PairSelection, terminals: int) -> _Join:
     start = np.append(start[order], JOIN_NS)
     first = np.searchsorted(satellite[order], np.arange(n + 1))
     ends = np.concatenate([old // n, old % n])
-    by_end = np.argsort(ends, kind="stable")
+    by_end = np.lexsort((np.tile(is_member(old, after.pinned), 2), ends))
     rank = np.empty(ends.size, dtype=np.int64)
     rank[by_end] = np.arange(ends.size) - np.searchsorted(ends[by_end], ends[by_end])
     taker = first[ends] + rank + (terminals - used[ends])
@@ -240,6 +262,8 @@ class PairSelection(NamedTuple):
     """All pairs that can hold a link throughout the block, best first."""
     pairs: IntArray
     """The selected pairs (a, b) as ascending keys `a * n + b`, for n satellites."""
+    pinned: IntArray
+    """The ascending keys of the kept pairs of a version that takes effect in or after the block."""
 
 
 def select_pairs(sky: Sky, policy: LinkPolicy, block: int) -> PairSelection:
@@ -257,19 +281,25 @@ def select_pairs(sky: Sky, policy: LinkPolicy, block: int) -> PairSelection:
     """
     states = sky.satellites.orbits(_instants(block))
     every = _orbits(*states, sky.satellites.mean_motions_rad_s())
-    i, j = near_pairs(_only(every, 0), _usable(every))
+    names = _names_of(sky, policy)
+    i, j = near_pairs(_only(every, 0), _usable(every), names)
     is_sparse = _sparse(every, policy)
     if not is_sparse.any():
-        return _matched(every, _ranked(every, policy, i, j), policy.terminals, len(sky.shells))
+        return _matched(sky, policy, block, every, _ranked(every, policy, names, i, j))
     dense = ~(is_sparse[i] & is_sparse[j])
     sparse = np.flatnonzero(is_sparse)
     a, b = np.triu_indices(sparse.size, 1)
     both: tuple[Any, Any] = (
-        _ranked(every, policy, i[dense], j[dense]),
-        _ranked(every, policy, sparse[a], sparse[b], math.inf),
+        _ranked(every, policy, names, i[dense], j[dense]),
+        _ranked(every, policy, names, sparse[a], sparse[b], math.inf),
     )
     candidates = _best_first(RankedPairs(*(np.concatenate(two) for two in zip(*both, strict=True))))
-    return _matched(every, candidates, policy.terminals, len(sky.shells), has_sparse=True)
+    return _matched(sky, policy, block, every, candidates)
+
+
+def _names_of(sky: Sky, policy: LinkPolicy) -> IntArray | None:
+    """Return the hashes of the satellites' names, or None if satellites are hashed by index."""
+    return identities_of(sky, policy) if hashes_names(sky, policy) else None
 
 
 def _sparse(every: Orbits, policy: LinkPolicy) -> BoolArray:
@@ -300,16 +330,35 @@ def reselect_pairs(
     every = every._replace(motion_rad_s=motions)
     if _sparse(every, policy).any() or _sparse(block.every, policy).any():
         return select_pairs(sky, policy, number)
-    own = _ranked(every, policy, *near_one(_only(every, 0), _usable(every), satellite))
-    return _matched(every, replaced(block.candidates, satellite, own), policy.terminals)
+    names = _names_of(sky, policy)
+    i, j = near_one(_only(every, 0), _usable(every), satellite, names)
+    own = _ranked(every, policy, names, i, j)
+    return _matched(sky, policy, number, every, replaced(block.candidates, satellite, own))
 
 
 def _ranked(
-    every: Orbits, policy: LinkPolicy, i: IntArray, j: IntArray, mean_km: float = MEAN_RANGE_MAX_KM
+    every: Orbits,
+    policy: LinkPolicy,
+    names: IntArray | None,
+    i: IntArray,
+    j: IntArray,
+    mean_km: float = MEAN_RANGE_MAX_KM,
 ) -> RankedPairs:
     """Return the pairs among (i, j) that can hold a link throughout the block, best first."""
     criteria = _criteria(policy)._replace(mean_range_max_km=mean_km)
-    return _best_first(rank_pairs(_only(every, 0), _only(every, slice(1, None)), criteria, i, j))
+    now = _only(every, 0)
+    if names is None:
+        return _best_first(rank_pairs(now, _only(every, slice(1, None)), criteria, i, j))
+    # The kernel hashes indices, so it gets only one reference time and its hashes are replaced.
+    phases = (pair_hashes(names, i, j) % np.uint64(PHASES)).astype(np.int8)
+    groups: list[Any] = []
+    for phase in range(PHASES):
+        rows = np.flatnonzero(phases == phase)
+        reference = _only(every, slice(1 + phase, 2 + phase))
+        groups.append(rank_pairs(now, reference, criteria, i[rows], j[rows]))
+    ranked = RankedPairs(*(np.concatenate(column) for column in zip(*groups, strict=True)))
+    ties = pair_hashes(names, ranked.i, ranked.j) & _TIE_BITS
+    return _best_first(ranked._replace(key=ranked.key & ~_TIE_BITS | ties))
 
 
 def _best_first(pairs: RankedPairs) -> RankedPairs:
@@ -330,7 +379,7 @@ def _usable(every: Orbits) -> IntArray:
 
 
 def _matched(
-    every: Orbits, best: RankedPairs, terminals: int, shells: int = 0, *, has_sparse: bool = False
+    sky: Sky, policy: LinkPolicy, block: int, every: Orbits, best: RankedPairs
 ) -> PairSelection:
     """Assign terminals to the ranked candidates, reserving some for links between components.
 
@@ -341,23 +390,73 @@ def _matched(
     reserves a terminal, because no long-lived link can join two inclinations.
     """
     n = every.motion_rad_s.size
-    free = np.full(n, terminals, np.int8)
+    free = np.full(n, policy.terminals, np.int64)
     taken = _match(best, free)
     component = parts(best.i[taken], best.j[taken], n)
     sparing: BoolArray = np.bincount(component, minlength=n)[component] < SMALL_COMPONENT * n
-    if shells > 1:
+    if len(sky.shells) > 1:
         sparing |= np.arange(n) % LINKED_SHELLS == 0
-    if has_sparse and (component != component[0]).any():
+    if _sparse(every, policy).any() and (component != component[0]).any():
         # Reserve terminals in every component, for links to relays in higher orbits.
-        order = np.argsort(component, kind="stable")
-        place = np.arange(n) - np.searchsorted(component[order], component[order])
-        sparing[order] |= place % LINKED_SHELLS == 0
+        sparing |= _some_of_each(component, _names_of(sky, policy))
     if sparing.any():
-        taken = _match(best, np.where(sparing, free - 1, free))
-    return PairSelection(every, best, np.sort(best.i[taken] * n + best.j[taken]))
+        free -= sparing
+        taken = _match(best, free)
+    fresh = np.sort(best.i[taken] * n + best.j[taken])
+    return _with_kept(sky, policy, block, PairSelection(every, best, fresh, fresh[:0]), free)
 
 
-def _match(best: RankedPairs, free: ByteArray) -> BoolArray:
+def _some_of_each(component: IntArray, names: IntArray | None) -> BoolArray:
+    """Return a mask of one in `LINKED_SHELLS` satellites, with at least one of each component."""
+    n = component.size
+    order = np.lexsort((np.arange(n) if names is None else names, component))
+    place = np.empty(n, np.int64)
+    place[order] = np.arange(n) - np.searchsorted(component[order], component[order])
+    if names is None:
+        return np.asarray(place % LINKED_SHELLS == 0)
+    return np.asarray((place == 0) | (names % LINKED_SHELLS == 0))
+
+
+def _with_kept(
+    sky: Sky, policy: LinkPolicy, block: int, fresh: PairSelection, free: IntArray
+) -> PairSelection:
+    """Blend the pairs that versions of the sky have kept into a block's fresh selection.
+
+    Up to the block in which a version takes effect, its pairs come first, and terminals are
+    reserved for those that only `policies/nearest.py` can hold. In each later block, one more of
+    `PHASES` groups of fresh pairs displaces them, so that the selection is the fresh one after a
+    day. The groups take turns by the clock, so that frequent versions hold none of them up.
+
+    Args:
+        free: The number of terminals that each satellite has for long-lived pairs.
+    """
+    kept = KeptPairs.of(sky)
+    ages = np.maximum(block - kept.since // BLOCK_NS, 0)
+    held = kept.pair[ages < PHASES]
+    if not held.size:
+        return fresh
+    n = free.size
+    age = np.full(n, PHASES)
+    for end in (kept.pair // n, kept.pair % n):
+        np.minimum.at(age, end, ages)
+    a, b = np.divmod(fresh.pairs, n)
+    phase = (pair_hashes(identities_of(sky, policy), a, b) % np.uint64(PHASES)).astype(np.int64)
+    is_due = (block + phase) % PHASES < np.maximum(age[a], age[b])
+    first = fresh.pairs[is_due | is_member(fresh.pairs, np.sort(held))]
+    candidates = fresh.candidates.i * n + fresh.candidates.j
+    lasting = held[is_member(held, np.sort(candidates))]
+    pairs = np.sort(keep_connected(lasting, fresh.pairs, free, first, first[:0]))
+    pinned = np.sort(kept.pair[ages == 0])
+    reserved = terminals_used(pinned[~is_member(pinned, pairs)], n)
+    free = np.minimum(free, policy.terminals - reserved)
+    for others in (fresh.pairs, candidates):
+        left = np.maximum(free - terminals_used(pairs, n), 0)
+        fitting = others[(left[others // n] > 0) & (left[others % n] > 0)]
+        pairs = np.union1d(pairs, take_in_order(fitting[~is_member(fitting, pairs)], left))
+    return fresh._replace(pairs=pairs, pinned=pinned)
+
+
+def _match(best: RankedPairs, free: IntArray) -> BoolArray:
     return np.asarray(match_sides(best.i, best.j, best.side, free.astype(np.int8)) != 0)
 
 
@@ -402,12 +501,14 @@ def _only(orbits: Orbits, instants: int | slice) -> Orbits:
 #
 # The mean distance between two satellites over an orbit follows from the dot product of their 6-D
 # state vectors, so one matrix product finds all close pairs. In a dense constellation a satellite
-# has thousands of close neighbours but needs only four. Satellites are then hashed by index into
-# classes, and each is compared with just one class. This divides the work by the number of classes,
-# and all nodes still select the same pairs.
+# has thousands of close neighbours but needs only four. Satellites are then hashed into classes,
+# and each is compared with just one class. This divides the work by the number of classes, and
+# all nodes still select the same pairs.
 
 
-def near_pairs(orbits: Orbits, usable: IntArray) -> tuple[IntArray, IntArray]:
+def near_pairs(
+    orbits: Orbits, usable: IntArray, names: IntArray | None = None
+) -> tuple[IntArray, IntArray]:
     """Return the candidate pairs (i, j) whose mean distance over an orbit is at most 3,000 km.
 
     In a dense constellation, only pairs from matching hash classes are considered. The distance
@@ -416,6 +517,7 @@ def near_pairs(orbits: Orbits, usable: IntArray) -> tuple[IntArray, IntArray]:
     Args:
         orbits: The orbits of all satellites at one instant.
         usable: The ascending indices of the satellites to consider.
+        names: The hashes of all satellites' names, or None to hash their indices.
 
     Returns:
         The arrays i and j, with i < j, sorted by (i, j).
@@ -425,7 +527,7 @@ def near_pairs(orbits: Orbits, usable: IntArray) -> tuple[IntArray, IntArray]:
     classes = _class_count(orbits, usable)
     single = state.astype(np.float32)
     keys = [np.empty(0, np.int64)]
-    for own, other in _meeting(_class_of(usable, classes), classes):
+    for own, other in _meeting(_class_of(usable, classes, names), classes):
         for begin in range(0, own.size, _ROWS_AT_ONCE):
             rows = own[begin : begin + _ROWS_AT_ONCE]
             columns = other[begin:] if other is own else other
@@ -443,14 +545,16 @@ def near_pairs(orbits: Orbits, usable: IntArray) -> tuple[IntArray, IntArray]:
     return usable[pairs // max(usable.size, 1)], usable[pairs % max(usable.size, 1)]
 
 
-def near_one(orbits: Orbits, usable: IntArray, satellite: int) -> tuple[IntArray, IntArray]:
+def near_one(
+    orbits: Orbits, usable: IntArray, satellite: int, names: IntArray | None = None
+) -> tuple[IntArray, IntArray]:
     """Return the candidate pairs of `near_pairs` that include one satellite, as arrays (i, j)."""
     others = usable[usable != satellite]
     if others.size == usable.size:
         return others[:0], others[:0]
     classes = _class_count(orbits, usable)
-    own = _class_of(np.array([satellite]), classes)
-    others = others[(_class_of(others, classes) + own) % classes == 0]
+    own = _class_of(np.array([satellite]), classes, names)
+    others = others[(_class_of(others, classes, names) + own) % classes == 0]
     outward = (orbits.out[others] * orbits.out[satellite]).sum(axis=1)
     cosine = (outward + (orbits.along[others] * orbits.along[satellite]).sum(axis=1)) / 2
     j = others[cosine > _cosine_min(orbits, usable)]
@@ -486,8 +590,9 @@ def _class_count(orbits: Orbits, usable: IntArray) -> int:
     return 1 << max(0, round(math.log2(near / len(sample) / _NEAR_WANTED)))
 
 
-def _class_of(satellites: IntArray, classes: int) -> IntArray:
-    return np.asarray((hashes(satellites, satellites) % np.uint64(classes)).astype(np.int64))
+def _class_of(satellites: IntArray, classes: int, names: IntArray | None) -> IntArray:
+    own = satellites if names is None else names[satellites]
+    return np.asarray((hashes(own, own) % np.uint64(classes)).astype(np.int64))
 
 
 def _meeting(class_of: IntArray, classes: int) -> Iterator[tuple[IntArray, IntArray]]:

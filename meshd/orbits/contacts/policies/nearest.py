@@ -1,12 +1,14 @@
 """Selection of short-lived laser pairs among nearby satellites that have free terminals.
 
 The pairs are reselected at every tick of the link policy. The `nearest` policy uses only these
-pairs. The `fitted` policy uses them for the terminals that its long-lived pairs leave free.
+pairs. The `fitted` policy uses them for the terminals that its long-lived pairs leave free. Pairs
+that a version of the sky has kept come first, and are released over the next half hour.
 """
 
 from __future__ import annotations
 
 import math
+from functools import cached_property
 from typing import TypeAlias
 
 import numpy as np
@@ -14,10 +16,17 @@ import numpy as np
 from meshd.orbits.contacts.geometry import VisibilityModel
 from meshd.orbits.contacts.intervals import NO_INTERVALS, Intervals, is_member, overlapping_rows
 from meshd.orbits.contacts.link_policy import LinkPolicy
+from meshd.orbits.contacts.policies.kept import (
+    KeptPairs,
+    identities_of,
+    keep_connected,
+    pair_hashes,
+    take_in_order,
+    terminals_used,
+)
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from meshd.orbits.kernels.contact_edges import SitePairs
-from meshd.orbits.kernels.matching import match, parts
-from meshd.orbits.kernels.pair_ranking import hashes
+from meshd.orbits.kernels.matching import parts
 from meshd.orbits.kernels.visibility import CROSS
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
 from protocols.types import MINUTE, Duration, Instant
@@ -112,10 +121,48 @@ class NearestPairs:
             # The changed satellite cannot affect this period if it has no free terminal.
             same = np.count_nonzero(of_moved[rows]) >= self._policy.terminals
             if not (same and np.array_equal(before, taken)):
-                pairs = self._select_beside(taken, span)
+                pairs = self._select_with_kept(taken, span)
             self._by_span[span] = (taken, pairs)
             pieces.append(Intervals(pairs, *(np.full(pairs.size, edge) for edge in span)))
         return _joined(pieces)
+
+    @cached_property
+    def _identities(self) -> IntArray:
+        return identities_of(self._geometry.sky, self._policy)
+
+    @cached_property
+    def _kept(self) -> Intervals:
+        """The kept pairs, each from its version's instant until a release that its hash spreads."""
+        kept = KeptPairs.of(self._geometry.sky)
+        spread = pair_hashes(self._identities, *np.divmod(kept.pair, self._satellites))
+        held_ns = 1 + (spread % np.uint64(STAY_NS)).astype(np.int64)
+        return Intervals(kept.pair, kept.since, kept.since + held_ns)
+
+    def _select_with_kept(self, taken: IntArray, span: Span) -> IntArray:
+        """Select pairs for one period, beginning with the kept pairs that are not yet released.
+
+        They are also selected before their version takes effect, so that the plan does not make
+        them lock on again.
+        """
+        kept = self._kept
+        held = kept.pair[kept.finish > span[0]]
+        held = held[~is_member(held, np.sort(taken))] if held.size else held
+        if not held.size:
+            return self._select_beside(taken, span)
+        if span[1] - span[0] != self._policy.tick_ns:  # the ticks of this period will take them
+            return self._select_beside(np.concatenate([taken, held]), span)
+        since = int(kept.begin.max())
+        fresh = held[:0]
+        if since < span[1]:
+            in_view = self._samples_in_view(held, (max(since, span[0]), span[1]))
+            held = held[in_view >= (1 if since >= span[0] else _SAMPLES_MIN)]
+            fresh = self._select_beside(taken, span)
+        pairs = keep_connected(held, fresh, self._free(taken), fresh[:0], taken)
+        return np.concatenate([pairs, self._select_beside(np.concatenate([taken, pairs]), span)])
+
+    def _free(self, taken: IntArray) -> IntArray:
+        """Return the number of terminals that the `taken` pairs leave to each satellite."""
+        return np.maximum(self._policy.terminals - terminals_used(taken, self._satellites), 0)
 
     def _select_beside(self, taken: IntArray, span: Span) -> IntArray:
         """Select pairs for one period, using the terminals that the `taken` pairs leave free.
@@ -126,8 +173,7 @@ class NearestPairs:
         """
         n = self._satellites
         begin = span[0]
-        used = np.bincount(taken // n, minlength=n) + np.bincount(taken % n, minlength=n)
-        free = np.maximum(self._policy.terminals - used, 0).astype(np.int8)
+        free = self._free(taken)
         near = self._neighbours(np.flatnonzero(free > 0), begin)
         near = near[~is_member(near, np.sort(taken))]
         in_view = self._samples_in_view(near, span)
@@ -142,8 +188,7 @@ class NearestPairs:
         near = near[keep]
         in_view = in_view[keep]
         separate = separate[keep]
-        near = near[self._order(near, in_view + _SAMPLES * separate, begin)]
-        return np.asarray(near[match(near // n, near % n, free) != 0])
+        return take_in_order(near[self._order(near, in_view + _SAMPLES * separate, begin)], free)
 
     def _neighbours(self, free: IntArray, tick: Instant) -> IntArray:
         """Pair each satellite in `free` with its nearest neighbours in `free`, using a k-d tree.
@@ -196,12 +241,12 @@ class NearestPairs:
     def _order(self, pairs: IntArray, score: IntArray, tick: Instant) -> IntArray:
         """Return the indices that sort `pairs` by descending score.
 
-        Ties are broken by geometry, and finally by a hash of the two satellite indices.
+        Ties are broken by geometry, and finally by a hash of the two satellites.
         """
         i = pairs // self._satellites
         j = pairs % self._satellites
         range_km = self._range_km(pairs, tick)
-        tie = hashes(i, j)
+        tie = pair_hashes(self._identities, i, j)
         if self._policy.isl == "nearest":
             # Rounding keeps CPUs in agreement. A formation needs metres: it fits in a kilometre.
             rounded = np.rint(1e3 * range_km) if self._policy.rules >= 3 else np.floor(range_km)
