@@ -12,7 +12,14 @@ import trio
 
 from meshd.base.intake.places import name_of_place
 from meshd.base.names import fold
-from meshd.core import HeldVersion, Note, SkyBlobLost, SkyVersionsHeld
+from meshd.core import (
+    HeldVersion,
+    Note,
+    RetiredSite,
+    RetirementsChanged,
+    SkyBlobLost,
+    SkyVersionsHeld,
+)
 from meshd.daemon.api.schema import VersionInfo
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.saved_files import SavedFile
@@ -31,6 +38,7 @@ from meshd.orbits.sky.changes import (
 from meshd.orbits.sky.places import site_in
 from meshd.orbits.sky.timescale import format_time
 from meshd.orbits.sky.versions import SkyVersion
+from meshd.routing.retirements import retirements_in
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
 from protocols.features import V5
 from protocols.types import NodeId
@@ -73,6 +81,7 @@ class HeldVersions:
         self._lock = trio.Lock()
         self._news = trio.Event()
         self._is_site_saved = False
+        self._retired: tuple[RetiredSite, ...] = ()
 
     def on_held(self, effect: SkyVersionsHeld) -> None:
         """Note the versions that the node holds now, for `refresh` to apply."""
@@ -106,6 +115,9 @@ class HeldVersions:
             versions = tuple(each.version for each in decoded.values() if each.version)
             sites = frozenset[str]().union(*(each.sites for each in decoded.values()))
             source.updates.take_versions(versions, len(sites))
+            if (retired := retirements_in(source.sky, versions)) != self._retired:
+                self._retired = retired
+                self._context.driver.post(RetirementsChanged(retired))
             if fold(self._context.site) in sites and not self._is_site_saved:
                 with suppress(MeshError):  # the next version tries again
                     file = SavedFile(self._context.home / OWN_SITE, str)

@@ -25,7 +25,7 @@ from protocols.types import Instant, NodeId
 
 def retirements_in(sky: Sky, versions: Sequence[SkyVersion]) -> tuple[RetiredSite, ...]:
     """Return the latest retirement of each site, past or pending, in order of their names."""
-    changes = (change for version in versions for change in version.changes)
+    changes = (change for version in versions for change, _ in version.origins())
     keys = {change.key for change in changes if isinstance(change, Retirement)}
     if not keys:
         return ()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.core import RetiredSite
-from meshd.orbits.sky.changes import NewStation, Retirement
+from meshd.orbits.sky.changes import MergedChange, NewStation, Retirement
 from meshd.orbits.sky.sources import sky_from_constellation
 from meshd.orbits.sky.stations import GroundStation
 from meshd.orbits.sky.versions import SkyVersion
@@ -32,6 +32,11 @@ def test_a_retirement_counts_from_its_first_instant_until_the_site_returns() -> 
 def test_a_retirement_that_never_takes_effect_is_none() -> None:
     assert found((20, 1, Retirement("Lima")), (20, 2, OPENED)) == ()
     assert found((20, 1, Retirement(SKY.names[0]))) == ()
+
+
+def test_a_retirement_is_found_in_a_compacted_version() -> None:
+    merged = MergedChange(Retirement("Lima"), 10, 1, 1)
+    assert found((20, 2, merged)) == (RetiredSite("Lima", 20),)
 
 
 def test_a_version_that_was_pending_already_does_not_end_a_retirement() -> None:

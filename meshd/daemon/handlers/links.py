@@ -130,7 +130,7 @@ class LinksApi:
             raise _connect_failure(address, [note for note in notes if note.code in _FAILURES])
         warnings = []
         if any(note.code == "sky-mismatch" for note in notes):
-            warnings.append("the nodes differ in sky or link policy: only standing links join them")
+            warnings.append("the nodes differ in sky or link policy, so they predict other passes")
         if problem := clock_mismatch(self._context, link):
             warnings.append(f"{problem.message}; {problem.advice}")
         return ConnectAnswer(

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from meshd.core import Effect, PassMissed, Publish, StatementAccepted
 from meshd.network.forwarding.dialing import DIAL_TIMEOUT_NS, SETUP_LIGHT_TIMES, light_allowance_ns
+from meshd.orbits.contacts.plan import Contact
 from meshd.routing.router import Router
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, PASS_TOLERANCE_NS, PROMPT
 from protocols.bounds import STANDING_MAX
@@ -118,11 +119,25 @@ class Passes:
         begun = contacts.count_begun(now)
         before = contacts[begun - 1] if begun else None
         after = contacts[begun] if begun < len(contacts) else None
-        if before and now < (until := before.finish + self._tolerance_ns):
+        if before and now < (until := self._tolerated(before)[1]):
             return Margin(before.finish, min(until, after.begin) if after else until, False)
-        if after and now >= (since := after.begin - self._tolerance_ns):
+        if after and now >= (since := self._tolerated(after)[0]):
             return Margin(max(since, before.finish) if before else since, after.begin, True)
         return None
+
+    def _tolerated(self, contact: Contact) -> tuple[Instant, Instant]:
+        """Return the start and end of a contact with its margins, which never leave a booking."""
+        since = contact.begin - self._tolerance_ns
+        until = contact.finish + self._tolerance_ns
+        plan = self._router.plan
+        if plan is None or not plan.booked.stations:
+            return since, until
+        site = self._router.directory.site(self._me)
+        assert site is not None
+        for begin, finish in plan.booked_spans(site, contact.peer) or ():
+            if begin <= contact.begin < finish:
+                return max(since, begin), min(until, finish)
+        return since, until
 
     def is_near(self, node: NodeId, now: Instant) -> bool:
         """Return whether `now` lies in a margin in which the link to a node is worth having."""
@@ -175,12 +190,11 @@ class Passes:
         router = self._router
         contacts = router.own_contacts().ending_after(now - self._tolerance_ns)
         for contact in contacts if self._tolerance_ns else ():
-            since = contact.begin - self._tolerance_ns
-            if since > until:
+            if contact.begin - self._tolerance_ns > until:
                 return
             is_near = now < contact.begin or 0 <= now - contact.finish < self._tolerance_ns
             if is_near and (node := router.directory.node_at(contact.peer)) is not None:
-                yield node, max(now, since)
+                yield node, max(now, self._tolerated(contact)[0])
 
     def _delays_contact(self, node: NodeId, now: Instant) -> bool:
         """Return whether a dial that fails might still be pending when the next contact begins."""

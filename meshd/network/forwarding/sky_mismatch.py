@@ -92,8 +92,15 @@ class SkyMismatches:
             return False
         if theirs.node not in router.directory.members:
             return all(map(router.directory.node_at, router.planned_peers(now).sites))
-        is_station = router.geometry.is_ground(router.directory.site(theirs.node))
-        return not is_station and self._passes.expected_until(theirs.node, now) == now
+        is_booked = router.contact(theirs.node, now) or self._passes.margin(theirs.node, now)
+        return self._needs_booking(theirs.node) and not is_booked
+
+    def _needs_booking(self, node: NodeId) -> bool:
+        """Return whether a known node may link to this one only during booked passes."""
+        router = self._router
+        if not router.is_booked_only or node not in router.directory.members:
+            return False
+        return not router.geometry.is_ground(router.directory.site(node))
 
     def classify(self, link: Neighbour, theirs: Hello, now: Instant) -> Neighbour:
         """Return a link as standing, planned or unforeseen, given the peer's latest answer."""
@@ -130,7 +137,7 @@ class SkyMismatches:
         view = self._views.get(link)
         if view is not None and view.until <= now:
             self._views[link] = view._replace(until=0)
-        return view is not None and now < view.until
+        return view is not None and now < view.until and not self._needs_booking(view.hello.node)
 
     def next_deadline(self) -> Instant | None:
         """Return the next time at which a pass ends that a peer with another sky predicts."""

@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
-from meshd.core import Note, PlanLoaded, RetiredSite, RetirementsChanged
+from meshd.core import BlobWanted, Note, PlanLoaded, RetiredSite, RetirementsChanged
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.orbits.sky.booked_passes import BookedPasses
+from meshd.orbits.sky.booked_passes import BookedPass, BookedPasses
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.features import NODE_FEATURES, V5
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
@@ -194,6 +194,18 @@ def test_a_station_turns_away_a_pass_that_is_not_booked_and_says_so_once() -> No
     assert world.notes == [("X", "sky-mismatch")]
 
 
+@pytest.mark.parametrize("is_behind", [False, True])
+def test_a_link_keeps_within_its_booking(is_behind) -> None:
+    booking = BookedPass("X", "a", 560 * SECOND, 920 * SECOND)
+    booked = replace(PASS, booked=BookedPasses(("X",), (booking,)))
+    truth = plan_of("true", ("a", "X"), [("a", "X", 0, 7_200)])
+    own = plan_of("old", ("a", "X"), [("a", "X", 500, 1_500)]) if is_behind else booked
+    world = world_of(truth, {"X": booked, "a": own})
+    for at, is_up in [(555, False), (575, True), (915, True), (921, False), (1_000, False)]:
+        world.run_until(at * SECOND)
+        assert is_linked(world, "X", "a") == is_up, at
+
+
 def test_a_requested_link_between_skies_stands() -> None:
     world = world_of(PASS, {"a": plan_of("old", ("a", "X"), [])})
     world.connect("a", "X")
@@ -237,6 +249,18 @@ def test_a_retired_satellite_has_left_at_the_instant_and_can_come_back() -> None
     load(world, dict.fromkeys(RING[1:], world.plan))
     world.run_for(15 * SECOND)
     assert verdict(world, "b", "a") is None and is_linked(world, "b", "a")
+
+
+def test_a_file_can_be_fetched_from_a_retired_satellite_over_a_standing_link() -> None:
+    world = world_of(ring("old", RING))
+    cid = world.store("a", bytes(100_000))
+    retire(world, 10 * SECOND, RING, "a")
+    world.connect("b", "a")
+    world.run_for(5 * SECOND)
+    world.inject(world.host("c"), BlobWanted(cid, world.host("a").id, MINUTE))
+    world.run_for(5 * SECOND)
+    assert cid in world.host("c").blobs.cids()
+    assert verdict(world, "c", "a") == "left"
 
 
 def test_no_work_is_taken_that_would_end_after_the_last_contact() -> None:
