@@ -37,6 +37,7 @@ from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.letter import LetterMessage
 from protocols.receipt import SignedReceipt, WorkReceipt
 from protocols.record import Body, Orbit, Record, Statement
+from protocols.sky import SKY_TTL_NS, ListedVersion, SkyManifest
 from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND, Instant, JobId, PacketId
 from sim.engine.host import Host
@@ -150,8 +151,10 @@ def _made_up(kind: type, world: World, at: Instant) -> Any:
             (record.StandingLink(tag_of(world.host("b").id), 1),), ()
         ),
         Orbit: orbit_of(elements, at - at % TICK_NS + TICK_NS, None),
+        SkyManifest: SkyManifest((ListedVersion(1, at - at % TICK_NS, at, cid_of(b"sky"), 3),)),
     }.get(kind) or msgspec.convert(alterations_in(world).example(types.type_info(kind)), kind)
-    return Statement(a.id, 1, at, HOUR, message) if kind in record.KINDS else message
+    ttl_ns = SKY_TTL_NS if kind is SkyManifest else HOUR
+    return Statement(a.id, 1, at, ttl_ns, message) if kind in record.KINDS else message
 
 
 def altered(sample: Sample, seed: int) -> tuple[dict[bytes, str], dict[bytes, str]]:

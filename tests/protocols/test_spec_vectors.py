@@ -182,7 +182,7 @@ def test_keys_follow_from_their_seeds() -> None:
 def test_statements_are_signed_by_the_first_key() -> None:
     me = Identity.from_seed(bytes.fromhex(KEYS[0][0]))
     statements = [data_of(text) for name, (_, text) in VECTORS.items() if "statement" in name]
-    assert len(statements) == len(SIGNATURES) == 5
+    assert len(statements) == len(SIGNATURES) == 7
     assert f"`{DOMAIN.hex()}`" in SPEC
     for data, text in zip(statements, SIGNATURES, strict=True):
         statement = record.read(record.Record(data, data_of(text)))
@@ -287,6 +287,12 @@ def test_tags_and_marks_are_as_documented() -> None:
     digest, listing = (plain(VECTORS[name][0]) for name in ("digest", "listing"))
     assert [mark for _, _, mark in listing[3]] == marks
     assert digest[1] == [[0, 0, len(marks), sum(marks) % (1 << 63)]]
+
+
+def test_holdings_name_a_manifest_by_the_mark_of_its_versions() -> None:
+    author, _, issued_at, _, (_, versions, _) = VECTORS["statement with sky"][0]
+    held = VECTORS["statement with sky-held"][0][4][1]
+    assert held == [[tag_of(author), issued_at, mark_of(msgspec.msgpack.encode(versions))]]
 
 
 def test_a_join_is_authenticated_as_documented() -> None:
