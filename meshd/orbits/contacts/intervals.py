@@ -52,6 +52,12 @@ AGE_MARGIN_MAX_NS: Duration = 2 * MINUTE
 Elements that are a week old no longer give usable predictions, so a larger margin would not help.
 """
 
+PASS_PARTS = 4
+"""Number of equal parts of a ground pass, of which a limited age margin takes one at each end."""
+
+UNLIMITED_MARGIN_NS = 30 * SECOND
+"""Margin that is trimmed in full from a pass of any length, and is reached after three days."""
+
 
 class Intervals(NamedTuple):
     """Time intervals [begin, finish) of site pairs, as columns sorted by (pair, begin)."""
@@ -171,6 +177,8 @@ def shrink_by_element_age(
     epochs: IntArray,
     span: tuple[Instant, Instant],
     history: Mapping[int, Sequence[Elements]],
+    *,
+    keeps_passes: bool = False,
 ) -> Intervals:
     """Trim both ends of each interval by the timing uncertainty that old orbital elements cause.
 
@@ -183,12 +191,16 @@ def shrink_by_element_age(
         span: The period that was searched. An interval that is merely clipped by its start or end
             is not trimmed there.
         history: The element sets in epoch order, for the satellites that have several.
+        keeps_passes: Whether to keep the middle of each ground pass (see `PASS_PARTS`), so that old
+            elements cannot cut a satellite off from new ones.
     """
     a = pairs.a[visible.pair]
     b = pairs.b[visible.pair]
     ground = pairs.kind[visible.pair] == GROUND
     rate = np.where(ground, GROUND_MARGIN_NS_PER_DAY, LASER_MARGIN_NS_PER_DAY)
     other = np.where(ground, a, b)
+    part = np.maximum((visible.finish - visible.begin) // PASS_PARTS, UNLIMITED_MARGIN_NS)
+    limit = np.minimum(np.where(ground & keeps_passes, part, AGE_MARGIN_MAX_NS), AGE_MARGIN_MAX_NS)
 
     def age_of(sites: IntArray, edge: IntArray) -> IntArray:
         counting = epochs[sites]
@@ -200,7 +212,7 @@ def shrink_by_element_age(
     def margin(edge: IntArray, end_of_span: Instant) -> IntArray:
         age = np.maximum(age_of(a, edge), age_of(other, edge))
         # Convert the age to seconds first, so that the product stays well within 64 bits.
-        trim = np.minimum(age // SECOND * (rate // (24 * HOUR // SECOND)), AGE_MARGIN_MAX_NS)
+        trim = np.minimum(age // SECOND * (rate // (24 * HOUR // SECOND)), limit)
         trim = -(-trim // MILLISECOND) * MILLISECOND  # plan files store whole milliseconds
         return np.where(edge == end_of_span, 0, trim)
 

@@ -164,6 +164,11 @@ class LinkPolicy:
         return self.downlink_rate_bps or self.ground_rate_bps
 
     @property
+    def keeps_passes(self) -> bool:
+        """Whether an age margin applies, but leaves the middle of each ground pass."""
+        return self.age_margin and self.rules >= 4
+
+    @property
     def name(self) -> str:
         """The name of the method that selects laser pairs, as users write it."""
         return str(self.links or self.isl)
@@ -176,7 +181,9 @@ class LinkPolicy:
         release 0.1.0 is included only if it affects the links.
         """
         values = {field.name: getattr(self, field.name) for field in fields(self)}
-        if self.rules == 1 or self.isl in ("plus-grid", "listed", "lattice", "none"):
+        if self.keeps_passes:
+            values["rules"] = self.rules  # version 4 changed the age margin under every `isl`
+        elif self.rules == 1 or self.isl in ("plus-grid", "listed", "lattice", "none"):
             del values["rules"]
         elif self.isl == "own" or (self.isl == "fitted" and self.rules == 3):
             values["rules"] = 2  # version 3 changed only `nearest`, and version 4 `fitted` too

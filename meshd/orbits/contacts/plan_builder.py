@@ -358,7 +358,9 @@ class PlanBuilder:
         if epochs is None:
             return visible
         span = self.trajectory.start, self.trajectory.end
-        return shrink_by_element_age(visible, pairs, epochs, span, self.sky.history)
+        return shrink_by_element_age(
+            visible, pairs, epochs, span, self.sky.history, keeps_passes=self.policy.keeps_passes
+        )
 
     def _contacts(
         self, a: IntArray, b: IntArray, usable: Intervals, rate_bps: float

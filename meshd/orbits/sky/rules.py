@@ -12,7 +12,8 @@ All nodes of a mesh must use the same version:
    not repeat a keyword. `nearest` ranks distances to the metre instead of the kilometre. These
    are the rules of releases 0.3.0 and 0.4.0.
 4. In a catalogue, `fitted` and `nearest` break ties by hashes of the satellites' names instead of
-   their indices, so that adding or removing one moves few links. Presets keep version 3.
+   their indices, so that adding or removing one moves few links. The margin for old elements
+   leaves the middle of each ground pass. Presets keep version 3.
 """
 
 from __future__ import annotations

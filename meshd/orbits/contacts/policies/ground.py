@@ -15,6 +15,7 @@ import numpy as np
 from meshd.orbits.contacts.geometry import VisibilityModel
 from meshd.orbits.contacts.intervals import (
     AGE_MARGIN_MAX_NS,
+    PASS_PARTS,
     BoolArray,
     Intervals,
     clip,
@@ -53,9 +54,10 @@ def lead_ns(policy: LinkPolicy) -> int:
 
     A plan needs positions for this long before and after its window.
     """
-    if policy.ground == "fair":
-        return HOLD_NS + (AGE_MARGIN_MAX_NS if policy.age_margin else 0)
-    return {"all": 0, "highest": SLOT_NS, "longest": HOLD_NS}[policy.ground]
+    lead = {"all": 0, "highest": SLOT_NS, "longest": HOLD_NS, "fair": HOLD_NS}[policy.ground]
+    if policy.keeps_passes:  # The margin depends on the length of a pass, up to this length.
+        return lead + PASS_PARTS * AGE_MARGIN_MAX_NS
+    return lead + (AGE_MARGIN_MAX_NS if policy.age_margin and policy.ground == "fair" else 0)
 
 
 def antenna_contacts(
