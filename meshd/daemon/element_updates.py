@@ -26,6 +26,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.held_versions import HeldVersions
 from meshd.daemon.planner import PlanSource
 from meshd.daemon.saved_files import SavedFile
+from meshd.daemon.sky_health import nodes_behind
 from meshd.daemon.sky_publisher import SkyPublisher, answer_of, is_local, plan_source
 from meshd.orbits.sky.changes import NewElements, NewEphemeris
 from meshd.orbits.sky.element_schedule import (
@@ -108,15 +109,14 @@ class ElementUpdater:
 
     def status(self) -> ElementsStatus:
         """Return the same as `listing`, without leaving the event loop."""
-        context = self._context
-        source = plan_source(context)
+        source = plan_source(self._context)
         now = self._clock.now()
         return ElementsStatus(
             at=format_time(now),
             sky=source.at(now).sky.digest,
             waiting=[_pending(source, at) for at in sorted(source.updates.instants) if at > now],
             versions=self.versions.view(),
-            behind=sorted(context.names.name_of(lag.node) for lag in context.node.sky.behind(now)),
+            behind=[lag.name for lag in nodes_behind(self._context)],
             warnings=self.versions.warnings(),
         )
 
