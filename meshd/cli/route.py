@@ -204,11 +204,8 @@ def route(
     pairs = _pairs((source, target, *(more or ())))
     if csv and json:
         raise InputError("usage", "--csv and --json cannot be combined")
-    if constellations or catalog or plan:
-        answers = _offline_answers(pairs, context.params)
-    else:
-        answers = _daemon_answers(pairs, context.params)
-    _conclude(answers, context.params)
+    find = _offline_answers if constellations or catalog or plan else _daemon_answers
+    _conclude(find(pairs, context.params), context.params)
 
 
 def _pairs(places: Sequence[str]) -> list[tuple[str, str]]:
