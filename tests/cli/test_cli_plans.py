@@ -31,6 +31,7 @@ OPTIONS = {
     "output": ("-o", "/nowhere/file"),
     "constellation": ("--constellation", "iridium"),
     "catalog": ("--catalog", "any.tle"),
+    "bookings": ("--bookings", "any.csv"),
     "link": ("--link", "isl=none"),
     "json": ("--json",),
 }

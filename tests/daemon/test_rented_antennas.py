@@ -89,7 +89,7 @@ async def test_a_job_finishes_in_a_pass_that_was_booked_while_it_ran(tmp_path: P
         await trio.Path(tmp_path / "end").touch()
         assert len(satellite.api.elements.status().versions) == 1
         await until(lambda: bool(peers(ground)), 60)
-        assert clock.now() >= NOON + 57 * MINUTE
+        assert clock.now() >= NOON + 60 * MINUTE
         await until(lambda: completed(ground, "j"), 60)
         await until(lambda: satellite.node.router.plan_ids == ground.node.router.plan_ids)
     assert (tmp_path / "runs").read_text() == "run\n"
