@@ -500,6 +500,12 @@ class Router(ABC):
         site = self.directory.site(self._me)
         return plan is not None and site is not None and plan.names[site] in plan.booked.stations
 
+    def booked_spans(self, peer: int) -> Sequence[tuple[Instant, Instant]]:
+        """Return the times for which this node's passes with a site are booked, if any are."""
+        plan = self._loaded_plan
+        site = self.directory.site(self._me) if plan and plan.booked.stations else None
+        return () if plan is None or site is None else plan.booked_spans(site, peer) or ()
+
     def is_mine(self, destination: NodeId) -> bool:
         """Return whether packets with this destination are delivered at this node."""
         return destination == self._me

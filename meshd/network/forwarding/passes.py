@@ -103,7 +103,7 @@ class Passes:
             return self._pass_at(node, now)[1]
         margin = self.margin(node, now) or self.margin(node, now + self._tolerance_ns)
         if margin is None:
-            return now
+            return self._router.contact_end(node, now) or now  # A lattice lists no contacts.
         return self._pass_at(node, margin.finish)[1] if margin.is_early else margin.finish
 
     # --- links outside their contacts -------------------------------------------------------------
@@ -129,12 +129,7 @@ class Passes:
         """Return the start and end of a contact with its margins, which never leave a booking."""
         since = contact.begin - self._tolerance_ns
         until = contact.finish + self._tolerance_ns
-        plan = self._router.plan
-        if plan is None or not plan.booked.stations:
-            return since, until
-        site = self._router.directory.site(self._me)
-        assert site is not None
-        for begin, finish in plan.booked_spans(site, contact.peer) or ():
+        for begin, finish in self._router.booked_spans(contact.peer):
             if begin <= contact.begin < finish:
                 return max(since, begin), min(until, finish)
         return since, until

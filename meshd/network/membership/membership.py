@@ -495,9 +495,10 @@ class Membership:
     def _is_beyond_plan(self, node: NodeId) -> bool:
         """Return whether a node is at a site that this node's plan lacks, and so has no route."""
         member = self._router.directory.members.get(node)
-        if member is None or not member.presence.site or self._router.plan is None:
+        geometry = self._router.geometry
+        if member is None or not member.presence.site or not geometry.names:
             return False
-        return self._router.geometry.site_of(member.presence.site) is None
+        return geometry.site_of(member.presence.site) is None
 
     def _is_hearsay(self, node: NodeId, accusers: Collection[NodeId], now: Instant) -> bool:
         """Return whether all accusers are beyond passes, and a route avoids their links to a node.

@@ -655,8 +655,8 @@ class RaftNode:
     def _election_timeout_ns(self, now: Instant) -> Duration:
         """Return this node's election timeout, including the next heartbeat's predicted delay."""
         leader = self.hard_state.voice
-        timeout_ns = self.pace.stretch(ELECTION_TIMEOUT_NS + self._rank() * STAGGER_NS)
-        timeout_ns *= 3 if self.is_retiring(self.me, now) else 1  # The others stand first.
+        behind = len(self.hard_state.voters) if self.is_retiring(self.me, now) else 0
+        timeout_ns = self.pace.stretch(ELECTION_TIMEOUT_NS + (self._rank() + behind) * STAGGER_NS)
         if leader is None or leader == self.me:
             return timeout_ns
         return timeout_ns + self._trip_ns(leader, now + self.pace.stretch(LEADER_HEARTBEAT_NS))

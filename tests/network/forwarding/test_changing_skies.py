@@ -8,10 +8,13 @@ from random import Random
 import pytest
 
 from meshd.core import BlobWanted, Note, PlanLoaded, RetiredSite, RetirementsChanged
+from meshd.network.forwarding.handshake import Neighbour
+from meshd.network.forwarding.sky_mismatch import REPORTED_MAX
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.orbits.sky.booked_passes import BookedPass, BookedPasses
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.features import NODE_FEATURES, V5
+from protocols.link import Hello
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.scenario.actions import Submit
 from sim.world import World, WorldOptions, submit_job
@@ -204,6 +207,18 @@ def test_a_link_keeps_within_its_booking(is_behind) -> None:
     for at, is_up in [(555, False), (575, True), (915, True), (921, False), (1_000, False)]:
         world.run_until(at * SECOND)
         assert is_linked(world, "X", "a") == is_up, at
+
+
+def test_each_other_sky_is_reported_once_an_hour_up_to_a_limit() -> None:
+    world = world_of(PASS)
+    skies = world.node("X").neighbours.skies
+    link = Neighbour(1, "a", False, 0)
+
+    def count_notes(at):
+        hellos = (Hello(5, "a", "a", f"s{n // 2}", "given", False, 0) for n in range(1_000))
+        return sum(len(skies.report(link, hello, at)) for hello in hellos)
+
+    assert [count_notes(at) for at in (0, HOUR - 1, HOUR)] == [REPORTED_MAX, 0, REPORTED_MAX]
 
 
 def test_a_requested_link_between_skies_stands() -> None:
