@@ -33,7 +33,7 @@ NOTHING_HELD = SkyHoldings()
 
 
 @dataclass(slots=True)
-class Download:
+class SkyDownload:
     """The progress of a node in getting the missing blobs of one author."""
 
     source: NodeId | None = None
@@ -81,7 +81,7 @@ class Holders:
         return exact or [node for node, each in held.items() if each and is_publisher]
 
     def choose(
-        self, holders: list[NodeId], size: int, download: Download, since: Instant, now: Instant
+        self, holders: list[NodeId], size: int, download: SkyDownload, since: Instant, now: Instant
     ) -> NodeId | None:
         """Return the holder from which to fetch a manifest's blobs now, or None to wait.
 
@@ -105,7 +105,7 @@ class Holders:
         return self._distant(holders, size, download, now)
 
     def _distant(
-        self, holders: list[NodeId], size: int, download: Download, now: Instant
+        self, holders: list[NodeId], size: int, download: SkyDownload, now: Instant
     ) -> NodeId | None:
         """Return the holder that is reached first, unless a node on the path will fetch from it."""
         waiting = download.waiting
@@ -136,7 +136,7 @@ class Holders:
         sending_ns = transmission_ns(size, rate_bps) if rate_bps < THIN_BPS else 0
         return self._router.pace.stretch(RELAY_PATIENCE_NS) + THIN_PATIENCE * sending_ns
 
-    def _will_fetch(self, node: NodeId, download: Download) -> bool:
+    def _will_fetch(self, node: NodeId, download: SkyDownload) -> bool:
         """Return whether a node can be expected to become a source for this one."""
         member = self._router.directory.members.get(node)
         is_able = member is not None and V5 in member.presence.features

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Set
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -36,7 +36,7 @@ from meshd.network.sky.manifests import (
     adopted_rows,
     beyond_bounds,
 )
-from meshd.network.sky.sources import NOTHING_HELD, Download, Holders
+from meshd.network.sky.sources import NOTHING_HELD, Holders, SkyDownload
 from meshd.routing.router import Router
 from protocols.errors import MeshError, ProtocolError
 from protocols.sky import HOLDINGS_MAX, SKY_TTL_NS, SkyHoldings, SkyManifest
@@ -101,7 +101,7 @@ class SkyVersions:
         self._adopted: dict[NodeId, AcceptedManifest] = {}
         self._refused: dict[NodeId, int] = {}
         """The limit that the newest manifest exceeds, for each author that is beyond the bounds."""
-        self._downloads: dict[NodeId, Download] = {}
+        self._downloads: dict[NodeId, SkyDownload] = {}
         self._fetching: dict[Cid, NodeId] = {}
         """The source of each blob for which this machine has a `BlobWanted` outstanding."""
         self._pinned: set[Cid] = set()
@@ -116,11 +116,6 @@ class SkyVersions:
     def held(self) -> tuple[HeldVersion, ...]:
         """Return the versions in use, as in the latest `SkyVersionsHeld`."""
         return self._held
-
-    @property
-    def pins(self) -> Set[Cid]:
-        """The blobs of which this machine holds one pin each."""
-        return self._pinned
 
     def manifest_of(self, author: NodeId) -> SkyManifest | None:
         """Return an author's newest manifest, even if its blobs are still being fetched."""
@@ -247,7 +242,7 @@ class SkyVersions:
                 except ProtocolError as error:
                     return [_dropped(author, error.code)]
                 if download := self._downloads.get(author):
-                    self._downloads[author] = Download(download.source)
+                    self._downloads[author] = SkyDownload(download.source)
                 return self._on_manifests_changed(now)
             case _:
                 return self._drop_revoked() + self._on_manifests_changed(now)
@@ -391,7 +386,7 @@ class SkyVersions:
         """Start, move and stop fetches, so that each missing blob comes from the best source."""
         self._review_at = now + REVIEW_NS if incomplete else None
         self._downloads = {
-            each.author: self._downloads.get(each.author) or Download() for each in incomplete
+            each.author: self._downloads.get(each.author) or SkyDownload() for each in incomplete
         }
         sources: dict[Cid, NodeId] = {}
         for each in incomplete:
@@ -418,7 +413,7 @@ class SkyVersions:
         self._fetching = sources
         return effects
 
-    def _note_progress(self, download: Download, missing: list[Cid], size: int) -> None:
+    def _note_progress(self, download: SkyDownload, missing: list[Cid], size: int) -> None:
         """Reset the backoff of a download that has got further than ever before."""
         fetches = filter(None, map(self._blobs.progress, missing))
         missing_bytes = size - sum(each.received_bytes for each in fetches)
