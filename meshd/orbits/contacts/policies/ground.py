@@ -211,7 +211,7 @@ def _take_turns(in_view_ns: IntArray, owed: IntArray, antennas: int) -> BoolArra
     antenna that owes nothing stays on its satellite, unless another is in view for more of a slot.
     """
     is_whole = in_view_ns == SLOT_NS
-    is_held = np.zeros_like(is_whole)
+    is_held: BoolArray = np.zeros_like(is_whole)
     remaining = np.cumsum(is_whole[:, ::-1], axis=1)[:, ::-1]
     owed = owed.copy()
     for slot in np.flatnonzero(in_view_ns.any(axis=0)).tolist():
