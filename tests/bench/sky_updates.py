@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Iterator, Sequence
-from itertools import combinations
+from itertools import combinations, cycle
 from typing import Any
 
 import numpy as np
@@ -22,24 +22,27 @@ from meshd.orbits.sky.changes import encode_changes
 from meshd.orbits.sky.proposal import Proposer
 from meshd.orbits.sky.versions import SkyVersion, sky_with_versions
 from meshd.routing import snapshot_route
-from protocols.types import HOUR, SECOND, Instant
+from protocols.types import HOUR, MINUTE, SECOND, Instant
 
 STATIONS = 20
 """Number of cities between all pairs of which routes are compared."""
+
+TIMES_NS = (23 * HOUR, 24 * HOUR + 10 * MINUTE)
+"""The times of day at which versions take turns to begin: within a block, and in a transition."""
 
 HOURS_LATER = (0, 12)
 """The times after each version at which routes are compared."""
 
 
 def measure(files: Sequence[str]) -> Iterator[dict[str, Any]]:
-    """Publish each file after the first at 23:00 UTC of its day, and yield the figures."""
+    """Publish each file after the first at the end of its day, and yield the figures."""
     base = load_sky(files[:1], [find_city(row[0]) for row in CITIES[:STATIONS]]).sky
     policy = policy_for(base)
     versions: list[SkyVersion] = []
-    for file in files[1:]:
+    for file, time_ns in zip(files[1:], cycle(TIMES_NS)):
         loaded = load_sky([file])
         newest = int(np.quantile([each.epoch for each in loaded.sky.elements], 0.9))
-        at = newest // (24 * HOUR) * 24 * HOUR + 23 * HOUR
+        at = newest // (24 * HOUR) * 24 * HOUR + time_ns
         before = sky_with_versions(base, versions, at)
         proposer = Proposer(before, at)
         proposer.take_orbits(loaded, complete=True)
@@ -73,4 +76,4 @@ def _delays(sky: Sky, policy: LinkPolicy, at: Instant) -> list[float]:
 
 if __name__ == "__main__":
     for figures in measure(sys.argv[1:]):
-        print(json.dumps(figures), flush=True)
+        sys.stdout.write(json.dumps(figures) + "\n")

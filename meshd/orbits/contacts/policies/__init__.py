@@ -2,5 +2,6 @@
 
 For lasers, `plus_grid.py` has fixed pairs and is the simplest place to start. `fitted.py` selects
 long-lived pairs, `nearest.py` selects short-lived pairs of nearby satellites, and `own.py` calls a
-user-defined function. `ground.py` selects the satellites that ground stations link to.
+user-defined function. `kept.py` keeps the pairs of `fitted` and `nearest` through an update.
+`ground.py` selects the satellites that ground stations link to.
 """
