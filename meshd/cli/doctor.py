@@ -51,6 +51,7 @@ MILD_PROBLEMS = (
     "mailbox-full",
     "orbit-expiring",
     "orbit-expired",
+    "bookings-ending",
     "satellite-starved",
     "sky-behind",
 )

@@ -13,6 +13,7 @@ import typer
 from meshd.base.intake.places import split_places
 from meshd.cli.completion import complete_node
 from meshd.cli.output import (
+    BookingFiles,
     Catalog,
     Columns,
     Constellation,
@@ -80,6 +81,7 @@ def links(
     constellation: Constellation = None,
     catalog: Catalog = None,
     plan: PlanFile = None,
+    bookings: BookingFiles = None,
     link: LinkRules = None,
     home: Home = None,
     json: Json = False,
@@ -97,18 +99,18 @@ def links(
     Example: meshd links s-1-1 --past --for 24h --json
     """
     if past:
-        if start or stations or constellation or catalog or plan or link:
+        if start or stations or constellation or catalog or plan or link or bookings:
             message = "--past reads a daemon's record, and takes only NODE, --for and --all"
             raise InputError("usage", message)
         return show_passes(Client(home), node, duration, everything, json)
     if everything:
         raise InputError("usage", "--all only works with --past")
-    if constellation or catalog or plan:
+    if constellation or catalog or plan or bookings:
         from meshd.host.offline import OfflineSource, offline_links
 
         if node is None:
             raise InputError("usage", "NODE is required offline: give a satellite or a city")
-        source = OfflineSource(constellation, catalog, plan, link)
+        source = OfflineSource(constellation, catalog, plan, link, bookings)
         answer = offline_links((node, *split_places(stations)), source, start, duration)
     else:
         query = {"node": node, "from": start, "for": duration}

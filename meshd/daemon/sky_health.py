@@ -9,6 +9,7 @@ from meshd.daemon.api.schema import Problem, SkyLag
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import PlanSource
 from meshd.orbits.contacts.starvation import describe_starvation
+from meshd.orbits.sky.booked_passes import RUNNING_OUT_NS
 from meshd.orbits.sky.expiry import NOTICE_NS, Expiry, describe_expiries, expiries
 from meshd.orbits.sky.timescale import format_time
 from protocols.types import MINUTE, Instant
@@ -27,6 +28,10 @@ def sky_problems(context: DaemonContext) -> Iterator[Problem]:
     advice = f"publish newer orbits: meshd elements FILE --at TIME {authority}"
     for is_over, message in describe_expiries(expiring_orbits(source, now), now):
         yield Problem("orbit-expired" if is_over else "orbit-expiring", message, advice)
+    latest = max([now, *(at for at in source.updates.instants if at < now + RUNNING_OUT_NS)])
+    for message in source.at(latest).sky.booked.warnings(now):
+        advice = f"book more passes: meshd elements --bookings FILE --at TIME {authority}"
+        yield Problem("bookings-ending", message, advice)
     plan = context.node.router.plan
     if plan is not None and (message := describe_starvation(plan, source.policy)):
         advice = "to share the antennas, start every node with --ground fair"

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from meshd.daemon.api.schema import ElementsRequest
 from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.planner import ContactPlanner, plan_source_of
+from meshd.daemon.sky_health import sky_problems
 from meshd.demo.fleet import HeldClock, open_working_fleet
 from meshd.host.config import Config, load_config
 from meshd.host.workers.pool import WorkerPool
@@ -78,6 +79,7 @@ async def test_a_job_finishes_in_a_pass_that_was_booked_while_it_ran(tmp_path: P
             request = ElementsRequest(documents={}, at=at(minute), publish=True, **texts)
             assert not (await ground.api.elements.load(request)).refused
 
+        assert [each.code for each in sky_problems(ground.context)] == ["bookings-ending"]
         await publish(20, cancel_bookings=table((0, 45)))
         fleet.load_presences()
         await clock.start_at(clock.real())
