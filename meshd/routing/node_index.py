@@ -121,7 +121,7 @@ def index_roster(
     shift = max(0, max(base.node, default=-1) + 1 - n_sites)
     vertex = {name: v if v < n_sites else v + shift for name, v in own.vertex.items()}
     node = {v: name for name, v in vertex.items()}
-    absent = base.absent - node.keys()
+    absent = base.absent.difference(node)
     return NodeIndex(LayeredMap(vertex, base.vertex), LayeredMap(node, base.node), absent)
 
 
