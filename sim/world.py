@@ -94,6 +94,7 @@ from sim.engine.medium import CABLE_RATES_BPS, Medium
 from sim.engine.modelled_shards import HostWorkers
 from sim.engine.random_streams import random_bits, random_stream
 from sim.engine.simulator import Simulator
+from sim.engine.sky_plans import NodePlanners
 from sim.faults.injector import FaultInjector
 from sim.invariants.checker import InvariantChecker
 from sim.invariants.packets import check_packet_conservation
@@ -186,6 +187,8 @@ class World(Simulator):
 
     recorder: OutcomeRecorder
     checker: InvariantChecker | None
+    planners: NodePlanners | None = None
+    """The source of each node's own plan if the sky has versions; otherwise all get `plan`."""
     features: ClassVar[tuple[str, ...]] = NODE_FEATURES
     """The optional protocol features that every node advertises."""
     node_type: ClassVar[type[Node]] = Node
@@ -381,8 +384,11 @@ class World(Simulator):
         self.start(name)
 
     def _start(self, host: Host) -> None:
-        if host.node is not None or host.name in self.destroyed:
+        is_unborn = host.name in self.absent and not host.incarnation
+        if host.node is not None or host.name in self.destroyed or is_unborn:
             return
+        if self.planners:
+            self.planners.on_start(host)
         if host.clock is not None:
             host.clock = host.clock.restarted(self.now, self._began_at)
         host.node = node = self._new_node(host)
@@ -407,21 +413,22 @@ class World(Simulator):
         if self.options.roster == "all":
             yield RosterLoaded(self.roster)
         if self.options.roster == "neighbours" and host.config.site:
+            unknown = self.destroyed | self.absent
             for other in self._planned_neighbours(host, self.plan):
                 is_revoked = host.node is not None and host.node.trust.is_revoked(other.id)
-                if not is_revoked and other.name not in self.destroyed:
+                if not is_revoked and other.name not in unknown:
                     yield StatementAccepted(other.id, other.presence, self.now)
         if self.options.lattice is None:
-            yield PlanLoaded(self.plan)
+            yield PlanLoaded(self.planners.plan_of(host) if self.planners else self.plan)
 
     @property
     def roster(self) -> Roster:
         """The shared roster: the signed presence and idle load of every host.
 
-        The roster is built on first use, so it lacks hosts that are added later.
+        The roster is built on first use, so it lacks the hosts and sites that are added later.
         """
         if self._roster is None:
-            hosts = self.hosts.values()
+            hosts = (host for host in self.hosts.values() if host.name not in self.absent)
             records = [record for host in hosts for record in prelaunch_records(host, self.now)]
             self._roster = roster_of(records, self._verifier)
         return self._roster
@@ -518,12 +525,20 @@ class World(Simulator):
         self.medium.partitions.isolate_each(frozenset(self.hosts[name].index for name in names))
         self.links.reachability_changed()
 
+    def set_plan(self, plan: ContactPlan, truth: ContactPlan) -> None:
+        """Replace `plan`, and the contacts that links follow, after the true sky has changed."""
+        self.plan = plan
+        self.geometry = PlanGeometry(plan)
+        self.medium.set_plan(truth)
+        self.links.contacts_changed()
+
     def heal(self) -> None:
         """End every partition and cut, and reconnect all isolated nodes."""
         self.medium.partitions.clear()
 
     def recover(self) -> None:
         """End all faults, and restart every node that has crashed and is not destroyed."""
+        self.recovered_at = self.now
         self.injector.recover()
 
     # --- requests of users ----------------------------------------------------------------------

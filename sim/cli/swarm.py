@@ -47,6 +47,10 @@ OnlyOverload = Annotated[
     bool,
     typer.Option("--overload", help="Run only seeds whose links are slow and overloaded."),
 ]
+OnlyVersions = Annotated[
+    bool,
+    typer.Option("--versions", help="Run only seeds whose sky changes during the run."),
+]
 FailingScenario = Annotated[
     Path | None,
     typer.Argument(
@@ -71,18 +75,21 @@ def swarm(
     passes: OnlyPasses = False,
     truth: OnlyTruth = False,
     overload: OnlyOverload = False,
+    versions: OnlyVersions = False,
 ) -> None:
     """Fuzz random networks with random faults and check invariants.
 
     Each seed generates one scenario. With --seeds 1, that scenario is also printed as TOML.
-    Seeds that --passes, --truth or --overload skip do not count towards --seeds.
+    Seeds that --passes, --truth, --overload or --versions skip do not count towards --seeds.
 
     Exit status: 0 if every invariant held; 1 if one was violated, or if a long campaign never
     reached a state that it should cover.
 
     Example: meshsim swarm --first-seed 17 --seeds 1
     """
-    chosen = select_seeds(first, seeds, passes=passes, truth=truth, overload=overload)
+    chosen = select_seeds(
+        first, seeds, passes=passes, truth=truth, overload=overload, versions=versions
+    )
     if seeds == 1 and not json:
         print_bytes(to_toml(generate_scenario(chosen[0]).scenario).encode())
     began = time.perf_counter()
@@ -93,7 +100,7 @@ def swarm(
     except KeyboardInterrupt:
         fail("interrupted", EXIT_INTERRUPTED)
     wall_s = time.perf_counter() - began
-    is_complete = seeds >= SEEDS_TO_REACH_ALL and not (passes or truth or overload)
+    is_complete = seeds >= SEEDS_TO_REACH_ALL and not (passes or truth or overload or versions)
     missing = never_reached(campaign.reached) if is_complete else ()
     if json:
         print_json(_as_json(campaign, wall_s, missing))

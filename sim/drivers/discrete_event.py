@@ -27,6 +27,7 @@ from sim.drivers.job_client import JobClient
 from sim.drivers.mesh import Mesh
 from sim.drivers.mesh_operator import MeshOperator
 from sim.drivers.packet_worlds import PacketWorld, PathWorld, PlannedCensus, PlannedWorld, packet_of
+from sim.drivers.sky_operator import SkyOperator
 from sim.engine.planned_links import is_predictable
 from sim.engine.simulator import rare_collections
 from sim.engine.trace import TraceSink
@@ -61,6 +62,7 @@ from sim.scenario.actions import (
     Ping,
     Post,
     Publish,
+    PublishSky,
     Recover,
     Restart,
     Restore,
@@ -104,6 +106,8 @@ class NodeMesh:
         self.mode = mode
         self.world = world = build_world(scenario, setting, seed, mode)
         self.recorder = world.recorder
+        self.sky_operator = _sky_operator_of(world, scenario, setting)
+        """The publisher of versions of the sky, or None if the scenario has none."""
         has_history = scenario.liveness is not None and mode in WHOLE_MODES
         self.history = HistoryLog(lambda: world.now, is_enabled=has_history)
         """The requests of clients and their answers, if the scenario has a `liveness` table."""
@@ -127,6 +131,7 @@ class NodeMesh:
             Serve: self._serve,
             Publish: self._store_and_request,
             Standing: self._store_and_request,
+            **({PublishSky: self._publish_sky} if self.sky_operator else {}),
             Start: lambda action: self.world.start(*as_names(action.nodes)),
             Kill: self._kill,
             Restart: lambda action: self._each(action.nodes, self._restart),
@@ -158,7 +163,7 @@ class NodeMesh:
         if perform is None:
             word = type(action).__struct_config__.tag
             message = f"the heap driver cannot {word!r}"
-            if isinstance(action, ApplicationAction):
+            if isinstance(action, ApplicationAction | PublishSky):
                 message += f' unless the script spells the word out, as in do("{word}", **keys)'
             raise InputError("unsupported-action", message)
         if not isinstance(action, TRAFFIC):
@@ -272,6 +277,16 @@ class NodeMesh:
         world.inject(host, event)
         return action.name
 
+    def _publish_sky(self, action: PublishSky) -> None:
+        world = self.world
+        assert self.sky_operator is not None
+        plan = world.plan
+        self.sky_operator.publish(action)
+        if world.plan is not plan:
+            self.names = self.sky_operator.setting.names
+            self._census = _census_of(world, self.sky_operator.setting, self.mode)
+            world.changed_hosts.update(range(len(world.hosts)))
+
     def _power_counters(self) -> dict[str, float]:
         running = (host.node for host in self.world.hosts_by_index if host.node)
         return power_counters(self.world.power.totals(running, self.now))
@@ -304,6 +319,8 @@ class NodeMesh:
         self._out.clear()
         self.world.recover()
         self._operator.recover()
+        if self.sky_operator:
+            self.sky_operator.recover()
         if self.users:
             self.users.recovered_at = self.now
 
@@ -331,6 +348,14 @@ class NodeMesh:
 
     def _name(self, index: int) -> str:
         return self.world.hosts_by_index[index].name
+
+
+def _sky_operator_of(world: World, scenario: Scenario, setting: Topology) -> SkyOperator | None:
+    if setting.true_sky is None:
+        return None
+    operator = SkyOperator(world, scenario, setting, partial(_add_hosts, world, scenario))
+    operator.attach()
+    return operator
 
 
 def _has_applications(scenario: Scenario, setting: Topology) -> bool:
@@ -430,22 +455,18 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
         truth=setting.truth,
         clock_errors_ns=setting.clock_errors_ns,
     )
-    flying = WorkPolicy(node.slots, craft=craft_of(scenario, setting.folder))
     known = setting.selectable
     asleep = set(select_nodes(known, node.asleep, "node.asleep")) if node.asleep else set()
     if setting.is_lazy and _has_applications(scenario, setting):
         raise ScenarioError(f"streams and served models need {ALL_WHOLE}", "node.whole")
     if setting.is_lazy:
+        flying = WorkPolicy(node.slots, craft=craft_of(scenario, setting.folder))
         span = scenario.start, scenario.end + PLAN_MARGIN_NS
         lazy = LazyWorld(seed, span, options, (flying, WorkPolicy(node.ground_slots)), node.speed)
         lazy.kill_sites(sorted(map(lazy.lattice.index_of, asleep)))
         return lazy
     world = _world_type(scenario, setting, mode)(seed, setting.plan, scenario.start, options)
-    for name, kind in zip(setting.names, setting.kinds, strict=True):
-        work = flying if kind == "satellite" else WorkPolicy(node.ground_slots)
-        if setting.lattice is not None:
-            work = work_at(setting.lattice, name, work)
-        world.add(name, name if setting.is_site(name) else "", work, node.speed)
+    _add_hosts(world, scenario, setting)
     world.start(*(name for name in setting.names if name not in asleep))
     if world.checker:
         for name in sorted(asleep):  # To other nodes, these are as dead as crashed ones.
@@ -456,6 +477,18 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
         steps = ((step.at, step.action) for step in schedule_of(scenario, setting, seed))
         world.foresee([(at, each) for at, each in steps if isinstance(each, TRAFFIC)], scenario.end)
     return world
+
+
+def _add_hosts(world: World, scenario: Scenario, setting: Topology) -> None:
+    """Add a host for each node of a topology that the world does not have yet."""
+    node = scenario.node
+    flying = WorkPolicy(node.slots, craft=craft_of(scenario, setting.folder))
+    for name, kind in zip(setting.names, setting.kinds, strict=True):
+        work = flying if kind == "satellite" else WorkPolicy(node.ground_slots)
+        if setting.lattice is not None:
+            work = work_at(setting.lattice, name, work)
+        if name not in world.hosts:
+            world.add(name, name if setting.is_site(name) else "", work, node.speed)
 
 
 def _world_type(scenario: Scenario, setting: Topology, mode: Mode) -> type[World]:

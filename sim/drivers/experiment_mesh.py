@@ -15,6 +15,7 @@ import numpy as np
 
 from meshd.base.names import did_you_mean
 from meshd.network.letters.quotas import LANE_BYTES_MAX
+from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky import parse_duration
 from meshd.orbits.sky.regions import RADIUS_KM
 from protocols.bounds import LETTER_BYTES_MAX
@@ -70,16 +71,25 @@ class ExperimentMesh:
         """The ids of the letters that carry each transfer."""
         self.seed = runner.mesh.seed
         """The random seed of this run."""
-        self.names = runner.setting.names
-        """Names of all nodes of the mesh, or only of its stations with `whole = "reached"`."""
         self.parameters = dict(runner.scenario.parameters or {})
         """The scenario's `parameters`, by name. One that is written as 4 is an `int`."""
-        self.stations = runner.setting.stations
-        """Names of the ground stations, or of all nodes if the mesh has no ground station."""
-        self.plan = runner.setting.plan
-        """The contact plan; None with `whole = "reached"`, or if only cables join the nodes."""
         self.duration_s = runner.scenario.duration_ns / SECOND
         """The length of the scenario, in seconds."""
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """Names of all nodes of the mesh, or only of its stations with `whole = "reached"`."""
+        return self._runner.setting.names
+
+    @property
+    def stations(self) -> tuple[str, ...]:
+        """Names of the ground stations, or of all nodes if the mesh has no ground station."""
+        return self._runner.setting.stations
+
+    @property
+    def plan(self) -> ContactPlan | None:
+        """The contact plan; None with `whole = "reached"`, or if only cables join the nodes."""
+        return self._runner.setting.plan
 
     @property
     def now(self) -> Instant:
@@ -398,6 +408,21 @@ class ExperimentMesh:
         """
         keys = {"name": name, "size_bytes": size_bytes, "urgent": urgent}
         return bool(await self.do("publish", source=node, **keys))
+
+    async def publish_sky(self, node: str, *files: str, **keys: Any) -> None:
+        """Publish a version of the sky, as `meshd elements --publish` does.
+
+        The sites that it adds are in `names` at once. Their nodes start when it takes effect.
+
+        Args:
+            node: Name of the node that publishes.
+            files: Files of orbital elements or ephemerides, next to the scenario.
+            keys: Other keys of the action `publish-sky`, such as `effective` or `complete`.
+
+        Raises:
+            ScenarioError: If `meshd elements` would refuse the request, or the mesh has no orbits.
+        """
+        await self.do("publish-sky", source=node, files=files, **keys)
 
     async def standing(
         self, source: str, pattern: str, on: str | Sequence[str] = "", **spec: Any

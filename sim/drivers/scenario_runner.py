@@ -27,6 +27,7 @@ from sim.scenario.actions import (
     NodeSelector,
     Ping,
     Publish,
+    PublishSky,
     Restart,
     Send,
     Standing,
@@ -170,6 +171,8 @@ class ScenarioRunner:
             if origin != action.source:
                 raise ScenarioError(f"two standing jobs are called {action.name!r}: set `name`")
         name = await self.mesh.act(action) if getattr(action, "nodes", True) else ""
+        if isinstance(action, PublishSky):
+            self._follow_sky()
         if isinstance(action, Send | Ping):
             sent = self.mesh.recorder.sent[PacketId(name)]
             self.bounds.watch(sent, parse_duration(action.lifetime))
@@ -179,6 +182,15 @@ class ScenarioRunner:
             what = str(type(action).__struct_config__.tag)
             self.timeline.append(TimelineEvent(self.mesh.now, what, as_names(nodes)))
         return name
+
+    def _follow_sky(self) -> None:
+        """Take over the nodes, the contacts and the warnings that a script's version has added."""
+        assert isinstance(self.mesh, NodeMesh) and self.mesh.sky_operator is not None
+        setting = self.mesh.sky_operator.setting
+        for warning in setting.warnings[len(self.setting.warnings) :]:
+            self.warn(warning)
+        self.setting = setting
+        self.bounds.plan = setting.plan
 
     def warn(self, message: str, subject: str = "") -> None:
         """Add a warning to the outcome, unless it has this one or one about the same subject."""

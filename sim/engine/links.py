@@ -12,7 +12,7 @@ same delay, and has the same rate of false positives under frame loss.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import log, log1p
 
 import protocols
@@ -149,6 +149,19 @@ class LinkLayer:
     def _on_unforeseen_end(self, host: Host, link: Link) -> None:
         if link.id in host.links:
             self._down_at(host, link, "silent", self._silence_noticed_at(host, link))
+
+    def contacts_changed(self) -> None:
+        """End the open links earlier whose contacts the medium has just shortened."""
+        now = self._simulator.now
+        links = {
+            link.id: link for host in self._simulator.hosts_by_index for link in host.links.values()
+        }
+        for link in links.values():
+            finish = self._medium.contact_end(*link.ends, now)
+            if finish is not None and link.channel.open_at(finish):
+                link.channel = replace(link.channel, finish=finish)
+                for host in self.hosts_at(link):
+                    self._simulator.schedule(finish, self._on_unforeseen_end, (host, link))
 
     def _passes(self, dial: DialAttempt) -> bool:
         connected = self._medium.is_connected(dial.host.index, dial.other.index)

@@ -73,6 +73,8 @@ class Medium:
         self._plan = truth or plan
         self._believed = plan if truth is not None else None
         """The nodes' plan, if links follow another one."""
+        self.beliefs: dict[int, ContactPlan] = {}
+        """The plan of each host that has one of its own, whose sites may have other indices."""
         self._loss = loss
         self._resends = resends
         """Whether links retransmit lost frames themselves, which turns a loss into a delay."""
@@ -93,6 +95,14 @@ class Medium:
     def set_site(self, end: int, site: int) -> None:
         """Place a host at a site (satellite or ground station) of the contact plan."""
         self._sites[end] = site
+
+    def set_plan(self, plan: ContactPlan) -> None:
+        """Follow other contacts from now on, between sites that include the present ones."""
+        assert self._plan is not None
+        names = self._plan.names
+        self._sites = {end: plan.index_of(names[site]) for end, site in self._sites.items()}
+        self._plan = plan
+        self._believed = None
 
     def add_cable(
         self, a: int, b: int, delay_ns: Duration, rates_bps: tuple[float, float] = CABLE_RATES_BPS
@@ -127,17 +137,18 @@ class Medium:
         if plan is not None and site_a is not None and site_b is not None:
             contact = plan.open_contact(site_a, site_b, at)
             if contact is not None:
-                return self._as_expected(_channel_of(plan, site_a, contact), site_a, site_b, at)
+                channel = _channel_of(plan, site_a, contact)
+                if (own := self.beliefs.get(a)) is None:
+                    return _as_expected(channel, self._believed, site_a, site_b, at)
+                site, peer = (own.site_of(plan.names[each]) for each in (site_a, site_b))
+                return _as_expected(channel, own, site, peer, at)
         return self._cables.get((a, b))
 
-    def _as_expected(self, channel: LinkChannel, site: int, peer: int, at: Instant) -> LinkChannel:
-        """Return a true channel with the end that the nodes' plan gives a link that opens `at`."""
-        if self._believed is None:
-            return channel
-        for contact in self._believed.contacts_between(site, peer).ending_after(at):
-            finish = _channel_of(self._believed, site, contact).finish
-            return replace(channel, expected_finish=finish)
-        return replace(channel, expected_finish=at)
+    def contact_end(self, a: int, b: int, at: Instant) -> Instant | None:
+        """Return the end of the contact that two hosts have at an instant, or None without one."""
+        assert self._plan is not None
+        contact = self._plan.open_contact(self._sites[a], self._sites[b], at)
+        return contact and _channel_of(self._plan, self._sites[a], contact).finish
 
     def transmit(self, link: Link, side: int, size: int, now: Instant) -> Transmission | DropReason:
         """Transmit a frame of `size` bytes from one side of a link, after all earlier frames.
@@ -222,6 +233,18 @@ class Medium:
         if sample >= self._loss:
             return 0
         return max(1, int(log(max(sample, _SAMPLE_MIN), self._loss))) if self._resends else 1
+
+
+def _as_expected(
+    channel: LinkChannel, plan: ContactPlan | None, site: int | None, peer: int | None, at: Instant
+) -> LinkChannel:
+    """Return a true channel with the end that the dialler's plan gives a link that opens `at`."""
+    if plan is None:
+        return channel
+    if site is not None and peer is not None:
+        for contact in plan.contacts_between(site, peer).ending_after(at):
+            return replace(channel, expected_finish=_channel_of(plan, site, contact).finish)
+    return replace(channel, expected_finish=at)
 
 
 def _channel_of(plan: ContactPlan, site: int, contact: Contact) -> LinkChannel:

@@ -36,6 +36,7 @@ from meshd.core import (
 from meshd.core.commits import split_commit
 from meshd.network.blobs.disk_effects import DISK_EFFECTS, DiskEffect, perform_disk_effects
 from meshd.orbits.contacts.plan import ContactPlan
+from meshd.orbits.sky.versions import SkyVersion
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId, PacketId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.event_queue import CalendarQueue, Callback, EventQueue
@@ -145,6 +146,12 @@ class Simulator(ABC):
         """The names of the hosts that are permanently lost, and never start again."""
         self.revoked: set[str] = set()
         """The names of the hosts whose certificates have been revoked."""
+        self.absent: set[str] = set()
+        """The names of the hosts whose sites the true sky does not have yet, or not any more."""
+        self.sky_versions: list[SkyVersion] = []
+        """The versions of the true sky that have been published, with node names as authors."""
+        self.recovered_at = start
+        """The time at which all faults were last ended."""
         self.on_request: Callable[[Host, Event], None] | None = None
         """An observer of each injected event, which is called even if the node is down."""
         self.disk_faults: list[DiskLoss] = []
@@ -155,7 +162,11 @@ class Simulator(ABC):
         self.trace = self.trace_type(trace_lines_max)
         self.events = 0
         self._commit_ns = commit_ns
-        self.handlers: dict[type, EffectHandler] = {
+        self.handlers = self._own_handlers()
+
+    def _own_handlers(self) -> dict[type, EffectHandler]:
+        """Return the handlers of the effects that need neither links nor workers."""
+        return {
             **dict.fromkeys(DISK_EFFECTS, self._access_disk),
             ReportJob: self._record,
             Note: self._record,

@@ -31,6 +31,7 @@ from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
 from sim.fuzz.overload import with_overload, with_thin_links
 from sim.fuzz.pass_errors import draw_truth
 from sim.fuzz.passes import PassScenario
+from sim.fuzz.sky_updates import SkyUpdateScenario
 from sim.fuzz.topologies import (
     LASTING_UNTIL,
     RandomTopology,
@@ -52,6 +53,9 @@ LATTICE_SHARE = 1 / 16
 
 PASSES_SHARE = 1 / 16
 """Probability that a seed is a fleet without lasers, with gaps of hours (passes.py)."""
+
+VERSIONS_SHARE = 1 / 3
+"""Probability that such a fleet has orbits, and a sky that changes (sky_updates.py)."""
 
 FLEET_TRUTH_SHARE = 3 / 4
 """Probability that the passes or clocks of such a fleet differ from its plan."""
@@ -89,7 +93,10 @@ def generate_scenario(seed: int) -> GeneratedScenario:
     rng = random_stream(seed, "passes")
     errors = random_stream(seed, "truth")
     if rng.random() < PASSES_SHARE:
-        fleet = PassScenario(rng, errors if errors.random() < FLEET_TRUTH_SHARE else None)
+        own_errors = errors if errors.random() < FLEET_TRUTH_SHARE else None
+        fleet: PassScenario | SkyUpdateScenario = PassScenario(rng, own_errors)
+        if _has_versions(seed):
+            fleet = SkyUpdateScenario(random_stream(seed, "sky updates"), own_errors)
         return GeneratedScenario(seed, fleet.draw(f"swarm-{seed}"), "passes", fleet.faults)
     mesh = _generate_mesh_scenario(seed)
     if errors.random() >= MESH_TRUTH_SHARE or mesh.shape == "lattice":
@@ -100,7 +107,13 @@ def generate_scenario(seed: int) -> GeneratedScenario:
 
 
 def select_seeds(
-    first: int, count: int, *, passes: bool = False, truth: bool = False, overload: bool = False
+    first: int,
+    count: int,
+    *,
+    passes: bool = False,
+    truth: bool = False,
+    overload: bool = False,
+    versions: bool = False,
 ) -> list[int]:
     """Return `count` seeds from `first` on, skipping those whose scenarios lack what is asked for.
 
@@ -108,15 +121,19 @@ def select_seeds(
         passes: Whether the scenario must be a fleet with gaps of hours.
         truth: Whether it must have a `[truth]`.
         overload: Whether it must have slow links and flows that overload them.
+        versions: Whether it must be a fleet whose sky changes.
 
     Raises:
-        InputError: "bad-options" if both `passes` and `overload` are asked for.
+        InputError: "bad-options" if both a fleet and `overload` are asked for.
     """
-    if passes and overload:
-        raise InputError("bad-options", "no fleet is overloaded: give --passes or --overload")
+    if (passes or versions) and overload:
+        option = "--passes" if passes else "--versions"
+        raise InputError("bad-options", f"no fleet is overloaded: give {option} or --overload")
 
     def is_wanted(seed: int) -> bool:
         is_fleet = random_stream(seed, "passes").random() < PASSES_SHARE
+        if versions and not (is_fleet and _has_versions(seed)):
+            return False
         share = FLEET_TRUTH_SHARE if is_fleet else 0 if _is_lattice(seed) else MESH_TRUTH_SHARE
         has_truth = random_stream(seed, "truth").random() < share
         is_loaded = not is_fleet and random_stream(seed, "overload").random() < OVERLOAD_SHARE
@@ -236,6 +253,10 @@ def _mesh(seed: int, rng: Random, lasts_s: int) -> RandomTopology:
     if sky.random() < 1 / 8:
         return generate_sky_topology(sky, FAULTS_END_S, lasts_s)
     return generate_topology(rng, lasts_s + 600)
+
+
+def _has_versions(seed: int) -> bool:
+    return random_stream(seed, "sky versions").random() < VERSIONS_SHARE
 
 
 def _is_lattice(seed: int) -> bool:

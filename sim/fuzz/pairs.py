@@ -9,7 +9,16 @@ from sim.faults.registry import ANNOUNCED_OUTAGE, CREDENTIAL_LIES, FAULTS, IDENT
 from sim.fuzz.lasting import LASTING_FAULTS
 from sim.fuzz.overload import OVERLOAD, THIN_LINK
 from sim.fuzz.pass_errors import ERRORS
-from sim.scenario.actions import Action, Bootstrap, OpenStream, Serve, ServeModel, StopModel, Submit
+from sim.scenario.actions import (
+    Action,
+    Bootstrap,
+    OpenStream,
+    PublishSky,
+    Serve,
+    ServeModel,
+    StopModel,
+    Submit,
+)
 from sim.scenario.schema import Scenario
 
 FAULT_KINDS = (
@@ -42,6 +51,7 @@ CONFIGURED: dict[str, Callable[[Scenario], object]] = {
     "operators": lambda scenario: scenario.node.operators,
     "power": lambda scenario: scenario.node.craft != "none",
     "bootstrap": _has_action(Bootstrap),
+    "versions of the sky": _has_action(PublishSky),
     "packets": lambda scenario: scenario.packets,
     "durable packets": lambda scenario: any(flow.durable for flow in scenario.packets),
     "letters": lambda scenario: scenario.letters,

@@ -14,8 +14,9 @@ from meshd.orbits.sky import parse_duration
 from protocols.errors import MeshError
 from protocols.types import SECOND
 from sim.fuzz.seed_run import run_scenario
-from sim.scenario.actions import Destroy, Revoke, Start
+from sim.scenario.actions import Destroy, PublishSky, Revoke, Start
 from sim.scenario.files import check_scenario
+from sim.scenario.input_files import named_files
 from sim.scenario.node_selection import as_names
 from sim.scenario.schema import LetterFlow, PacketFlow, Scenario, Truth
 
@@ -60,7 +61,7 @@ class Shrinker:
             for field in FLOWS:
                 self._fewer_of_each(field)
             self._shorter()
-        return self.scenario
+        return _without_unused_files(self.scenario)
 
     def fails(self, scenario: Scenario) -> bool:
         """Run a candidate scenario, and return whether it violates the same invariant.
@@ -194,6 +195,13 @@ def without_member(scenario: Scenario, name: str) -> Scenario:
     )
 
 
+def _without_unused_files(scenario: Scenario) -> Scenario:
+    """Return the scenario without the inline files of the versions that it no longer has."""
+    used = {scenario.catalog, *named_files(scenario)}
+    files = tuple(each for each in scenario.inline_files or () if each[0] in used)
+    return _with(scenario, inline_files=files or UNSET)
+
+
 def _without_rates(scenario: Scenario, pairs: list[tuple[str, str]]) -> Scenario:
     """Return the scenario with the default rates on the links between these pairs of members."""
     ends = set(map(frozenset, pairs))
@@ -257,6 +265,8 @@ def _shorter_ones(scenario: Scenario) -> Iterator[Scenario]:
     """
     liveness = scenario.liveness
     last = max((parse_duration(a.at) for a in scenario.timeline), default=0)
+    versions = (each for each in scenario.timeline if isinstance(each, PublishSky))
+    last = max([last, *(parse_duration(each.effective or "0s") for each in versions)])
     for items in (scenario.packets, scenario.letters, scenario.jobs):
         last = max([last, *(parse_duration(item.at) for item in items)])
     for spare_s in (0, 5, 20):

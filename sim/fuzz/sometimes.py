@@ -37,6 +37,8 @@ SOMETIMES = (
     "a node was doubted and cleared",
     "a satellite missed a pass",
     "a live satellite missed a pass",
+    # the sky
+    "a version of the sky arrived after its time",
     # jobs
     "a shard was held across a long gap",
     "a second copy began while the first went on",

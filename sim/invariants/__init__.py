@@ -33,6 +33,7 @@ from sim.invariants.records import RecordAuthorization, RecordMonotonicity
 from sim.invariants.replication import ReplicationSafety
 from sim.invariants.revoked_jobs import RevokedJobs
 from sim.invariants.services import ServiceContinuity
+from sim.invariants.sky import SkyAgreement
 from sim.invariants.standing import StandingResults
 
 INVARIANTS: tuple[type[Invariant], ...] = (
@@ -47,6 +48,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     OutagePlanning,
     QuietGaps,
     PassLinks,
+    SkyAgreement,
     LeaseSafety,
     EndingJobs,
     ChildResults,

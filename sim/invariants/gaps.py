@@ -10,6 +10,7 @@ from meshd.core import (
     LinkUp,
     Note,
     PayloadLost,
+    PlanLoaded,
     ReportJob,
     Started,
     TimerFired,
@@ -99,9 +100,9 @@ class QuietGaps(Invariant):
         node = host.running
         event = step.event
         local_time = step.local_time
-        if type(event) is Started:
+        if type(event) in (Started, PlanLoaded):
             self._hosts[host.id] = host
-            self._passes.on_started(host, local_time)
+            self._passes.on_setup(host, event, local_time)
         if len(self._hosts) > HOSTS_MAX or node.router.plan_end is None:
             return
         if self._fault_at is None and self._shows_fault(host, node, step):

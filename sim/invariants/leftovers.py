@@ -42,7 +42,8 @@ class Leftovers:
         self._simulator = simulator
         self._reached = reached
         self._without_majority = without_majority
-        self._gone = {simulator.hosts[name].id for name in simulator.destroyed | simulator.revoked}
+        gone = simulator.destroyed | simulator.revoked | simulator.absent
+        self._gone = {simulator.hosts[name].id for name in gone}
 
     def check(self, host: Host) -> None:
         node = host.running
@@ -120,6 +121,7 @@ class Leftovers:
         wanted.update(file.cid for file in node.files.view())
         wanted.update(cid for job in node.standing.jobs.values() for cid in job.pins)
         wanted.update(cid for duty in node.standing_member.view() for cid in duty.pins)
+        wanted.update({each.listed.cid for each in node.sky.held()})
         for service in node.services.view():
             wanted.update(() if service.row.stopped else service.row.spec.cids)
         for cid, count in sorted(node.blobs.pins.counts.items()):

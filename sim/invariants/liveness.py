@@ -28,6 +28,7 @@ from sim.invariants.bounds import check_running_sums
 from sim.invariants.invariant import require
 from sim.invariants.leftovers import Leftovers
 from sim.invariants.packets import count_packets
+from sim.invariants.sky import check_versions_spread
 from sim.invariants.survival import JobSurvival
 from sim.invariants.waivers import Waiver, waive
 from sim.outcomes.outcome import LetterOutcome
@@ -62,6 +63,7 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder, reached: Cou
         is_down = host.node is None and host.incarnation > 0 and not host.is_dormant
         is_lost = host.name in simulator.destroyed
         require(not is_down or is_lost, "every crashed node has restarted", host.name)
+    check_versions_spread(simulator, living_hosts(simulator))
     if any(host.config.lattice for host in living_hosts(simulator)):
         _neighbourhoods(simulator, _links(simulator, living_hosts(simulator)), reached)
     else:
@@ -91,9 +93,10 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder, reached: Cou
 
 
 def living_hosts(simulator: Simulator) -> list[Host]:
-    """Return the hosts that run a node and whose certificates have not been revoked."""
+    """Return the hosts that run a node, except those that are revoked or retired."""
     running = (host for host in simulator.hosts.values() if host.node is not None)
-    return [host for host in running if host.name not in simulator.revoked]
+    excluded = simulator.revoked | simulator.absent
+    return [host for host in running if host.name not in excluded]
 
 
 # --- links, members, routes -------------------------------------------------------------------
@@ -381,8 +384,8 @@ def _delivered(
     """Check that a letter which its sender stored has arrived, and is known to its receiver."""
     sender = simulator.host(letter.source)
     receiver = simulator.host(letter.destination)
-    if not simulator.revoked.isdisjoint((sender.name, receiver.name)):
-        return  # The mesh has been told to carry nothing for a revoked node.
+    if not (simulator.revoked | simulator.absent).isdisjoint((sender.name, receiver.name)):
+        return  # The mesh has been told to carry nothing for a revoked or retired node.
     there = receiver.node is not None and receiver.node.letters.mailbox.knows(sender.id, name)
     # The state stays "sending" if the sender crashed between deleting the row and reporting.
     reported = letter.state in ("ok", "sending")

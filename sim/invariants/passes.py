@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from itertools import zip_longest
 from typing import NamedTuple
 
-from meshd.core import TimerFired
+from meshd.core import Event, PlanLoaded, TimerFired
 from meshd.network.forwarding.passes import EVIDENCE_NS
+from meshd.orbits.contacts.plan import ContactPlan
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols.forward import Packet
 from protocols.types import SECOND, Duration, Instant, NodeId
@@ -80,10 +82,18 @@ class PassLog:
         self._since: dict[NodeId, dict[NodeId, Instant]] = {}
         self._heard: dict[tuple[NodeId, NodeId], list[tuple[Instant, Instant]]] = {}
         self._starts: dict[NodeId, list[Instant]] = {}
+        self._plans: dict[NodeId, list[tuple[Instant, ContactPlan]]] = {}
+        """The different plans that each node has had, each with the time at which it got it."""
 
-    def on_started(self, host: Host, now: Instant) -> None:
-        self._since[host.id] = {}
-        self._starts.setdefault(host.id, []).append(now)
+    def on_setup(self, host: Host, event: Event, now: Instant) -> None:
+        """Record that a node has started, or has been given a plan."""
+        if isinstance(event, PlanLoaded):
+            plans = self._plans.setdefault(host.id, [])
+            if not plans or plans[-1][1] is not event.plan:
+                plans.append((now, event.plan))
+        else:
+            self._since[host.id] = {}
+            self._starts.setdefault(host.id, []).append(now)
 
     def on_links_changed(self, host: Host, now: Instant) -> None:
         since = self._since[host.id]
@@ -96,15 +106,29 @@ class PassLog:
     def missed(self, hosts: Mapping[NodeId, Host]) -> Iterator[MissedPass]:
         """Yield the missed passes of the whole plan, which include those still to come."""
         witness = next(host for host in hosts.values() if host.node is not None)
+        is_shared = len({plan for own in self._plans.values() for _, plan in own}) <= 1
         for listener in hosts:
             for peer in hosts:
                 streak = 0
-                for begin, finish in _predicted(witness, peer, listener):
+                passes = (
+                    _predicted(witness, peer, listener)
+                    if is_shared
+                    else self._expected(hosts[listener], hosts[peer])
+                )
+                for begin, finish in passes:
                     if self._was_heard(listener, peer, begin, finish):
                         streak = 0
                     else:
                         streak += finish - begin >= EVIDENCE_NS
                         yield MissedPass(listener, peer, begin, finish, streak)
+
+    def _expected(self, listener: Host, peer: Host) -> Iterator[tuple[Instant, Instant]]:
+        """Yield the passes of a peer, as far as a node had the plan that predicted them."""
+        plans = self._plans.get(listener.id, [])
+        for (since, plan), later in zip_longest(plans, plans[1:]):
+            for begin, finish in predicted_passes(plan, listener.config.site, peer.config.site):
+                if since < finish and (later is None or begin < later[0]):
+                    yield max(begin, since), min(finish, later[0]) if later else finish
 
     def _was_heard(self, listener: NodeId, peer: NodeId, begin: Instant, finish: Instant) -> bool:
         """Return whether a link worked in a pass's window, and no restart made a node forget it."""
@@ -138,16 +162,25 @@ def _is_near_pass(host: Host, peer: NodeId, now: Instant, slack_ns: Duration) ->
 def _predicted(
     host: Host, peer: NodeId, node: NodeId | None = None
 ) -> list[tuple[Instant, Instant]]:
-    """Return the start and end of each pass in a host's plan between a peer and a node, or itself.
+    """Return the start and end of each pass in a host's plan between a peer and a node.
 
-    Contacts that follow each other without a gap, at different rates, are one pass.
+    By default that node is the host's own.
     """
     router = host.running.router
     a = router.directory.site(node or host.id)
     b = router.directory.site(peer)
+    return _passes(router.plan, a, b) if router.plan else []
+
+
+def predicted_passes(plan: ContactPlan, site: str, peer: str) -> list[tuple[Instant, Instant]]:
+    """Return the start and end of each pass between two named sites, which a plan may lack."""
+    return _passes(plan, plan.site_of(site), plan.site_of(peer))
+
+
+def _passes(plan: ContactPlan, a: int | None, b: int | None) -> list[tuple[Instant, Instant]]:
+    """List two sites' passes. Contacts that follow each other without a gap are one pass."""
     passes: list[tuple[Instant, Instant]] = []
-    if router.plan is not None and a is not None and b is not None:
-        for contact in router.plan.contacts_between(a, b):
-            goes_on = passes and passes[-1][1] == contact.begin
-            passes.append((passes.pop()[0] if goes_on else contact.begin, contact.finish))
+    for contact in () if a is None or b is None else plan.contacts_between(a, b):
+        goes_on = passes and passes[-1][1] == contact.begin
+        passes.append((passes.pop()[0] if goes_on else contact.begin, contact.finish))
     return passes

@@ -38,7 +38,8 @@ class JobSurvival:
         self._simulator = simulator
         self._recorder = recorder
         self._reached = reached
-        self._gone = {simulator.hosts[name].id for name in simulator.destroyed | simulator.revoked}
+        gone = simulator.destroyed | simulator.revoked | simulator.absent
+        self._gone = {simulator.hosts[name].id for name in gone}
         self._remaining = [host for host in simulator.hosts.values() if host.id not in self._gone]
 
     def jobs_without_majority(self) -> set[JobId]:

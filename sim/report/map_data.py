@@ -74,10 +74,10 @@ def map_data_of(topology: Topology, at: Instant, outcome: Outcome | None = None)
         pairs = ((plan.names[a], plan.names[b]) for a, b in plan.open_at(at))
         links += [(index[a], index[b]) for a, b in pairs if a in index and b in index]
     positions: dict[str, tuple[float, float, float]] = {}
-    if topology.sky is not None:
+    if (sky := topology.sky_at(at)) is not None:
         instants = np.array([at], dtype=np.int64)
-        fixed = to_fixed(topology.sky.states_at(instants)[0], instants)[0]
-        for name, position in zip(topology.sky.names, fixed, strict=True):
+        fixed = to_fixed(sky.states_at(instants)[0], instants)[0]
+        for name, position in zip(sky.names, fixed, strict=True):
             if name in index and bool(np.isfinite(position).all()):
                 positions[name] = geodetic(position)
     places = tuple(

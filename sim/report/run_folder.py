@@ -36,6 +36,7 @@ from sim.report.citation import write_citation
 from sim.report.map_data import MapData
 from sim.report.trace_file import TraceFile
 from sim.scenario.files import EXPERIMENTS, ScenarioFile, to_toml
+from sim.scenario.input_files import version_files, with_version_files
 from sim.scenario.overrides import Override
 from sim.scenario.schema import Scenario
 from sim.scenario.script_modules import own_modules
@@ -64,6 +65,9 @@ FUNCTIONS_FOLDER = "functions"
 
 CATALOG_FOLDER = "catalog"
 """Name of the subfolder that holds a copy of a run's satellite catalogue."""
+
+VERSIONS_FOLDER = "versions"
+"""The subfolder of a run's folder with a numbered folder for each file that it has published."""
 
 TRUE_CATALOG_FOLDER = "true-catalog"
 """Name of the subfolder that holds a copy of the catalogue in a run's `[truth]`."""
@@ -161,7 +165,7 @@ def files_of(document: ScenarioFile) -> dict[str, bytes]:
     """
     scenario = document.scenario
     names = filter(None, (scenario.script, scenario.catalog, scenario.true_catalog))
-    paths = {name: document.folder / name for name in names}
+    paths = {name: document.folder / name for name in (*names, *version_files(scenario))}
     try:
         for trace in document.scenario.traces or ():
             paths[trace.file] = path = document.folder / trace.file
@@ -244,9 +248,11 @@ def topology_of(run: SavedRun, run_code: bool = False) -> Topology:
         )
         raise InputError("bad-run", message)
     is_old = result.is_file() and b'"rules":' not in result.read_bytes()
-    if scenario.catalog:
+    if scenario.catalog and scenario.catalog not in dict(scenario.inline_files or ()):
         true_copy = run.path / _copy_of(scenario.true_catalog, scenario)
         scenario = replace(scenario, catalog=str(catalog_of(run))).with_true_catalog(str(true_copy))
+    asked = run.record.asked
+    scenario = with_version_files(scenario, lambda name: str(run.path / _copy_of(name, asked)))
     if scenario.link.rules is None and run.record.versions.get("meshd") == "0.1.0":
         # Release 0.2.0 also calls itself 0.1.0, but its results have the key "rules".
         link = replace(scenario.link, rules=1 if is_old else 2)
@@ -278,7 +284,9 @@ def catalog_of(run: SavedRun) -> Path:
         for copy in (run.path / TRACES_FOLDER / str(index)).glob("*"):
             is_alone = copy.name == Path(trace.file).name
             files[trace.file if is_alone else f"{trace.file}/{copy.name}"] = copy.read_bytes()
-    if (name := scenario.true_catalog) and name != scenario.catalog:
+    named = dict.fromkeys((scenario.true_catalog, *version_files(scenario)))
+    others = [name for name in named if name not in ("", scenario.catalog)]
+    for name in others:
         if not (copy := run.path / _copy_of(name, scenario)).is_file():
             raise InputError("bad-run", f"the catalogue {name} is gone; put the original at {copy}")
         files[name] = copy.read_bytes()
@@ -286,8 +294,8 @@ def catalog_of(run: SavedRun) -> Path:
         if has_files(run.path, run.record, {**files, scenario.catalog: path.read_bytes()}):
             return path
     why = "has changed since" if found else "is gone"
-    if found and name:
-        why = f"or {name} {why}"
+    if found and others:
+        why = f"or {' or '.join(others)} {why}"
     raise InputError(
         "bad-run", f"the catalogue {scenario.catalog} {why}; put the original at {places[0]}"
     )
@@ -411,6 +419,8 @@ def _copy_of(name: str, scenario: Scenario) -> Path:
         return Path(CATALOG_FOLDER, base)
     if name == scenario.true_catalog:
         return Path(TRUE_CATALOG_FOLDER, base)
+    if name in (published := version_files(scenario)):
+        return Path(VERSIONS_FOLDER, str(published.index(name)), base)
     for index, trace in enumerate(scenario.traces or ()):
         if name == trace.file or name.startswith(f"{trace.file}/"):
             return Path(TRACES_FOLDER, str(index), base)
@@ -429,6 +439,8 @@ def _with_copies(scenario: Scenario, files: Mapping[str, bytes]) -> Scenario:
     """
 
     def path(name: str) -> str:
+        if name in dict(scenario.inline_files or ()):
+            return name
         copy = _copy_of(name, scenario)
         is_folder = any(other.startswith(f"{name}/") for other in files)
         return name and str(copy.parent if is_folder else copy)
@@ -441,7 +453,7 @@ def _with_copies(scenario: Scenario, files: Mapping[str, bytes]) -> Scenario:
 
     link = scenario.link
     return replace(
-        scenario.with_true_catalog(path(scenario.true_catalog)),
+        with_version_files(scenario, path).with_true_catalog(path(scenario.true_catalog)),
         script=path(scenario.script),
         catalog=path(scenario.catalog),
         traces=scenario.traces

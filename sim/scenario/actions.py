@@ -283,6 +283,44 @@ class MapCalls(RegionalAction, frozen=True, kw_only=True, tag="map"):
     """Whether the worker with index 0 holds state, and so keeps its slot while it is idle."""
 
 
+class PublishSky(_Action, frozen=True, kw_only=True, tag="publish-sky"):
+    """An action that publishes a version of the sky at the node `from`, as `meshd elements` does.
+
+    The version changes the true sky from its effective time, and each node's plan once the node
+    holds it. If the publishing node is down, the operator tries again every minute.
+    """
+
+    source: str = msgspec.field(name="from")
+    files: str | tuple[str, ...] = ()
+    """Files of orbital elements or ephemerides, next to the scenario."""
+    effective: str = ""
+    """Time after the start at which the version takes effect, a multiple of ten minutes UTC.
+
+    By default it is the first such time that is at least a minute away.
+    """
+    add: bool = False
+    """Whether the satellites of the files that the sky lacks are launched."""
+    complete: bool = False
+    """Whether the files list all satellites, so that those which they lack are retired too."""
+    force: bool = False
+    """Whether to accept older orbits, and to retire any number of satellites."""
+    stations: str | tuple[str, ...] = ()
+    """The stations that open or move, written as in the scenario's `stations`."""
+    close: str | tuple[str, ...] = ()
+    """The names of the stations that close."""
+    bookings: str | tuple[str, ...] = ()
+    """Files of passes that are booked."""
+    cancel_bookings: str | tuple[str, ...] = ()
+    """Files of passes whose bookings are cancelled."""
+    release: str | tuple[str, ...] = ()
+    """The stations that lose their bookings, and may use every pass again."""
+    exceed_authority: bool = False
+    """Whether the version also has the changes for which its author has no authority.
+
+    Honest nodes ignore those changes, and so does the true sky.
+    """
+
+
 class Start(_NodeAction, frozen=True, kw_only=True, tag="start"):
     """An action that starts nodes which the scenario lists in `node.asleep`."""
 
@@ -593,6 +631,7 @@ Action: TypeAlias = (
     | StopModel
     | Infer
     | MapCalls
+    | PublishSky
     | Start
     | Bootstrap
     | Kill
@@ -635,7 +674,7 @@ ACTIONS: dict[str, type[Action]] = {
 
 DURATION_FIELDS = (
     *("lasting", "lifetime", "by", "lag", "delay", "every"),
-    *("warning", "compute", "wait", "strict", "idle"),
+    *("warning", "compute", "wait", "strict", "idle", "effective"),
 )
 """The fields of timeline actions whose values are durations."""
 

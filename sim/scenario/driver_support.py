@@ -25,6 +25,7 @@ from sim.scenario.actions import (
     Mend,
     Outage,
     Partition,
+    PublishSky,
     Recover,
     Restart,
     Restore,
@@ -65,6 +66,7 @@ _HEAP_ONLY: dict[type[Action], str] = {
     Wipe: _DISK,
     Destroy: _DISK,
     **dict.fromkeys((Cancel, Retry, Drain, Undrain, Revoke, Bootstrap), _REQUEST),
+    PublishSky: f"its nodes and links are those of one constellation{_HEAP}",
     Swallow: _LIE,
     Falsify: _LIE,
     Behave: _LIE,
@@ -152,5 +154,7 @@ def _check_programs(scenario: Scenario, driver: str) -> None:
     for key in ("packets", "letters", "script"):
         if getattr(scenario, key):
             raise ScenarioError(f"the emulator driver cannot run {key}: {_NO_DAEMONS}", key)
+    if scenario.bookings:
+        raise ScenarioError("the emulator's paths use every pass: remove the bookings", "bookings")
     if scenario.node.asleep:
         raise ScenarioError("the emulator has no daemons to start: use an outage", "node.asleep")

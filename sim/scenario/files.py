@@ -35,6 +35,7 @@ from sim.scenario.actions import (
     DURATION_FIELDS,
     Action,
     FaultAction,
+    PublishSky,
     RegionalAction,
     Submit,
 )
@@ -354,6 +355,10 @@ def _check_action(action: Action, prefix: str) -> None:
             _parse(parse_duration, text.removeprefix("-") if field == "by" else text, where)
     if isinstance(action, Submit):
         _check_job(action, prefix)
+    if isinstance(action, PublishSky) and not action.files:
+        for key in ("add", "complete", "force"):
+            if getattr(action, key):
+                raise ScenarioError(f"`{key}` applies to orbits: add `files`", prefix + key)
     if not isinstance(action, RegionalAction) or action.over:
         return
     if action.radius_km is not msgspec.UNSET:

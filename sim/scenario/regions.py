@@ -38,7 +38,7 @@ def satellites_over(
     """
     from meshd.queries.region_capacity import positions_of  # Most runs do not need this import.
 
-    sky = topology.sky
+    sky = topology.sky_at(at)
     if sky is None:
         advice = "name the nodes, or use `constellation` or `catalog`"
         raise InputError(

@@ -397,6 +397,10 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Path and polygons of each GeoJSON file of the timeline, filled in on opening the scenario."""
     truth: Truth | UnsetType = UNSET
     """The errors of the predicted passes. Without it, links follow the nodes' contact plan."""
+    bookings: str | tuple[str, ...] | UnsetType = UNSET
+    """Files of the passes that are booked from the start. A station with any uses no others."""
+    inline_files: tuple[tuple[str, str], ...] | UnsetType = UNSET
+    """Name and text of files for `catalog`, `bookings` and `publish-sky`, in place of real ones."""
 
     @property
     def true_catalog(self) -> str:

@@ -12,9 +12,12 @@ from typing import NamedTuple
 
 from meshd.host.adapters.user_files import read_user_text
 from protocols.errors import MeshError
-from sim.scenario.actions import ACTIONS, Action, Publish
+from sim.scenario.actions import ACTIONS, Action, Publish, PublishSky
 from sim.scenario.schema import Scenario
 from sim.scenario.script_modules import own_modules
+
+_METHODS: dict[str, type[Action]] = {"publish": Publish, "publish_sky": PublishSky}
+"""The methods of a script's mesh whose actions must be known before the run."""
 
 
 class ScriptActions(NamedTuple):
@@ -42,7 +45,8 @@ def script_actions(scenario: Scenario, folder: Path) -> ScriptActions:
     if not is_exact:
         words = [*members, *map(_mention, nodes)]
     kinds = {kind for word, kind in ACTIONS.items() if word in words or kind.__name__ in words}
-    return ScriptActions(frozenset(kinds | {Publish} if "publish" in members else kinds), is_exact)
+    kinds.update(kind for method, kind in _METHODS.items() if method in members)
+    return ScriptActions(frozenset(kinds), is_exact)
 
 
 def may_do(scenario: Scenario, folder: Path, *kinds: type[Action]) -> bool:

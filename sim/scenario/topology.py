@@ -19,6 +19,7 @@ from meshd.orbits.contacts import (
     plan_from_contacts,
     policy_with,
 )
+from meshd.orbits.contacts.booking_check import with_bookings
 from meshd.orbits.contacts.link_policy import routing_of
 from meshd.orbits.contacts.starvation import starvation_warnings
 from meshd.orbits.sky import Kind, Sky, parse_duration, sky_from_preset
@@ -29,11 +30,16 @@ from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.own_rule import check_rule
 from protocols.errors import MeshError
 from protocols.types import HOUR, MINUTE, Duration, Instant
+from sim.engine.sky_plans import SkyPlans
+from sim.scenario.actions import PublishSky, ServeModel
 from sim.scenario.errors import ScenarioError, at_key
+from sim.scenario.input_files import read_booking_files, read_documents
 from sim.scenario.lattice_plan import has_lattice, is_lazy, plan_of_lattice
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.own_functions import KEYS, function_rules, placement_of
 from sim.scenario.schema import LinkRules, RosterKind, Scenario, Subset, rates_of
+from sim.scenario.script_actions import may_do
+from sim.scenario.true_sky import TimedRequest, TrueSky
 from sim.scenario.truth import clock_errors, true_plan, with_ground_contacts_of
 
 PLAN_MARGIN_NS = 10 * MINUTE
@@ -93,6 +99,14 @@ class Topology:
     """The time by which each node's clock is ahead of the true time, by node name."""
     cable_rates_bps: Mapping[tuple[str, str], tuple[float, float]] = field(default_factory=dict)
     """The data rates of each cable from its first node and back, by the names of its two nodes."""
+    true_sky: TrueSky | None = None
+    """The versions of the sky, if the scenario may publish any. `names`, `plan` and `sky` then
+    cover all sites that ever exist, and each node plans from the versions that it holds.
+    """
+
+    def sky_at(self, at: Instant) -> Sky | None:
+        """Return the constellation that is in effect at an instant, or None without orbits."""
+        return self.true_sky.at(at) if self.true_sky else self.sky
 
     @property
     def is_lazy(self) -> bool:
@@ -141,7 +155,66 @@ def build_topology(scenario: Scenario, folder: Path) -> Topology:
         message = "[truth] changes a contact plan, and the nodes of a lattice have none"
         raise ScenarioError(f"{message}: choose another isl in [link]", "truth")
     topology = replace(_topology(scenario, folder), placement=placement, folder=folder)
+    if may_do(scenario, folder, PublishSky):
+        return _with_true_sky(topology, scenario)
     return _with_true_catalog(topology, scenario) if scenario.true_catalog else topology
+
+
+def _with_true_sky(topology: Topology, scenario: Scenario) -> Topology:
+    """Apply the versions of the timeline, after checking that the scenario can have any."""
+    requests = [
+        TimedRequest(scenario.start + parse_duration(action.at), action, f"timeline[{index}]")
+        for index, action in enumerate(scenario.timeline)
+        if isinstance(action, PublishSky)
+    ]
+    obstacles = {
+        "members have no sky: use `catalog` or `constellation`": scenario.members,
+        "a lattice has no versions: choose another isl in [link]": topology.lattice,
+        "each version is the truth from its time: remove truth.catalog": scenario.true_catalog,
+        "nodes plan from their versions: remove truth.known": scenario.truth
+        and scenario.truth.known,
+        "simulated models are placed under one sky: remove `serve-model`": may_do(
+            scenario, topology.folder, ServeModel
+        ),
+    }
+    if obstacle := next((text for text, applies in obstacles.items() if applies), ""):
+        where = requests[0].where if requests else "script"
+        raise ScenarioError(f"cannot publish-sky, because {obstacle}", where)
+    assert topology.sky and topology.policy and topology.plan
+    plans = SkyPlans(topology.policy, topology.plan)
+    true_sky = TrueSky(scenario, topology.folder, topology.sky, plans)
+    return with_versions(replace(topology, true_sky=true_sky), requests)
+
+
+def with_versions(topology: Topology, requests: Sequence[TimedRequest]) -> Topology:
+    """Return the topology with more versions of the sky, and without the errors of `[truth]`.
+
+    Raises:
+        ScenarioError: If `meshd elements` would refuse a request.
+    """
+    assert topology.true_sky is not None
+    if not requests:
+        return topology
+    true_sky = replace(topology.true_sky, nodes=topology.names).with_requests(requests)
+    kinds = dict(zip(topology.names, topology.kinds, strict=True)) | true_sky.new_sites
+    with at_key(requests[0].where):
+        plan = true_sky.plan
+    warnings = (
+        f"{each.request.where or 'publish-sky'}: {line}"
+        for each in true_sky.published
+        for line in each.warnings
+    )
+    return replace(
+        topology,
+        names=tuple(kinds),
+        kinds=tuple(kinds.values()),
+        plan=plan,
+        sky=true_sky.union,
+        warnings=tuple(dict.fromkeys((*topology.warnings, *warnings))),
+        truth=None,
+        predicted=None,
+        true_sky=true_sky,
+    )
 
 
 def with_truth(topology: Topology, scenario: Scenario, seed: int) -> Topology:
@@ -189,7 +262,8 @@ def _with_true_catalog(topology: Topology, scenario: Scenario) -> Topology:
         rules = scenario.link.rules or SKY_RULES
         loaded = sky_from_documents(read_sky_documents([path]), sky.stations, rules, select)
         policy = replace(topology.policy, age_margin=False)
-        passes = build_plan(loaded.sky, policy, plan.start, plan.end, lasers=False)
+        later = loaded.sky.with_links(sky.booked, ())
+        passes = build_plan(later, policy, plan.start, plan.end, lasers=False)
     warnings = loaded.during(plan.start, plan.end).warnings(scenario.start)
     if policy.isl != "none":
         warnings.append("it moves only the passes over stations; lasers keep their contacts")
@@ -204,6 +278,8 @@ def _topology(scenario: Scenario, folder: Path) -> Topology:
     if scenario.node.whole == "reached" and not has_lattice(scenario):
         message = 'whole = "reached" needs the link policy lattice: set isl = "lattice" in [link]'
         raise ScenarioError(message, "node.whole")
+    if scenario.bookings and scenario.members:
+        raise ScenarioError("bookings need orbits: list the passes in [[contacts]]", "bookings")
     if scenario.members:
         _check_size(scenario, len(scenario.members))
         return _with_routing(_topology_of_members(scenario), scenario.link, folder)
@@ -232,7 +308,8 @@ def _topology(scenario: Scenario, folder: Path) -> Topology:
     except MeshError as error:
         where = "duration" if error.code == "plan-too-large" else "link"
         raise ScenarioError(error.message, where) from None
-    warnings = tuple(loaded.warnings(scenario.start)) if scenario.catalog else ()
+    has_files = scenario.catalog or scenario.bookings
+    warnings = tuple(loaded.warnings(scenario.start)) if has_files else ()
     warnings += tuple(starvation_warnings(plan, policy, 'ground = "fair" in [link]'))
     own = tuple(kinds[name] for name in names)
     return Topology(
@@ -249,7 +326,13 @@ def _span(scenario: Scenario) -> tuple[Instant, Instant]:
 def sky_and_policy(scenario: Scenario, folder: Path) -> tuple[LoadedSky, LinkPolicy]:
     """Load the constellation of a scenario without `members`, and its link policy."""
     loaded = _sky(scenario, folder).during(*_span(scenario))
-    return loaded, _checked_policy(scenario.link, loaded.sky, folder)
+    policy = _checked_policy(scenario.link, loaded.sky, folder)
+    if not scenario.bookings:
+        return loaded, policy
+    with at_key("bookings"):
+        book = read_booking_files(scenario, folder, scenario.bookings)
+        sky, warnings = with_bookings(loaded.sky, policy, book)
+    return replace(loaded, sky=sky, cautions=(*loaded.cautions, *warnings)), policy
 
 
 def roster_of(scenario: Scenario, nodes: int) -> RosterKind:
@@ -366,11 +449,10 @@ def _sky(scenario: Scenario, folder: Path) -> LoadedSky:
     with at_key("constellation" if scenario.constellation else "catalog"):
         if scenario.constellation:
             return LoadedSky(sky_from_preset(scenario.constellation, stations))
-        if (path := folder / scenario.catalog).is_dir():
-            raise ScenarioError(f"{path} is a folder: pack it as one zip file", "catalog")
         rules = scenario.link.rules or SKY_RULES
         select = partial(_subset, scenario.subset)
-        return sky_from_documents(read_sky_documents([path]), stations, rules, select)
+        documents = read_documents(scenario, folder, [scenario.catalog])
+        return sky_from_documents(documents, stations, rules, select)
 
 
 def _subset(subset: Subset, names: tuple[str, ...]) -> tuple[str, ...]:

@@ -17,7 +17,8 @@ from typing import NamedTuple
 import numpy as np
 
 from meshd.orbits.contacts.plan import ContactColumns, ContactPlan, assemble
-from meshd.orbits.sky import parse_duration
+from meshd.orbits.contacts.trajectory import trajectory_of
+from meshd.orbits.sky import Sky, parse_duration
 from protocols.types import MILLISECOND, Duration, Instant
 from sim.engine.random_streams import random_fraction
 from sim.scenario.node_selection import select_nodes
@@ -80,6 +81,62 @@ def with_ground_contacts_of(plan: ContactPlan, other: ContactPlan) -> ContactPla
     lasers = [row for row in _rows_of(plan) if plan.kinds[row.b] != "ground"]
     ground = (row for row in _rows_of(other) if other.kinds[row.b] == "ground")
     return _plan_with(plan, [*lasers, *(r._replace(a=site[r.a], b=site[r.b]) for r in ground)])
+
+
+def spliced_plan(union: Sky, periods: Sequence[tuple[Instant, Sky, ContactPlan]]) -> ContactPlan:
+    """Return a plan that has the contacts and positions of several skies, one after the other.
+
+    Args:
+        union: A constellation that has the sites of all the skies.
+        periods: The instant from which each sky is in effect, the sky and its plan, in the order
+            of time. The first plan gives the window.
+    """
+    first = periods[0][2]
+    assert first.trajectory is not None
+    index = {name: site for site, name in enumerate(union.names)}
+    knots = first.trajectory.knots()
+    states = union.states_at(knots)
+    ends = [*(since for since, _, _ in periods[1:]), int(knots[-1]) + 1]
+    rows: list[_Row] = []
+    for (since, sky, plan), until in zip(periods, ends, strict=True):
+        sites = [index[name] for name in plan.names]
+        rows += _moved(_rows_of(plan), sites, since, until)
+        if (own := np.flatnonzero((since <= knots) & (knots < until))).size:
+            for whole, part in zip(states, sky.states_at(knots[own]), strict=True):
+                whole[np.ix_(own, np.array(sites))] = part
+    trajectory = trajectory_of(first.trajectory.first, first.trajectory.step_ns, states)
+    header = first.header._replace(
+        sky_digest=union.digest, names=tuple(union.names), kinds=tuple(union.kinds)
+    )
+    none = np.zeros(0, np.int64)
+    empty = ContactColumns(none, none, none, none, np.zeros(0))
+    frame = assemble(header, empty, trajectory, trajectory.light_time_ns)
+    joined = _joined(rows, {since for since, _, _ in periods})
+    return _plan_with(replace(frame, routing=first.routing), joined)
+
+
+def _moved(rows: list[_Row], sites: list[int], since: Instant, until: Instant) -> Iterator[_Row]:
+    """Yield the parts of contacts in a period, with each site's index replaced from `sites`."""
+    for row in rows:
+        span = max(row.begin, since), min(row.finish, until)
+        a = sites[row.a]
+        b = sites[row.b]
+        if span[0] < span[1] and a < b:
+            yield _Row(a, b, *span, row.rate_bps, row.back_bps)
+        elif span[0] < span[1]:
+            yield _Row(b, a, *span, row.back_bps, row.rate_bps)
+
+
+def _joined(rows: list[_Row], splices: set[Instant]) -> list[_Row]:
+    """Join the contacts that go on at the same rate across one of the instants `splices`."""
+    kept: list[_Row] = []
+    for row in sorted(rows):
+        last = kept[-1] if kept and row.begin in splices else None
+        if last and row[:3] == (last.a, last.b, last.finish) and row.rate_bps == last.rate_bps:
+            kept[-1] = last._replace(finish=row.finish)
+        else:
+            kept.append(row)
+    return kept
 
 
 def _passes(rows: Iterable[_Row]) -> Iterator[list[_Row]]:

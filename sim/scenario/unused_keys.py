@@ -195,6 +195,11 @@ RULES = (
         ),
         "[truth] has no error that applies to chosen nodes",
     ),
+    Rule(
+        "publish-sky.exceed_authority",
+        lambda use: not use.scenario.node.operators,
+        "without node.operators, every node may change every site",
+    ),
     Rule("packets.durable", lambda use: use.table.ping, "a ping is never written to disk"),
     Rule("infer.window infer.wait", lambda use: use.table.tokens, "it applies only to frames"),
 )

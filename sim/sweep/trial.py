@@ -32,6 +32,7 @@ from sim.report.run_folder import (
     AS_WRITTEN,
     MODULE_KEY,
     TRUE_CATALOG_FOLDER,
+    VERSIONS_FOLDER,
     FinishedRun,
     RunRecord,
     files_of,
@@ -42,6 +43,7 @@ from sim.scenario.draws import with_drawn_epoch
 from sim.scenario.driver_support import check_supported
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import ScenarioFile
+from sim.scenario.input_files import version_files, with_version_files
 from sim.scenario.modes import mode_of
 from sim.scenario.overrides import Override, with_overrides
 from sim.scenario.schema import Scenario
@@ -142,7 +144,8 @@ def trials_of(
         mode_of(scenario, document.folder, driver)  # reject a bad setting before any run starts
         if driver == "emulator" or scenario.programs:
             _check_programs(changed, driver)
-        names = scenario.script, scenario.catalog, scenario.true_catalog, scenario.traces
+        catalogs = scenario.catalog, scenario.true_catalog, version_files(scenario)
+        names = scenario.script, catalogs, scenario.traces
         if names not in contents:
             contents[names] = files_of(changed)
             if scenario.script and document.text:  # A Python experiment has been loaded already.
@@ -237,10 +240,11 @@ def _unpacked(trial: Trial) -> Iterator[ScenarioFile]:
     if not trial.files:
         yield ScenarioFile(document.path, text, scenario)
         return
+    published = version_files(scenario)
     with tempfile.TemporaryDirectory(prefix="meshsim-") as folder:
         for name, data in trial.files.items():
-            if name == scenario.true_catalog != scenario.catalog:
-                continue  # Its file name may be that of the other catalogue.
+            if name != scenario.catalog and name in (scenario.true_catalog, *published):
+                continue  # Its file name may be that of another catalogue.
             is_module = name.startswith(MODULE_KEY)
             path = Path(folder, name.removeprefix(MODULE_KEY) if is_module else Path(name).name)
             path.parent.mkdir(parents=True, exist_ok=True)
@@ -250,6 +254,12 @@ def _unpacked(trial: Trial) -> Iterator[ScenarioFile]:
             path.parent.mkdir()
             path.write_bytes(trial.files[name])
             scenario = scenario.with_true_catalog(str(path))
+        copies = {}
+        for number, name in enumerate(each for each in published if each in trial.files):
+            copies[name] = path = Path(folder, VERSIONS_FOLDER, str(number), Path(name).name)
+            path.parent.mkdir(parents=True)
+            path.write_bytes(trial.files[name])
+        scenario = with_version_files(scenario, lambda name: str(copies.get(name, name)))
         if scenario.script:
             _link_data((document.folder / scenario.script).absolute().parent, Path(folder))
         names = {"script": Path(scenario.script).name, "catalog": Path(scenario.catalog).name}

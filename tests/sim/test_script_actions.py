@@ -51,6 +51,7 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
     "serve": [{"do": "serve", "from": "a", "every": "1s"}],
     "standing": [STANDING],
     "publish": [STANDING, {"do": "publish", "from": "b", "name": "x"}],
+    "publish-sky": [{"do": "publish-sky", "from": "London", "stations": "Paris"}],
     "serve-model": [MODEL],
     "infer": [MODEL, {"do": "infer", "from": "c", "count": 3}],
     "stop-model": [MODEL, {"do": "stop-model"}],
@@ -95,6 +96,10 @@ def test_a_call_gives_the_same_outcome_as_an_entry(tmp_path: Path, word: str):
     keys = LINE | {"node": NODE_RULES.get(word, {})}
     if word == "settled":
         keys["packets"] = []
+    if word == "publish-sky":
+        keys |= {"members": [], "cables": [], "packets": [], "stations": ["London"]}
+        keys |= {"constellation": "D:20000:55:3/1/0", "epoch": "2026-01-01T11:58:55Z"}
+        keys["duration"] = "70s"
     body = "\n".join(f"await mesh.run_until({at})\n{call_of(entry)}" for at, entry in entries)
     timeline = [entry | {"at": f"{at}s"} for at, entry in entries]
     assert run(tmp_path, body, **keys) == run(tmp_path, "pass", timeline=timeline, **keys)

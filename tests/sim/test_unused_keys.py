@@ -19,7 +19,7 @@ from tests.sim.modes.drawn_traffic import run_in, scenario_with
 ALWAYS_USED = {
     "": "name question method expectation duration constellation catalog members contacts cables"
     " subset epoch link node packets letters jobs timeline liveness script sample_every expect mode"
-    " epoch_within parameters programs outlines truth",
+    " epoch_within parameters programs outlines truth bookings inline_files",
     "truth": "clock_error shift jitter late_start early_end lost interrupted rate known",
     "programs": "on run at name background interactive",
     "traces": "site file direction",
@@ -42,6 +42,8 @@ ALWAYS_USED = {
     "retry": "job",
     "serve": "name turns every estimate_s program_bytes",
     "publish": "name size_bytes urgent",
+    "publish-sky": "files effective add complete force stations close bookings cancel_bookings"
+    " release",
     "standing": "pattern on name estimate_s model_bytes output_bytes urgent_bytes",
     "stream": "size_bytes writes rate_hz",
     "serve-model": "name on replicas compute stages model_bytes",

@@ -1,0 +1,132 @@
+"""The contact plans of simulated nodes, each of which plans from the versions that it holds.
+
+This is the simulator's counterpart of a daemon's planner. Plans take no simulated time to build,
+and reach to the end of the run.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from meshd.core import HeldVersion, PlanLoaded, RetiredSite, RetirementsChanged, SkyVersionsHeld
+from meshd.network.sky.authority import usable_version
+from meshd.orbits.contacts import ContactPlan, LinkPolicy, build_plan
+from meshd.orbits.sky import Sky
+from meshd.orbits.sky.versions import SkyVersion, sky_with_versions
+from meshd.routing.own_rule import check_rule
+from meshd.routing.retirements import retirements_in
+from protocols.types import HOUR, Instant
+from sim.engine.host import Host
+from sim.engine.medium import Medium
+from sim.engine.simulator import Simulator
+
+LOOK_BACK_NS = 2 * HOUR
+"""Time before a version from which its plan begins, which is the most that a daemon's does."""
+
+
+class SkyPlans:
+    """A cache of the plans of one run, which the nodes with equal skies share.
+
+    Args:
+        first: The plan of the constellation without versions, which covers the whole run.
+    """
+
+    def __init__(self, policy: LinkPolicy, first: ContactPlan) -> None:
+        self.policy = policy
+        self._first = first
+        self._plans = {(first.sky_digest, first.start): first}
+
+    def plan_of(self, sky: Sky, since: Instant) -> ContactPlan:
+        """Return the plan of a constellation that is in effect from an instant."""
+        end = self._first.end
+        start = max(self._first.start, min(since, end) - LOOK_BACK_NS)
+        key = sky.digest, start
+        if key not in self._plans:
+            self._plans[key] = check_rule(build_plan(sky, self.policy, start, end))
+        return self._plans[key]
+
+
+@dataclass(slots=True)
+class _Planner:
+    """The inputs and the last result of one running node's planning."""
+
+    held: tuple[HeldVersion, ...] = ()
+    retired: tuple[RetiredSite, ...] = ()
+    plan: ContactPlan | None = None
+    wake_at: Instant | None = None
+
+
+class NodePlanners:
+    """Gives each node a new plan when one of its versions takes effect, or arrives late.
+
+    Args:
+        first: The constellation in the files of the nodes that exist from the start.
+    """
+
+    def __init__(self, simulator: Simulator, medium: Medium, plans: SkyPlans, first: Sky) -> None:
+        self._simulator = simulator
+        self._medium = medium
+        self._plans = plans
+        self._first = first
+        self.files: dict[str, tuple[Sky, Instant]] = {}
+        """The constellation in the files of each node that joins later, and its time, by name."""
+        self._planners: dict[int, _Planner] = {}
+        self._versions: dict[HeldVersion, SkyVersion] = {}
+        self._skies: dict[tuple[str, tuple[HeldVersion, ...]], Sky] = {}
+
+    def on_start(self, host: Host) -> None:
+        """Forget what a host's previous node has held."""
+        self._planners[host.index] = _Planner()
+
+    def on_held(self, host: Host, effect: SkyVersionsHeld) -> None:
+        """Decode the versions that a node holds, and schedule the plan that they call for."""
+        for held in effect.versions:
+            if held not in self._versions:
+                data = host.blobs.get(held.listed.cid)
+                if data is None:
+                    return  # The node has released it for a later manifest, whose effect follows.
+                self._versions[held] = usable_version(held, data, host.config.trust)[0]
+        planner = self._planners[host.index]
+        planner.held = effect.versions
+        retired = retirements_in(self._first, self.versions_of(host))
+        if retired != planner.retired:
+            planner.retired = retired
+            self._simulator.post(host, RetirementsChanged(retired))
+        self._wake_at(host, self._simulator.now)
+
+    def versions_of(self, host: Host) -> list[SkyVersion]:
+        """Return the decoded versions that a running node holds."""
+        return [self._versions[held] for held in self._planners[host.index].held]
+
+    def plan_of(self, host: Host) -> ContactPlan:
+        """Return the plan that a running node should have now, and note that it is given it."""
+        planner = self._planners[host.index]
+        now = host.local_time(self._simulator.now)
+        due = tuple(held for held in planner.held if held.listed.at <= now)
+        files, since = self.files.get(host.name, (self._first, 0))
+        key = files.digest, due
+        if key not in self._skies:
+            self._skies[key] = sky_with_versions(files, self.versions_of(host), now)
+        sky = self._skies[key]
+        if planner.plan is None or planner.plan.sky_digest != sky.digest:
+            since = max([since, *(held.listed.at for held in due)])
+            planner.plan = self._medium.beliefs[host.index] = self._plans.plan_of(sky, since)
+        return planner.plan
+
+    def _wake_at(self, host: Host, at: Instant) -> None:
+        planner = self._planners[host.index]
+        planner.wake_at = at
+        self._simulator.schedule(at, self._follow, (host, planner, at))
+
+    def _follow(self, host: Host, planner: _Planner, at: Instant) -> None:
+        """Give a node its plan if that has changed, and wait for its next pending version."""
+        if host.node is None or self._planners[host.index] is not planner or planner.wake_at != at:
+            return
+        before = planner.plan
+        plan = self.plan_of(host)
+        now = host.local_time(at)
+        if pending := [held.listed.at for held in planner.held if held.listed.at > now]:
+            due_at = host.clock.true_time_of(min(pending)) if host.clock else min(pending)
+            self._wake_at(host, max(due_at, at + 1))
+        if plan is not before:
+            self._simulator.deliver(host, PlanLoaded(plan))

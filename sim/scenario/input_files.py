@@ -1,0 +1,92 @@
+"""The files of orbits and bookings that a scenario names, in its folder or in `inline_files`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from meshd.base.intake.text import Document, decode
+from meshd.host.adapters.sky_files import read_sky_documents
+from meshd.orbits.contacts.booking_check import BookingList
+from meshd.orbits.sky.elements import RejectedEntry
+from meshd.queries.interchange.bookings import read_bookings
+from protocols.errors import InputError
+from sim.scenario.actions import NodeSelector, PublishSky
+from sim.scenario.node_selection import as_names
+from sim.scenario.schema import Scenario
+
+FILE_FIELDS = ("files", "bookings", "cancel_bookings")
+"""The fields of `PublishSky` that name files."""
+
+
+def read_documents(
+    scenario: Scenario, folder: Path, names: Iterable[str]
+) -> Iterator[Document | RejectedEntry]:
+    """Yield the text of each named file, or the reason why it cannot be read.
+
+    Raises:
+        InputError: "unreadable-file" for a folder, of which a run could keep no copy.
+    """
+    inline = dict(scenario.inline_files or ())
+    for name in names:
+        if name in inline:
+            yield decode(inline[name].encode(), name)
+        elif (path := folder / name).is_dir():
+            raise InputError("unreadable-file", f"{path} is a folder: pack it as one zip file")
+        else:
+            yield from read_sky_documents([path])
+
+
+def read_booking_files(scenario: Scenario, folder: Path, names: NodeSelector) -> BookingList:
+    """Read files of bookings, in which relative times count from the start of the scenario.
+
+    Raises:
+        InputError: If a file cannot be read, or lists no booking.
+    """
+    documents = []
+    for each in read_documents(scenario, folder, listed(names)):
+        if isinstance(each, RejectedEntry):
+            raise InputError(each.code, each.reason)
+        documents.append(each)
+    return read_bookings(documents, scenario.start)
+
+
+def listed(value: NodeSelector) -> tuple[str, ...]:
+    """Return the value of a key that takes one name or a list of them, without an empty name."""
+    return tuple(filter(None, as_names(value)))
+
+
+def named_files(scenario: Scenario) -> tuple[str, ...]:
+    """Return the names of the files in `bookings` and in the timeline's `publish-sky` actions."""
+    actions = (each for each in scenario.timeline if isinstance(each, PublishSky))
+    values = (getattr(action, field) for action in actions for field in FILE_FIELDS)
+    names = (name for value in (scenario.bookings or (), *values) for name in listed(value))
+    return tuple(dict.fromkeys(names))
+
+
+def version_files(scenario: Scenario) -> tuple[str, ...]:
+    """Return the paths of the `named_files` that are not inline, of which a run keeps copies."""
+    inline = dict(scenario.inline_files or ())
+    return tuple(name for name in named_files(scenario) if name not in inline)
+
+
+def with_version_files(scenario: Scenario, path_of: Callable[[str], str]) -> Scenario:
+    """Return the scenario with another path for each of its `version_files`."""
+    paths = {name: path_of(name) for name in version_files(scenario)}
+
+    if not paths:
+        return scenario
+
+    def moved(value: NodeSelector) -> tuple[str, ...]:
+        return tuple(paths.get(name, name) for name in listed(value))
+
+    timeline = tuple(
+        replace(action, **{key: moved(getattr(action, key)) for key in FILE_FIELDS})
+        if isinstance(action, PublishSky)
+        else action
+        for action in scenario.timeline
+    )
+    bookings = scenario.bookings and moved(scenario.bookings)
+    return replace(scenario, timeline=timeline, bookings=bookings)
