@@ -59,9 +59,10 @@ def publish_as(folder: Path, client: Client, request: dict[str, Any]) -> dict[st
                 publish_records(client, records)
                 write_atomically(folder / SIGNED, msgspec.json.encode(versions))
             case _:
-                if not all(isinstance(each, Orbit) and each.at == intent.at for each in bodies):
+                orbits = [each for each in bodies if isinstance(each, Orbit)]
+                if len(orbits) < len(bodies) or any(each.at != intent.at for each in orbits):
                     raise unwanted("other statements")
-                intent.check([NewElements(elements_of(each)) for each in bodies])
+                intent.check([NewElements(elements_of(each)) for each in orbits])
                 records = authority.sign_statements(tuple(bodies), _now(client), ORBIT_TTL_NS)
                 publish_records(client, records)
     return answer

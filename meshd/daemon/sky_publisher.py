@@ -49,13 +49,19 @@ from protocols.certificate import SignedCertificate
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.record import Orbit, Statement
 from protocols.sky import SKY_TTL_NS, ListedVersion, SkyManifest
-from protocols.types import Instant, NodeId
+from protocols.types import MILLISECOND, Instant, NodeId
 
 REFUSED_SHOWN_MAX = 100
 """Maximum number of rejected entries that one response lists individually."""
 
 ADOPTION_S = 30.0
 """Timeout for the node to adopt a manifest that it has just published."""
+
+CHECKING_NS = 10 * MILLISECOND
+"""Time for each site that the default instant of a version leaves for checking it.
+
+A complete catalogue takes about 2 ms of CPU time for each satellite.
+"""
 
 _HARMLESS = ("unknown-satellite", "superseded")
 """Codes of refusals that are normal for a regular download, even if nothing else is in it."""
@@ -83,10 +89,12 @@ class SkyPublisher:
             if request.withdraw is not None:
                 return await self._withdraw(request, request.withdraw)
             now = self._context.clock.now()
-            at = parse_time(request.at, now) if request.at else first_tick(now)
+            source = self._context.plan_source
+            checked_at = now + (source.size * CHECKING_NS if source else 0)
+            at = parse_time(request.at, now) if request.at else first_tick(checked_at)
             check_time(at, now)
             wanted = await trio.to_thread.run_sync(sky_request_of, request)
-            if self._context.plan_source is None and request.operator and _is_plain(request):
+            if source is None and request.operator and _is_plain(request):
                 return self._relay(request, wanted, at)
             return await self._publish(request, wanted, at)
 
