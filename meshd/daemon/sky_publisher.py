@@ -27,7 +27,7 @@ from meshd.daemon.held_versions import HeldVersions, older_members
 from meshd.daemon.planner import PlanSource
 from meshd.network.sky.authority import may_change
 from meshd.orbits.contacts.kept_lasers import laser_changes
-from meshd.orbits.contacts.version_draft import NO_LATTICE, SkyRequest, VersionDraft, draft_version
+from meshd.orbits.contacts.version_draft import SkyRequest, VersionDraft, draft_version
 from meshd.orbits.sky.changes import NewElements, NewEphemeris
 from meshd.orbits.sky.element_schedule import (
     ORBIT_TTL_NS,
@@ -252,9 +252,7 @@ class SkyPublisher:
 
 
 def plan_source(context: DaemonContext) -> PlanSource:
-    """Return the daemon's constellation, unless it has none ("no-plan") or is in a lattice."""
-    if context.lattice is not None:
-        raise InputError("bad-elements", NO_LATTICE)
+    """Return the daemon's constellation, or raise "no-plan" if it has none."""
     if context.plan_source is None:
         raise NotFound("no-plan", "this daemon has no sky to update; start it with --catalog")
     return context.plan_source
