@@ -103,7 +103,8 @@ class Proposer:
             name = old.name if old else known.free_name(new)
             code, reason = self._fault(name, new, old, add=add or complete, force=force)
             if name in listed:
-                code, reason = "duplicate-name", f"another entry is also the satellite {name}"
+                code = "duplicate-name"
+                reason = f"another entry is also the satellite {name}"
             listed.add(name)
             if code:
                 self.proposal.refused.append(RejectedEntry(0, new.name, code, reason))
@@ -225,7 +226,7 @@ class _KnownOrbits:
         self._by_key: dict[str, list[_Orbit]] = {}
         for orbit in _orbits_of(sky):
             own_name = orbit.elements.name if orbit.elements else orbit.name
-            for key in {*orbit.ids, f"name {fold(orbit.name)}", f"name {fold(own_name)}"}:
+            for key in sorted({*orbit.ids, f"name {fold(orbit.name)}", f"name {fold(own_name)}"}):
                 self._by_key.setdefault(key, []).append(orbit)
 
     def find(self, new: _Orbit) -> _Orbit | None:
