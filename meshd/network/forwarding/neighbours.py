@@ -493,7 +493,9 @@ class Neighbours:
         notes = self.skies.report(ready, hello, now)
         self._links[ready.link] = ready
         measured = self._measure_clock(ready.link, hello, now)
-        if contact_end := self._router.contact_end(ready.node, now):
+        # A hello that was in flight when its contact ended does not show that the link outlasts it.
+        opening_end = self._router.contact_end(ready.node, ready.opened_at)
+        if contact_end := self._router.contact_end(ready.node, now) or opening_end:
             self._contact_ends[ready.link] = contact_end
         queue_ns = full_queue_ns(self._router, ready.node, now) if self._has_heartbeats else 0
         self._detector.begin(ready.link, now, HandshakeResult(ready.dialled, delay, queue_ns))
@@ -504,8 +506,10 @@ class Neighbours:
         if ready.node in self._ready:
             return notes + self._on_second_link(ready, now) + measured
         self._ready[ready.node] = ready.link
-        if self._passes.on_link_ready(ready.node, now) or not contact_end:
-            notes += self._review_passes(now)
+        is_watched = self._passes.on_link_ready(ready.node, now)
+        if contact_end and contact_end <= now:
+            return [*notes, ready.ready_signal(), *measured, *self._review(now)]
+        notes += self._review_passes(now) if is_watched or not contact_end else []
         return [*notes, ready.ready_signal(), *measured]
 
     def _answer_hello(self, neighbour: Neighbour, hello: Hello, now: Instant) -> list[Effect]:
