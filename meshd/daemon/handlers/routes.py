@@ -32,7 +32,7 @@ from meshd.queries.region import RegionQuery, region_coverage
 from meshd.routing.own_rule import prediction_note
 from meshd.routing.table import VALID_NS, ForwardingTable, TableRequest
 from protocols.errors import MeshError, NotFound
-from protocols.types import MILLISECOND, NodeId
+from protocols.types import MILLISECOND, Instant, NodeId
 
 
 class RoutesApi:
@@ -51,13 +51,13 @@ class RoutesApi:
         now = self._clock.now()
         begin = parse_time(request.start, now) if request.start else now
         end = begin + links_span(request.span)
-        site_name = self._site_name(request.node)
+        site_name = await self._site_name(request.node, begin)
         links = await self.predictions.contacts(site_name, (begin, end), now)
         return PredictedContacts(
             node=site_name, start=format_time(begin), until=format_time(end), links=links
         )
 
-    def _site_name(self, node: str | None) -> str:
+    async def _site_name(self, node: str | None, at: Instant) -> str:
         if node is None:
             if not self._site:
                 message = "this node has no orbit and no city: name a site of the sky"
@@ -68,7 +68,7 @@ class RoutesApi:
         except NotFound:
             if self._source is None:
                 raise
-            sky = self._source.at(self._clock.now()).sky
+            sky = (await trio.to_thread.run_sync(self._source.at, at)).sky
             return sky.names[site_in(sky, node)]
         if not site:
             raise NotFound("no-site", f"{node} has no orbit and no city, so no predicted contacts")
