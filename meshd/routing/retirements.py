@@ -17,7 +17,7 @@ from meshd.core import RetiredSite
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky.changes import Retirement
 from meshd.orbits.sky.sky import Sky
-from meshd.orbits.sky.versions import SkyVersion, changes_in_effect, has_own_satellites
+from meshd.orbits.sky.versions import SkyVersion, changes_in_effect
 from meshd.routing.directory import Directory
 from meshd.routing.outages import FOREVER, Departure
 from protocols.types import Instant, NodeId
@@ -44,7 +44,7 @@ def retirements_in(sky: Sky, versions: Sequence[SkyVersion]) -> tuple[RetiredSit
     return tuple(
         RetiredSite(names[name], *periods[name])
         for name in sorted(periods)
-        if has_own_satellites(sky) or not sky.has_satellite(names[name])
+        if sky.has_own_satellites or not sky.has_satellite(names[name])
     )
 
 

@@ -253,7 +253,10 @@ def topology_of(run: SavedRun, run_code: bool = False) -> Topology:
         scenario = replace(scenario, catalog=str(catalog_of(run))).with_true_catalog(str(true_copy))
     asked = run.record.asked
     scenario = with_version_files(scenario, lambda name: str(run.path / _copy_of(name, asked)))
-    if scenario.link.rules is None and run.record.versions.get("meshd") == "0.1.0":
+    release = run.record.versions.get("meshd")
+    if scenario.link.rules is None and scenario.catalog and release in ("0.3.0", "0.4.0"):
+        scenario = replace(scenario, link=replace(scenario.link, rules=3))
+    if scenario.link.rules is None and release == "0.1.0":
         # Release 0.2.0 also calls itself 0.1.0, but its results have the key "rules".
         link = replace(scenario.link, rules=1 if is_old else 2)
         scenario = replace(scenario, link=link)

@@ -15,7 +15,6 @@ from meshd.orbits.sky.sources import LoadedSky
 from meshd.orbits.sky.stations import GroundStation
 from meshd.orbits.sky.tables import Segment
 from meshd.orbits.sky.timescale import format_time
-from meshd.orbits.sky.versions import has_own_satellites
 from protocols.errors import InputError
 from protocols.types import HOUR, Instant
 
@@ -91,7 +90,7 @@ class Proposer:
         Raises:
             InputError: "bad-elements" if the sky's satellites cannot change, or "many-retired".
         """
-        if not has_own_satellites(self._sky):
+        if not self._sky.has_own_satellites:
             message = "the satellites of a preset, a code or a Hypatia folder cannot change"
             raise InputError("bad-elements", f"{message}; start the daemons with --catalog")
         files = files.newest()

@@ -97,7 +97,7 @@ def sky_with_versions(sky: Sky, versions: Sequence[SkyVersion], at: Instant) -> 
     if not winners:
         return sky
     sites = {str(key[1]): change for key, (change, _) in winners.items() if key[0] == "site"}
-    changed = _with_satellites(sky, sites) if has_own_satellites(sky) else sky
+    changed = _with_satellites(sky, sites) if sky.has_own_satellites else sky
     changed = changed.with_stations(_stations(sky.stations, changed, sites))
     changed = replace(changed, booked=sky.booked)
     horizon = max(each.at for each in versions if each.at <= at) - BOOKINGS_KEPT_NS
@@ -118,11 +118,6 @@ def sky_with_updates(schedule: ElementSchedule, versions: Sequence[SkyVersion], 
         if isinstance(change, NewElements)
     )
     return replace(schedule, sky=sky).issued_after(published).sky_at(at)
-
-
-def has_own_satellites(sky: Sky) -> bool:
-    """Return whether each satellite has an orbit of its own, so that a version can change it."""
-    return not sky.shells and sky.wiring is None
 
 
 def _with_satellites(sky: Sky, sites: Mapping[str, SkyChange]) -> Sky:
