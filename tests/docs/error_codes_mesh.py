@@ -575,11 +575,51 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "No action is needed.",
         ),
         "updates-full": (
-            "Too many updates of orbital elements are pending.",
-            "Wait until one takes effect.",
+            "Too many updates of orbital elements, or versions of the sky, are pending.",
+            "Withdraw one, or wait until one takes effect.",
+        ),
+        "bad-bookings": (
+            "A file of booked passes cannot be read, lists nothing, or has refused lines.",
+            "Correct or remove the lines that the message names.",
+        ),
+        "bad-booking": (
+            "A booking is malformed, or is over before its cancellation would take effect.",
+            "Give a station, a satellite, a start and a later end, in UTC.",
+        ),
+        "too-many-bookings": (
+            "More passes are booked or cancelled at once than the limit allows.",
+            "Book a shorter period.",
+        ),
+        "older-nodes": (
+            "Some member runs a release before 0.5.0, and cannot follow this change of the sky.",
+            "Upgrade the nodes that the message names.",
+        ),
+        "unknown-version": (
+            "The author has no version of the sky with this number.",
+            "List the versions with `meshd elements`.",
+        ),
+        "sky-behind": (
+            "Nodes lack a version of the sky, or the daemon lacks the operator's last manifest.",
+            "Wait for their next contact, or publish through another daemon.",
+        ),
+        "bad-version": (
+            "A version of the sky is malformed, or is not what its author may or meant to publish.",
+            "Publish a correct version, through another daemon if necessary.",
+        ),
+        "many-retired": (
+            "`--complete` would retire so many satellites that the download may be truncated.",
+            "Check the files, or add `--force`.",
+        ),
+        "version-too-large": (
+            "A version of the sky exceeds the size limit.",
+            "Publish the files in several parts.",
+        ),
+        "sky-versions-full": (
+            "The versions of the sky have too many authors or bytes.",
+            "Publish from a node that has published before, or withdraw pending versions.",
         ),
         "not-entitled": (
-            "The node is not authorized to publish elements or outages for this satellite.",
+            "The node is not authorized to publish changes of the sky or outages for this site.",
             "Have an operator sign them, or certify the node for the role `elements`.",
         ),
     },

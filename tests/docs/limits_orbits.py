@@ -18,6 +18,47 @@ CONSTELLATIONS = (
         "usage",
     ),
     Limit(
+        "versions of the sky in one author's manifest", "protocols:VERSIONS_MAX", "", "updates-full"
+    ),
+    Limit(
+        "size of one version of the sky",
+        "protocols:VERSION_BYTES_MAX",
+        "bytes",
+        "version-too-large",
+    ),
+    Limit(
+        "the same before compression",
+        "meshd.orbits.sky:DECODED_BYTES_MAX",
+        "bytes",
+        "version-too-large",
+    ),
+    Limit(
+        "authors of versions of the sky, for each operator",
+        "meshd.network.sky:AUTHORS_MAX",
+        "",
+        "sky-versions-full",
+    ),
+    Limit(
+        "total size of the versions of the sky, for each operator",
+        "meshd.network.sky:SKY_BYTES_MAX",
+        "bytes",
+        "sky-versions-full",
+    ),
+    Limit(
+        "passes that are booked or cancelled at once",
+        "meshd.orbits.contacts:BOOKINGS_MAX",
+        "",
+        "too-many-bookings",
+    ),
+    Limit(
+        "satellites with a series in `meshd_orbit_expiry_seconds`",
+        "meshd.daemon.handlers:SATELLITES_NAMED_MAX",
+    ),
+    Limit(
+        "sites with lasers among which offline `meshd links` looks for starving satellites",
+        "meshd.host:STARVATION_SITES_MAX",
+    ),
+    Limit(
         "element sets in one file",
         "meshd.orbits.sky:CATALOG_ELEMENTS_MAX",
         "",

@@ -392,3 +392,9 @@ def test_a_holder_that_hears_no_verdict_on_its_coordinator_turns_to_the_guardian
     world.run_for(2 * MINUTE)
     assert world.job(job).row.status is JobStatus.COMPLETED
     assert [name for name in "bcd" if world.node(name).scheduler.runner.held] == []
+
+
+@pytest.mark.long
+def test_a_hello_in_flight_at_the_end_of_a_contact_does_not_prolong_it():
+    """Guard against packets that are sent on a link whose handshake ended after its contact."""
+    assert violation_in("handshake-after-the-contact") == ""
