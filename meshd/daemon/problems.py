@@ -14,7 +14,8 @@ from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.sky_health import sky_problems
 from meshd.host.adapters.clock import format_epoch
 from meshd.host.adapters.lost_store import STORE
-from meshd.network.forwarding.handshake import DUPLICATE, EDGE_NS, Neighbour
+from meshd.network.forwarding.handshake import DUPLICATE, Neighbour
+from meshd.network.forwarding.neighbours import EDGE_NS
 from meshd.network.gossip.gossip import DUPLICATE_REPORT_NS
 from meshd.node.stored_rows import SET_ASIDE_ROW
 from meshd.orbits.sky.timescale import format_time
