@@ -17,6 +17,7 @@ from meshd.orbits.sky.changes import (
     SkyChange,
     decode_changes,
 )
+from protocols.errors import InputError
 from protocols.types import MINUTE, Cid, Instant, NodeId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
@@ -64,8 +65,7 @@ class SkyAgreement(Invariant):
         self._durable[host.id] = _newest(effect.versions)
         sources = self._sources.setdefault(host.id, {})
         for held in effect.versions:
-            data = host.blobs.get(held.listed.cid)
-            for change in decode_changes(data) if data else ():
+            for change in _changes_in(host.blobs.get(held.listed.cid)):
                 source = held.listed.at, _is_entitled(host, held, change.site)
                 self.reached["a change without authority was held"] += not source[1]
                 for fact in _facts_of_change(change):
@@ -113,6 +113,14 @@ def _newest(versions: Iterable[HeldVersion]) -> dict[str, Instant]:
     """Return the time of publication of each author's newest version."""
     ordered = sorted(versions, key=lambda held: held.listed.issued_at)
     return {held.author: held.listed.issued_at for held in ordered}
+
+
+def _changes_in(data: bytes | None) -> tuple[SkyChange, ...]:
+    """Return the changes in a version's blob. One that is missing or malformed has none."""
+    try:
+        return decode_changes(data) if data else ()
+    except InputError:
+        return ()
 
 
 def _is_entitled(host: Host, held: HeldVersion, site: str) -> bool:
