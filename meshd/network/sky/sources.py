@@ -90,8 +90,7 @@ class Holders:
             download: The state of the download, whose `waiting` is updated.
             since: This node's own `SkyHoldings.uplink_since`.
         """
-        fewest = min((download.failures[node] for node in holders), default=0)
-        holders = [node for node in holders if download.failures[node] == fewest]
+        holders = self._least_failed(holders, download, now)
         above = [node for node in holders if not self.is_uplink(node)]
         if len(above) < len(holders) and self._comes_by_laser(above, since or now, now):
             holders = above
@@ -103,6 +102,29 @@ class Holders:
                 key=lambda node: (self._is_satellite(node) != is_up, node != download.source, node),
             )
         return self._distant(holders, size, download, now)
+
+    def _least_failed(
+        self, holders: list[NodeId], download: SkyDownload, now: Instant
+    ) -> list[NodeId]:
+        """Group holders by their failures, and return the best group that is within reach.
+
+        A holder that has failed is tried again while those that have failed less are out of
+        contact, because it may be the only one that this node ever meets.
+        """
+        counts = sorted({download.failures[node] for node in holders})
+        if len(counts) <= 1:
+            return holders
+        groups = ([node for node in holders if download.failures[node] == n] for n in counts)
+        return min(groups, key=lambda group: self._remoteness(group, now))
+
+    def _remoteness(self, nodes: list[NodeId], now: Instant) -> int:
+        """Return 0 if one of some nodes is in contact, 1 if its route must wait, and else 2."""
+        if any(map(self._is_neighbour, nodes)):
+            return 0
+        route = self._router.predict(self._nearest(nodes, now), self._me, now)
+        if route is None:
+            return 2
+        return 1 if route.wait_ns else 0
 
     def _distant(
         self, holders: list[NodeId], size: int, download: SkyDownload, now: Instant

@@ -12,6 +12,7 @@ from meshd.orbits.contacts import plan_from_contacts
 from protocols.features import NODE_FEATURES, V5
 from protocols.sky import SkyHoldings, SkyManifest
 from protocols.types import HOUR, MINUTE, SECOND
+from sim.engine.disk_loss import DiskLoss
 from sim.world import World
 from tests.network.sky.sky_worlds import count_blob_bytes, numbers, publish, stored
 from tests.sim.sample_worlds import IDLE, LIGHT, START, cabled
@@ -167,6 +168,25 @@ def test_a_full_disk_delays_a_node_but_not_those_behind_it() -> None:
     assert numbers(world, "b") == [1]
 
 
+@pytest.mark.parametrize("has_later_pass", [False, True])
+def test_a_holder_that_has_failed_is_tried_again_in_its_next_pass(has_later_pass: bool) -> None:
+    """The other holder, n2, has never failed, but n1 can reach it only much later or not at all."""
+    passes = [(2, 10, 100), (1, 200, 300), (1, 1_000, 1_100)]
+    passes += [(2, 3_000, 3_100), (1, 3_200, 3_300)] * has_later_pass
+    rows = [(0, site, START + begin * SECOND, START + to * SECOND) for site, begin, to in passes]
+    kinds = ["ground", "satellite", "satellite"]
+    world = World(1, plan_from_contacts(kinds, rows, LIGHT, (START, START + HOUR)))
+    world.add_sites(IDLE, IDLE)
+    world.start()
+    world.host("n1").blobs.full = True
+    publish(world, "n0", stored(world, "n0", 1))
+    world.run_until(START + 900 * SECOND)
+    assert [numbers(world, name) for name in ("n1", "n2")] == [[], [1]]
+    world.host("n1").blobs.full = False
+    world.run_until(START + 1_010 * SECOND)
+    assert numbers(world, "n1") == [1]
+
+
 def test_a_node_of_an_earlier_release_is_passed_over_and_counts_as_behind() -> None:
     world = World(1, start=START)
     for name in "abc":
@@ -210,6 +230,7 @@ def test_a_lost_blob_is_fetched_again(is_running: bool) -> None:
         world.inject(world.host("b"), SkyBlobLost(version.cid))
     else:
         world.kill("b")
+        world.checker.on_disk_lost(world.host("b"), DiskLoss.from_rows(world.host("b").id, {}, {}))
         world.restart("b")
     world.run_for(20 * SECOND)
     assert world.host("b").blobs.size(version.cid) == version.size
