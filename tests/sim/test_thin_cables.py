@@ -6,11 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
-from meshd.network.forwarding.rate_probes import RateProbe
+from meshd.network.forwarding.rate_probes import REMEMBERED_MAX, RateProbe, RateProbes
 from protocols.link import Hello
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
 from sim.world import World, WorldOptions
 from tests.network.blobs.test_fetch_over_passes import arrival, fetch
+from tests.network.sky.sky_worlds import count_blob_bytes
 
 FAST_BPS = 1e10
 """The default rate of a cable."""
@@ -72,6 +73,55 @@ def test_a_blob_arrives_that_was_requested_before_the_measurement(
     world.run_for(MILLISECOND)
     arrival(world, fetch(world, 150_000))
     assert len(world.links.all_links) == 1
+
+
+def test_no_piece_is_retransmitted_on_a_thin_cable_that_has_reconnected() -> None:
+    """The cut loses at most two pieces of 64 KiB, and headers add under 1%."""
+    world = cabled(64e3, 64e3)
+    world.run_for(30 * SECOND)
+    sent = count_blob_bytes(world)
+    cid = fetch(world, 600_000)
+    world.run_for(12 * SECOND)
+    world.partition(["sat"])
+    world.run_for(40 * SECOND)
+    world.heal()
+    arrival(world, cid)
+    assert len(world.links.all_links) == 2
+    assert 600_000 < sent["sat", "ground"] < 1.01 * (600_000 + 2 * 65_536)
+
+
+@pytest.mark.parametrize("rate_bps", [8e3, 500e3, FAST_BPS])
+def test_the_rate_of_an_earlier_link_gives_way_to_a_measurement(
+    monkeypatch: pytest.MonkeyPatch, rate_bps: float
+) -> None:
+    start = RateProbe.start
+
+    def start_with_assumption(probe: RateProbe, now: int) -> list:
+        probe.assumed_bps = probe.assumed_bps if probe.is_started else 64_000
+        return start(probe, now)
+
+    monkeypatch.setattr(RateProbe, "start", start_with_assumption)
+    monkeypatch.setattr(RateProbe, "looks_thin", True)
+    world = cabled(rate_bps, rate_bps)
+    world.run_for(10 * SECOND)
+    expected = pytest.approx(rate_bps, rel=0.2) if rate_bps < FAST_BPS else None
+    assert thin_rates(world) == [expected, expected]
+
+
+def test_the_rates_of_earlier_links_are_remembered_up_to_a_limit() -> None:
+    probes = RateProbes()
+
+    def link_to(peer: int) -> int | None:
+        """Open and close a thin link, and return the rate that was assumed at its start."""
+        probe = probes.by_link[1] = RateProbe(1, 200, 0)
+        probe.on_hello(Hello(5, "a", "a", "", "", True, 2, answers=1), 200, True, 3)
+        probes.start(1, f"n{peer}", 3)
+        probe.thin_bps = 64_000
+        probes.end(1, f"n{peer}")
+        return probe.assumed_bps
+
+    assert {link_to(peer) for peer in range(REMEMBERED_MAX + 1)} == {None}
+    assert [link_to(1), link_to(0)] == [64_000, None]
 
 
 def test_a_node_learns_of_a_thin_cable_between_two_others() -> None:

@@ -63,7 +63,7 @@ from meshd.network.forwarding.handshake import (
 )
 from meshd.network.forwarding.handshake import Neighbour as Neighbour
 from meshd.network.forwarding.passes import Passes
-from meshd.network.forwarding.rate_probes import RateProbe
+from meshd.network.forwarding.rate_probes import RateProbe, RateProbes
 from meshd.network.forwarding.sky_mismatch import SkyMismatches
 from meshd.network.forwarding.standing_links import StandingLinks
 from meshd.routing.router import Router
@@ -121,8 +121,7 @@ class Neighbours:
         self._has_heartbeats = beat_ns > 0
         self._detector = FailureDetector(beat_ns, router.local_health)
         self._links: dict[LinkId, Neighbour] = {}
-        self._rate_probes: dict[LinkId, RateProbe] = {}
-        """The rate measurement of each link that is unplanned, or is still in its handshake."""
+        self._rates = RateProbes()
         self._contact_ends: dict[LinkId, Instant] = {}
         """The end of the contact that each link served when it was last looked at."""
         self._probed_at: dict[LinkId, Instant] = {}
@@ -309,7 +308,7 @@ class Neighbours:
             times.append(self._probe_due(self._links[probed]))
         others = [self._roles.next_deadline(), self._callers.next_deadline(), self._next_change]
         others += [self._passes.next_deadline(), self.skies.next_deadline()]
-        for probe in self._rate_probes.values():
+        for probe in self._rates.by_link.values():
             others.append(probe.due_at)
         times += [at for at in others if at is not None]
         handshake_ns = self._router.pace.stretch(HANDSHAKE_NS)
@@ -340,7 +339,7 @@ class Neighbours:
         reached = self._wanted.reached(node, event.address) if event.dialled else []
         hello = self._hello(standing, now)
         if self._router.pace == REAL_TIME:  # On a fast clock, every link would seem thin.
-            self._rate_probes[link] = RateProbe(link, len(hello), now)
+            self._rates.by_link[link] = RateProbe(link, len(hello), now)
         return [SendFrame(link, hello), *reached]
 
     def _hello(self, standing: bool, now: Instant, theirs: Hello | None = None) -> bytes:
@@ -373,8 +372,8 @@ class Neighbours:
             if isinstance(message, Hello):
                 if neighbour.features != message.features:
                     neighbour = self._links[link] = replace(neighbour, features=message.features)
-                if link in self._rate_probes:
-                    self._rate_probes[link].on_hello(message, len(frame), neighbour.dialled, now)
+                if probe := self._rates.by_link.get(link):
+                    probe.on_hello(message, len(frame), neighbour.dialled, now)
                 return self._on_hello(neighbour, message, now)
             if isinstance(message, Bye):
                 self.refusals.record(neighbour.node, message, now)
@@ -386,7 +385,7 @@ class Neighbours:
         except ProtocolError as error:
             return self._refuse_link(neighbour, error, now)
         assert isinstance(message, Heartbeat)
-        probe = self._rate_probes.get(link)
+        probe = self._rates.by_link.get(link)
         if probe is None or not probe.on_heartbeat(message, len(frame), now):
             return self._on_heartbeat(link, message, now)
         effects = self._on_rate_sample(neighbour, probe, now)
@@ -438,12 +437,13 @@ class Neighbours:
         A daemon always does, because TCP can deliver the frames of a handshake together.
         """
         if not (ready.standing or ready.is_unforeseen) or self._planned(ready.node, now):
-            self._rate_probes.pop(ready.link, None)
-        probe = self._rate_probes.get(ready.link)
+            self._rates.end(ready.link, ready.node)
+        probe = self._rates.by_link.get(ready.link)
         if probe is None or not (probe.looks_thin or self._instance):
             return []
-        effects = probe.start(now)
+        effects = self._rates.start(ready.link, ready.node, now)
         self._detector.allow_queue(ready.link, probe.queue_ns)
+        self._links[ready.link] = replace(self._links[ready.link], thin_bps=probe.expected_bps)
         return effects
 
     def _on_rate_sample(self, neighbour: Neighbour, probe: RateProbe, now: Instant) -> list[Effect]:
@@ -452,7 +452,7 @@ class Neighbours:
         self._moved = True
         effects = probe.start(now)
         self._detector.allow_queue(link, probe.queue_ns)
-        return effects + self._update(replace(neighbour, thin_bps=probe.thin_bps))
+        return effects + self._update(replace(neighbour, thin_bps=probe.expected_bps))
 
     def _measure_clock(self, link: LinkId, reply: Hello | Heartbeat, now: Instant) -> list[Effect]:
         ahead_ns, effects = self.clocks.measure(link, self._links[link].node, reply, now)
@@ -464,8 +464,7 @@ class Neighbours:
         heartbeats, silent = self._detector.poll(now)
         heartbeat = protocols.LINK.encode(Heartbeat(now))
         effects: list[Effect] = [SendFrame(link, heartbeat) for link in heartbeats]
-        for probe in self._rate_probes.values():
-            effects += probe.poll(now)
+        effects += self._rates.poll(now)
         for link in silent:
             effects += self._close(
                 link, "contact-ended" if link in self._probed_at else "silent", now
@@ -500,6 +499,7 @@ class Neighbours:
         queue_ns = full_queue_ns(self._router, ready.node, now) if self._has_heartbeats else 0
         self._detector.begin(ready.link, now, HandshakeResult(ready.dialled, delay, queue_ns))
         notes += self._start_rate_probe(ready, now)
+        ready = self._links[ready.link]
         self._backoff.forget(ready.node)
         self.refusals.forget(ready.node)
         self._roles.forget(ready.node)
@@ -578,7 +578,7 @@ class Neighbours:
         self._detector.end(link)
         self.clocks.end(link)
         self.skies.end(link)
-        self._rate_probes.pop(link, None)
+        self._rates.end(link, gone.node)
         contact_end = self._contact_ends.pop(link, now)
         if self._probed_at.pop(link, None) is not None:
             self._passes.on_over(gone.node, now)

@@ -5,6 +5,9 @@ link than the hello did, and the difference is the transmission time of its addi
 ends compute it from the same two timestamps, in which the offset of their clocks cancels. Queues
 only add to a sample, so the fastest one counts. A hello that was held up would make every probe
 seem fast, so until a sample is conclusive, later probes are also compared with a plain heartbeat.
+
+The packets that have waited for a link leave before it is measured, and then hold up the probes. A
+new link is therefore assumed to be as thin as the previous one to its peer, until a sample differs.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from meshd.routing.route_rates import THIN_BPS, bytes_within
 from protocols import LINK
 from protocols.bounds import PAYLOAD_BYTES_MAX
 from protocols.link import Heartbeat, Hello, PaddedHeartbeat
-from protocols.types import MILLISECOND, SECOND, Duration, Instant, LinkId
+from protocols.types import MILLISECOND, SECOND, Duration, Instant, LinkId, NodeId
 
 PADDING_BYTES_MIN = 1_024
 """Bytes by which the first probe is larger than a hello. They take 2 s at 4 kb/s."""
@@ -38,6 +41,9 @@ FAST_BPS = 0.8 * THIN_BPS
 RATE_STEP = 1.1
 """Factor by which a sample must exceed the known rate to replace it, which costs gossip."""
 
+REFUTING_FACTOR = 2
+"""Factor by which an inconclusive sample must exceed an assumed rate to refute it."""
+
 PAUSES_NS = (0, 0, SECOND, 8 * SECOND, 60 * SECOND)
 """The pause after each answered probe of a thin link. Later probes correct a delayed sample.
 
@@ -49,6 +55,9 @@ UNANSWERED_NS = 5 * SECOND
 
 PROBE_ROUND_TRIPS = 16
 """Number of the handshake's round trips within which a probe crosses a link of any rate."""
+
+REMEMBERED_MAX = 256
+"""Maximum number of peers for which the rate of a closed link is kept. The oldest is forgotten."""
 
 
 class _Crossing(NamedTuple):
@@ -125,6 +134,8 @@ class RateProbe:
         self.due_at: Instant | None = None
         self.thin_bps: int | None = None
         """The rate from this end to the other, or None unless it has proved to be thin."""
+        self.assumed_bps: int | None = None
+        """The rate of an earlier link to the same peer, until a sample replaces or refutes it."""
 
     def on_hello(self, hello: Hello, size_bytes: int, dialled: bool, now: Instant) -> None:
         """Take the times of a hello, with which those of the probes are compared.
@@ -148,6 +159,16 @@ class RateProbe:
     def looks_thin(self) -> bool:
         """Whether a hello has taken longer than it would at `THIN_BPS`."""
         return self._gap_ns > transmission_ns(self._peer_hello_bytes, THIN_BPS) > 0
+
+    @property
+    def is_started(self) -> bool:
+        """Whether this end has sent a probe."""
+        return self._count > 0
+
+    @property
+    def expected_bps(self) -> int | None:
+        """The measured rate of a thin link, or else the assumed one, or else None."""
+        return self.thin_bps or self.assumed_bps
 
     @property
     def queue_ns(self) -> Duration:
@@ -200,6 +221,9 @@ class RateProbe:
             self.due_at = now  # The probe has waited, because TCP could deliver both together.
             return True
         rate_bps = self._out.rate_bps
+        refuting_bps = min(FAST_BPS, REFUTING_FACTOR * (self.assumed_bps or 0))
+        if self._out.is_conclusive or rate_bps >= refuting_bps:
+            self.assumed_bps = None
         if rate_bps >= FAST_BPS:
             self.thin_bps = None
         elif self._out.is_conclusive and rate_bps > RATE_STEP * (self.thin_bps or 0):
@@ -208,3 +232,33 @@ class RateProbe:
         is_done = is_fast or (self.thin_bps and self._count > len(PAUSES_NS))
         self.due_at = None if is_done else now + PAUSES_NS[min(self._count, len(PAUSES_NS)) - 1]
         return True
+
+
+class RateProbes:
+    """The probes of a node's links, and the rates that its closed thin links have had."""
+
+    def __init__(self) -> None:
+        self.by_link: dict[LinkId, RateProbe] = {}
+        """The measurement of each link that is unplanned, or is still in its handshake."""
+        self._earlier_bps: dict[NodeId, int] = {}
+
+    def start(self, link: LinkId, peer: NodeId, now: Instant) -> list[Effect]:
+        """Send a new link's first probe, and assume the rate of the peer's previous link."""
+        probe = self.by_link[link]
+        probe.assumed_bps = self._earlier_bps.get(peer)
+        return probe.start(now)
+
+    def end(self, link: LinkId, peer: NodeId) -> None:
+        """Stop measuring a link, and remember its rate if it was thin."""
+        probe = self.by_link.pop(link, None)
+        if probe is None or not probe.is_started:
+            return
+        self._earlier_bps.pop(peer, None)
+        if probe.expected_bps:
+            self._earlier_bps[peer] = probe.expected_bps
+        if len(self._earlier_bps) > REMEMBERED_MAX:
+            del self._earlier_bps[next(iter(self._earlier_bps))]
+
+    def poll(self, now: Instant) -> list[Effect]:
+        """Return the effects that send the probes that are due."""
+        return [effect for probe in self.by_link.values() for effect in probe.poll(now)]
