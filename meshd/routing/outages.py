@@ -63,8 +63,8 @@ PACE_PER_LEAD = 4
 SCHEDULES_MAX = 65_536
 """Maximum number of nodes whose outage schedules a node keeps."""
 
-FOREVER = 1 << 61
-"""The end of the outage of a site that is retired for good."""
+FOREVER = 1 << 62
+"""The end of the outage of a site that is retired for good. It lies in the year 2116."""
 
 
 class Departure(NamedTuple):

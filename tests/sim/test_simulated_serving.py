@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from meshd.apps.serving import controller_groups
+from meshd.core import RetiredSite, RetirementsChanged
 from meshd.scheduler.power.spacecraft import spacecraft_named
 from protocols.serve import ControlState
 from protocols.types import SECOND
@@ -32,7 +33,7 @@ from sim.scenario.actions import (
     ServeModel,
     StopModel,
 )
-from sim.scenario.schema import Cable, NodeRules, Scenario
+from sim.scenario.schema import Cable, ContactWindow, NodeRules, Scenario
 from sim.scenario.topology import build_topology
 
 pytestmark = pytest.mark.long
@@ -194,6 +195,36 @@ def test_control_is_handed_over_before_a_planned_outage_and_back_after_it() -> N
     _, controllers = run(SERVE, Outage(nodes="origin", at="68s", warning="62s", lasting="4s"))
     assert [controllers[at] for at in (7, 10, 70, 79)] == [["origin"], ["a"], ["a"], ["origin"]]
     assert all(len(each) == 1 for each in controllers[10:73])
+
+
+@pytest.mark.parametrize("leaver", ["a", pytest.param("origin", marks=pytest.mark.extended)])
+def test_a_model_moves_off_a_retiring_node_and_no_request_fails(leaver: str) -> None:
+    """The replica starts on `a` and control on `origin`. Both move a minute before the end."""
+    scenario = Scenario(
+        *("retiring", "", "", "", "85s"),
+        members=NAMES,
+        contacts=tuple(ContactWindow(pair) for pair in combinations(NAMES, 2)),
+        timeline=(SERVE, Infer(source="user", count=25, rate_hz=1 / 3, at="5s")),
+    )
+    topology = build_topology(scenario, Path())
+
+    async def body(mesh: NodeMesh) -> tuple[Outcome, list[list[str]]]:
+        runner = ScenarioRunner(scenario, topology, mesh)
+        await runner.run_until(scenario.start + 8 * SECOND)
+        retired = RetiredSite(leaver, scenario.start + 70 * SECOND)
+        for host in mesh.world.hosts.values():
+            mesh.world.inject(host, RetirementsChanged((retired,)))
+        roles = []
+        for second in (9, 40, 80):
+            await runner.run_until(scenario.start + second * SECOND)
+            roles.append([*mesh.users.controllers_of("model"), *replicas_on(mesh)])
+        return await runner.run_to_end(), roles
+
+    outcome, roles = run_mesh(scenario, topology, 1, body)
+    after = ["origin", "b"] if leaver == "a" else ["a", "a"]
+    assert roles == [["origin", "a"], after, after]
+    assert [request.code for request in outcome.requests] == [""] * 25
+    assert max(each.ended_at - each.sent_at for each in outcome.requests) < SECOND
 
 
 def test_a_replica_counts_in_load_and_energy_only_while_it_computes() -> None:

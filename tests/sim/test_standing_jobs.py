@@ -17,6 +17,8 @@ from meshd.core import (
     FileRemoved,
     PayloadOffered,
     RecordsLoaded,
+    RetiredSite,
+    RetirementsChanged,
     RunShard,
     ShardFinished,
     StandingJobRemoved,
@@ -524,3 +526,35 @@ def test_the_invariant_notices_a_result_that_is_deleted_early() -> None:
     side._wake = lambda duty, now: side._on_collected(duty, tuple(duty.routine), now)  # type: ignore[method-assign]
     with pytest.raises(Violation, match="deletes only"):
         until(world, 106)
+
+
+def retiring(minute: int) -> World:
+    """Return a world after the first pass, in which a result waits on a retiring satellite."""
+    world = passes()
+    start(world)
+    until(world, 20)
+    publish(world, "images/waiting")
+    until(world, 21)
+    for host in world.hosts.values():
+        world.inject(host, RetirementsChanged((RetiredSite(SATELLITE, START + minute * MINUTE),)))
+    return world
+
+
+def test_a_retiring_member_delivers_its_results_until_its_last_pass_ends() -> None:
+    """The last pass lasts from minute 105 to 113, and roles move away in its last minute."""
+    world = retiring(150)
+    until(world, 112.5)
+    publish(world, "images/late")
+    until(world, 113)
+    assert files(world) == ["images/waiting", "images/late"]
+
+
+def test_the_results_that_a_retired_member_still_has_arrive_over_a_standing_link() -> None:
+    world = retiring(100)
+    until(world, 22)
+    publish(world, "images/too-late")
+    until(world, 101)
+    assert files(world) == []
+    world.connect(GROUND, SATELLITE)
+    until(world, 102)
+    assert files(world) == ["images/waiting"]

@@ -14,6 +14,8 @@ from meshd.core import (
     JobForgotten,
     Note,
     Persist,
+    RetiredSite,
+    RetirementsChanged,
     ServiceEnded,
     ServiceRequested,
     ServiceWanted,
@@ -188,6 +190,22 @@ def test_a_service_hands_over_before_a_planned_outage_and_no_turn_fails() -> Non
     view = service_view(world)
     assert view.row.node != first
     assert [tenure.why for tenure in view.tenures] == ["begun", "outage"] and not view.excluded
+
+
+def test_a_service_hands_over_before_its_satellite_retires_and_no_turn_fails() -> None:
+    world = service_world(region=None, every_ns=5 * SECOND)
+    world.run_for(3 * SECOND)
+    first = service_view(world).row.node
+    assert first is not None
+    retired = RetiredSite(world.name_of(first), world.now + 15 * SECOND)
+    for host in world.hosts.values():
+        world.inject(host, RetirementsChanged((retired,)))
+    world.run_until(retired.at)
+    assert service_view(world).row.node != first
+    world.run_for(11 * SECOND)
+    view = service_view(world)
+    assert [tenure.why for tenure in view.tenures] == ["begun", "outage"] and not view.excluded
+    assert view.row.turn >= 6 and not view.code
 
 
 def test_a_service_moves_off_a_drained_node_and_may_return_after_the_drain() -> None:
