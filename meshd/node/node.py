@@ -53,6 +53,7 @@ from meshd.network.gossip.gossip import Gossip
 from meshd.network.gossip.scope import scope_of
 from meshd.network.letters.letters import Letters
 from meshd.network.membership.membership import PRESENCE_TTL_NS, Membership
+from meshd.network.membership.sky_switch import SkySwitch
 from meshd.network.sky.versions import SkyVersions
 from meshd.node.stored_rows import check_rows
 from meshd.node.subscribers import Part, subscribers_among
@@ -217,7 +218,6 @@ class Node:
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
         encryption = self._new_encryption(authenticator, cipher)
         self.forwarder = Forwarder(me, self.router, self.neighbours, encryption, _peek_seed(rng))
-        self.membership = Membership(me, self.router)
         health = self.router.local_health
         scope = scope_of(self.router)
         self.gossip = Gossip(
@@ -227,6 +227,7 @@ class Node:
         self.files = PublishedFiles(me, self.blobs.pins)
         self.listings = FileListings(me, self.router, self.files)
         self.sky = SkyVersions(me, self.router, self.trust, self.blobs, self._is_neighbour)
+        self.membership = Membership(me, self.router, SkySwitch(self.sky, self.router.pace))
         self.letters = Letters(me, self.router)
         receipts = ReceiptSigner(me, signer, verifier, self.blobs.pins.take_byte_hops)
         zones = self.roll_calls.directory if self.roll_calls else None

@@ -37,6 +37,7 @@ from meshd.core import (
     TrustRevoked,
     VerdictChanged,
 )
+from meshd.network.membership.sky_switch import SkySwitch
 from meshd.network.membership.suspicions import SUSPICIONS_TTL_NS, Suspicions, report_of
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PROMPT
@@ -122,9 +123,10 @@ class Membership:
     A live suspect refutes the suspicion by republishing its presence, which starts a new epoch.
     """
 
-    def __init__(self, me: NodeId, router: Router) -> None:
+    def __init__(self, me: NodeId, router: Router, switch: SkySwitch | None = None) -> None:
         self._me = me
         self._router = router
+        self._switch = switch
         self._epochs: dict[NodeId, Instant] = {}
         self._suspicions = Suspicions()
         self._own_suspicions: dict[int, Suspicion] = {}
@@ -271,6 +273,8 @@ class Membership:
         if self._plan_ids == self._router.plan_ids:
             return
         self._plan_ids = self._router.plan_ids
+        if self._switch:
+            self._switch.on_switch(now)
         for node, missing in list(self._missing.items()):
             is_unreported = missing.planned and tag_of(node) not in self._own_suspicions
             if is_unreported and self._router.contact_end(node, now) is None:
@@ -292,6 +296,7 @@ class Membership:
     def _publish_suspicions(self, now: Instant) -> list[Effect]:
         """Recompute which neighbours this node suspects, and publish the set if it has changed."""
         self._drop_excused(now)
+        self._postpone_for_switch(now)
         away = self._postpone_for_outages(now)
         suspects = {
             tag_of(node): Suspicion(tag_of(node), epoch, missing.passes)
@@ -307,6 +312,15 @@ class Membership:
             return []
         self._own_suspicions = suspects
         return [Publish(report_of(suspects), SUSPICIONS_TTL_NS)]
+
+    def _postpone_for_switch(self, now: Instant) -> None:
+        """Postpone new suspicions while a version that this node lacks may explain a lost link."""
+        for node, missing in self._missing.items():
+            is_due = missing.suspect_at <= now and tag_of(node) not in self._own_suspicions
+            if self._switch and is_due and missing.planned and not missing.passes:
+                peer_now = now - self._router.outages.ahead_ns(node)
+                if self._switch.is_late(now, peer_now):
+                    missing.suspect_at = now + self._router.pace.stretch(REVIEW_NS)
 
     def _postpone_for_outages(self, now: Instant) -> set[NodeId]:
         """Postpone new suspicions that a planned outage explains, and return those nodes."""

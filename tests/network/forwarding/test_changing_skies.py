@@ -6,19 +6,23 @@ from dataclasses import replace
 from random import Random
 
 import pytest
+from msgspec.structs import replace as replace_fields
 
 from meshd.core import BlobWanted, Note, PlanLoaded, RetiredSite, RetirementsChanged
 from meshd.network.forwarding.handshake import Neighbour
 from meshd.network.forwarding.sky_mismatch import REPORTED_MAX
 from meshd.orbits.contacts import plan_from_contacts
+from meshd.orbits.sky import parse_time
 from meshd.orbits.sky.booked_passes import BookedPass, BookedPasses
 from meshd.scheduler.jobs.states import JobStatus
+from protocols.cid import cid_of
 from protocols.features import NODE_FEATURES, V5
 from protocols.link import Hello
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.scenario.actions import Submit
 from sim.world import World, WorldOptions, submit_job
 from tests.network.forwarding.spoiled_passes import is_linked, verdict
+from tests.network.sky.sky_worlds import publish, stored
 
 
 def plan_of(sky, names, passes, booked=()):
@@ -228,6 +232,70 @@ def test_a_requested_link_between_skies_stands() -> None:
     assert [each.standing for each in links(world, "X")] == [True]
 
 
+# --- a late switch --------------------------------------------------------------------------------
+
+TRIO = ("a", "b", "c")
+"""Satellites in a row, whose middle is `b` in the old sky and `c` in the new one."""
+
+
+def row(sky, middle):
+    return plan_of(sky, TRIO, [(name, middle, 0, 7_200) for name in TRIO if name != middle])
+
+
+def world_before_a_switch(*, is_fetched: bool, at_s: int = 600) -> NotingWorld:
+    """Return a world in which a version takes effect at 600 s. Its blob may be lost."""
+    moved = [("a", "b", 0, 600), ("a", "c", 600, 7_200), ("b", "c", 0, 7_200)]
+    world = world_of(plan_of("true", TRIO, moved), dict.fromkeys(TRIO, row("old", "b")))
+    version = stored(world, "c", 1)
+    publish(world, "c", version if is_fetched else replace_fields(version, cid=cid_of(b"lost")))
+    world.run_until(at_s * SECOND)
+    return world
+
+
+@pytest.mark.parametrize("late", ["a", "b", "ab"])
+@pytest.mark.parametrize(("is_fetched", "late_s"), [(True, 40), (False, 200)])
+def test_a_node_that_switches_late_suspects_nobody(late, is_fetched, late_s) -> None:
+    world = world_before_a_switch(is_fetched=is_fetched)
+    load(world, {name: row("new", "c") for name in TRIO if name not in late})
+    world.run_for(late_s * SECOND)
+    assert not is_linked(world, "a", "b")
+    load(world, dict.fromkeys(late, row("new", "c")))
+    world.run_for(10 * MINUTE)
+    assert world.doubts == []
+
+
+def test_no_shard_runs_again_because_its_coordinator_switches_late() -> None:
+    world = world_before_a_switch(is_fetched=True, at_s=590)
+    job = submit_job(world, Submit(source="b", sink="b", shards=3, estimate_s=60, guardians=1))
+    world.run_until(600 * SECOND)
+    assert world.node("a").scheduler.runner.held
+    load(world, dict.fromkeys("ac", row("new", "c")))
+    world.run_for(10 * SECOND)
+    load(world, {"b": row("new", "c")})
+    world.run_until(655 * SECOND)  # A second run would end after 660 s.
+    assert world.job(job).row.status is JobStatus.COMPLETED
+
+
+@pytest.mark.parametrize(("is_fetched", "excused_s"), [(True, 60), (False, 360)])
+def test_a_version_that_is_never_loaded_excuses_silence_only_for_a_while(
+    is_fetched, excused_s
+) -> None:
+    world = world_before_a_switch(is_fetched=is_fetched)
+    world.kill("a")
+    world.run_for((excused_s - 3) * SECOND)
+    assert verdict(world, "b", "a") is None
+    world.run_for(6 * SECOND)
+    assert verdict(world, "b", "a") == "gone"
+
+
+def test_a_node_that_has_switched_suspects_a_silent_neighbour_as_usual() -> None:
+    world = world_before_a_switch(is_fetched=True)
+    load(world, dict.fromkeys(TRIO, row("new", "c")))
+    world.kill("b")
+    world.run_for(10 * SECOND)
+    assert verdict(world, "c", "b") == "gone"
+
+
 # --- retirements ----------------------------------------------------------------------------------
 
 RING = ("a", "b", "c", "d", "e")
@@ -315,3 +383,11 @@ def test_a_job_outlives_the_retirement_of_its_coordinator_and_a_guardian() -> No
     world.run_until(200 * SECOND)
     assert leavers[0] == "a" and world.doubts == []
     assert world.job(job).row.status is JobStatus.COMPLETED
+
+
+def test_a_retirement_holds_in_a_mission_of_the_year_2050() -> None:
+    at = parse_time("2050-01-01T00:00:00Z")
+    world = world_of(ring("old", RING))
+    announce(world, "b", RetiredSite("a", at))
+    world.run_for(SECOND)
+    assert world.node("b").router.outages.is_retired(world.host("a").id, at)
