@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from fnmatch import fnmatchcase
-from functools import cache
+from functools import cache, partial
 
 from meshd.base.names import fold
 from meshd.core import HeldVersion
@@ -72,7 +72,8 @@ def usable_version(
     except InputError as error:
         changes = ()
         refusals.append(RejectedEntry(0, f"version {listed.number}", error.code, error.message))
-    is_own = cache(lambda site: may_change(held.operator, held.only_site, site, policy))
+    authority = partial(may_change, held.operator, held.only_site, policy=policy)
+    is_own = cache(authority)
     allowed: list[SkyChange] = []
     for change in changes:
         plain = change.change if isinstance(change, MergedChange) else change
@@ -82,5 +83,6 @@ def usable_version(
         else:
             reason = f"the author may not make this change to {change.site}"
             refusals.append(RejectedEntry(0, change.site, "not-entitled", reason))
-    version = SkyVersion(listed.at, listed.issued_at, held.author, listed.number, tuple(allowed))
+    order = listed.at, listed.issued_at, held.author, listed.number
+    version = SkyVersion(*order, tuple(allowed), authority, is_own_orbit=bool(held.only_site))
     return version, tuple(refusals)

@@ -41,6 +41,10 @@ BOOKINGS_KEPT_NS = 24 * HOUR
 """Time after its end from which a version that takes effect removes a booking from the sky."""
 
 
+def _any_site(name: str) -> bool:
+    return True
+
+
 @dataclass(frozen=True, slots=True)
 class SkyVersion:
     """The changes that one author has published for one instant."""
@@ -51,6 +55,10 @@ class SkyVersion:
     number: int
     changes: tuple[SkyChange, ...] = field(repr=False, compare=False)
     """The changes, without those that the author has no authority for."""
+    may_change: Callable[[str], bool] = field(default=_any_site, repr=False, compare=False)
+    """Returns whether the author has authority over the site of a name."""
+    is_own_orbit: bool = False
+    """Whether the author may only update its own orbit, and only while it is a satellite."""
 
     @property
     def order(self) -> tuple[Instant, Instant, str, int]:
@@ -63,7 +71,8 @@ class SkyVersion:
             if isinstance(change, MergedChange):
                 at = min(change.at, self.at)
                 issued_at = min(change.issued_at, self.issued_at)
-                yield change.change, SkyVersion(at, issued_at, self.author, change.number, ())
+                origin = replace(self, at=at, issued_at=issued_at, number=change.number, changes=())
+                yield change.change, origin
             else:
                 yield change, self
 
@@ -75,15 +84,39 @@ def changes_in_effect(versions: Iterable[SkyVersion], at: Instant) -> _Winners:
     """Return the change that holds for each key at an instant, with the version that made it.
 
     A version that was already pending when a site's retirement was published does not bring the
-    site back.
+    site back. Satellites' updates of their own orbits are left out, because they never decide
+    which sites exist.
     """
-    made = [pair for each in versions if each.at <= at for pair in each.origins()]
     winners: dict[ChangeKey, tuple[PlainChange, SkyVersion]] = {}
-    for change, version in sorted(made, key=lambda pair: pair[1].order):
+    for change, version in _in_order((each for each in versions if not each.is_own_orbit), at):
         key = change.key
         last, by = winners.get(key, (None, version))
         if not (isinstance(last, Retirement) and by.issued_at > version.issued_at):
             winners[key] = change, version
+    return winners
+
+
+def _in_order(versions: Iterable[SkyVersion], at: Instant) -> list[tuple[PlainChange, SkyVersion]]:
+    """Return the changes that are due at an instant, in the order in which they apply."""
+    made = (pair for each in versions if each.at <= at for pair in each.origins())
+    return sorted(made, key=lambda pair: pair[1].order)
+
+
+def _winners(sky: Sky, versions: Sequence[SkyVersion], at: Instant) -> _Winners:
+    """Return the changes in effect, with the later orbits that satellites have given themselves.
+
+    Only the last change of the other authors decides whether a site is a satellite. The result
+    therefore stays the same when compaction removes their earlier ones.
+    """
+    winners = dict(changes_in_effect(versions, at))
+    for change, version in _in_order((each for each in versions if each.is_own_orbit), at):
+        if change.key in winners:
+            last, by = winners[change.key]
+            is_update = isinstance(last, NewElements | NewEphemeris) and by.order < version.order
+        else:
+            is_update = sky.has_satellite(change.site)
+        if is_update:
+            winners[change.key] = change, version
     return winners
 
 
@@ -93,11 +126,13 @@ def sky_with_versions(sky: Sky, versions: Sequence[SkyVersion], at: Instant) -> 
     Versions come from other nodes, so this never fails. The satellites of Walker shells and of
     Hypatia's folders do not change, and neither does a sky that would be left without any.
     """
-    winners = changes_in_effect(versions, at)
+    winners = _winners(sky, versions, at)
     if not winners:
         return sky
     sites = {str(key[1]): change for key, (change, _) in winners.items() if key[0] == "site"}
-    changed = _with_satellites(sky, sites) if sky.has_own_satellites else sky
+    changed = (
+        _with_satellites(sky, sites, _renamed(sky, winners)) if sky.has_own_satellites else sky
+    )
     changed = changed.with_stations(_stations(sky.stations, changed, sites))
     changed = replace(changed, booked=sky.booked)
     horizon = max(each.at for each in versions if each.at <= at) - BOOKINGS_KEPT_NS
@@ -114,26 +149,59 @@ def sky_with_updates(schedule: ElementSchedule, versions: Sequence[SkyVersion], 
         return sky
     published = (
         (change.elements, version.issued_at)
-        for change, version in changes_in_effect(versions, at).values()
+        for change, version in _winners(schedule.sky, versions, at).values()
         if isinstance(change, NewElements)
     )
     return replace(schedule, sky=sky).issued_after(published).sky_at(at)
 
 
-def _with_satellites(sky: Sky, sites: Mapping[str, SkyChange]) -> Sky:
+def sets_of(
+    author: str, schedule: ElementSchedule, versions: Sequence[SkyVersion], at: Instant
+) -> Iterator[Elements]:
+    """Yield the element sets that an author has published for an instant, in either form."""
+    for change, version in _winners(schedule.sky, versions, at).values():
+        if version.author == author and isinstance(change, NewElements):
+            yield change.elements
+    for update in schedule.updates:
+        if update.at <= at:
+            yield from (each.elements for each in update.sets if each.source.author == author)
+
+
+def _renamed(sky: Sky, winners: _Winners) -> set[str]:
+    """Return the satellites whose catalogue number has a new orbit from an author that owns them.
+
+    A catalogue may have renamed a satellite that the versions know by its first name.
+    """
+    names: dict[str, list[str]] = {}
+    for name, elements in zip(sky.names, sky.elements, strict=False):
+        for number in ids_of(elements.norad_id, ""):
+            names.setdefault(number, []).append(name)
+    return {
+        name
+        for change, version in winners.values()
+        for number in _ids_in(change)
+        for name in names.get(number, ())
+        if name != change.site and version.may_change(name)
+    }
+
+
+def _ids_in(change: PlainChange) -> Iterable[str]:
+    if isinstance(change, NewElements):
+        return ids_of(change.elements.norad_id, "")
+    return change.aliases if isinstance(change, NewEphemeris) else ()
+
+
+def _with_satellites(sky: Sky, sites: Mapping[str, SkyChange], renamed: set[str]) -> Sky:
     """Return the satellites after some changes of sites, by folded name, without any station."""
     new_sets = [each.elements for each in sites.values() if isinstance(each, NewElements)]
     new_tables = [each for each in sites.values() if isinstance(each, NewEphemeris)]
     is_touched = not sites.keys().isdisjoint(map(fold, sky.names[: sky.n_satellites]))
     if not (new_sets or new_tables or is_touched):
         return sky
-    # A catalogue may have renamed a satellite that the versions know by its first name.
-    numbers = {str(each.norad_id) for each in new_sets if each.norad_id not in NO_NUMBER}
-    numbers.update(alias for each in new_tables for alias in each.aliases if alias.isdigit())
     histories: list[tuple[Elements, ...]] = [(each,) for each in new_sets]
     for site, last in enumerate(sky.elements):
         name = sky.names[site]
-        if fold(name) not in sites and numbers.isdisjoint(ids_of(last.norad_id, "")):
+        if fold(name) not in sites and name not in renamed:
             sets = sky.history.get(site, (last,))
             histories.append(tuple(replace(each, name=name) for each in sets))
     histories.sort(key=lambda sets: _identity(sets[-1]))

@@ -14,9 +14,14 @@ from meshd.core.trust.trust import SkyAuthority
 from meshd.network.sky import manifests
 from meshd.network.sky.authority import may_change, usable_version
 from meshd.network.sky.manifests import AcceptedManifest, beyond_bounds
+from meshd.orbits.sky import Sky
 from meshd.orbits.sky.changes import MergedChange, NewElements, Retirement, encode_changes
 from meshd.orbits.sky.element_schedule import TICK_NS
 from meshd.orbits.sky.elements import Elements
+from meshd.orbits.sky.propagate import Sgp4
+from meshd.orbits.sky.sky import sky_from_parts
+from meshd.orbits.sky.versions import SkyVersion, sky_with_versions
+from meshd.routing.retirements import retirements_in
 from protocols.certificate import Revocations, SignedCertificate, decode_certificate
 from protocols.cid import cid_of
 from protocols.errors import MeshError
@@ -26,6 +31,7 @@ from protocols.types import HOUR, MINUTE, SECOND
 from sim.engine.identity import modelled_signer
 from sim.world import World, WorldOptions
 from tests.network.sky.sky_worlds import numbers, publish, signed, stored
+from tests.orbits.sky.test_versions import OSLO, orbit
 from tests.sim.sample_worlds import cabled
 
 POLICY = TrustPolicy((Operator("one", "", ("ONE *", "Oslo")), Operator("two", "", ("[a-z]*",))))
@@ -217,3 +223,49 @@ def test_changes_without_authority_are_dropped_and_a_bad_blob_changes_nothing() 
     assert usable(data) == (changes[:3], ["not-entitled ONE 7"])
     assert usable(data, "mine") == (changes[:2], ["not-entitled mine", "not-entitled ONE 7"])
     assert usable(data[:-1]) == ((), ["bad-version version 1"])
+
+
+def published(hour: int, *changes, only_site: str = "") -> SkyVersion:
+    """Return a version of operator two, or of its node at `only_site`."""
+    data = encode_changes(changes)
+    listed = ListedVersion(hour, hour * HOUR, (hour - 1) * HOUR, cid_of(data), len(data))
+    return usable_version(HeldVersion(only_site or "two", "two", only_site, listed), data, POLICY)[
+        0
+    ]
+
+
+def named(name: str, number: int, hour: int = 0) -> NewElements:
+    return NewElements(replace(orbit(number, hour), name=name))
+
+
+def sky_after(*versions: SkyVersion, first=("ONE 7", "mine", "other")) -> Sky:
+    sets = [(named(name, number).elements,) for number, name in enumerate(first, 1)]
+    sky = sky_from_parts(Sgp4.of_histories(sets), None, [OSLO])
+    return sky_with_versions(sky, versions, 100 * HOUR)
+
+
+@pytest.mark.parametrize(
+    ("number", "only_site", "names"),
+    [
+        (1, "", {"ONE 7", "mine", "other"}),
+        (3, "mine", {"ONE 7", "mine", "other"}),
+        (3, "", {"ONE 7", "mine"}),
+    ],
+)
+def test_reused_number_replaces_only_a_satellite_of_the_author(number, only_site, names) -> None:
+    sky = sky_after(published(1, named("mine", number), only_site=only_site))
+    assert set(sky.names) == {*names, "Oslo"}
+
+
+def test_node_updates_its_own_orbit_only_while_it_is_a_satellite() -> None:
+    own = published(3, named("mine", 2, hour=3), only_site="mine")
+    retired = published(1, Retirement("mine"))
+    assert sky_after(own).elements[1] == own.changes[0].elements
+    assert "mine" not in sky_after(retired, own).names
+    assert [each.until for each in retirements_in(sky_after(), [retired, own])] == [None]
+    assert "mine" not in sky_after(own, first=("ONE 7",)).names
+    assert sky_after(published(1, named("Oslo", 9), only_site="Oslo")).stations == (OSLO,)
+    for hour, winner in (2, 3), (4, 4):
+        launch = published(hour, named("mine", 2, hour))
+        for held in (retired, launch, own), (launch, own):  # before and after compaction
+            assert sky_after(*held).elements[1] == named("mine", 2, winner).elements
