@@ -261,6 +261,31 @@ def test_a_catalogue_changes_its_rules_when_all_can_and_goes_back(mesh: MixedMes
 
 
 @pytest.mark.extended
+@pytest.mark.parametrize("mesh", ["0.4.0"], indirect=True)
+def test_a_catalogue_keeps_rules_3_until_all_have_rules_4(mesh: MixedMesh) -> None:
+    epoch = f"2025-09-23T07:00:00Z@{format_time(MissionClock().now())}"
+    sky = "--catalog", catalogue(mesh.folder, 60), "--epoch", epoch, "--speed", "60"
+
+    def plans() -> set[tuple[str, str]]:
+        return {(p["sky"], p["policy"]) for p in (mesh[n].status()["plan"] for n in mesh.facts)}
+
+    def rules() -> set[str]:
+        return {mesh[name].status()["plan"]["rules"] for name in mesh.facts}
+
+    mesh.start("a", *sky, "--satellite", "ONEWEB-0012", released=True)
+    released = plans()
+    mesh.start("b", *sky, "--satellite", "ONEWEB-0010", released=False)
+    assert len(plans()) == 2
+    mesh.client("b").post("/v1/connect", address=mesh.address("a"))
+    until(lambda: plans() == released, 60)
+    mesh.start("a", *sky, "--satellite", "ONEWEB-0012", released=False)
+    until(lambda: rules() == {"rules 4"} and len(plans()) == 1 and plans() != released, 60)
+    assert meshd("ping", "b", home=mesh.folder / "a").code == 0
+    mesh.start("b", *sky, "--satellite", "ONEWEB-0010", released=True)
+    until(lambda: plans() == released, 60)
+
+
+@pytest.mark.extended
 @only_0_1_0
 def test_a_released_daemon_relays_a_served_model_and_is_given_none(mesh: MixedMesh) -> None:
     for name in ("near", "relay", "far"):
