@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -22,6 +23,7 @@ from meshd.core import (
 )
 from meshd.daemon.api.schema import VersionInfo
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.planner import PlanSource
 from meshd.daemon.saved_files import SavedFile
 from meshd.network.sky.authority import usable_version
 from meshd.orbits.sky import Sky
@@ -38,6 +40,7 @@ from meshd.orbits.sky.changes import (
 from meshd.orbits.sky.places import site_in
 from meshd.orbits.sky.timescale import format_time
 from meshd.orbits.sky.versions import SkyVersion
+from meshd.routing.outages import FOREVER
 from meshd.routing.retirements import retirements_in
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
 from protocols.features import V5
@@ -82,6 +85,8 @@ class HeldVersions:
         self._news = trio.Event()
         self._is_site_saved = False
         self._retired: tuple[RetiredSite, ...] = ()
+        self._followed: list[SkyVersion] = []
+        """The versions from which `_retired` was computed."""
 
     def on_held(self, effect: SkyVersionsHeld) -> None:
         """Note the versions that the node holds now, for `refresh` to apply."""
@@ -89,7 +94,7 @@ class HeldVersions:
         self._news.set()
 
     async def run(self) -> None:
-        """Apply each change of the held versions, and warn of older members, until cancelled."""
+        """Apply each change of the held versions, and log their warnings, until cancelled."""
         warned: list[str] = []
         while True:
             with trio.move_on_after(REVIEW_S if self._held else math.inf):
@@ -111,18 +116,27 @@ class HeldVersions:
             is_same = decoded == self._decoded
             self._decoded = decoded
             if is_same:
-                return
+                return await self._follow_retirements(source)
             versions = tuple(each.version for each in decoded.values() if each.version)
             sites = frozenset[str]().union(*(each.sites for each in decoded.values()))
             source.updates.take_versions(versions, len(sites))
-            if (retired := retirements_in(source.sky, versions)) != self._retired:
-                self._retired = retired
-                self._context.driver.post(RetirementsChanged(retired))
+            await self._follow_retirements(source)
             if fold(self._context.site) in sites and not self._is_site_saved:
                 with suppress(MeshError):  # the next version tries again
                     file = SavedFile(self._context.home / OWN_SITE, str)
                     await trio.to_thread.run_sync(file.write, self._context.site)
                     self._is_site_saved = True
+
+    async def _follow_retirements(self, source: PlanSource) -> None:
+        """Tell the node of the retirements in the versions that are not set aside."""
+        used = source.updates.in_use(FOREVER)
+        if list(map(id, used)) == list(map(id, self._followed)):  # equality ignores the changes
+            return
+        retired = await trio.to_thread.run_sync(retirements_in, source.sky, used)
+        self._followed = used
+        if retired != self._retired:
+            self._retired = retired
+            self._context.driver.post(RetirementsChanged(retired))
 
     async def _decode(self, held: HeldVersion) -> _Decoded:
         """Return a version from the cache or from its blob, and report any problem with it."""
@@ -157,13 +171,15 @@ class HeldVersions:
     def view(self) -> list[VersionInfo]:
         """List the versions that this node holds or is fetching, in the order of their times."""
         now = self._context.clock.now()
+        source = self._context.plan_source
+        used = cache(lambda at: set(source.updates.in_use(at) if source else ()))
         rows = []
         for held, decoded in self._decoded.items():
             listed = held.listed
             summary = "; ".join(filter(None, (decoded.summary, decoded.problem)))
             author = self._name(held.author)
             row = VersionInfo(listed.number, author, format_time(listed.at), "pending", summary)
-            if decoded.version is None:
+            if decoded.version not in used(max(now, listed.at)):
                 row.state = "unusable"
             elif listed.at <= now:
                 row.state = "in-effect"
@@ -176,11 +192,13 @@ class HeldVersions:
         return sorted(rows, key=lambda row: (row.at, row.number))
 
     def warnings(self) -> list[str]:
-        """Return a warning if the mesh has versions and some member cannot follow them."""
-        older = older_members(self._context) if self._held else ""
-        if not older:
-            return []
-        return [f"the sky has versions that nodes before release 0.5.0 ignore: upgrade {older}"]
+        """Return warnings of versions that are set aside, or that some member cannot follow."""
+        source = self._context.plan_source
+        found = source.updates.warnings(self._context.clock.now()) if source else []
+        if older := older_members(self._context) if self._held else "":
+            ignored = "the sky has versions that nodes before release 0.5.0 ignore"
+            found.append(f"{ignored}: upgrade {older}")
+        return found
 
     def _name(self, author: str) -> str:
         operators = self._context.node.config.trust.operators

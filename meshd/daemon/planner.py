@@ -4,11 +4,14 @@ A contact plan covers a window of time that starts at a tick, a multiple of `TIC
 `ContactPlanner` builds the next plan halfway through the window, and replaces the current plan
 whenever the constellation changes. On demand (`plan_horizon.py`), a window grows to a week.
 Contacts do not depend on the window, so nodes with different windows agree on their links.
+
+Versions of the sky come from peers. If no sky or plan can be built with them, the last ones are set
+aside until it can. Each later version is tried together with all before it, so it can repair them.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -38,8 +41,8 @@ from meshd.orbits.sky.elements import Elements
 from meshd.orbits.sky.propagate import Sgp4
 from meshd.orbits.sky.rules import SKY_RULES
 from meshd.orbits.sky.sources import LoadedSky, sky_from_constellation
-from meshd.orbits.sky.timescale import DAY
-from meshd.orbits.sky.versions import SkyVersion, sky_with_updates, sky_with_versions
+from meshd.orbits.sky.timescale import DAY, format_time
+from meshd.orbits.sky.versions import SkyVersion, sky_with_updates
 from meshd.orbits.sunlight import sunlight
 from meshd.routing.graph import graph_of
 from meshd.routing.own_rule import check_rule
@@ -103,6 +106,9 @@ LINK_RULES = (
 _PlanKey: TypeAlias = tuple[str, str, Instant, Instant]
 """The constellation digest, link policy code, start and end of a plan."""
 
+_VersionsKey: TypeAlias = tuple[tuple[object, int], ...]
+"""The place in the order and the number of changes of each of some versions."""
+
 
 class PendingUpdates:
     """The accepted element updates and the versions of a constellation, with a change signal."""
@@ -110,7 +116,9 @@ class PendingUpdates:
     def __init__(self, updates: tuple[ElementUpdate, ...] = ()) -> None:
         self.updates = updates
         self.versions: tuple[SkyVersion, ...] = ()
-        """The published versions of the sky that the node holds, pending or in effect."""
+        """The published versions of the sky that the node holds, pending or in effect, in order."""
+        self._failures: dict[_VersionsKey, str] = {}
+        """The reason for which no plan can be built, for some leading parts of `versions`."""
         self.has_had_versions = False
         """Whether a plan may have been built from versions, even if none is held any more."""
         self.sites_named = 0
@@ -122,7 +130,7 @@ class PendingUpdates:
 
         None means that the mesh stays on an earlier version for now. See `sky_rules.py`.
         """
-        self._skies: dict[tuple[str, Instant | None, Instant], Sky] = {}
+        self._skies: dict[tuple[str, Instant | None, Instant, int], Sky] = {}
         self.wanted_until: Instant | None = None
         """The instant that plans have to reach, or None as long as no planner follows this object.
 
@@ -142,10 +150,46 @@ class PendingUpdates:
 
     def take_versions(self, versions: tuple[SkyVersion, ...], sites_named: int = 0) -> None:
         """Replace the versions of the sky and wake the planner."""
-        self.versions = versions
+        self.versions = tuple(sorted(versions, key=lambda each: each.order))
+        key = _key_of(self.versions)
+        failures = self._failures.copy().items()  # a thread may be adding one
+        self._failures = {part: reason for part, reason in failures if part == key[: len(part)]}
         self.has_had_versions |= bool(versions)
         self.sites_named = sites_named
         self.take(self.updates)
+
+    def in_use(self, at: Instant) -> list[SkyVersion]:
+        """Return the versions that are due at an instant, without those that are set aside."""
+        used = [each for each in self.versions if each.at <= at]
+        while self._failures and _key_of(used) in self._failures:
+            used.pop()
+        return used
+
+    def set_aside(self, used: Sequence[SkyVersion], error: Exception) -> None:
+        """Note that a result of `in_use` cannot be planned, which leaves its last version out."""
+        self._failures[_key_of(used)] = _reason(error)
+
+    def applied(self, schedule: ElementSchedule, at: Instant) -> Sky:
+        """Return the constellation of an instant, with the versions with which it can be built."""
+        while used := self.in_use(at):
+            try:
+                return _check_growth(schedule.sky, sky_with_updates(schedule, used, at))
+            except Exception as error:  # noqa: BLE001 - nothing that a peer sends may end a daemon
+                self.set_aside(used, error)
+        return schedule.sky_at(at)
+
+    def warnings(self, now: Instant) -> list[str]:
+        """Return a warning for each version that is set aside now, or will be in its time."""
+        failures = self._failures.copy()
+        count = len(self.in_use(now))
+        key = _key_of(self.versions)
+        return [
+            f"no plan can be built with version {version.number} of the sky, so the sky before it "
+            f"stays in use after {format_time(version.at)} ({failures[key[:end]]}); withdraw it, "
+            "or publish a version that repairs it"
+            for end, version in enumerate(self.versions, 1)
+            if end > count and key[:end] in failures
+        ]
 
     @property
     def instants(self) -> set[Instant]:
@@ -163,11 +207,27 @@ class PendingUpdates:
             self._skies = {}
         skies = self._skies  # read first, so that a thread never caches an outdated sky
         past = max((instant for instant in self.instants if instant <= at), default=None)
-        key = (first.digest, past, at // TICK_NS if first.history else 0)
+        key = (first.digest, past, at // TICK_NS if first.history else 0, len(self.in_use(at)))
         if key not in skies:
             schedule = ElementSchedule(_of_tick(first, at), self.updates)
-            skies[key] = sky_with_updates(schedule, self.versions, at)
+            skies[key] = self.applied(schedule, at)
         return skies[key]
+
+
+def _key_of(versions: Sequence[SkyVersion]) -> _VersionsKey:
+    return tuple((each.order, len(each.changes)) for each in versions)
+
+
+def _reason(error: Exception) -> str:
+    return error.message if isinstance(error, InputError) else repr(error)
+
+
+def _check_growth(first: Sky, sky: Sky) -> Sky:
+    """Return `sky`, or raise "plan-too-large" if its added sites could exhaust the memory."""
+    added_max = STATES_MAX * STEP_NS // WINDOW_NS
+    if sky.n_sites > first.n_sites + added_max:
+        raise InputError("plan-too-large", f"versions may add at most {added_max:,} sites")
+    return sky
 
 
 def _of_tick(sky: Sky, at: Instant) -> Sky:
@@ -239,7 +299,7 @@ class PlanSource:
         if not source.sky.history:
             return self.at(start)
         schedule = ElementSchedule(source.sky.during(start, end), self.updates.updates)
-        return PlanSource(sky_with_updates(schedule, self.updates.versions, start), source.policy)
+        return PlanSource(self.updates.applied(schedule, start), source.policy)
 
     def has_later_sets(self, start: Instant, end: Instant) -> bool:
         """Return whether the files have element sets that take effect during a time span.
@@ -251,7 +311,7 @@ class PlanSource:
 
     def filed_sky(self, at: Instant) -> Sky:
         """Return the constellation at an instant by its files and versions, without updates."""
-        return sky_with_versions(self.schedule_at(at).sky, self.updates.versions, at)
+        return self.updates.applied(ElementSchedule(self.schedule_at(at).sky), at)
 
     def schedule_at(self, at: Instant) -> ElementSchedule:
         """Return the constellation of the files at an instant, with the single element updates."""
@@ -345,10 +405,9 @@ class ContactPlanner:
         plan = None
         while source is not None:
             since = clock.now()
-            plan = await self._next(source, plan, since)
+            plan = await _with_fallback(source, since, partial(self._next, source, plan, since))
             yield plan
-            end = min(plan.end - _window_ns(source) // 2, plan.start + ROLL_MAX_NS)
-            while clock.now() < end:
+            while clock.now() < (end := _renewal_of(plan, source)):
                 news = source.updates.news
                 now = clock.now()
                 if self._wanted_end(source, now) > plan.end:
@@ -409,10 +468,14 @@ class ContactPlanner:
         )
 
     async def changed(self, plan: ContactPlan, source: PlanSource, at: Instant) -> ContactPlan:
-        """Return a plan for the same window as `plan`, using the elements in effect at `at`."""
-        source = await trio.to_thread.run_sync(source.at, at)
-        key = (*source.ids, plan.start, plan.end)
-        return await self._built(key, partial(_updated_plan, plan, source))
+        """Return a plan with the sky in effect at `at`, for the window of `plan` if possible."""
+        # Any failure recurs below, unless this node's window alone causes it. Only a failure in the
+        # standard window sets a version aside, so that all nodes do so alike.
+        with suppress(Exception):
+            current = await trio.to_thread.run_sync(source.at, at)
+            key = (*current.ids, plan.start, plan.end)
+            return await self._built(key, partial(_updated_plan, plan, current))
+        return await _with_fallback(source, at, partial(self.at, source, at))
 
     async def at(self, source: PlanSource, now: Instant) -> ContactPlan:
         """Return the plan whose window starts at the last tick up to `now`, building it
@@ -439,6 +502,44 @@ class ContactPlanner:
                 while len(self._plans) > PLANS_MAX:
                     del self._plans[next(iter(self._plans))]
             return self._plans[key]
+
+
+async def _with_fallback(
+    source: PlanSource, at: Instant, build: Callable[[], Awaitable[ContactPlan]]
+) -> ContactPlan:
+    """Build the plan of an instant, and set versions of the sky aside until that succeeds."""
+    while True:
+        used = source.updates.in_use(at)
+        try:
+            return await build()
+        except Exception as error:  # nothing that a peer sends may end a daemon
+            if source.updates.in_use(at) != used:
+                continue  # the failure may come from a version that has arrived meanwhile
+            if not used:
+                raise
+            source.updates.set_aside(used, error)
+
+
+def check_plan(source: PlanSource, sky: Sky, at: Instant) -> None:
+    """Build the first plan of the sky that a new version would give, as every node will.
+
+    Raises:
+        InputError: "bad-version" if that fails.
+    """
+    planned = PlanSource(sky, source.at(at).policy)
+    try:
+        _check_growth(source.sky, sky)
+        check_rule(build_plan(sky, planned.policy, at, at + _window_ns(planned)))
+    except Exception as error:  # noqa: BLE001 - nodes set a version aside for any failure
+        message = f"nothing is published, because no plan can be built with it: {_reason(error)}"
+        raise InputError(
+            "bad-version", "; ".join((message, *source.updates.warnings(at)))
+        ) from None
+
+
+def _renewal_of(plan: ContactPlan, source: PlanSource) -> Instant:
+    """Return the instant at which the next plan takes over."""
+    return min(plan.end - _window_ns(source) // 2, plan.start + ROLL_MAX_NS)
 
 
 def _tick_of(at: Instant) -> Instant:

@@ -1,12 +1,15 @@
 """Publishes and withdraws versions of the sky, as this node or for an operator who signs them.
 
 Beside nodes of 0.4.0, and for an author beyond the mesh's limits, new elements of known satellites
-travel as single `Orbit` records instead, and every other change is refused.
+travel as single `Orbit` records instead, and every other change is refused. So do elements that an
+operator publishes too late for a version. A satellite's own elements prefer that form, because any
+number of satellites can publish such records at once.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
 
@@ -14,6 +17,7 @@ import msgspec
 import trio
 
 from meshd.base.intake.text import Document
+from meshd.base.names import some_names
 from meshd.core import BlobStored, Publish
 from meshd.daemon.api.schema import (
     ElementsAnswer,
@@ -24,13 +28,14 @@ from meshd.daemon.api.schema import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.held_versions import HeldVersions, older_members
-from meshd.daemon.planner import PlanSource
+from meshd.daemon.planner import PlanSource, check_plan
 from meshd.network.sky.authority import may_change
 from meshd.orbits.contacts.kept_lasers import laser_changes
 from meshd.orbits.contacts.version_draft import SkyRequest, VersionDraft, draft_version
 from meshd.orbits.sky.changes import NewElements, NewEphemeris
 from meshd.orbits.sky.element_schedule import (
     ORBIT_TTL_NS,
+    TICK_NS,
     ElementSchedule,
     ElementUpdate,
     Provenance,
@@ -43,7 +48,6 @@ from meshd.orbits.sky.places import point_of
 from meshd.orbits.sky.publication import Publication, publish_version, withdraw_version
 from meshd.orbits.sky.sources import sky_from_documents
 from meshd.orbits.sky.timescale import format_time, parse_time
-from meshd.orbits.sky.versions import sky_with_updates
 from meshd.queries.interchange.bookings import read_bookings
 from protocols.certificate import SignedCertificate
 from protocols.errors import InputError, MeshError, NotFound
@@ -92,10 +96,17 @@ class SkyPublisher:
             source = self._context.plan_source
             checked_at = now + (source.size * CHECKING_NS if source else 0)
             at = parse_time(request.at, now) if request.at else first_tick(checked_at)
-            check_time(at, now)
+            is_late = at < first_tick(now) and at % TICK_NS == 0
+            if not (is_late and request.operator and _is_plain(request)):
+                check_time(at, now)
             wanted = await trio.to_thread.run_sync(sky_request_of, request)
             if source is None and request.operator and _is_plain(request):
                 return self._relay(request, wanted, at)
+            if is_late:
+                reason = f"the earliest time for a version is {format_time(first_tick(now))}"
+                draft = await self._draft(request, wanted, max(at, now - now % TICK_NS))
+                obstacle = InputError("bad-time", reason)
+                return await self._publish_singly(request, wanted, draft, at, obstacle)
             return await self._publish(request, wanted, at)
 
     async def _publish(
@@ -104,25 +115,64 @@ class SkyPublisher:
         source = plan_source(self._context)
         author = self._author(request)
         draft = await self._draft(request, wanted, at)
-        describe = partial(trio.to_thread.run_sync, _describe, wanted, source, at)
+        describe = partial(trio.to_thread.run_sync, _describe, wanted, source, at, draft)
         if not draft.changes:
-            return await describe(draft)
+            return await describe()
         now = self._context.clock.now()
         listed = self._listed(request)
+        sites = [change.site for change in draft.sites.changes]
+        if (
+            sites == [self._context.site]
+            and _is_plain(request)
+            and not (request.operator or listed)
+        ):
+            with suppress(MeshError):  # a version can do what a single element set cannot
+                return await self._publish_singly(request, wanted, draft, at, None)
         made = await trio.to_thread.run_sync(
             publish_version, author, listed, source.updates.versions, draft.changes, at, now
         )
-        obstacle = self._obstacle(request, made)
-        if obstacle is None:
-            answer = await describe(draft)
-            await self._send_manifest(request, answer, listed, made)
-            return answer
-        draft = await trio.to_thread.run_sync(
-            _as_single_sets, draft, source, at, Provenance(author, now), obstacle
-        )
-        answer = await describe(draft)
-        answer.warnings.append(f"these go out as single element sets, because {obstacle.message}")
+        if obstacle := self._obstacle(request, made):
+            return await self._publish_singly(request, wanted, draft, at, obstacle)
+        await trio.to_thread.run_sync(check_plan, source, draft.after, at)
+        answer = await describe()
+        await self._send_manifest(request, answer, listed, made)
+        return answer
+
+    async def _publish_singly(
+        self,
+        request: ElementsRequest,
+        wanted: SkyRequest,
+        draft: VersionDraft,
+        at: Instant,
+        obstacle: MeshError | None,
+    ) -> ElementsAnswer:
+        """Publish the element sets of a draft as `Orbit` records.
+
+        Args:
+            obstacle: The reason for which there can be no version, or None if there can be one.
+
+        Raises:
+            MeshError: If such records cannot make the draft's changes.
+        """
+        source = plan_source(self._context)
+        now = self._context.clock.now()
+        begin = max(at, now - now % TICK_NS)
         sets = [each.elements for each in draft.changes if isinstance(each, NewElements)]
+        if draft.changes:
+            issue = Provenance(self._author(request), now)
+            draft = await trio.to_thread.run_sync(
+                _as_single_sets, draft, source, begin, issue, obstacle
+            )
+        answer = await trio.to_thread.run_sync(_describe, wanted, source, begin, draft)
+        answer.at = format_time(at)
+        epochs = dict(zip(draft.after.names, (e.epoch for e in draft.after.elements), strict=False))
+        if outranked := [each.name for each in sets if epochs[each.name] != each.epoch]:
+            if request.force or obstacle is None:
+                raise _needs_version("going back to older elements", obstacle)
+            answer.warnings.append(f"other, newer elements will apply to {some_names(outranked)}")
+        if sets and obstacle:
+            reason = obstacle.message
+            answer.warnings.append(f"these go out as single element sets, because {reason}")
         self._send_orbits(request, answer, sets, at)
         return answer
 
@@ -136,13 +186,13 @@ class SkyPublisher:
         self._check_accepted(request, SkyManifest((), certificate))
         now = self._context.clock.now()
         operator, only_site = trust.sky_authority(self._author(request), certificate, now)
-        if only_site and (request.complete or _has_ground_changes(request)):
+        if only_site and (request.add or request.complete or _has_ground_changes(request)):
             message = f"this node may publish only the orbit of {only_site}; use --operator"
             raise MeshError("not-entitled", message)
 
         def draft() -> VersionDraft:
             return draft_version(
-                replace(wanted, keeps_lasers=not only_site),
+                replace(wanted, keeps_lasers=not only_site, author=self._author(request)),
                 source.schedule_at(at),
                 source.updates.versions,
                 source.at(at).policy,
@@ -325,18 +375,26 @@ def _documents(texts: Mapping[str, str]) -> list[Document]:
     return [Document(name, text) for name, text in texts.items()]
 
 
+def _needs_version(what: str, obstacle: MeshError | None) -> MeshError:
+    """Return the error for a change that single element sets cannot make."""
+    if obstacle is None:
+        return InputError("bad-elements", f"{what} needs a version")
+    return type(obstacle)(obstacle.code, f"{what} needs a version, but {obstacle.message}")
+
+
 def _as_single_sets(
-    draft: VersionDraft, source: PlanSource, at: Instant, issue: Provenance, obstacle: MeshError
+    draft: VersionDraft,
+    source: PlanSource,
+    at: Instant,
+    issue: Provenance,
+    obstacle: MeshError | None,
 ) -> VersionDraft:
     """Return a draft as it turns out if its element sets travel as single `Orbit` records.
 
     Raises:
         MeshError: With the code of `obstacle`, if such records cannot make the draft's changes.
     """
-
-    def refusal(what: str) -> MeshError:
-        return MeshError(obstacle.code, f"{what} needs a version, but {obstacle.message}")
-
+    refusal = partial(_needs_version, obstacle=obstacle)
     changes = tuple(draft.sites.changes)
     sets = tuple(each.elements for each in changes if isinstance(each, NewElements))
     if len(sets) < len(changes) or draft.sites.added or draft.bookings.changes:
@@ -352,10 +410,7 @@ def _as_single_sets(
     update = ElementUpdate(at, sets, (issue,) * len(sets))
     schedule, _ = schedule.accept_published(update, issue.said_at, by_name=True)
     schedule = replace(source.schedule_at(at), updates=schedule.updates)
-    after = sky_with_updates(schedule, source.updates.versions, at)
-    if any(after.elements[after.index_of(each.name)].epoch != each.epoch for each in sets):
-        raise refusal("going back to older elements")
-    return replace(draft, changes=changes, after=after)
+    return replace(draft, changes=changes, after=source.updates.applied(schedule, at))
 
 
 def _describe(
@@ -383,7 +438,11 @@ def _describe(
     answer.warnings += draft.bookings.warnings
     if not draft.changes:
         answer.warnings.append("nothing is published, because nothing would change")
-    links = laser_changes(draft.before, draft.after, source.at(at).policy, at)
+    if draft.sites.older:
+        answer.warnings.append(f"older elements replace newer for {some_names(draft.sites.older)}")
+    in_use = source.at(at)  # differs from the draft's sky if a version has been set aside
+    after = draft.after if draft.changes else in_use.sky
+    links = laser_changes(in_use.sky, after, in_use.policy, at)
     answer.effects = _effects(draft, MovedLinks(*links))
     return answer
 

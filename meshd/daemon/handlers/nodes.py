@@ -161,9 +161,12 @@ class NodesApi:
         ]
 
     def _warnings(self, now: Instant) -> list[str]:
-        """Return warnings about orbital elements that are stale at `now`."""
+        """Return warnings about stale orbital elements, and about versions that are set aside."""
         source = self._context.plan_source
-        return [] if source is None else describe_stale_elements(source.at(now).sky.elements, now)
+        if source is None:
+            return []
+        stale = describe_stale_elements(source.at(now).sky.elements, now)
+        return [*stale, *source.updates.warnings(now)]
 
     def _recording(self) -> RecordingStatus | None:
         recorder = self._context.recorder

@@ -14,7 +14,7 @@ from meshd.orbits.sky.proposal import Proposal, Proposer
 from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.sources import LoadedSky
 from meshd.orbits.sky.stations import GroundStation
-from meshd.orbits.sky.versions import SkyVersion, sky_with_updates
+from meshd.orbits.sky.versions import SkyVersion, sets_of, sky_with_updates
 from protocols.errors import InputError
 from protocols.types import Instant
 
@@ -38,6 +38,8 @@ class SkyRequest:
     """The stations that lose their bookings, and may use every pass again."""
     keeps_lasers: bool = True
     """False for an author that may publish nothing but its own orbit."""
+    author: str | None = None
+    """The id of the author, which may replace its own element sets with older ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +82,8 @@ def draft_version(
         return sky_with_updates(schedule, (*versions, newest), at) if changes else before
 
     before = sky_with_updates(schedule, versions, at)
-    sites = _propose(request, before, at, may_change)
+    own_sets = sets_of(request.author, schedule, versions, at) if request.author else ()
+    sites = _propose(request, Proposer(before, at, may_change, own_sets))
     after = sky_with(sites.changes)
     if any(
         isinstance(each, Retirement) and after.has_satellite(each.name) for each in sites.changes
@@ -97,10 +100,7 @@ def draft_version(
     return VersionDraft(changes, sites, bookings, before, after)
 
 
-def _propose(
-    request: SkyRequest, sky: Sky, at: Instant, may_change: Callable[[str], bool]
-) -> Proposal:
-    proposer = Proposer(sky, at, may_change)
+def _propose(request: SkyRequest, proposer: Proposer) -> Proposal:
     if request.orbits is not None:
         proposer.take_orbits(
             request.orbits, add=request.add, complete=request.complete, force=request.force

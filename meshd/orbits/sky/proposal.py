@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
 from meshd.base.names import fold
 from meshd.orbits.sky.changes import NewElements, NewEphemeris, NewStation, Retirement, SkyChange
 from meshd.orbits.sky.element_schedule import epoch_error
-from meshd.orbits.sky.elements import Elements, RejectedEntry
+from meshd.orbits.sky.elements import Elements, RejectedEntry, print_of
 from meshd.orbits.sky.ephemeris_identity import ids_of
 from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.sources import LoadedSky
@@ -41,6 +41,8 @@ class Proposal:
     renamed: dict[str, str] = field(default_factory=dict)
     """The name in the files of each satellite whose site keeps another name, by that name."""
     refused: list[RejectedEntry] = field(default_factory=list)
+    older: list[str] = field(default_factory=list)
+    """The satellites whose new elements have an earlier epoch than those that they replace."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,15 +67,21 @@ class Proposer:
         sky: The constellation that will be in effect at `at` without this version.
         at: The instant at which the version takes effect.
         may_change: Returns whether the author has authority over the site of a name.
+        own_sets: The author's earlier element sets, which it may correct with older ones.
     """
 
     def __init__(
-        self, sky: Sky, at: Instant, may_change: Callable[[str], bool] = lambda name: True
+        self,
+        sky: Sky,
+        at: Instant,
+        may_change: Callable[[str], bool] = lambda name: True,
+        own_sets: Iterable[Elements] = (),
     ) -> None:
         self.proposal = Proposal()
         self._sky = sky
         self._at = at
         self._may_change = may_change
+        self._own_sets = set(map(print_of, own_sets))
 
     def take_orbits(
         self, files: LoadedSky, *, add: bool = False, complete: bool = False, force: bool = False
@@ -129,7 +137,8 @@ class Proposer:
         if old.segments and (end := _end_of(old)) > self._at:
             reason = f"its ephemeris is used until {format_time(end)}; --force replaces that"
             return "superseded", reason
-        if old.elements and new.elements.epoch < old.elements.epoch:
+        is_others = old.elements and print_of(old.elements) not in self._own_sets
+        if is_others and _is_older(new, old):
             return "superseded", "a newer element set is in effect by then; --force replaces that"
         return "", ""
 
@@ -140,6 +149,8 @@ class Proposer:
             proposal.changes.append(NewElements(elements))
             before = old and old.elements and replace(old.elements, name=name, line1="", line2="")
             is_same = before == elements
+            if old and _is_older(new, old):
+                proposal.older.append(name)
         else:
             begin = min(each.begin for each in new.segments)
             earlier = [
@@ -262,6 +273,10 @@ def _orbits_of(sky: Sky) -> Iterator[_Orbit]:
             aliases.setdefault(name, set()).add(alias)
     for name in sky.names[len(sky.elements) : sky.n_satellites]:
         yield _Orbit(name, frozenset(aliases.get(name, ())), None, tuple(segments[fold(name)]))
+
+
+def _is_older(new: _Orbit, old: _Orbit) -> bool:
+    return bool(new.elements and old.elements and new.elements.epoch < old.elements.epoch)
 
 
 def _end_of(orbit: _Orbit) -> Instant:

@@ -151,7 +151,7 @@ class VersionInfo(msgspec.Struct):
     at: str
     """Time at which it takes effect."""
     state: Literal["in-effect", "pending", "fetching", "unusable"]
-    """Whether this node uses the version, will use it, is still fetching it or cannot read it."""
+    """Whether this node uses the version, will use it, is still fetching it or cannot use it."""
     summary: str
     """The numbers of its changes by kind, and anything in it that this node does not use."""
 
