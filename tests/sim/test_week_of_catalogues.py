@@ -8,13 +8,13 @@ from statistics import median
 import pytest
 
 from meshd.core import SkyVersionsHeld
-from protocols.types import HOUR, MINUTE, Instant
+from protocols.types import HOUR, MINUTE, SECOND, Instant
 from sim.drivers.discrete_event import NodeMesh, run_mesh
 from sim.drivers.scenario_runner import ScenarioRunner
 from sim.engine.host import Host
 from sim.outcomes.outcome import Outcome
 from sim.scenario.schema import Scenario
-from sim.scenario.topology import build_topology
+from sim.scenario.topology import Topology, build_topology
 from sim.world import World
 from tests.sim.modes.drawn_traffic import scenario_with
 from tests.sim.test_stale_elements import SATELLITES, WEEK, element_sets
@@ -25,6 +25,12 @@ RETIREMENT_DAY = 3
 STATION_DAY = 4
 NOTICE_H = 2
 """Time from the download of a catalogue, at 04:00 UTC, until it takes effect."""
+
+CATCH_UP_NS = 30 * SECOND
+"""Time in contact within which a satellite must have dialled and fetched a version."""
+
+Arrivals = dict[tuple[str, Instant], Instant]
+"""The time at which each node first held the version of each effective time."""
 
 
 def week_of_jobs(folder: Path) -> tuple[Scenario, str, str]:
@@ -72,14 +78,26 @@ def week_of_jobs(folder: Path) -> tuple[Scenario, str, str]:
     return scenario_with(keys), launched, retired
 
 
+def first_chance(topology: Topology, arrivals: Arrivals, name: str, at: Instant) -> Instant:
+    """Return when a site first has `CATCH_UP_NS` of true contact with a holder of a version.
+
+    No cable joins the two stations, so Troll has each version only once a satellite brings it.
+    """
+    plan = topology.plan
+    spans = (
+        (max(each.begin, arrivals.get((plan.names[each.peer], at), each.finish)), each.finish)
+        for each in plan.contacts_of(plan.index_of(name))
+    )
+    return min(begin for begin, finish in spans if finish - begin >= CATCH_UP_NS)
+
+
 @pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.skipif(not WEEK.exists(), reason="../shared is not here")
 def test_a_week_of_changes_needs_no_restart_and_fails_no_job(tmp_path: Path) -> None:
     scenario, launched, retired = week_of_jobs(tmp_path)
     topology = build_topology(scenario, tmp_path)
-    arrivals: dict[tuple[str, Instant], Instant] = {}
-    """The time at which each node first held the version of each effective time."""
+    arrivals: Arrivals = {}
 
     async def body(mesh: NodeMesh) -> tuple[World, Outcome]:
         world = mesh.world
@@ -105,9 +123,12 @@ def test_a_week_of_changes_needs_no_restart_and_fails_no_job(tmp_path: Path) -> 
     assert launched in newest.names and "Troll" in newest.names and retired not in newest.names
     assert {world.node(name).router.plan.sky_digest for name in newest.names} == {newest.digest}
     first = set(topology.names[:SATELLITES]) - {retired}
-    waits = [got - at + NOTICE_H * HOUR for (name, at), got in arrivals.items() if name in first]
+    waits = []
+    for (name, at), got in arrivals.items():
+        if name in first:
+            assert got < first_chance(topology, arrivals, name, at) + CATCH_UP_NS, (name, at)
+            waits.append(got - at + NOTICE_H * HOUR)
     assert len(waits) == len(first) * len(DAYS[1:])
-    assert max(waits) < 12 * HOUR
     late = sum(wait > NOTICE_H * HOUR for wait in waits)
     print(  # noqa: T201 - `pytest -s` shows the figures of the manual
         f"{len(outcome.jobs)} jobs, {outcome.counters['shards_rerun']} shards run again; a version "
