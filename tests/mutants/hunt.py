@@ -16,7 +16,7 @@ from pathlib import Path
 
 import msgspec
 
-from sim.fuzz.generator import generate_scenario
+from sim.fuzz.generator import generate_scenario, select_seeds
 from sim.fuzz.seed_run import SeedResult
 from sim.fuzz.shrinker import Shrinker
 from tests.mutants.registry import MUTANTS
@@ -52,13 +52,14 @@ class Catch:
     tried: int
 
 
-def hunt(name: str, seeds: Iterable[int]) -> Catch:
+def hunt(name: str, seeds: range) -> Catch:
     """Run the swarm's scenario of each seed with the named mutant planted, until one fails.
 
     The seed that caught the mutant last time goes first, which usually saves all other runs.
     """
     last = last_catches().get(name)
-    ordered = sorted(seeds, key=lambda seed: seed != last)
+    chosen = select_seeds(seeds.start, len(seeds), versions=MUTANTS[name].versions)
+    ordered = sorted(chosen, key=lambda seed: seed != last)
     drawn = (StoredScenario(generate_scenario(seed).scenario, seed) for seed in ordered)
     return _first_catch(name, drawn)
 

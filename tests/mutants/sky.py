@@ -14,7 +14,7 @@ from protocols.types import HOUR
 from tests.mutants.registry import mutant
 
 
-@mutant("a node orders competing versions by their arrival", SkyVersions, "_update")
+@mutant("a node orders competing versions by their arrival", SkyVersions, "_update", versions=True)
 def versions_in_order_of_arrival(original):
     def update(self, now):
         arrivals = vars(self).setdefault("arrivals", {})
@@ -33,12 +33,17 @@ def versions_in_order_of_arrival(original):
     return update
 
 
-@mutant("pending versions apply together with one that is due", versions, "changes_in_effect")
+@mutant(
+    "pending versions apply together with one that is due",
+    versions,
+    "changes_in_effect",
+    versions=True,
+)
 def pending_version_used(original):
     return lambda held, at: original(held, at + HOUR)
 
 
-@mutant("a node forgets its versions when it restarts", SkyVersions, "_start")
+@mutant("a node forgets its versions when it restarts", SkyVersions, "_start", versions=True)
 def versions_not_restored(original):
     def start(self, started, now):
         self._newest = {}
@@ -47,12 +52,17 @@ def versions_not_restored(original):
     return start
 
 
-@mutant("any certified author may change any site", authority, "may_change")
+@mutant("any certified author may change any site", authority, "may_change", versions=True)
 def any_author_changes_the_sky(original):
     return lambda operator, only_site, site, policy: True
 
 
-@mutant("a node does not fetch a version that is in effect already", SkyVersions, "_fetch")
+@mutant(
+    "a node does not fetch a version that is in effect already",
+    SkyVersions,
+    "_fetch",
+    versions=True,
+)
 def late_version_not_fetched(original):
     def fetch(self, incomplete, now):
         pending = [each for each in incomplete if each.manifest.versions[-1].at > now]
