@@ -179,6 +179,7 @@ class ScenarioRunner:
         if not isinstance(action, UNLOGGED_ACTIONS):
             nodes: NodeSelector = getattr(action, "nodes", getattr(action, "between", ()))
             nodes = action.on if isinstance(action, Standing) else nodes
+            nodes = action.source if isinstance(action, PublishSky) else nodes
             what = str(type(action).__struct_config__.tag)
             self.timeline.append(TimelineEvent(self.mesh.now, what, as_names(nodes)))
         return name

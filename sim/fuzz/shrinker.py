@@ -16,7 +16,7 @@ from protocols.types import SECOND
 from sim.fuzz.seed_run import run_scenario
 from sim.scenario.actions import Destroy, PublishSky, Revoke, Start
 from sim.scenario.files import check_scenario
-from sim.scenario.input_files import named_files
+from sim.scenario.input_files import unused_inline_files
 from sim.scenario.node_selection import as_names
 from sim.scenario.schema import LetterFlow, PacketFlow, Scenario, Truth
 
@@ -197,8 +197,8 @@ def without_member(scenario: Scenario, name: str) -> Scenario:
 
 def _without_unused_files(scenario: Scenario) -> Scenario:
     """Return the scenario without the inline files of the versions that it no longer has."""
-    used = {scenario.catalog, *named_files(scenario)}
-    files = tuple(each for each in scenario.inline_files or () if each[0] in used)
+    unused = unused_inline_files(scenario)
+    files = tuple(each for each in scenario.inline_files or () if each[0] not in unused)
     return _with(scenario, inline_files=files or UNSET)
 
 

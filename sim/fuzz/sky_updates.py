@@ -41,7 +41,7 @@ Orbit = tuple[int, float, float]
 
 
 class SkyUpdateScenario:
-    """Draws a fleet, one to four versions of its sky, its jobs and its faults.
+    """Draws a fleet, one to five versions of its sky, its jobs and its faults.
 
     Args:
         errors: The random stream for a `[truth]`, or None if passes happen as predicted.

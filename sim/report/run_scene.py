@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 
 from meshd.orbits.contacts.plan import ContactPlan, FixedLightTimes, plan_from_contacts
-from meshd.orbits.sky import GroundStation, Kind, parse_duration
+from meshd.orbits.sky import GroundStation, Kind, Sky, parse_duration
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
 from meshd.orbits.sky.stations import ecef_km
 from meshd.queries.plan_predictor import PlanPredictor
@@ -34,7 +34,7 @@ from meshd.queries.scene.shard_history import ShardHistory
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.report.run_folder import SavedRun, topology_of
-from sim.report.run_states import outages_of, states_of
+from sim.report.run_states import outages_of, states_of, with_absent_sites
 from sim.scenario.errors import ScenarioError
 from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.topology import PLAN_MARGIN_NS, Topology, with_truth
@@ -79,6 +79,21 @@ class RunScene:
         self._plan = self._plan_with_cables()
         self._end = min(self._end, self._plan.end)  # a script may outlast the contact plan
         self._outages = outages_of(run.record.asked, run.outcome)
+        if true_sky := self._topology.true_sky:
+            self._outages = with_absent_sites(self._outages, true_sky, self._end)
+        self._skies: dict[Instant, Sky] = {}
+
+    def _sky_at(self, at: Instant) -> Sky | None:
+        """Return the sites of the run's plan, with the orbits that they have at an instant."""
+        true_sky = self._topology.true_sky
+        if true_sky is None:
+            return self._topology.sky
+        since = true_sky.period_at(at)[0]
+        if since not in self._skies:
+            sky = true_sky.union_at(since)
+            is_same_order = sky.names == true_sky.union.names  # a catalogue number may change
+            self._skies[since] = sky if is_same_order else true_sky.union
+        return self._skies[since]
 
     def _rebuilt_topology(self, run_code: bool) -> Topology:
         return topology_of(self._run, run_code)
@@ -157,7 +172,7 @@ class RunScene:
 
     def frame(self, request: InstantRequest) -> SceneFrame:
         """Return the site positions and contacts for the time window that the request selects."""
-        frame = frame_of(self._plan, self._topology.sky, request.frame[0])
+        frame = frame_of(self._plan, self._sky_at(request.frame[0]), request.frame[0])
         if self.note and self._run.chart.has_orbits:
             places = [
                 (p.latitude_deg, p.longitude_deg, p.altitude_km) for p in self._run.chart.places
@@ -201,13 +216,18 @@ class RunScene:
         """Explain why two sites can or cannot link at the requested instant."""
         at = min(max(request.at, self._start), self._end)
         predictor = self._predictor_at(at)
-        return predictor.pair_reasons(predictor.sites_of(request.a, request.b), at)
+        sites = predictor.sites_of(request.a, request.b)
+        sky = self._topology.sky_at(at)
+        for name in (self._plan.names[site] for site in sites):
+            if sky and name not in sky.names:
+                return PairReasons(f"{name} is not in the sky at this time", [], None)
+        return predictor.pair_reasons(sites, at)
 
     def _predictor_at(self, at: Instant) -> PlanPredictor:
         """Return a predictor without the nodes and links that are down at `at`."""
         since = max(change for change in self._outages if change <= at)
         plan = self._outages[since].applied(self._plan, frozenset(self._outcome.nodes))
-        return PlanPredictor(plan, self._topology.sky, self._topology.policy)
+        return PlanPredictor(plan, self._sky_at(at), self._topology.policy)
 
     def answers(self) -> list[tuple[Any, Any]]:
         """Precompute the (request, response) pairs that the dashboard needs without a server.

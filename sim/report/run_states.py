@@ -20,6 +20,7 @@ from sim.outcomes.outcome import Outcome, TimelineEvent
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
+from sim.scenario.true_sky import TrueSky
 
 STEPS_MAX = 300
 """Maximum number of time steps at which load is shown. Faults keep their exact times."""
@@ -93,6 +94,19 @@ def outages_of(scenario: Scenario, outcome: Outcome) -> dict[Instant, Outages]:
     for event in outcome.happened:
         if (after := now.after(event)) != now:
             now = changes[event.at] = after
+    return changes
+
+
+def with_absent_sites(
+    outages: dict[Instant, Outages], true_sky: TrueSky, end: Instant
+) -> dict[Instant, Outages]:
+    """Return the outages, with each site down before it appears and after its retirement."""
+    sites = frozenset(true_sky.union.names)
+    faults = Outages()
+    changes = {}
+    for at in sorted({*outages, *(since for since, _ in true_sky.periods[1:] if since < end)}):
+        faults = outages.get(at, faults)
+        changes[at] = replace(faults, down=faults.down | sites.difference(true_sky.at(at).names))
     return changes
 
 

@@ -66,6 +66,12 @@ def named_files(scenario: Scenario) -> tuple[str, ...]:
     return tuple(dict.fromkeys(names))
 
 
+def unused_inline_files(scenario: Scenario) -> list[str]:
+    """Return the names of the inline files that neither a key nor the timeline names."""
+    used = {scenario.catalog, *named_files(scenario)}
+    return [name for name, _ in scenario.inline_files or () if name not in used]
+
+
 def version_files(scenario: Scenario) -> tuple[str, ...]:
     """Return the paths of the `named_files` that are not inline, of which a run keeps copies."""
     inline = dict(scenario.inline_files or ())
@@ -75,7 +81,6 @@ def version_files(scenario: Scenario) -> tuple[str, ...]:
 def with_version_files(scenario: Scenario, path_of: Callable[[str], str]) -> Scenario:
     """Return the scenario with another path for each of its `version_files`."""
     paths = {name: path_of(name) for name in version_files(scenario)}
-
     if not paths:
         return scenario
 

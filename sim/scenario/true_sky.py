@@ -19,7 +19,7 @@ from meshd.network.sky.authority import may_change
 from meshd.orbits.contacts import ContactPlan
 from meshd.orbits.contacts.version_draft import SkyRequest, draft_version
 from meshd.orbits.sky import Kind, Sky, parse_duration
-from meshd.orbits.sky.changes import Retirement, SkyChange
+from meshd.orbits.sky.changes import NewElements, NewEphemeris, NewStation, Retirement, SkyChange
 from meshd.orbits.sky.element_schedule import ElementSchedule, check_time, first_tick
 from meshd.orbits.sky.sources import describe_rejections, sky_from_documents
 from meshd.orbits.sky.versions import SkyVersion, sky_with_versions
@@ -99,8 +99,23 @@ class TrueSky:
     @cached_property
     def union(self) -> Sky:
         """The constellation of all sites that ever exist, each with its last orbit or place."""
+        return self.union_at(self.periods[-1][0])
+
+    def union_at(self, instant: Instant) -> Sky:
+        """Return all sites that ever exist, with the orbits, places and bookings of an instant.
+
+        A site that has been retired by then, or has yet to appear, has its last orbit or place.
+        """
+        known = {name for since, sky in self.periods if since <= instant for name in sky.names}
+
+        def is_kept(change: SkyChange, at: Instant) -> bool:
+            if at <= instant:
+                return not isinstance(change, Retirement)
+            is_site = isinstance(change, NewElements | NewEphemeris | NewStation)
+            return is_site and change.site not in known
+
         versions = [
-            replace(each, changes=tuple(c for c in each.changes if not isinstance(c, Retirement)))
+            replace(each, changes=tuple(c for c in each.changes if is_kept(c, each.at)))
             for each in self._versions
         ]
         return sky_with_versions(self.first, versions, self.periods[-1][0])
@@ -145,6 +160,8 @@ class TrueSky:
         if not draft.changes:
             raise ScenarioError("; ".join(("this version would change nothing", *warnings)), where)
         self._check_names(draft.after, where)
+        if at >= self.scenario.end:
+            warnings += ("this version is still pending when the run ends",)
         issued_at = max([now, *(each.issued_at + 1 for each in self._versions)])
         changes = tuple(each for each in draft.changes if is_own(each.site))
         version = SkyVersion(at, issued_at, author, len(self.published) + 1, changes)

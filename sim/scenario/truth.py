@@ -128,11 +128,11 @@ def _moved(rows: list[_Row], sites: list[int], since: Instant, until: Instant) -
 
 
 def _joined(rows: list[_Row], splices: set[Instant]) -> list[_Row]:
-    """Join the contacts that go on at the same rate across one of the instants `splices`."""
+    """Join the contacts that go on at the same rates across one of the instants `splices`."""
     kept: list[_Row] = []
     for row in sorted(rows):
         last = kept[-1] if kept and row.begin in splices else None
-        if last and row[:3] == (last.a, last.b, last.finish) and row.rate_bps == last.rate_bps:
+        if last and row == last._replace(begin=last.finish, finish=row.finish):
             kept[-1] = last._replace(finish=row.finish)
         else:
             kept.append(row)

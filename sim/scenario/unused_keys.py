@@ -18,6 +18,7 @@ from meshd.orbits.contacts import LinkPolicy
 from meshd.orbits.sky import Sky
 from sim.scenario.actions import Disturb, MapCalls, Serve, ServeModel, Standing, Submit
 from sim.scenario.errors import ScenarioError
+from sim.scenario.input_files import unused_inline_files
 from sim.scenario.modes import mode_of
 from sim.scenario.regions import with_outlines
 from sim.scenario.schema import WHOLE_MODES, Mode, Scenario, Truth
@@ -220,6 +221,8 @@ def unused_key_warnings(scenario: Scenario, folder: Path, driver: str) -> Iterat
     except ScenarioError:  # The run reports it, with its line.
         return
     yield from about_outlines
+    for name in () if scenario.script else unused_inline_files(scenario):
+        yield f"inline_files: {name} has no effect: no key names it"
     for where, key, table in _given_keys(scenario, "", ""):
         use = KeyUse(scenario, driver, mode, loaded.sky if loaded else None, policy, table)
         reasons = (rule.reason for rule in RULES if key in rule.keys.split() and rule.applies(use))

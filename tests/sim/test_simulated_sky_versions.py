@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from meshd.orbits.sky.formats.tle import circle_lines
+from meshd.queries.scene.schema import PairRequest, SceneRequest
 from protocols.types import MINUTE, SECOND
 from sim.drivers.discrete_event import NodeMesh, run_mesh
 from sim.drivers.scenario_runner import ScenarioRunner
@@ -16,11 +19,14 @@ from sim.fuzz import shrinker
 from sim.fuzz.generator import generate_scenario, select_seeds
 from sim.fuzz.seed_run import SeedResult, run_seed
 from sim.outcomes.outcome import Outcome
+from sim.report.run_folder import read_run
+from sim.report.run_scene import RunScene
 from sim.scenario.actions import PublishSky
 from sim.scenario.errors import ScenarioError
-from sim.scenario.files import ScenarioFile
+from sim.scenario.files import ScenarioFile, to_toml
 from sim.scenario.input_files import named_files
 from sim.scenario.topology import build_topology
+from sim.scenario.unused_keys import unused_key_warnings
 from sim.world import World
 from tests.sim.modes.drawn_traffic import scenario_with
 from tests.sim.test_script_calls import run
@@ -148,6 +154,43 @@ def test_a_script_launches_a_satellite_and_ends_a_link_that_is_open(tmp_path: Pa
     outcome = run(tmp_path, body, **FLEET | {"members": [], "contacts": [], "duration": "3h"})
     assert [packet.arrived_at is not None for packet in outcome.packets] == [True, False, True]
     assert outcome.nodes == ("old", "kept", "north", "new")
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_the_player_shows_the_sky_of_each_time(tmp_path: Path):
+    """At 24 minutes `kept` is over the North Pole. Later the station moves to the equator."""
+    changes = REPLACE | {"stations": "north=0,0"}
+    scenario = scenario_with(FLEET | {"timeline": [changes], "duration": "2h"})
+    (tmp_path / "a.toml").write_text(to_toml(scenario))
+    command = [sys.executable, "-m", "sim.cli", "run", tmp_path / "a.toml", "--out"]
+    subprocess.run([*command, tmp_path / "run"], check=True)
+    played = RunScene(read_run(tmp_path / "run"))
+    scene = played.scene(SceneRequest())
+    assert (scene.events[0].kind, scene.events[0].text) == ("publish-sky", "north")
+    states = [
+        ((state.at_s - scene.start_s) / 60, node.key, node.state)
+        for state in scene.states
+        for node in state.nodes
+        if node.key in ("old", "new")
+    ]
+    assert states == [
+        *((0, "old", "alive"), (0, "new", "down")),
+        *((100, "old", "down"), (100, "new", "alive")),
+    ]
+    early_s = scene.start_s + 24 * 60
+    assert played.pair(PairRequest(early_s, "kept", "north")).link.startswith("89.")
+    assert "new is not in the sky" in played.pair(PairRequest(early_s, "new", "north")).link
+
+
+def test_a_version_or_a_file_without_effect_gets_a_warning():
+    scenario = scenario_with(FLEET | {"timeline": [REPLACE], "duration": "100m"})
+    pending = "timeline[0]: this version is still pending when the run ends"
+    assert pending in build_topology(scenario, Path()).warnings
+    assert list(unused_key_warnings(scenario, Path(), "heap")) == [
+        f"inline_files: {name} has no effect: no key names it"
+        for name in ("booked.csv", "cancelled.csv")
+    ]
 
 
 def test_a_pass_goes_on_across_a_version():
