@@ -7,6 +7,7 @@ keeps a copy, because each manifest replaces the one before it on all nodes.
 from __future__ import annotations
 
 import base64
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -18,10 +19,10 @@ from meshd.client.connection import Client
 from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.adapters.certificate_authority import CertificateAuthority
 from meshd.orbits.sky.changes import NewElements
-from meshd.orbits.sky.element_schedule import ORBIT_TTL_NS, elements_of
+from meshd.orbits.sky.element_schedule import ORBIT_TTL_NS, elements_of, orbits_of
 from meshd.orbits.sky.places import point_of
 from meshd.orbits.sky.signing_check import Intent, check_manifest, unwanted
-from meshd.orbits.sky.sources import sky_from_documents
+from meshd.orbits.sky.sources import LoadedSky, sky_from_documents
 from meshd.orbits.sky.timescale import format_time, parse_time
 from protocols.errors import MALFORMED, MeshError
 from protocols.record import Orbit
@@ -37,35 +38,75 @@ def publish_as(folder: Path, client: Client, request: dict[str, Any]) -> dict[st
 
     Raises:
         MeshError: "bad-version" if the daemon prepared something else, or "sky-behind" if it does
-            not hold the operator's last manifest.
+            not hold the operator's last manifest and the change needs a version.
     """
     with CertificateAuthority.locked(folder) as authority:
-        asked_at = parse_time(request["at"], _now(client)) if "at" in request else None
-        timed = request | ({"at": format_time(asked_at)} if asked_at else {})
-        answer: dict[str, Any] = client.post("/v1/elements", **timed, operator=authority.id)
-        previous = answer.pop("previous", None)
-        bodies = [
-            msgspec.msgpack.decode(base64.b64decode(each), type=SkyManifest | Orbit)
-            for each in answer.pop("unsigned", ())
-        ]
-        if not bodies:
-            return answer
-        intent = _intent(request, asked_at or parse_time(answer["at"]))
-        match bodies:
-            case [SkyManifest(versions=versions) as manifest]:
-                signed = _signed(folder / SIGNED, versions, previous, force="force" in request)
-                check_manifest(versions, signed, intent, client.blob)
-                records = authority.sign_statements((manifest,), _now(client), SKY_TTL_NS)
-                publish_records(client, records)
-                write_atomically(folder / SIGNED, msgspec.json.encode(versions))
-            case _:
-                orbits = [each for each in bodies if isinstance(each, Orbit)]
-                if len(orbits) < len(bodies) or any(each.at != intent.at for each in orbits):
-                    raise unwanted("other statements")
-                intent.check([NewElements(elements_of(each)) for each in orbits])
-                records = authority.sign_statements(tuple(bodies), _now(client), ORBIT_TTL_NS)
-                publish_records(client, records)
+        if "at" in request:
+            request = request | {"at": format_time(parse_time(request["at"], _now(client)))}
+        try:
+            return _publish_prepared(folder, client, authority, request)
+        except MeshError as error:
+            is_plain = "documents" in request and request.keys() <= {"documents", "at"}
+            if not is_plain:
+                raise
+            if error.code == "sky-behind":
+                return _publish_prepared(folder, client, authority, request | {"singly": True})
+            if error.code == "bad-request" and "`operator`" in error.message and "at" in request:
+                return _publish_unchecked(client, authority, request)
+            raise
+
+
+def _publish_prepared(
+    folder: Path, client: Client, authority: CertificateAuthority, request: dict[str, Any]
+) -> dict[str, Any]:
+    """Check, sign and publish the manifest or the single element sets that a daemon prepares."""
+    answer: dict[str, Any] = client.post("/v1/elements", **request, operator=authority.id)
+    previous = answer.pop("previous", None)
+    bodies = [
+        msgspec.msgpack.decode(base64.b64decode(each), type=SkyManifest | Orbit)
+        for each in answer.pop("unsigned", ())
+    ]
+    if not bodies:
+        return answer
+    intent = _intent(request, parse_time(request.get("at", answer["at"])))
+    match bodies:
+        case [SkyManifest(versions=versions) as manifest]:
+            signed = _signed(folder / SIGNED, versions, previous, force="force" in request)
+            check_manifest(versions, signed, intent, client.blob)
+            records = authority.sign_statements((manifest,), _now(client), SKY_TTL_NS)
+            publish_records(client, records)
+            write_atomically(folder / SIGNED, msgspec.json.encode(versions))
+        case _:
+            orbits = tuple(each for each in bodies if isinstance(each, Orbit))
+            if len(orbits) < len(bodies) or any(each.at != intent.at for each in orbits):
+                raise unwanted("other statements")
+            intent.check([NewElements(elements_of(each)) for each in orbits])
+            publish_records(client, authority.sign_statements(orbits, _now(client), ORBIT_TTL_NS))
     return answer
+
+
+def _publish_unchecked(
+    client: Client, authority: CertificateAuthority, request: dict[str, Any]
+) -> dict[str, Any]:
+    """Publish every element set of some files through a daemon of 0.4.0, which prepares nothing."""
+    loaded = _newest_in(request["documents"])
+    if loaded.sky.segments:
+        raise MeshError(
+            "older-nodes", "ephemerides need a daemon of release 0.5.0: upgrade this one"
+        )
+    orbits = orbits_of(loaded.sky.elements, parse_time(request["at"]))
+    publish_records(client, authority.sign_statements(orbits, _now(client), ORBIT_TTL_NS))
+    return {
+        "at": request["at"],
+        "taken": len(orbits),
+        "refused": [asdict(each) for each in loaded.refused],
+        "refused_count": len(loaded.refused),
+        "warnings": ["this daemon is too old to report sets that are unknown or outdated"],
+    }
+
+
+def _newest_in(texts: dict[str, str]) -> LoadedSky:
+    return sky_from_documents([Document(name, text) for name, text in texts.items()]).newest()
 
 
 def _now(client: Client) -> Instant:
@@ -73,10 +114,9 @@ def _now(client: Client) -> Instant:
 
 
 def _intent(request: dict[str, Any], at: Instant) -> Intent:
-    documents = [Document(name, text) for name, text in request.get("documents", {}).items()]
     return Intent(
         at,
-        sky_from_documents(documents).newest().sky if documents else None,
+        _newest_in(request["documents"]).sky if request.get("documents") else None,
         complete="complete" in request,
         stations=[point_of(place) for place in request.get("stations", ())],
         closed=request.get("close", ()),

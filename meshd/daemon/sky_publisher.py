@@ -204,6 +204,12 @@ class SkyPublisher:
 
     def _obstacle(self, request: ElementsRequest, made: Publication) -> MeshError | None:
         """Return the reason for which the mesh cannot take a new version, or None."""
+        if request.singly:
+            reason = (
+                "this daemon does not hold the operator's last manifest; wait until it has caught "
+                "up, or add --force to continue from the daemon's"
+            )
+            return MeshError("sky-behind", reason)
         if older := older_members(self._context):
             reason = f"nodes before release 0.5.0 follow no versions of the sky: upgrade {older}"
             return MeshError("older-nodes", reason)
@@ -336,7 +342,7 @@ def is_local(request: ElementsRequest) -> bool:
     """
     if request.publish or request.operator or request.dry_run:
         return False
-    if not _is_plain(request) or request.withdraw is not None:
+    if not _is_plain(request) or request.withdraw is not None or request.singly:
         message = "these options change the sky of the whole mesh"
         raise InputError("usage", f"{message}: add --publish, --operator or --dry-run")
     if not request.at:

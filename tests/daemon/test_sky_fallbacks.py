@@ -79,6 +79,21 @@ async def test_operator_publishes_plain_elements_for_a_time_that_is_past(
 
 
 @pytest.mark.long
+async def test_operator_publishes_plain_elements_through_a_daemon_that_is_behind(group) -> None:
+    acme = operator(group, "acme")
+    a, b = [await member(group, name, acme, catalog=four(group)) for name in "ab"]
+    for daemon, after in (a, SECOND), (b, 2 * SECOND):
+        request = {"documents": {"new.json": omm(newer(5, after))}}
+        answer = await trio.to_thread.run_sync(
+            publish_as, acme.folder, Client(daemon.home), request
+        )
+        assert (answer["taken"], "version" in answer) == (4, daemon is a)
+    group.join(a, b)
+    await until(lambda: epoch_at(a, SOON) == SETS[0].epoch + 2 * SECOND)
+    assert len(a.api.elements.status().versions) == 1
+
+
+@pytest.mark.long
 async def test_author_beyond_the_limit_publishes_only_single_sets(group, monkeypatch) -> None:
     monkeypatch.setattr(manifests, "AUTHORS_MAX", 1)
     a, b = [await group.up(name, Config(name=name, catalog=four(group))) for name in "ab"]

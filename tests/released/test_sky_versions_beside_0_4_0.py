@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from meshd.host.adapters.certificate_authority import CertificateAuthority
 from meshd.host.adapters.clock import MissionClock
 from meshd.orbits.sky import format_time
 from tests.cli.conftest import WITHIN_S, meshd
@@ -46,3 +47,19 @@ def test_old_daemon_follows_plain_elements_and_blocks_every_other_change(tmp_pat
         for run in publish(str(today), "--add"), publish(str(today), at="14:00"):
             assert run.code != 0
             assert "older-nodes" in run.out + run.err and "upgrade old" in run.out + run.err
+
+
+def test_operator_publishes_through_a_daemon_of_0_4_0(tmp_path: Path) -> None:
+    (tmp_path / "first.json").write_text(omm(tuple(SETS[:4])))
+    (tmp_path / "today.json").write_text(omm(newer(2)))
+    acme = CertificateAuthority.init(tmp_path / "acme", "acme", ("*",))
+    epoch = f"2025-09-23T12:00:00Z@{format_time(MissionClock().now())}"
+    with closing(MixedMesh(tmp_path, "0.4.0")) as mesh:
+        flags = "--catalog", str(tmp_path / "first.json"), "--epoch", epoch
+        mesh.start("old", *flags, released=True)
+        words = "--operator", str(acme.folder), "--at", "2025-09-23T13:00:00Z", "--json"
+        run = meshd("elements", str(tmp_path / "today.json"), *words, home=tmp_path / "old")
+        assert run.code == 0, run.out + run.err
+        until(lambda: mesh.client("old").get("/v1/elements")["waiting"], WITHIN_S)
+        (waiting,) = mesh.client("old").get("/v1/elements")["waiting"]
+        assert waiting["satellites"] == run.json["taken"] == 2

@@ -46,6 +46,8 @@ class ElementsRequest(Request, frozen=True):
     """Whether to report what would happen, without publishing anything."""
     operator: str = ""
     """The id of an operator who will sign the version. The daemon then only prepares it."""
+    singly: bool = False
+    """Whether to prepare single element sets, for an operator whose manifest the daemon lacks."""
 
 
 class RefusedElements(msgspec.Struct):
