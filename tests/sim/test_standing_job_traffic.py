@@ -1,12 +1,11 @@
-"""Tests that a standing job's member sends no needless reports and beacons."""
+"""Tests that a standing job's member sends no needless reports."""
 
 from __future__ import annotations
 
 import pytest
 
-from meshd.core import Event, PayloadArrived, StatementAccepted
+from meshd.core import Event, PayloadArrived
 from meshd.scheduler.jobs.scheduler import Scheduler
-from protocols.record import Beacon
 from protocols.standing import ORDER_PORT, OUTCOME_PORT
 from protocols.types import Instant
 from tests.sim.test_standing_jobs import files, publish, running, until
@@ -35,15 +34,3 @@ def test_a_report_that_waits_for_its_link_is_sent_once(monkeypatch: pytest.Monke
     unasked = ports[: ports.index(ORDER_PORT)]  # Each of the origin's orders gets a report too.
     assert unasked.count(OUTCOME_PORT) == 1
     assert files(world) == ["images/a"]
-
-
-def test_a_run_that_starts_at_once_is_never_published_as_queued(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    world = running()
-    events = watch(monkeypatch)
-    publish(world, "images/a")
-    until(world, 21)
-    bodies = [event.body for event in events if isinstance(event, StatementAccepted)]
-    loads = [(body.running, body.queued) for body in bodies if isinstance(body, Beacon)]
-    assert loads == [(1, 0), (0, 0)]

@@ -314,8 +314,6 @@ class Scheduler:
         row = self.runner.supply.row(now)
         persisted = [] if row is None else [Persist(CRAFT_ROW, row)]
         effects += [*self.stealing.review(now), *self.loads.shared.update(now)]
-        if self.runner.is_starting(now) and not isinstance(event, TimerFired):
-            return [*persisted, *effects]  # A beacon would report that shard as queued.
         return [*persisted, *effects, *self._beacon(now)]
 
     def _beacon(self, now: Instant) -> list[Effect]:

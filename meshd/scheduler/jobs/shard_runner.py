@@ -523,16 +523,6 @@ class ShardRunner:
         is_idle = load.power is not None and not (load.running or load.queued or load.wait_ns)
         return self.beacon_publisher.update(load, now, gap_ns, self._predict if is_idle else None)
 
-    def is_starting(self, now: Instant) -> bool:
-        """Return whether a shard has just arrived that waits only for this node's own blobs.
-
-        The store answers such requests at once, so further events follow in the same instant.
-        """
-        shard = next(reversed(self._fetching.values()), None)
-        if shard is None or shard.since != now or shard.state is not RunState.FETCHING:
-            return False
-        return bool(shard.missing) and all(node == self._me for _, node in shard.blobs)
-
     def _predict(self, now: Instant) -> PowerForecast | None:
         """Return the forecast that may stand for this idle node's next beacons, or None."""
         end = self._forecast_end(now)
