@@ -115,6 +115,8 @@ def run(
     client.get("/v1/id")  # Fail before reading any files if no daemon is running.
     spec = _turn(name, work, place, motion, client)
     answer = client.post("/v1/services", service=name, spec=spec, every_s=every_s)
+    for warning in answer.get("warnings", ()):
+        print_warning(warning)
     print_outcome(answer, f"{name} runs over {place}; its state: meshd service show {name}", json)
 
 

@@ -133,6 +133,8 @@ def run(
     client.get("/v1/id")  # Fail before reading any files if no daemon is running.
     job = build_standing(keys, name, print_warning)
     answer = start_standing(client, name, job, pattern, nodes, existing)
+    for warning in answer.get("warnings", ()):
+        print_warning(warning)
     count = format_count(len(answer["nodes"]), "node")
     text = f"{name} is on its way to {count}; its results: meshd standing follow {name}"
     print_outcome(answer, text, json)

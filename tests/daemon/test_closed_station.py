@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from meshd.daemon.api.schema import ElementsRequest
 from meshd.daemon.daemon import DaemonEnvironment
+from meshd.daemon.handlers.job_admission import retirement_warnings
 from meshd.daemon.planner import ContactPlanner
 from meshd.demo.fleet import HeldClock, open_working_fleet
 from meshd.host.config import Config
@@ -34,5 +35,8 @@ async def test_a_station_learns_ahead_of_time_that_it_closes(tmp_path: Path) -> 
         assert [(each.site, each.begin) for each in outages.departures.values()] == [
             ("Oslo", NOON + HOUR)
         ]
+        last = outages.departures[oslo.context.me].last_contact
+        warned = [retirement_warnings(oslo.context, "x", at) for at in (last, last + 1, None)]
+        assert list(map(len, warned)) == [0, 1, 1]
         await oslo.api.elements.load(ElementsRequest(publish=True, withdraw=1))
         await until(lambda: not outages.departures)

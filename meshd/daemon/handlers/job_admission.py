@@ -20,6 +20,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.nodes import drained_nodes
 from meshd.host.adapters.address import in_base58
 from meshd.host.jobfiles import validate
+from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.split import SPLIT_BYTES_MAX, is_divisible
 from meshd.scheduler.jobs.verification import rule_of
 from meshd.scheduler.placement.constraints import (
@@ -269,6 +270,22 @@ def release_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
         f"only {able} of the {known} nodes run a release that supports {keys}: the "
         f"job has fewer than {wanted} guardians and may be lost if one fails; upgrade the others"
     ]
+
+
+def retirement_warnings(context: DaemonContext, risk: str, until: Instant | None) -> list[str]:
+    """Return a warning if this node retires before something that is started on it has to end.
+
+    Args:
+        risk: A clause that says what is then lost.
+        until: The deadline of what is started, or None if it has none.
+    """
+    departure = context.node.router.outages.departures.get(context.me)
+    if departure is None or departure.finish <= context.clock.now():
+        return []
+    if until is not None and until <= departure.last_contact:
+        return []
+    last = format_time(departure.last_contact)
+    return [f"this node retires, and has no contact after {last}: {risk}; start it on another node"]
 
 
 def _resolve_nodes(raw: JsonObject, context: DaemonContext) -> JsonObject:

@@ -18,6 +18,7 @@ from meshd.daemon.predictions import predictions_of
 from meshd.orbits.sky.regions import SUNLIT
 from meshd.orbits.sky.timescale import format_time
 from meshd.queries.region_windows import Need, Window, first_window
+from meshd.routing.outages import FOREVER
 from meshd.scheduler.jobs.states import JobView, Phase
 from meshd.scheduler.placement.constraints import regions_of
 from protocols.errors import MeshError
@@ -170,6 +171,8 @@ def outage_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
     start = min((need.first_start(now) for need in needs), default=now)
     if start == now:
         return []
+    if start >= FOREVER:
+        return ["the job cannot start: every node that may run it retires, and has no contact left"]
     is_late = start >= now + round(spec.deadline_s * SECOND)
     until = format_time(start) + (", which is after its deadline" if is_late else "")
     return [f"the job will wait: every node that may run it has a planned outage until {until}"]

@@ -49,6 +49,7 @@ from meshd.daemon.handlers.job_admission import (
     read_spec,
     reclaim_blobs,
     release_warnings,
+    retirement_warnings,
 )
 from meshd.daemon.handlers.job_diagnosis import diagnose_inputs, diagnose_job
 from meshd.daemon.handlers.job_lookup import find_job, find_results
@@ -176,6 +177,9 @@ class JobsApi:
         reclaim_blobs(self._context, spec.cids)
         await accept(self._context, event.job, request.id or event.job, event, request.strict_s)
         warnings = release_warnings(self._context, spec) + waits
+        deadline = self._context.clock.now() + round(spec.deadline_s * SECOND)
+        risk = "the job's results stay here, and without other guardians the job ends with it"
+        warnings += retirement_warnings(self._context, risk, deadline)
         return self._submitted(self._latest(event.job), warnings, existing=False)
 
     def _is_free(self, job: str | None) -> bool:

@@ -10,7 +10,7 @@ import secrets
 
 import msgspec
 import trio
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from meshd.core import Note, ServiceEnded, ServiceRequested, ServiceWanted
 from meshd.daemon.api.schema.jobs import (
@@ -24,7 +24,7 @@ from meshd.daemon.api.schema.jobs import (
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
-from meshd.daemon.handlers.job_admission import admit, reclaim_blobs
+from meshd.daemon.handlers.job_admission import admit, reclaim_blobs, retirement_warnings
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.services import SERVICES_MAX, Service, Tenure
 from protocols.errors import InputError, MeshError, NotFound
@@ -96,7 +96,8 @@ class ServicesApi:
         every_ns = round(every_s * SECOND)
         reclaim_blobs(self._context, spec.cids)
         await self._driver.submit(ServiceWanted(name, msgspec.msgpack.encode(spec), every_ns))
-        return self.get(name)
+        warnings = retirement_warnings(self._context, "the service ends with it", None)
+        return replace(self.get(name), warnings=warnings)
 
     async def ask(self, service: str, request: AskServiceRequest) -> ServiceAnswer:
         """Send a request to a service and return the state produced by the turn that handles it.

@@ -25,7 +25,7 @@ from meshd.daemon.api.schema.standing import (
     StartStandingRequest,
 )
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.handlers.job_admission import admit, reclaim_blobs
+from meshd.daemon.handlers.job_admission import admit, reclaim_blobs, retirement_warnings
 from meshd.network.files.names import name_fault
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.placement.constraints import advertised_by, image_refusal, missing_features
@@ -103,7 +103,8 @@ class StandingApi:
         pattern = request.pattern.rstrip("/")
         reclaim_blobs(self._context, spec.cids)
         await self._driver.submit(StandingJobWanted(name, data, pattern, nodes, request.existing))
-        return self.get(name)
+        warnings = retirement_warnings(self._context, "no later result is collected", None)
+        return replace(self.get(name), warnings=warnings)
 
     async def results(self, name: str, request: StandingResultsRequest) -> StandingResults:
         """Return the results that follow a cursor, and wait for one if there is none yet."""

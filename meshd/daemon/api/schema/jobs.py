@@ -551,6 +551,8 @@ class ServiceDetail(ServiceSummary):
 
     tenures: list[ServiceTenure]
     """The periods on each node since the daemon started, oldest first; empty for a served model."""
+    warnings: list[str] = []
+    """Warnings for the user. Only the answer to the start has any."""
 
 
 class AskServiceRequest(Request, frozen=True):

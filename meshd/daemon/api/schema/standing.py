@@ -67,6 +67,8 @@ class StandingSummary(msgspec.Struct):
     """Number of the last result whose blobs have been released."""
     nodes: list[StandingNode]
     """The nodes that are to run the job, sorted by name."""
+    warnings: list[str] = []
+    """Warnings for the user. Only the answer to the start has any."""
 
 
 class StandingResultsRequest(Request, frozen=True):
