@@ -603,7 +603,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Wait for their next contact, or publish through another daemon.",
         ),
         "bad-version": (
-            "A version of the sky is malformed, or is not what its author may or meant to publish.",
+            "A version of the sky is malformed, is not what was asked for, or cannot be planned.",
             "Publish a correct version, through another daemon if necessary.",
         ),
         "many-retired": (

@@ -10,7 +10,10 @@ CONSTELLATIONS = (
     Limit("planned outages of one node", "protocols:OUTAGES_MAX", "", "outages-full"),
     Limit("reason for an outage", "protocols:REASON_BYTES_MAX", "bytes", "bad-outage"),
     Limit("nodes with planned outages", "meshd.routing:SCHEDULES_MAX", ""),
-    Limit("closed thin links whose rates are remembered", "meshd.network:REMEMBERED_MAX"),
+    Limit(
+        "closed thin links whose rates are remembered",
+        "meshd.network:THIN_RATES_MAX",
+    ),
     Limit("nodes whose clock offsets are remembered", "meshd.routing:OFFSETS_MAX", ""),
     Limit(
         "period of a screening",

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
-from meshd.network.forwarding.rate_probes import REMEMBERED_MAX, RateProbe, RateProbes
+from meshd.network.forwarding.rate_probes import THIN_RATES_MAX, RateProbe, RateProbes
 from protocols.link import Hello
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
 from sim.world import World, WorldOptions
@@ -120,7 +120,7 @@ def test_the_rates_of_earlier_links_are_remembered_up_to_a_limit() -> None:
         probes.end(1, f"n{peer}")
         return probe.assumed_bps
 
-    assert {link_to(peer) for peer in range(REMEMBERED_MAX + 1)} == {None}
+    assert {link_to(peer) for peer in range(THIN_RATES_MAX + 1)} == {None}
     assert [link_to(1), link_to(0)] == [64_000, None]
 
 

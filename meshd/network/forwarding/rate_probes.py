@@ -56,7 +56,7 @@ UNANSWERED_NS = 5 * SECOND
 PROBE_ROUND_TRIPS = 16
 """Number of the handshake's round trips within which a probe crosses a link of any rate."""
 
-REMEMBERED_MAX = 256
+THIN_RATES_MAX = 256
 """Maximum number of peers for which the rate of a closed link is kept. The oldest is forgotten."""
 
 
@@ -256,7 +256,7 @@ class RateProbes:
         self._earlier_bps.pop(peer, None)
         if probe.expected_bps:
             self._earlier_bps[peer] = probe.expected_bps
-        if len(self._earlier_bps) > REMEMBERED_MAX:
+        if len(self._earlier_bps) > THIN_RATES_MAX:
             del self._earlier_bps[next(iter(self._earlier_bps))]
 
     def poll(self, now: Instant) -> list[Effect]:

@@ -98,9 +98,12 @@ class Proposer:
         Raises:
             InputError: "bad-elements" if the sky's satellites cannot change, or "many-retired".
         """
-        if not self._sky.has_own_satellites:
-            message = "the satellites of a preset, a code or a Hypatia folder cannot change"
+        if self._sky.shells:
+            message = "the satellites of a preset or a code have no elements"
             raise InputError("bad-elements", f"{message}; start the daemons with --catalog")
+        if self._sky.wiring and (add or complete or files.sky.segments):
+            message = "Hypatia's satellites have fixed links, so they take only new elements"
+            raise InputError("bad-elements", message)
         files = files.newest()
         self.proposal.refused += files.refused
         known = _KnownOrbits(self._sky)

@@ -123,16 +123,19 @@ def _winners(sky: Sky, versions: Sequence[SkyVersion], at: Instant) -> _Winners:
 def sky_with_versions(sky: Sky, versions: Sequence[SkyVersion], at: Instant) -> Sky:
     """Return a constellation with the versions applied that are in effect at an instant.
 
-    Versions come from other nodes, so this never fails. The satellites of Walker shells and of
-    Hypatia's folders do not change, and neither does a sky that would be left without any.
+    Versions come from other nodes, so this never fails. The satellites of Walker shells do not
+    change, and neither does a sky that would be left without any. Hypatia's take only elements.
     """
     winners = _winners(sky, versions, at)
     if not winners:
         return sky
     sites = {str(key[1]): change for key, (change, _) in winners.items() if key[0] == "site"}
-    changed = (
-        _with_satellites(sky, sites, _renamed(sky, winners)) if sky.has_own_satellites else sky
-    )
+    if sky.has_own_satellites:
+        changed = _with_satellites(sky, sites, _renamed(sky, winners))
+    else:
+        own = enumerate(sites.get(fold(name)) for name in sky.names[: len(sky.elements)])
+        newer = {site: each.elements for site, each in own if isinstance(each, NewElements)}
+        changed = sky.with_newer(newer) if newer else sky
     changed = changed.with_stations(_stations(sky.stations, changed, sites))
     changed = replace(changed, booked=sky.booked)
     horizon = max(each.at for each in versions if each.at <= at) - BOOKINGS_KEPT_NS

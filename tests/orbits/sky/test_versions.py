@@ -168,6 +168,17 @@ def test_bookings_and_kept_pairs_follow_the_sites_that_remain():
     assert sky.digest != sky_of([2, 3], stations=[OSLO]).digest
 
 
+def test_hypatias_satellites_take_new_elements_and_keep_their_links():
+    sky = sky_from_preset("hypatia:telesat_1015")
+    newer = replace(sky.elements[5], epoch=T0, mean_anomaly_deg=1.0, line1="", line2="")
+    files = sky_from_parts(Sgp4.of([newer]), None)
+    after = applied(sky, version(2, *propose(sky, files).changes))
+    assert after.elements == (*sky.elements[:5], newer, *sky.elements[6:])
+    assert after.wiring is sky.wiring
+    with pytest.raises(InputError, match="only new elements"):
+        propose(sky, files, complete=True)
+
+
 def test_impossible_changes_from_a_peer_leave_a_usable_sky():
     assert applied(sky_of([1]), version(1, Retirement("sat-1"))).names == ("sat-1",)
     shells = sky_from_preset("iridium")
