@@ -75,7 +75,11 @@ def _publish_prepared(
             check_manifest(versions, signed, intent, client.blob)
             records = authority.sign_statements((manifest,), _now(client), SKY_TTL_NS)
             publish_records(client, records)
-            write_atomically(folder / SIGNED, msgspec.json.encode(versions))
+            try:
+                write_atomically(folder / SIGNED, msgspec.json.encode(versions))
+            except MeshError as error:
+                warning = f"the version is published, but the next needs --force: {error.message}"
+                answer["warnings"] = [*answer.get("warnings", ()), warning]
         case _:
             orbits = tuple(each for each in bodies if isinstance(each, Orbit))
             if len(orbits) < len(bodies) or any(each.at != intent.at for each in orbits):

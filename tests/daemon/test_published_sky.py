@@ -110,6 +110,18 @@ async def test_useless_requests_publish_nothing(group: DaemonGroup) -> None:
 
 
 @pytest.mark.long
+async def test_operator_is_told_of_success_although_its_copy_is_not_saved(
+    group: DaemonGroup,
+) -> None:
+    acme = operator(group, "acme")
+    a = await member(group, "a", acme, catalog=four(group))
+    (acme.folder / SIGNED).mkdir()
+    request = {"stations": ["Troll=-72,2.5"]}
+    answer = await trio.to_thread.run_sync(publish_as, acme.folder, Client(a.home), request)
+    assert answer["version"] == 1 and "the next needs --force" in answer["warnings"][-1]
+
+
+@pytest.mark.long
 async def test_operator_signs_only_on_top_of_its_last_manifest(group: DaemonGroup) -> None:
     acme = operator(group, "acme", SETS[0].name, "Troll")
     a, b = [await member(group, name, acme, catalog=four(group)) for name in "ab"]
