@@ -210,7 +210,7 @@ def test_a_pass_goes_on_across_a_version():
         ({"mode": "paths"}, "heap", "the timeline has `publish-sky`"),
         ({"truth": {"known": True}}, "heap", "remove truth.known"),
         ({"catalog": "", "members": ["north"]}, "heap", "members have no sky"),
-        ({"catalog": "", "constellation": "iridium"}, "heap", "a preset.* cannot change"),
+        ({"catalog": "", "constellation": "iridium"}, "heap", "a preset.* have no elements"),
         ({"timeline": [REPLACE | {"effective": "95m"}]}, "heap", r"ten minutes.*0\].effective"),
         ({"timeline": [PUBLISH]}, "heap", "would change nothing"),
         ({"timeline": [PUBLISH | {"add": True}]}, "heap", "add `files`"),
