@@ -619,20 +619,38 @@ class ShardRunner:
                 shard.state = RunState.QUEUED
                 self.schedule.ready(lease, now)
         effects = self._make_way(now)
-        for lease in self.schedule.start(now, lambda lease: self._affords(lease, now)):
+        unpowered: list[Lease] = []
+        for lease in self.schedule.start(now, lambda lease: self._affords(lease, now, unpowered)):
             shard = self.held[lease]
             shard.state = RunState.RUNNING
             shard.since = now
             effects.append(shard.run_order())
+        late = self._give_back_late(unpowered, now) if unpowered else []
+        return [*effects, *late, *self._start(now)] if late else effects
+
+    def _give_back_late(self, leases: list[Lease], now: Instant) -> list[Effect]:
+        """Decline the queued shards for which earlier runs have left no power in time."""
+        times_ns = {lease: expected_run_ns(self.held[lease].offer) for lease in leases}
+        starts = {ns: self.supply.earliest(ns, now) for ns in dict.fromkeys(times_ns.values())}
+        effects: list[Effect] = []
+        for lease, expected_ns in times_ns.items():
+            shard = self.held[lease]
+            begins = starts[expected_ns]
+            if begins is not None and now < begins > shard.offer.ends_at - expected_ns:
+                decline = Decline(*lease, self.supply.shortage, begins)
+                effects += self._drop(lease, now)
+                effects.append(self._messenger.send(shard.scheduler, decline, now))
         return effects
 
-    def _affords(self, lease: Lease, now: Instant) -> bool:
-        """Try to reserve power and cooling for a shard, and return whether it can start now."""
+    def _affords(self, lease: Lease, now: Instant, unpowered: list[Lease]) -> bool:
+        """Reserve power and cooling for a shard that is to start now, or add it to `unpowered`."""
         shard = self.held[lease]
         if shard.run in self.schedule.stopping:  # Workers could not tell the two runs apart.
             return False
         speed = self.supply.begin(shard.run, expected_run_ns(shard.offer), now)
         shard.speed = speed or shard.speed
+        if speed is None:
+            unpowered.append(lease)
         return speed is not None
 
     def _finish(self, lease: Lease, event: ShardFinished, now: Instant) -> list[Effect]:

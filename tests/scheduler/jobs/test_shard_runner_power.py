@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import protocols
-from meshd.core import Effect, PayloadOffered, RunShard, StopShard
+from meshd.core import Effect, PayloadOffered, RunShard, ShardFinished, StopShard
 from meshd.orbits.sunlight import SimulatedSun
 from meshd.scheduler.jobs.shard_runner import ShardRunner, WorkPolicy
 from meshd.scheduler.power.solar_supply import AMPLE_POWER, SolarSupply
@@ -66,6 +66,19 @@ def test_a_shard_waits_for_the_sun_when_its_deadline_allows() -> None:
 def test_a_shard_that_cannot_wait_is_declined_with_the_earliest_possible_start() -> None:
     declined = make_runner().on_offer(LEADER, offer(30, DUSK + 45 * SECOND), DUSK)
     assert messages(declined) == [Decline(J, 0, 1, "low-charge", DAWN)]
+
+
+def test_a_queued_shard_is_handed_back_once_its_power_would_come_too_late() -> None:
+    runner = make_runner()
+    start = DUSK - 30 * SECOND
+    assert runs(runner.on_offer(LEADER, offer(1, DUSK + 600 * SECOND), start))
+    for shard, ends_at in (1, DUSK + 45 * SECOND), (2, DUSK + 600 * SECOND):
+        accepted = runner.on_offer(LEADER, offer(30, ends_at, shard), start)
+        assert messages(accepted) == [Accept(J, shard, 1)]
+    effects = runner.on_finished(ShardFinished("j/0/1", "ok"), DUSK)
+    (decline,) = (each for each in messages(effects) if isinstance(each, Decline))
+    assert (decline.shard, decline.code) == (1, "low-charge")
+    assert (J, 1, 1) not in runner.held and (J, 2, 1) in runner.held
 
 
 def test_a_run_that_the_battery_can_no_longer_feed_is_handed_back() -> None:
