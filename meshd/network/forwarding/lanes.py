@@ -50,6 +50,12 @@ makes them slower still.
 PERSISTENT_NS = 200 * MILLISECOND
 """Time for which packets must have waited without a break before a link counts as full."""
 
+CALM_NS = 3 * SECOND
+"""Time without a full window after which a lane may forget that its link is slow.
+
+If a pause in the load made it forget, the next burst would flood the link with a first window.
+"""
+
 SMOOTHING = 4
 """Number of late acknowledgements over which the estimate of a lane's rate follows them."""
 
@@ -202,7 +208,8 @@ class Lane:
             if slower_ns > 0:
                 byte_ns = self.measured_byte_ns = byte_ns + slower_ns / SMOOTHING
         has_recovered = not self.flight_count or 2 * delay_ns < window_ns
-        if byte_ns > assumed_ns and has_recovered and not self.queue:
+        is_calm = not self.queue and now - self._full_at > self._link.pace.stretch(CALM_NS)
+        if byte_ns > assumed_ns and has_recovered and is_calm:
             self.measured_byte_ns = 0.0
 
     # --- waits ------------------------------------------------------------------------------------

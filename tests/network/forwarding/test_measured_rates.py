@@ -7,7 +7,7 @@ import pytest
 from meshd.base.waits import REAL_TIME
 from meshd.network.forwarding.lanes import Lane, LinkLanes
 from protocols.priority import Priority
-from protocols.types import MILLISECOND
+from protocols.types import MILLISECOND, SECOND
 
 FRAME = 10_000
 """Size of a packet, which takes 40 ms at the measured rate."""
@@ -46,3 +46,13 @@ def test_small_packets_get_a_wider_window_without_a_plan(
     lane = full_lane(planned_byte_ns)
     lane.flight_bytes = flight_bytes
     assert lane.is_full(size_bytes) == is_full
+
+
+@pytest.mark.parametrize(("pause_s", "is_remembered"), [(1, True), (4, False)])
+def test_a_short_pause_in_an_overload_does_not_reopen_the_first_window(pause_s, is_remembered):
+    lane = full_lane(0)
+    lane.on_overflow(100 * SECOND)
+    lane.flight_count = lane.flight_bytes = 0
+    now = (100 + pause_s) * SECOND
+    lane.on_answer(now - 60 * MILLISECOND, 0, FRAME, now)
+    assert lane.window_bytes == (35_000 if is_remembered else 1 << 20)
