@@ -48,6 +48,7 @@ from protocols.errors import InputError
 from protocols.files import PublishedFile
 from protocols.record import Beacon, BookedRun, Presence, Statement, sign
 from protocols.sketch import Sketch
+from protocols.sky import ListedVersion
 from protocols.types import MINUTE, SECOND, LinkId, NodeId
 from sim.engine.identity import modelled_signer, modelled_verifier
 from tests.protocols import test_messages
@@ -91,7 +92,7 @@ def values(kind: Any) -> st.SearchStrategy[Any]:
         return plain[kind]
     if isinstance(kind, type) and issubclass(kind, Enum):
         return st.sampled_from(kind)
-    if kind in (Sketch, PublishedFile, BookedRun):
+    if kind in (Sketch, PublishedFile, BookedRun, ListedVersion):
         return test_messages.values(msgspec.inspect.type_info(kind))
     hints = get_type_hints(kind, include_extras=True).items()
     fields = {name: hint for name, hint in hints if typing.get_origin(hint) is not typing.ClassVar}
