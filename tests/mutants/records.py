@@ -80,4 +80,8 @@ def marked_known_before_sent(original):
 
 @mutant("neighbours are visited in the order of a set", gossiping, "sorted", order=True)
 def set_order(original):
-    return lambda items: list(set(items))
+    def in_set_order(items):
+        peers = dict(items)
+        return [(node, peers[node]) for node in set(peers)]
+
+    return in_set_order
