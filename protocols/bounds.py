@@ -146,8 +146,20 @@ SPLIT_SHARDS_MAX = 100_000
 SLOTS_MAX = 65_536
 """Maximum number of slots, running shards or queued shards that a load beacon may report."""
 
-WORK_NS_MAX = 86_400 * 1_000_000_000
-"""Maximum estimated run time of one shard, which is one day."""
+WORK_S_MAX = 30 * 86_400
+"""Maximum run time of one shard in seconds, which is 30 days."""
+
+WORK_NS_MAX = WORK_S_MAX * 1_000_000_000
+"""Maximum estimated run time of one shard."""
+
+DEADLINE_S_MAX = 90 * 86_400
+"""Maximum time from a job's submission to its deadline in seconds, which is 90 days."""
+
+HOLDERS_MAX = 4
+"""Maximum number of nodes that one message names as holders of the same blob."""
+
+SOURCED_BLOBS_MAX = 64
+"""Maximum number of blobs for which one message names other holders."""
 
 SHARDS_RENEWED_MAX = 1_024
 """Maximum number of shard leases in one `Renew` message."""
@@ -214,7 +226,7 @@ Slots: TypeAlias = Annotated[int, Meta(ge=0, le=SLOTS_MAX)]
 """A number of shards that a node can run, is running or has queued."""
 
 WorkNanoseconds: TypeAlias = Annotated[int, Meta(ge=0, le=WORK_NS_MAX)]
-"""A duration related to running a shard, in nanoseconds; at most one day."""
+"""A duration related to running a shard, in nanoseconds; at most `WORK_NS_MAX`."""
 
 NANOSECONDS_MAX = 1 << 62
 """The latest time, and the longest duration, that the protocols can express."""

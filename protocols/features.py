@@ -84,7 +84,21 @@ V4_FEATURES = frozenset({"job.held_by", "job.image", "job.input_bytes"})
 V5 = "v5"
 """Feature of a node of release 0.5.0 or later, which understands `Backlog` and `RuleValue`."""
 
-V5_FEATURES = frozenset({"job.entrypoint", "job.network", "job.shm_mb", "job.user"})
+V5_FEATURES = frozenset(
+    {
+        "job.cores",
+        "job.entrypoint",
+        "job.expected_bytes",
+        "job.more_inputs",
+        "job.network",
+        "job.publish",
+        "job.publish_copies",
+        "job.reserved_mb",
+        "job.shm_mb",
+        "job.speculate",
+        "job.user",
+    }
+)
 """The features of the job fields that release 0.5.0 added, for which `V5` stands."""
 
 FILES = "files"

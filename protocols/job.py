@@ -19,8 +19,10 @@ from protocols.appended import LastFieldOptional
 from protocols.bounds import (
     BID_SLOTS_MAX,
     BLOB_BYTES_MAX,
+    HOLDERS_MAX,
     INPUTS_MAX,
     SHARDS_RENEWED_MAX,
+    SOURCED_BLOBS_MAX,
     SPEED_MAX,
     SPEED_MIN,
     STDERR_CHARACTERS_MAX,
@@ -46,6 +48,12 @@ OutFiles: TypeAlias = Annotated[tuple[Cid_, ...], Meta(max_length=1)]
 
 URGENT_PRIORITY = 10
 """The priority with which a sink fetches an urgent result, which is above that of any job."""
+
+DISPLACED = "displaced"
+"""The code with which a full node hands back a queued shard to make room for a more urgent one."""
+
+PREEMPTED = "preempted"
+"""The code with which a node hands back a running shard, whose checkpoint the coordinator has."""
 
 STILL_FETCHING = "still-fetching"
 """The code with which a sink answers a repeated announcement of a result that is on its way."""
@@ -119,11 +127,48 @@ def inputs_digest(inputs: Iterable[Input]) -> bytes:
     return blake2b("".join(given.cid for given in inputs).encode(), digest_size=16).digest()
 
 
+class Source(msgspec.Struct, frozen=True, array_like=True):
+    """Further nodes that have one of a shard's blobs, or are about to have it."""
+
+    cid: Cid_
+    nodes: Annotated[tuple[Node_, ...], Meta(max_length=HOLDERS_MAX)]
+
+
+Sources: TypeAlias = Annotated[tuple[Source, ...], Meta(max_length=SOURCED_BLOBS_MAX)]
+"""The holders of a shard's largest blobs, besides the nodes from which they originate."""
+
+
+class PassedFiles(msgspec.Struct, frozen=True, array_like=True):
+    """The other files that an earlier shard left in `out/`, for a shard that takes its output."""
+
+    position: Annotated[int, Meta(ge=0, le=INPUTS_MAX)]
+    """The index of that shard's output among the message's `inputs`, whose node has the files."""
+    shard: ShardIndex
+    """The earlier shard."""
+    archive: Cid_
+    """The CID of the tar archive of the files."""
+
+
+Passed: TypeAlias = Annotated[tuple[PassedFiles, ...], Meta(max_length=INPUTS_MAX)]
+"""The files that earlier stages pass to one shard."""
+
+
+class Traffic(msgspec.Struct, frozen=True, array_like=True):
+    """The bytes of some transfers, by the kind of link that they crossed."""
+
+    up_bytes: Count = 0
+    down_bytes: Count = 0
+    laser_bytes: Count = 0
+    """Bytes between satellites, counted once for each link."""
+
+
 class Offer(LastFieldOptional, frozen=True, tag="offer"):
     """A coordinator's request that a node run a shard, answered with `Accept` or `Decline`.
 
     The node holds the shard under a lease, which expires if no renewal arrives for `lease_ns`.
     """
+
+    optional_items = 4
 
     job: Job_
     shard: ShardIndex
@@ -168,10 +213,16 @@ class Offer(LastFieldOptional, frozen=True, tag="offer"):
     """
     options: RunOptions | None = None
     """Job settings added after release 0.1.0, sent only to nodes that support them; else None."""
+    user: Name | None = None
+    """The user whose share of the slots the shard counts against, or None for the node's owner."""
+    sources: Sources | None = None
+    passed: Passed | None = None
 
 
-class InputsReady(msgspec.Struct, frozen=True, array_like=True, tag="feed"):
+class InputsReady(LastFieldOptional, frozen=True, tag="feed"):
     """The coordinator's signal that a waiting pipeline shard can start, or a new expected delay."""
+
+    optional_items = 2
 
     job: Job_
     shard: ShardIndex
@@ -183,6 +234,8 @@ class InputsReady(msgspec.Struct, frozen=True, array_like=True, tag="feed"):
 
     The holder moves its slot reservation accordingly.
     """
+    sources: Sources | None = None
+    passed: Passed | None = None
 
 
 class Accept(msgspec.Struct, frozen=True, array_like=True, tag="accept"):
@@ -247,7 +300,7 @@ class Adopt(msgspec.Struct, frozen=True, array_like=True, tag="adopt"):
 class Finished(LastFieldOptional, frozen=True, tag="finished"):
     """A holder's report to the coordinator that a shard has succeeded or failed."""
 
-    optional_items = 2
+    optional_items = 3
 
     job: Job_
     shard: ShardIndex
@@ -268,6 +321,18 @@ class Finished(LastFieldOptional, frozen=True, tag="finished"):
     """The program's other files, or None for a model or a holder that discards them (0.2.0)."""
     urgent: bool | None = None
     """True if the program has marked its result as urgent, otherwise None."""
+    traffic: Traffic | None = None
+    """The transfers that brought the shard's blobs to the holder, or None if there were none."""
+
+
+class Overdue(msgspec.Struct, frozen=True, array_like=True, tag="overdue"):
+    """A holder's notice that a shard has been running for clearly longer than it expected."""
+
+    job: Job_
+    shard: ShardIndex
+    epoch: Epoch
+    ran_ns: Nanoseconds
+    """Time for which this run has lasted, without the wait for its inputs and its slot."""
 
 
 class LogOutput(LastFieldOptional, frozen=True, tag="said"):
@@ -386,7 +451,14 @@ HolderMessage: TypeAlias = Accept | Finished | Leased
 """Any message, or entry of a renewal, by which a node claims to hold a shard."""
 
 ShardMessage: TypeAlias = (
-    Accept | Decline | LogOutput | CheckpointSaved | Finished | ResultStored | ResultUnavailable
+    Accept
+    | Decline
+    | Overdue
+    | LogOutput
+    | CheckpointSaved
+    | Finished
+    | ResultStored
+    | ResultUnavailable
 )
 """Any message that a holder or a sink sends to the coordinator about a single shard."""
 
@@ -402,6 +474,7 @@ JobMessage: TypeAlias = (
     | Renew
     | NotLeader
     | Adopt
+    | Overdue
     | LogOutput
     | CheckpointSaved
     | Finished

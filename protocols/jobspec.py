@@ -12,11 +12,14 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from protocols.bounds import (
+    DEADLINE_S_MAX,
     FILE_PARTS_MAX,
     FILES_MAX,
     INPUTS_MAX,
+    SLOTS_MAX,
     SPLIT_SHARDS_MAX,
     STAGES_MAX,
+    WORK_S_MAX,
     Cid_,
     Count,
     Name,
@@ -134,6 +137,8 @@ Retries: TypeAlias = Annotated[int, Meta(ge=0, le=100)]
 VERIFY = r"\A(none|dup|spot:(1|0?\.[0-9]{1,6})|vote:[3579])\Z"
 """Pattern of a job's `verify` setting: "none", "dup", "spot:FRACTION" or "vote:N"."""
 
+MEMORY_MB = 512
+"""Default limit on the memory of a shard's program, in mebibytes. It reserves nothing."""
 
 SCRATCH_MB = 4_096
 """Default limit on the disk space that a shard's program may use, in mebibytes."""
@@ -145,9 +150,9 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     Times are real seconds, regardless of the speed of the mission clock.
     """
 
-    wall_s: Annotated[float, Meta(gt=0, le=86_400)] = 60.0
+    wall_s: Annotated[float, Meta(gt=0, le=WORK_S_MAX)] = 60.0
     """Maximum wall-clock run time of the shard, in seconds."""
-    memory_mb: Annotated[int, Meta(ge=16, le=1_048_576)] = 512
+    memory_mb: Annotated[int, Meta(ge=16, le=1_048_576)] = MEMORY_MB
     """Maximum resident memory of the shard's program, in mebibytes."""
     output_mb: Annotated[int, Meta(ge=1, le=1_024)] = 16
     """Maximum size of the shard's output, in mebibytes."""
@@ -163,6 +168,25 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     The default is 4,096, or the sum of `memory_mb` and `output_mb` if that is larger.
     """
+    cores: Annotated[int, Meta(ge=1, le=SLOTS_MAX)] | UnsetType = UNSET
+    """Number of a node's slots that the shard occupies. The default is 1."""
+    reserved_mb: Annotated[int, Meta(ge=0, le=1_048_576)] | UnsetType = UNSET
+    """The memory that the shard reserves on its node, in mebibytes.
+
+    The default is `memory_mb`, or nothing if that has its default value.
+    """
+
+    @property
+    def slots(self) -> int:
+        """The number of slots that a shard with these limits occupies."""
+        return self.cores or 1
+
+    @property
+    def reservation_mb(self) -> int:
+        """The memory that a shard with these limits reserves, in mebibytes."""
+        if self.reserved_mb is not UNSET:
+            return self.reserved_mb
+        return 0 if self.memory_mb == MEMORY_MB else self.memory_mb
 
 
 class File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -188,7 +212,7 @@ class StageSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     kind: Kind
     model: Cid_ | None = None
     files: Files = ()
-    estimate_s: Annotated[float, Meta(gt=0, le=86_400)] = 1.0
+    estimate_s: Annotated[float, Meta(gt=0, le=WORK_S_MAX)] = 1.0
     output_bytes: Count = 0
     limits: Limits = Limits()
     env: Environment | UnsetType = UNSET
@@ -221,6 +245,13 @@ class ShardSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     input_bytes: Count | UnsetType = UNSET
     """The size of an input that has `held_by`."""
+    more_inputs: Annotated[tuple[Cid_, ...], Meta(max_length=INPUTS_MAX)] | UnsetType = UNSET
+    """Further blobs of the job that the shard reads, after `input` and before those of `takes`.
+
+    Together with `takes`, there are at most `INPUTS_MAX`.
+    """
+    expected_bytes: Count | UnsetType = UNSET
+    """The expected size of this shard's output, if it differs from its stage's `output_bytes`."""
 
 
 OUTLINE_CHARS_MAX = 24_000
@@ -304,9 +335,9 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The node that collects the results, or None for the node to which the job is submitted."""
     model: Cid_ | None = None
     """The CID of the ONNX model or WebAssembly module that the shards run, or None."""
-    deadline_s: Annotated[float, Meta(gt=0, le=604_800)] = 600.0
+    deadline_s: Annotated[float, Meta(gt=0, le=DEADLINE_S_MAX)] = 600.0
     """Seconds of mission time after submission at which an unfinished job fails."""
-    estimate_s: Annotated[float, Meta(gt=0, le=86_400)] = 1.0
+    estimate_s: Annotated[float, Meta(gt=0, le=WORK_S_MAX)] = 1.0
     """Expected run time of one shard on a node of speed 1, in seconds."""
     limits: Limits = Limits()
     files: Files = ()
@@ -370,6 +401,15 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The size of /dev/shm in a command's image, in mebibytes. If omitted, it is `SHM_MB`."""
     network: Network | UnsetType = UNSET
     """The network of a command. If omitted, it is that of the node."""
+    publish: Annotated[str, Meta(max_length=128, pattern=FILE_PATH)] | UnsetType = UNSET
+    """The prefix under which the job's outputs are published on the nodes that made them."""
+    publish_copies: Literal[1, 2] | UnsetType = UNSET
+    """Number of nodes that hold each published output. The default is 1."""
+    speculate: bool | UnsetType = UNSET
+    """Whether a shard that is much slower than its peers gets a backup copy on another node.
+
+    By default models and WebAssembly modules get one, and commands do not.
+    """
 
     @property
     def failures_max(self) -> int:
@@ -396,6 +436,7 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         cids += [file.cid for work in works for file in work.files]
         cids += [cid for work in works for cid in image_cids(work.image or {})]
         cids += [shard.input for shard in self.shards if shard.input and not shard.held_by]
+        cids += [cid for shard in self.shards for cid in shard.more_inputs or ()]
         return cids + part_cids(self.parts or {}) + wheel_cids(self.environments or {})
 
     def parts_of(self, cids: Iterable[Cid | None]) -> Parts:

@@ -249,6 +249,8 @@ class JobSubmitted:
     """The id that the user chose, of which `job` is the identity, or UNSET if it is random."""
     strict_ns: Duration | UnsetType = UNSET
     """Time after which the job is withdrawn unless it is durable, or UNSET to accept it anyway."""
+    user: str | UnsetType = UNSET
+    """The user whose share of the mesh the job counts against, or UNSET for the node's owner."""
 
 
 @dataclass(frozen=True, slots=True)

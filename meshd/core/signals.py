@@ -265,6 +265,8 @@ class BlobWanted:
 
     Shards and results have their job's priority, from 0 to 9. Urgent results have a higher one.
     """
+    others: tuple[NodeId, ...] = ()
+    """Further nodes that may have the blob. The one that would deliver it first is asked."""
 
 
 @dataclass(frozen=True, slots=True)

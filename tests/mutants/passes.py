@@ -6,7 +6,7 @@ from meshd.network.forwarding.neighbours import Neighbours
 from meshd.network.forwarding.passes import Passes
 from meshd.network.membership import membership
 from meshd.routing.tolerances import Tolerance
-from meshd.scheduler.jobs import replicator, stages
+from meshd.scheduler.jobs import offers, replicator
 from meshd.scheduler.jobs.lease_deadline import LeaseDeadlines
 from meshd.scheduler.jobs.leases import Leases
 from meshd.scheduler.jobs.renewals import Renewals
@@ -101,7 +101,7 @@ def adopted_with_old_inputs(original):
     def on_return(self, job, node, claim, now):
         former = job.watches[claim.shard].former
         if node in former:
-            former[node] = former[node]._replace(inputs=stages.digest_of_inputs(job, claim.shard))
+            former[node] = former[node]._replace(inputs=offers.digest_of_inputs(job, claim.shard))
         return original(self, job, node, claim, now)
 
     return on_return

@@ -13,7 +13,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from meshd.core import BlobUnwanted, BlobWanted, Effect, ReportJob
-from meshd.scheduler.jobs import stages
+from meshd.scheduler.jobs import offers
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.replicator import JobReplicator
 from meshd.scheduler.jobs.states import Phase
@@ -98,7 +98,7 @@ class Checkpoints:
         """
         if not job.spec_of(shard).takes:
             return []
-        inputs = stages.digest_of_inputs(job, shard)
+        inputs = offers.digest_of_inputs(job, shard)
         job.watches[shard].on_inputs(inputs)
         is_valid = inputs is not None and inputs == job.shards[shard].saved_inputs
         return [] if is_valid else self.drop(job, shard)

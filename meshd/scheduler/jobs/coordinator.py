@@ -58,10 +58,11 @@ from meshd.scheduler.jobs.replicator import (
     ReplicationReady,
     RowsCommitted,
 )
+from meshd.scheduler.jobs.requests import request_for
 from meshd.scheduler.jobs.sink_failover import SinkFailover
 from meshd.scheduler.jobs.split import can_split
 from meshd.scheduler.jobs.splitter import Splitter
-from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, Phase, job_specs
+from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, JobWait, Phase, job_specs
 from meshd.scheduler.jobs.stealing import may_move
 from meshd.scheduler.jobs.store import JobStore, persist_first
 from meshd.scheduler.jobs.verification import sample_copies
@@ -70,7 +71,6 @@ from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.explain import RankedCandidate, with_decline_reason
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
-from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.placement.transfer_cost import TransferCosts
 from meshd.scheduler.zones.directory import ZoneDirectory
 from meshd.scheduler.zones.scout import Scout
@@ -167,6 +167,10 @@ class JobCoordinator:
         job = self.store.jobs.get(name)
         return bool(job and job.awaits_acceptance) or (end is not None and end.code == WITHDRAWN)
 
+    def wait_of(self, name: JobId, now: Instant) -> JobWait | None:
+        """Return a job's place in this node's queue, or None if none of its shards waits there."""
+        return None
+
     def log(self, name: JobId) -> JobLog:
         """Return a job's buffered log output, which is empty if the job is unknown."""
         job = self.store.jobs.get(name)
@@ -223,6 +227,7 @@ class JobCoordinator:
         spec = job_specs.decode(event.spec)
         copies = sample_copies(spec.verify, len(spec.shards), self._rng)
         row = JobRow(spec, now, copies=copies, home=self._me, input_names=event.input_names or None)
+        row = replace(row, user=event.user or None)
         if event.given_id and stem_of(event.given_id) != event.given_id:
             row = replace(row, long_id=event.given_id)
         job = self.store.add(event.job, row, strict_ns=event.strict_ns or 0)
@@ -320,6 +325,8 @@ class JobCoordinator:
         """Learn from a successful run how long such work takes, and which layers its node has."""
         row = job.shards[finished.shard]
         shard = job.spec_of(finished.shard)
+        if finished.output is not None and job.consumers[job.shard_of(finished.shard)]:
+            self.broker.transfer_costs.set_size(finished.output, finished.output_bytes)
         if image := job.row.spec.work(shard).image:
             self.broker.transfer_costs.learn_layers(node, image)
         if row.phase is not Phase.FINISHED and not row.resumed_ns:
@@ -391,8 +398,7 @@ class JobCoordinator:
             or not self._loads.accepts(node, work.kind, job.sink, now)
         ):
             return []
-        request = PlacementRequest(job.name, spec, work, (number,), job.sink, own={number: shard})
-        move = self.broker.move(request, source, node, now)
+        move = self.broker.move(request_for(job, work, [number]), source, node, now)
         if move is None:
             return []
         effects = self._leases.reclaim(job, number, "moved", now)

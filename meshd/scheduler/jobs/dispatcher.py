@@ -8,11 +8,12 @@ from random import Random
 
 from meshd.base.waits import Backoff
 from meshd.core import Effect, Note, ReportJob
-from meshd.scheduler.jobs import stages
+from meshd.scheduler.jobs import offers, stages
 from meshd.scheduler.jobs.batches import ShardBatcher, is_tiny
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.last_voters import LastVoters
 from meshd.scheduler.jobs.leases import Leases
+from meshd.scheduler.jobs.requests import request_for
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.jobs.store import JobStore
 from meshd.scheduler.placement.broker import ResourceBroker, ShardPlacement
@@ -110,21 +111,7 @@ class ShardDispatcher:
     def _request(
         self, job: ActiveJob, work: JobSpec | StageSpec, shards: list[int]
     ) -> PlacementRequest:
-        return PlacementRequest(
-            job=job.name,
-            spec=job.row.spec,
-            work=work,
-            shards=tuple(shards),
-            sink=job.sink,
-            declined={i: nodes for i in shards if (nodes := stages.refused(job, i))},
-            busy_nodes=job.holders if job.row.spec.placement.spread else (),
-            own={i: job.spec_of(i) for i in shards},
-            gangs={i: job.gangs[i][0] for i in shards if i in job.gangs},
-            waiting=len(job.waiting),
-            full_nodes=frozenset(n for i in shards for n in job.watches[i].full_nodes),
-            deadline=job.deadline,
-            is_in_contact=self._ahead(job) >= OFFERS_AHEAD_MAX,
-        )
+        return request_for(job, work, shards, is_in_contact=self._ahead(job) >= OFFERS_AHEAD_MAX)
 
     def on_report(
         self, job: ActiveJob, node: NodeId, report: ShardMessage, now: Instant
@@ -150,7 +137,7 @@ class ShardDispatcher:
         effects: list[Effect] = []
         lot = Lot(job.run_ns)
         for node, shards in batches:
-            effects += dict.fromkeys(push for i in shards for push in stages.pushed(job, i, node))
+            effects += dict.fromkeys(push for i in shards for push in offers.pushed(job, i, node))
             for shard in shards:
                 effects += self._leases.grant(job, shard, node, now, lot)
                 job.watches[shard].on_batched(now)
@@ -206,7 +193,7 @@ class ShardDispatcher:
             job.place_by(room_at)
             return []
         job.watches[shard].on_auctioned(placement.begins_at)
-        pushed = stages.pushed(job, shard, node)
+        pushed = offers.pushed(job, shard, node)
         granted = self._leases.grant(job, shard, node, now, placement.lot, placement.booking)
         return [*pushed, *granted]
 

@@ -107,6 +107,8 @@ class ActiveJob:
     """Moving average of the measured run time of the job's shards; 0 until one has finished."""
     batch_sizes: dict[NodeId, int] = field(default_factory=dict)
     """The latest batch size of each node that has been given a batch of this job's shards."""
+    overdue: dict[int, Instant] = field(default_factory=dict)
+    """The start of each run that its holder has reported as taking longer than expected."""
     split: SplitState | None = None
     """The job's children if its shards run in child jobs, whose hosts then hold all leases."""
     _ends: list[tuple[Instant, int]] = field(default_factory=list)
@@ -168,6 +170,11 @@ class ActiveJob:
     def staged(self) -> bool:
         """Whether any shard of the job takes the output of another shard as an input."""
         return self.results < len(self.consumers)
+
+    @property
+    def is_verified(self) -> bool:
+        """Whether the job has copies that vote on outputs. Any other copy is a backup."""
+        return bool(self.row.copies) and self.row.spec.verify != "none"
 
     @property
     def is_exhausted(self) -> bool:
@@ -317,6 +324,11 @@ class ActiveJob:
         """Add the run time of a shard to the job's moving average."""
         self.run_ns = max(1, (7 * (self.run_ns or took_ns) + took_ns) // 8)
 
+    def on_running(self, number: int, since: Instant) -> None:
+        """Record the start of a run that its holder has reported as overdue."""
+        if self.shards[number].phase is Phase.HELD:
+            self.overdue.setdefault(number, since)
+
     def on_batch(self, node: NodeId, size: int) -> None:
         self.batch_sizes[node] = size
 
@@ -338,6 +350,10 @@ class ActiveJob:
         """Return the shard that row `number` runs, which differs only for a verification copy."""
         own = len(self.consumers)
         return number if number < own else self.row.copies[number - own]
+
+    def is_backup(self, number: int) -> bool:
+        """Return whether a row is the backup copy of a slow shard, which is offered only once."""
+        return number >= len(self.consumers) and not self.is_verified
 
     def spec_of(self, number: int) -> ShardSpec:
         """Return the specification of the shard that row `number` runs."""
@@ -399,6 +415,7 @@ class ActiveJob:
         if row.phase is before:
             return
         self.offered_ahead.discard(number)
+        self.overdue.pop(number, None)
         if before is Phase.FINISHED:
             self._forget_announcements(number)
         if row.phase in (Phase.WAITING, Phase.FINISHED):

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from meshd.core import Effect, Note, PayloadLost, ReportJob
 from meshd.routing.router import Router
-from meshd.scheduler.jobs import stages, verification
+from meshd.scheduler.jobs import offers, stages, verification
 from meshd.scheduler.jobs.checkpoints import Checkpoints
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.lease_deadline import (
@@ -60,6 +60,7 @@ from protocols.job import (
     LogOutput,
     NotLeader,
     Offer,
+    Overdue,
     Release,
     ResultReady,
     ResultStored,
@@ -142,8 +143,8 @@ class Leases:
         self._loads.on_sent(node, (job.name, shard), lot.work_ns, now, booking)
         lease_ns = self._deadlines.lease_ns(lease_ns) + self._deadlines.thin_allowance_ns(node, now)
         leaders = self._leaders(job.name)
-        offer = stages.offer_of(job, shard, self._me, lease_ns, leaders, now)
-        options = stages.options_of(
+        offer = offers.offer_of(job, shard, self._me, lease_ns, leaders, now)
+        options = offers.options_of(
             job.row.spec, job.spec_of(shard), advertised_by(self._router, node)
         )
         offer = replace(offer, expected_ns=lot.work_ns, options=options)
@@ -257,12 +258,11 @@ class Leases:
         match message:
             case Accept():
                 return self.on_accept(job, shard, source, now)
-            case Decline(code=code, until=until):
-                if phase not in (Phase.OFFERED, Phase.HELD):
-                    return []
-                outcome = "accepted, then returned" if phase is Phase.HELD else "declined"
-                job.watches[shard].exclude(source, until, outcome, code)
-                return self.reclaim(job, shard, code, now)
+            case Decline():
+                return self._on_declined(job, source, message, now)
+            case Overdue(ran_ns=ran_ns):
+                job.on_running(shard, since=now - ran_ns - self._loads.trip_ns(source, now))
+                return []
             case LogOutput(text=text):
                 job.log.add(now, shard, source, text, message.stdout_offset)
                 return [ReportJob(job.name, "said", shard, source)]
@@ -283,6 +283,16 @@ class Leases:
                 return self.reclaim(job, shard, code, now) if phase is Phase.FINISHED else []
             case _:
                 assert_never(message)
+
+    def _on_declined(
+        self, job: ActiveJob, node: NodeId, decline: Decline, now: Instant
+    ) -> list[Effect]:
+        phase = job.shards[decline.shard].phase
+        if phase not in (Phase.OFFERED, Phase.HELD):
+            return []
+        outcome = "accepted, then returned" if phase is Phase.HELD else "declined"
+        job.watches[decline.shard].exclude(node, decline.until, outcome, decline.code)
+        return self.reclaim(job, decline.shard, decline.code, now)
 
     def on_accept(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> list[Effect]:
         """Mark an offered shard as held, on an `Accept` or on a renewal that implies one."""
@@ -376,7 +386,7 @@ class Leases:
         if not is_needed or is_voter or job.shard_of(shard) in job.outputs:
             return None
         if job.spec_of(shard).takes:
-            inputs = stages.digest_of_inputs(job, shard)
+            inputs = offers.digest_of_inputs(job, shard)
             if inputs is None:
                 return []  # The holder of an input may be returning too.
             if inputs != former.inputs:
@@ -513,7 +523,7 @@ class Leases:
         row = job.shards[shard]
         waits = job.watches[shard].awaiting_input
         assert row.holder is not None
-        inputs = () if waits else stages.consumed_inputs(job, shard)
+        inputs = () if waits else offers.consumed_inputs(job, shard)
         waits_ns = stages.wait_ns(job, shard, now) if waits else None
         ready = InputsReady(job.name, shard, row.epoch, inputs, waits_ns)
         return self._messenger.send(row.holder, ready, now)
@@ -571,9 +581,11 @@ class Leases:
         judged = verification.agreeing_nodes(result, runs, tolerance)
         for other in job.copies[shard]:
             row = job.shards[other]
-            if row.phase is not Phase.FINISHED:
-                continue
-            if not verification.outputs_match(row, result, tolerance):
+            if other != producer and row.phase not in IDLE and not job.is_verified:
+                effects += self.reclaim(job, other, "overtaken", now)  # The first result wins.
+            elif row.phase is Phase.FINISHED and not verification.outputs_match(
+                row, result, tolerance
+            ):
                 assert row.holder is not None
                 if row.holder not in judged:
                     judged.add(row.holder)
@@ -607,6 +619,8 @@ class Leases:
         shard = finished.shard
         code = finished.code
         row = job.shards[finished.shard]
+        if job.is_backup(shard):  # Only the failures of the shard's own row count.
+            return self.reclaim(job, shard, code, now)
         if row.holder is not None:  # The node may be at fault, so try another one first.
             job.watches[shard].exclude(row.holder, now, "run failed", code)
             job.watches[shard].avoid(self._legacy_nodes_to_avoid(row.holder), now)
@@ -745,7 +759,8 @@ class Leases:
             job.put(number, job.shards[number].to(Phase.DELIVERED))
         # The sink keeps the first result that it receives, which may be from an earlier epoch.
         own = job.shards[shard]
-        if own.receipt is None and not job.row.copies:  # The lease may end before the commit does.
+        # The lease may end before the commit does.
+        if own.receipt is None and len(job.copies[shard]) == 1:
             own = replace(own, receipt=result.receipt)
         job.put(shard, replace(own, output=result.output, byte_hops=result.byte_hops))
         persisted = [self._store.keep_shard(job, number) for number in rows]

@@ -14,9 +14,9 @@ import msgspec
 
 from meshd.scheduler.placement.forecast import Booking
 from protocols.appended import LastFieldOptional
-from protocols.bounds import EPOCH_LIMIT, Job_, Nanoseconds, Node_, ShardIndex
+from protocols.bounds import EPOCH_LIMIT, Job_, Name, Nanoseconds, Node_, ShardIndex
 from protocols.guard import InputsDigest
-from protocols.job import OutFiles, ResultStored
+from protocols.job import OutFiles, ResultStored, Traffic
 from protocols.jobspec import JobSpec, Kind
 from protocols.receipt import SignedReceipt, read_receipt
 from protocols.sketch import Sketch
@@ -90,7 +90,7 @@ class JobStatus(StrEnum):
 class JobRow(LastFieldOptional, frozen=True):
     """The persistent record of a job, which survives a restart of its coordinator."""
 
-    optional_items = 3
+    optional_items = 4
 
     spec: JobSpec
     submitted_at: Nanoseconds
@@ -112,6 +112,8 @@ class JobRow(LastFieldOptional, frozen=True):
     """The id of the job's first attempt if this is a later one (see `attempts`), or None."""
     long_id: Job_ | None = None
     """The id that the user gave if the job's identity shortens it (see `identity`), or None."""
+    user: Name | None = None
+    """The user whose share of the mesh the job counts against, or None for the home's owner."""
 
 
 class ShardRow(LastFieldOptional, frozen=True):
@@ -121,7 +123,7 @@ class ShardRow(LastFieldOptional, frozen=True):
     carry an older epoch and are rejected.
     """
 
-    optional_items = 3
+    optional_items = 4
 
     phase: Phase = Phase.WAITING
     epoch: Tally = 0
@@ -151,6 +153,8 @@ class ShardRow(LastFieldOptional, frozen=True):
     """The inputs from which `saved` was made, or None if they are unknown or cannot change."""
     urgent: bool | None = None
     """True if the latest run has marked its result as urgent, otherwise None."""
+    traffic: Traffic | None = None
+    """The transfers that brought the blobs of the shard's runs to their nodes, or None."""
 
     def to(self, phase: Phase, **changes: object) -> ShardRow:
         """Return a copy of the row in `phase`, with `changes` applied. The move must be legal."""
@@ -222,6 +226,27 @@ class ShardView:
     """The shard that this row runs. It equals `index` unless the row is a verification copy."""
 
 
+class WaitReason(StrEnum):
+    """The reason why shards of a job have no node yet."""
+
+    TURN = "turn"
+    """The nodes that could run them are full, and they wait in the coordinator's queue."""
+    NODE = "node"
+    """No node that is within reach may run them, whatever its load."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobWait:
+    """The place of a job in its coordinator's queue."""
+
+    reason: WaitReason
+    jobs_ahead: int = 0
+    shards_ahead: int = 0
+    """Number of waiting shards of this coordinator that get a node before the job's next one."""
+    starts_at: Instant | None = None
+    """Time at which the job's next shard is expected to start, or None if that is unknown."""
+
+
 @dataclass(frozen=True, slots=True)
 class JobView:
     """An immutable snapshot of a job, as far as this node knows it."""
@@ -260,6 +285,10 @@ class JobView:
         row = self.rows[number]
         is_spent = row.failures > 0 and row.failures >= self.row.spec.failures_max
         return is_spent and row.phase is not Phase.DELIVERED
+
+    def is_backup(self, number: int) -> bool:
+        """Return whether a row is a backup copy of a slow shard, rather than a verification."""
+        return number >= self.size and self.row.spec.verify == "none"
 
     @property
     def results(self) -> int:

@@ -1,0 +1,44 @@
+"""This node's knowledge of which other nodes have which blobs.
+
+Placement uses it to keep work near its data, and to tell a shard's node where to fetch from. An
+entry is a hint: the holder may have evicted the blob, so a fetch always has another source.
+"""
+
+from __future__ import annotations
+
+from protocols.types import Cid, NodeId
+
+HELD_BLOBS_MAX = 65_536
+"""Maximum number of blobs whose holders are remembered. The least recently updated is evicted."""
+
+HOLDERS_KNOWN_MAX = 256
+"""Maximum number of holders that are remembered for one blob. The earliest is evicted."""
+
+
+class BlobHolders:
+    """The nodes that have each blob, or are fetching it."""
+
+    def __init__(self) -> None:
+        self._holders: dict[Cid, dict[NodeId, None]] = {}
+
+    def add(self, cid: Cid, node: NodeId) -> None:
+        """Record that a node has a blob, or is fetching it."""
+        holders = self._holders.pop(cid, {})
+        holders[node] = None
+        if len(holders) > HOLDERS_KNOWN_MAX:
+            del holders[next(iter(holders))]
+        self._holders[cid] = holders
+        if len(self._holders) > HELD_BLOBS_MAX:
+            del self._holders[next(iter(self._holders))]
+
+    def discard(self, cid: Cid, node: NodeId) -> None:
+        """Record that a node lacks a blob."""
+        self._holders.get(cid, {}).pop(node, None)
+
+    def has(self, node: NodeId, cid: Cid) -> bool:
+        """Return whether a node is believed to have a blob, or to be fetching it."""
+        return node in self._holders.get(cid, ())
+
+    def of(self, cid: Cid) -> tuple[NodeId, ...]:
+        """Return the known holders of a blob, the earliest first."""
+        return tuple(self._holders.get(cid, ()))
