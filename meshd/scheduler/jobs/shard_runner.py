@@ -110,6 +110,10 @@ class WorkPolicy:
     """Whether the node accepts shards of jobs that other nodes coordinate."""
     craft: Spacecraft | None = None
     """The model of the spacecraft's power and cooling, or None for a node on mains power."""
+    memory_mb: int = 0
+    """The memory that running shards may reserve in all, in mebibytes, or 0 if it is unknown."""
+    is_memory_configured: bool = False
+    """Whether the owner has set `memory_mb`. If not, a shard that exceeds it runs alone."""
 
     @property
     def idle(self) -> Beacon:
