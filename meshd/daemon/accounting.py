@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
+from dataclasses import replace
 
 from meshd.core import Effect, Event, JobRetried, JobSubmitted, Persist
 from meshd.scheduler.jobs.ledger import Submitter, UsageLedger
@@ -26,10 +27,17 @@ class Accounting:
         self._submitters: dict[int, Submitter] = {}
         """The submitter of each waiting event by its identity, since two events may be equal."""
 
-    def on_submit(self, event: Event) -> None:
-        """Remember on whose behalf the current task posts an event, if that may start a job."""
+    def attributed(self, event: Event) -> Event:
+        """Return the event to post on behalf of the current task, and remember its submitter.
+
+        A new job names its user in the event itself, so that a recording replays the same shares.
+        """
+        submitter = current_submitter.get()
+        if isinstance(event, JobSubmitted) and submitter.user:
+            event = replace(event, user=submitter.user)
         if isinstance(event, JobSubmitted | JobRetried):
-            self._submitters[id(event)] = current_submitter.get()
+            self._submitters[id(event)] = submitter
+        return event
 
     def rows_for(self, event: Event, effects: list[Effect]) -> list[Persist]:
         """Return the ledger's rows that must be committed with the effects of an event."""

@@ -239,8 +239,7 @@ class Driver:
             MeshError: "not-stored" if the store is still blocked after `STORE_TIMEOUT_S`. The
                 changes stay in memory and are committed when the store recovers.
         """
-        self.accounting.on_submit(event)
-        self.post(event)
+        self.post(self.accounting.attributed(event))
         number = self._posted
         await self.wait_until(lambda: self._taken >= number)
         await self.wait_for_commits()

@@ -453,6 +453,7 @@ class JobsApi:
             failed=sum(map(view.has_failed, range(view.size))),
             attempt=attempt_number(view),
             sink_failover_at=None if failover_at is None else format_time(failover_at),
+            user=row.user,
         )
 
     def _running(self, view: JobView) -> int:

@@ -64,6 +64,11 @@ class Submitter(msgspec.Struct, frozen=True):
     capability: str = ""
     """The id of the capability that allowed the job, or "" if none was needed."""
 
+    @property
+    def user(self) -> str:
+        """The user whose fair share the job counts against, or "" for the daemon's owner."""
+        return self.capability or ("" if self.name == "local" else self.name)
+
 
 class LedgerEntry(msgspec.Struct, frozen=True, array_like=True):
     """One attempt at a job, with the sums of its receipts so far."""

@@ -101,6 +101,10 @@ class JobSummary(msgspec.Struct):
     """Time at which the job's coordinator becomes the sink, unless the missing sink returns first.
     It is null if the sink is not missing, or if another node coordinates the job.
     """
+    user: str | None
+    """The user whose fair share the job counts against: the id of the capability with which it was
+    submitted, or the peer id of a client that needed none. It is null for the daemon's owner.
+    """
 
 
 class RetriedJob(JobSummary):
