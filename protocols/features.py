@@ -11,8 +11,9 @@ from nodes without the feature.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import cache
+from functools import cache, lru_cache
 from operator import attrgetter
+from typing import NamedTuple
 
 import msgspec
 
@@ -134,8 +135,17 @@ IMAGE = "image."
 ACCELERATOR = "accelerator."
 """Prefix of the feature `accelerator.NAME`, which says that a node can run models on `NAME`."""
 
+MEMORY = "memory."
+"""Prefix of the feature `memory.MB`, which gives the memory that a node has detected it has."""
+
+CONFIGURED_MEMORY = "memory.set."
+"""Prefix of the feature `memory.set.MB`, which gives the memory that a node was told to offer."""
+
 PREFERRED_ACCELERATORS = ("tensorrt", "cuda", "migraphx", "rocm", "coreml", "openvino")
 """The known accelerators (ONNX Runtime execution providers), most preferred first."""
+
+FEATURE_LISTS_MAX = 1_024
+"""Size of the LRU cache that maps a node's features to the memory that they advertise."""
 
 JOB_PARTS = (JobSpec, StageSpec, ShardSpec, File, Limits, PlacementSpec, RegionSpec)
 """The structs that make up a job specification. Fields added to them become `job.*` features."""
@@ -182,6 +192,32 @@ def can_decrypt(advertised: Iterable[str]) -> bool:
 def accelerators_in(features: Iterable[str]) -> list[str]:
     """Return the names of the accelerators that a node advertises among its features."""
     return [name.removeprefix(ACCELERATOR) for name in features if name.startswith(ACCELERATOR)]
+
+
+class NodeMemory(NamedTuple):
+    """The memory that a node offers to shards."""
+
+    size_mb: int = 0
+    """The size in mebibytes, or 0 if it is unknown."""
+    is_configured: bool = False
+    """Whether the node's owner has set the size, so that no larger shard may run there."""
+
+    @property
+    def features(self) -> tuple[str, ...]:
+        """The features that advertise this memory, which are none if its size is unknown."""
+        prefix = CONFIGURED_MEMORY if self.is_configured else MEMORY
+        return (f"{prefix}{self.size_mb}",) if self.size_mb else ()
+
+
+@lru_cache(FEATURE_LISTS_MAX)
+def memory_in(features: tuple[str, ...]) -> NodeMemory:
+    """Return the memory that a node advertises among its features."""
+    for name in features:
+        for prefix in (MEMORY, CONFIGURED_MEMORY):
+            size = name.removeprefix(prefix)
+            if name.startswith(prefix) and size.isdecimal() and int(size):
+                return NodeMemory(int(size), prefix == CONFIGURED_MEMORY)
+    return NodeMemory()
 
 
 def best_first(accelerators: Iterable[str]) -> list[str]:

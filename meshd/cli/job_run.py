@@ -35,6 +35,7 @@ from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.parser import JobDocument
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.split_input import count_text_lines
+from protocols.bounds import SLOTS_MAX, WORK_S_MAX
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import RETRIES, SHM_MB, Limits
 
@@ -171,8 +172,39 @@ Memory = Annotated[
     typer.Option(
         "--memory",
         metavar="SIZE",
-        help="Memory limit of each shard, such as 2G, or a number of MiB. "
-        f"Default: {Limits().memory_mb}.",
+        help="Memory that each shard reserves and may use, such as 2G, or a number of MiB. "
+        f"Default: a limit of {Limits().memory_mb}, and no reservation.",
+    ),
+]
+Cores = Annotated[
+    int,
+    typer.Option(
+        "--cores", min=1, max=SLOTS_MAX, help="Number of a node's slots that each shard occupies."
+    ),
+]
+Publish = Annotated[
+    str | None,
+    typer.Option(
+        "--publish",
+        metavar="PREFIX",
+        help="Publish the outputs under this prefix on the nodes that made them, for later jobs.",
+    ),
+]
+PublishCopies = Annotated[
+    int | None,
+    typer.Option(
+        "--publish-copies",
+        min=1,
+        max=2,
+        help="Number of nodes that hold each published output. Default: 1.",
+    ),
+]
+Speculate = Annotated[
+    bool,
+    typer.Option(
+        "--speculate",
+        help="Start a backup copy of a shard that is much slower than the others. The program must "
+        "be safe to run twice at once.",
     ),
 ]
 OutputSize = Annotated[
@@ -215,9 +247,13 @@ def run(
     stdin: Stdin = False,
     published: Published = None,
     published_on: PublishedOn = None,
+    publish: Publish = None,
+    publish_copies: PublishCopies = None,
     shards: Shards = 1,
     keep_going: KeepGoing = False,
     retries: Retries = None,
+    speculate: Speculate = False,
+    cores: Cores = 1,
     memory: Memory = None,
     output_size: OutputSize = None,
     node: Nodes = None,
@@ -239,17 +275,35 @@ def run(
     Example: meshd job run --file slow.py -- python3 slow.py
     """
     _check_stray_options(command or [])
-    keys = job_keys(env, shards, keep_going, retries, deadline, memory, output_size)
+    keys = job_keys(env, shards, keep_going, retries, deadline, memory, output_size, cores)
+    keys |= output_keys(publish, publish_copies, speculate)
     keys |= program_keys(command, image, file)
     keys |= container_keys(image, user, entrypoint, shm_size, network)
     keys["placement"] = placement_keys(node, label, region, radius_km)
-    keys |= {"published": published or "", "published_on": published_on or []}
-    if published is not None and (stdin or shards != 1 or not published):
-        raise InputError("usage", "--published needs a pattern, and replaces --stdin and --shards")
-    if published:
-        del keys["shards"]
+    keys = _with_published(keys, published, published_on, stdin)
     submission = Submission.from_options(name, strict, strict_timeout)
     run_job(Client(home), keys, submission, stdin=stdin, json=json)
+
+
+def _with_published(
+    keys: dict[str, Any], pattern: str | None, nodes: Texts, stdin: bool
+) -> dict[str, Any]:
+    """Return the keys of a job file with the options that take published files as inputs."""
+    if pattern is not None and (stdin or keys["shards"] != 1 or not pattern):
+        raise InputError("usage", "--published needs a pattern, and replaces --stdin and --shards")
+    kept = {key: value for key, value in keys.items() if not (pattern and key == "shards")}
+    return kept | {"published": pattern or "", "published_on": nodes or []}
+
+
+def output_keys(publish: str | None, copies: int | None, speculate: bool) -> dict[str, Any]:
+    """Return the keys of a job file for the options that publish outputs or make backup copies.
+
+    Raises:
+        InputError: "usage" if there are copies without a prefix.
+    """
+    if copies is not None and publish is None:
+        raise InputError("usage", "--publish-copies needs --publish")
+    return {"publish": publish, "publish_copies": copies, "speculate": speculate or None}
 
 
 def program_keys(command: Texts, image: str | None, files: Texts) -> dict[str, Any]:
@@ -294,6 +348,7 @@ def job_keys(
     deadline: str,
     memory: str | None,
     output_size: str | None,
+    cores: int = 1,
 ) -> dict[str, Any]:
     """Return the keys of a job file for these options."""
     seconds = parse_seconds(deadline)
@@ -303,7 +358,7 @@ def job_keys(
         "keep_going": keep_going,
         "retries": RETRIES if retries is None else retries,
         "deadline_s": seconds,
-        "limits": _limits(seconds, memory, output_size),
+        "limits": _limits(seconds, memory, output_size) | {"cores": cores},
     }
 
 
@@ -355,7 +410,7 @@ def _limits(seconds: float, memory: str | None, output_size: str | None) -> dict
     Raises:
         InputError: "bad-size" if a size cannot be read.
     """
-    limits = {"wall_s": min(seconds, 86_400)}
+    limits = {"wall_s": min(seconds, WORK_S_MAX)}
     for key, text in (("memory_mb", memory), ("output_mb", output_size)):
         if text is not None:
             limits[key] = parse_mebibytes(text)

@@ -72,6 +72,10 @@ def run(
     shards: job_run.Shards = 1,
     keep_going: job_run.KeepGoing = False,
     retries: job_run.Retries = None,
+    speculate: job_run.Speculate = False,
+    publish: job_run.Publish = None,
+    publish_copies: job_run.PublishCopies = None,
+    cores: job_run.Cores = 1,
     memory: Memory = str(MEMORY_MB),
     output_size: job_run.OutputSize = None,
     node: job_run.Nodes = None,
@@ -87,7 +91,8 @@ def run(
     source = _read_script(script)
     header = parse_header(_decoded(source, script), str(script))
     path = _path_in_job(script)
-    keys = job_run.job_keys(env, shards, keep_going, retries, deadline, memory, output_size)
+    keys = job_run.job_keys(env, shards, keep_going, retries, deadline, memory, output_size, cores)
+    keys |= job_run.output_keys(publish, publish_copies, speculate)
     keys["name"] = script.name[:128]
     keys["command"] = ["python", "-u", f"./{path}", *(arguments or ())]
     keys["files"] = file or []

@@ -71,6 +71,12 @@ def build(parsed: ParsedJob, stages: int = 1, find: HeldFileFinder | None = None
         spec["keep_going"] = True
     if job.retries != RETRIES:
         spec["retries"] = job.retries
+    if job.publish is not None:
+        spec["publish"] = job.publish.rstrip("/")
+    if job.publish_copies == 2:
+        spec["publish_copies"] = job.publish_copies
+    if job.speculate is not None:
+        spec["speculate"] = job.speculate
     try:  # leave out node names, which only the daemon can resolve
         faults = spec_faults(msgspec.convert(spec | {"sink": None, "placement": {}}, JobSpec))
     except msgspec.ValidationError as error:
@@ -204,6 +210,8 @@ def _work(
     work: WorkSpec, folder: Path, blobs: BlobSet, model: PackedModel | None
 ) -> dict[str, Any]:
     limits = msgspec.to_builtins(work.limits)
+    if work.limits.cores == 1:  # Without the key, the job also runs on nodes of release 0.4.0.
+        del limits["cores"]
     if (
         model is not None
         and model.size > LARGE_MODEL_BYTES

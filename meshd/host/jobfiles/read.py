@@ -272,6 +272,7 @@ def _job_faults(
             yield DocumentFault(("stages",), "there is no stage to run")
         yield from stage_faults(job.stages)
     yield from _python_faults(data)
+    yield from (DocumentFault((key,), message) for key, message in _output_faults(job, data))
     counts = shard_counts(job)
     for name, work in job.works.items():
         place: Place = ("stages", name) if job.stages else ()
@@ -297,6 +298,16 @@ def _job_faults(
         yield from (DocumentFault((*place, key), message) for key, message in faults)
     for keys, message in region_faults(job.placement, folder):
         yield DocumentFault(("placement", "region", *keys), message)
+
+
+def _output_faults(job: Job, keys: Container[str]) -> Iterator[tuple[str, str]]:
+    """Yield (key, message) for each error in the keys that publish outputs or make backups."""
+    if job.publish is not None and (fault := name_fault(job.publish.rstrip("/"))):
+        yield "publish", f"publish: {job.publish!r} is not a valid prefix: {fault}"
+    if job.publish_copies is not None and "publish" not in keys:
+        yield "publish_copies", "'publish_copies' needs a prefix in 'publish'"
+    if job.speculate and job.verify != "none":
+        yield "speculate", f"speculate: cannot be combined with verify = {job.verify!r}"
 
 
 def _python_faults(data: dict[str, Any]) -> Iterator[DocumentFault]:
@@ -364,6 +375,8 @@ def _kind_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
         yield "network", "'network' applies only to kind command: other kinds have no network"
     if work.env and work.kind == "onnx":
         yield "env", "'env' applies only to kinds wasm and command"
+    if (work.limits.reserved_mb or 0) > work.limits.memory_mb:
+        yield "limits", "limits.reserved_mb cannot exceed limits.memory_mb"
     if work.limits.fuel and work.kind != "wasm":
         yield "limits", "limits.fuel applies only to kind wasm"
     if work.limits.checkpoint_s and work.kind == "onnx":

@@ -36,7 +36,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeAlias
 import msgspec
 from msgspec import Meta, field
 
-from protocols.bounds import SPLIT_SHARDS_MAX
+from protocols.bounds import DEADLINE_S_MAX, SPLIT_SHARDS_MAX, WORK_S_MAX
 from protocols.jobspec import (
     CPU,
     RETRIES,
@@ -52,7 +52,7 @@ from protocols.jobspec import (
     VariableName,
 )
 
-Seconds = Annotated[float, Meta(gt=0, le=86_400)]
+Seconds = Annotated[float, Meta(gt=0, le=WORK_S_MAX)]
 Shards = Annotated[int, Meta(ge=1, le=SPLIT_SHARDS_MAX)]
 Bytes = Annotated[int, Meta(ge=0)]
 Path_ = Annotated[str, Meta(min_length=1, max_length=4_096)]
@@ -242,7 +242,7 @@ class Job(WorkSpec, frozen=True, kw_only=True):
     name: Annotated[str, Meta(max_length=128)] = ""
     sink: str | None = None
     """The node that collects the results. None means the node to which the job is submitted."""
-    deadline_s: Annotated[float, Meta(gt=0, le=604_800)] = 600.0
+    deadline_s: Annotated[float, Meta(gt=0, le=DEADLINE_S_MAX)] = 600.0
     """Seconds after submission at which the job fails if it has not finished."""
     priority: JobPriority = 5
     placement: Placement = Placement()
@@ -260,6 +260,15 @@ class Job(WorkSpec, frozen=True, kw_only=True):
     """Whether the other shards run to their end after a shard has failed for the last time."""
     retries: Retries = RETRIES
     """Number of times that a failed shard is run again."""
+    publish: Annotated[str, Meta(max_length=128)] | None = None
+    """The prefix under which the job's outputs are published on the nodes that made them."""
+    publish_copies: Literal[1, 2] | None = None
+    """Number of nodes that hold each published output. The default is 1."""
+    speculate: bool | None = None
+    """Whether a shard that is much slower than its peers gets a backup copy on another node.
+
+    By default models and WebAssembly modules get one, and commands do not.
+    """
     stages: dict[Annotated[str, Meta(min_length=1, max_length=128)], Stage] = field(
         default_factory=dict
     )

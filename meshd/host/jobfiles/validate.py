@@ -19,7 +19,7 @@ from meshd.host.jobfiles.onnx_weights import inspect_model_file
 from meshd.host.jobfiles.schema import Stage, WorkSpec
 from meshd.host.jobfiles.split_input import count_text_lines, rows_of, settings_in, split_arrays
 from meshd.scheduler.jobs.verification import rule_of
-from protocols.bounds import FILE_BYTES_MAX, SHARDS_MAX
+from protocols.bounds import FILE_BYTES_MAX, INPUTS_MAX, SHARDS_MAX
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec, RegionSpec, ShardSpec, StageSpec
 
@@ -32,6 +32,7 @@ FAULTS_MAX = 20
 def spec_faults(spec: JobSpec) -> list[str]:
     """Return a message for each reason why the job cannot run, or an empty list if it is valid."""
     faults = [*_stage_faults(spec), *_verify_faults(spec), *_region_faults(spec.placement.region)]
+    faults += _output_faults(spec)
     if spec.environments and not spec.python:
         faults.append("it has 'environments', which need the version in 'python'")
     for index, shard in enumerate(spec.shards):
@@ -39,6 +40,17 @@ def spec_faults(spec: JobSpec) -> list[str]:
             return [*faults[:FAULTS_MAX], "and more"]
         faults += [f"shard {index} {fault}" for fault in _shard_faults(spec, index, shard)]
     return faults
+
+
+def _output_faults(spec: JobSpec) -> Iterator[str]:
+    if spec.publish_copies and not spec.publish:
+        yield "it has 'publish_copies', which needs a prefix in 'publish'"
+    if spec.publish and spec.piped:
+        yield "it has 'publish', but piped shards have no output to publish"
+    if spec.speculate and spec.piped:
+        yield "it has 'speculate', but a piped shard cannot have a backup copy"
+    if spec.speculate and spec.verify != "none":
+        yield f"it cannot combine 'speculate' with verify = {spec.verify!r}"
 
 
 def _region_faults(region: RegionSpec | None) -> Iterator[str]:
@@ -65,6 +77,8 @@ def _stage_faults(spec: JobSpec) -> Iterator[str]:
         if work.kind in ("onnx", "wasm") and work.model is None:
             what = "model" if work.kind == "onnx" else "module"
             yield f"{name} is of kind {work.kind} and needs a model: the blob of its {what}"
+        if work.limits.reservation_mb > work.limits.memory_mb:
+            yield f"{name} sets limits.reserved_mb above limits.memory_mb"
         if work.limits.fuel and work.kind != "wasm":
             yield f"{name} sets limits.fuel, which applies only to kind wasm"
         if work.limits.checkpoint_s and work.kind == "onnx":
@@ -113,7 +127,11 @@ def _shard_faults(spec: JobSpec, index: int, shard: ShardSpec) -> Iterator[str]:
         yield "takes the output of itself or of a later shard: order the shards by stage"
     if len(set(shard.takes)) < len(shard.takes):
         yield "takes the same output twice"
-    if work.kind == "onnx" and shard.input is None and not shard.takes:
+    if (inputs := len(shard.takes) + len(shard.more_inputs or ())) > INPUTS_MAX:
+        yield f"has {inputs} inputs in 'takes' and 'more_inputs'; the limit is {INPUTS_MAX}"
+    if (shard.expected_bytes or 0) > work.limits.output_mb << 20:
+        yield f"has 'expected_bytes' above limits.output_mb = {work.limits.output_mb}"
+    if work.kind == "onnx" and shard.input is None and not (shard.takes or shard.more_inputs):
         yield "is of kind onnx and needs an input"
     if (shard.held_by is UNSET) != (shard.input_bytes is UNSET):
         yield "needs both of 'held_by' and 'input_bytes', or neither"

@@ -21,7 +21,7 @@ from meshd.scheduler.placement.candidates import Candidate
 from meshd.scheduler.placement.request import PlacementRequest
 from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import ProtocolError
-from protocols.features import ACCELERATOR, PYTHON, features_of, unsupported
+from protocols.features import ACCELERATOR, PYTHON, features_of, memory_in, unsupported
 from protocols.jobspec import (
     ANY_ACCELERATOR,
     CPU,
@@ -293,6 +293,11 @@ def advertised_by(router: Router, node: NodeId) -> tuple[str, ...]:
     """Return the features that a node advertises, which are none if it is unknown."""
     member = router.directory.members.get(node)
     return member.presence.features if member else ()
+
+
+def memory_of(router: Router, node: NodeId) -> int:
+    """Return the memory that a node advertises, in mebibytes, or 0 if it is unknown."""
+    return memory_in(advertised_by(router, node)).size_mb
 
 
 def image_refusal(image: Image, features: Sequence[str]) -> str:
