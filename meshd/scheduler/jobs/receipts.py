@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
 from meshd.core import ShardFinished
 from meshd.scheduler.power.supply import Usage
 from protocols.errors import ProtocolError
-from protocols.job import Finished
+from protocols.job import Finished, Traffic
 from protocols.receipt import (
     SignedReceipt,
     WorkReceipt,
@@ -28,13 +28,21 @@ class ReceiptSigner:
     Args:
         take_byte_hops: Returns the network cost of fetching a blob, in bytes multiplied by links
             crossed, and resets it so that each transfer is charged only once.
+        take_traffic: Does the same for the bytes that went up, went down and crossed lasers to
+            bring some blobs here.
     """
 
     def __init__(
-        self, me: NodeId, signer: Signer, verifier: Verifier, take_byte_hops: Callable[[Cid], int]
+        self,
+        me: NodeId,
+        signer: Signer,
+        verifier: Verifier,
+        take_byte_hops: Callable[[Cid], int],
+        take_traffic: Callable[[Iterable[Cid]], Traffic | None] = lambda cids: None,
     ) -> None:
         self.me = me
         self.take_byte_hops = take_byte_hops
+        self.take_traffic = take_traffic
         self._signer = signer
         self._verifier = verifier
 
