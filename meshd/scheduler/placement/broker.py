@@ -138,7 +138,7 @@ class ResourceBroker:
         effects: list[Effect] = []
         for shards, eligible in [*groups, *([(nowhere, [])] if nowhere else [])]:
             part = request if shards == request.shards else replace(request, shards=shards)
-            lots = self._lots(part)
+            lots = self.lots(part)
             table = with_energy_cost(self._candidates.table_of(eligible), work_ns, now)
             has_inputs = any(lot.size_bytes for lot in lots)
             if has_inputs:
@@ -193,7 +193,7 @@ class ResourceBroker:
             table = self.in_contact_time(self._candidates.table_of(eligible), part, eligible, now)
             places = schedule_of(table, len(shards))
             rows = {node: row for row, node in enumerate(table.nodes)}
-            lots = dict(zip(shards, self._lots(part), strict=True))
+            lots = dict(zip(shards, self.lots(part), strict=True))
             for shard in sorted(shards, key=ends_at.__getitem__, reverse=True):
                 lot = lots[shard]
                 ends = places.ends_of(lot, [rows[node] for node in lot.refused if node in rows])
@@ -312,7 +312,7 @@ class ResourceBroker:
 
     # --- run times and sizes of shards ----------------------------------------------------------
 
-    def _lots(self, request: PlacementRequest) -> list[Lot]:
+    def lots(self, request: PlacementRequest) -> list[Lot]:
         """Return an auction lot for each requested shard.
 
         All shards run the request's work, except pipeline stages, which each have their own model.

@@ -3,13 +3,44 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from meshd.scheduler.placement.estimates import claimed_ns
 from protocols.jobspec import JobSpec, ShardSpec, StageSpec
-from protocols.types import Duration, Instant, JobId, NodeId
+from protocols.types import Cid, Duration, Instant, JobId, NodeId
 
 USUAL = ShardSpec()
 """The default shard description: no input of its own, and exactly the job's estimated run time."""
+
+
+class Blob(NamedTuple):
+    """A blob that a shard reads, with the node from which it can always be fetched."""
+
+    cid: Cid
+    size_bytes: int
+    origin: NodeId | None = None
+    """The node that published or produced the blob, or None for the job's coordinator."""
+    platform: str = ""
+    """The platform of a layer or a wheel, or "" for a blob that every node needs."""
+    parts: tuple[Cid, ...] = ()
+    """The parts of a large file, if the blob is its manifest. The size is then their sum."""
+
+
+class Dependencies(NamedTuple):
+    """The relation of one shard to the other shards of a job with stages."""
+
+    taken: tuple[Blob, ...] = ()
+    """The existing outputs and passed files of the earlier shards that it takes."""
+    is_intermediate: bool = False
+    """Whether later shards take its output, which therefore does not go to the sink."""
+    is_merged: bool = False
+    """Whether one of those shards also takes the output of another shard."""
+    tail_ns: Duration = 0
+    """The estimated run time of the longest chain of shards that must follow it."""
+
+
+INDEPENDENT = Dependencies()
+"""The dependencies of a shard that takes no output, and whose own output is a final result."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +72,10 @@ class PlacementRequest:
     """Whether only nodes that are in contact may be chosen."""
     soft_deadline: Instant | None = None
     """Time after which a job without a `deadline` counts as late. Only a user's rule sees it."""
+    is_owed: bool = False
+    """Whether the job's user has had so much less than another that full nodes may make room."""
+    dependencies: dict[int, Dependencies] = field(default_factory=dict)
+    """The dependencies of each shard. A shard without an entry is `INDEPENDENT`."""
 
     @property
     def heaviest(self) -> ShardSpec:
@@ -75,3 +110,18 @@ class Lot:
     """Size of the input that `held_by` has."""
     overrun: float = 0.0
     """Fraction of `work_ns` by which the run may well take longer, judging by earlier shards."""
+    blobs: tuple[Blob, ...] = ()
+    """The blobs whose location matters: all but the small ones that travel with the offer."""
+    output_stays: bool = False
+    """Whether the output stays on its node, for later shards or as a published file."""
+
+    @property
+    def small_bytes(self) -> int:
+        """The part of `size_bytes` that is not in `blobs`, and is sent with every offer."""
+        own = (blob for blob in self.blobs if blob.origin is None and not blob.platform)
+        return self.size_bytes - sum(blob.size_bytes for blob in own)
+
+    @property
+    def delivered_bytes(self) -> int:
+        """The expected number of bytes that the sink fetches from the shard's node."""
+        return 0 if self.output_stays else self.output_bytes

@@ -1,0 +1,157 @@
+"""The choice of the nodes from which a shard's node fetches its blobs.
+
+A blob can always be fetched from its origin. Every node that was offered a shard which reads the
+blob is a further holder, so the blob needs to cross a slow link only once. The holders are kept in
+`Router.blob_holders`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from functools import cache, partial
+from itertools import pairwise, takewhile
+
+from meshd.routing.blob_holders import BlobHolders
+from meshd.routing.route_cache import Delays
+from meshd.routing.router import Router
+from meshd.routing.tolerances import PLACEMENT
+from meshd.scheduler.placement.constraints import advertised_by
+from meshd.scheduler.placement.request import Blob, Lot
+from protocols.bounds import HOLDERS_MAX, PUSHED_BYTES_MAX, SOURCED_BLOBS_MAX
+from protocols.features import V5
+from protocols.job import Source, Sources, Traffic
+from protocols.platforms import best_platform, image_platforms_in, platform_in
+from protocols.types import Duration, Instant, NodeId
+
+
+def sources_for(router: Router, me: NodeId, lot: Lot, node: NodeId, now: Instant) -> Sources | None:
+    """Return the largest blobs of a shard, each with its best holders besides the origin.
+
+    Args:
+        me: The job's coordinator.
+        node: The node that is offered the shard.
+
+    Returns:
+        None if no large blob has another holder, or if the node's release ignores sources.
+    """
+    sources: list[Source] = []
+    for blob in sorted(needed_blobs(router, lot, node), key=lambda blob: -blob.size_bytes):
+        if blob.size_bytes <= PUSHED_BYTES_MAX or len(sources) >= SOURCED_BLOBS_MAX:
+            break
+        known = router.blob_holders.of(blob.cid)
+        if peers := usable_peers(router, known, blob.origin or me, node):
+            best = _best_first(router, peers, node, router.delays_from(node, now))[:HOLDERS_MAX]
+            sources += [Source(cid, tuple(best)) for cid in blob.parts or (blob.cid,) if best]
+    return tuple(sources[:SOURCED_BLOBS_MAX]) or None
+
+
+def record_offer(router: Router, me: NodeId, lot: Lot, node: NodeId, now: Instant) -> int:
+    """Record that a node is about to fetch a shard's blobs.
+
+    Returns:
+        The number of bytes that the node is expected to fetch from the coordinator `me`.
+    """
+    sent_bytes = lot.small_bytes
+    for blob in needed_blobs(router, lot, node):
+        origin = blob.origin or me
+        known = router.blob_holders.of(blob.cid)
+        if origin == me and node not in known:
+            holders = [me, *usable_peers(router, known, me, node)]
+            if len(holders) > 1:
+                holders = _best_first(router, holders, node, router.delays_from(node, now))
+            sent_bytes += blob.size_bytes if holders[:1] == [me] else 0
+        if node != origin and blob.size_bytes > PUSHED_BYTES_MAX:
+            router.blob_holders.add(blob.cid, node)
+    return sent_bytes
+
+
+def predicted_traffic(
+    router: Router, me: NodeId, sink: NodeId, runs: Iterable[tuple[Lot, NodeId]], now: Instant
+) -> Traffic:
+    """Predict the bytes that some runs move up, down and between satellites. No state changes.
+
+    Args:
+        me: The job's coordinator.
+        runs: Each shard with its node, in the order of placement. A blob that an earlier run has
+            fetched is available from that run's node.
+    """
+    delays_from = cache(partial(router.peek_delays_from, at=now))
+    brought = BlobHolders()
+    moved: Counter[tuple[NodeId, NodeId]] = Counter()
+    for lot, node in runs:
+        moved[me, node] += lot.small_bytes
+        moved[node, sink] += lot.delivered_bytes
+        for blob in needed_blobs(router, lot, node):
+            origin = blob.origin or me
+            known = (*router.blob_holders.of(blob.cid), *brought.of(blob.cid))
+            if node != origin and node not in known:
+                holders = [origin, *usable_peers(router, known, origin, node)]
+                best = _best_first(router, holders, node, delays_from(node)) or [origin]
+                moved[best[0], node] += blob.size_bytes
+                brought.add(blob.cid, node)
+    by_link: Counter[tuple[bool, bool]] = Counter()
+    for (source, target), size_bytes in moved.items():
+        route = router.predict(source, target, now) if size_bytes and source != target else None
+        for sender, receiver in pairwise(route.path if route else (source, target)):
+            if sender != receiver:
+                by_link[is_in_orbit(router, sender), is_in_orbit(router, receiver)] += size_bytes
+    return Traffic(by_link[False, True], by_link[True, False], by_link[True, True])
+
+
+def needed_blobs(router: Router, lot: Lot, node: NodeId) -> Sequence[Blob]:
+    """Return a shard's blobs without the layers and wheels for the platforms of other nodes."""
+    offered = {blob.platform for blob in lot.blobs if blob.platform}
+    if not offered:
+        return lot.blobs
+    own = platforms_of(router, offered, node)
+    return [blob for blob in lot.blobs if not blob.platform or blob.platform in own]
+
+
+def platforms_of(router: Router, offered: set[str], node: NodeId) -> tuple[str | None, str | None]:
+    """Return the offered platforms whose image and whose wheels a node uses, or None for each."""
+    features = advertised_by(router, node)
+    image = max(offered.intersection(image_platforms_in(features)), default=None)
+    return image, best_platform(offered, platform_in(features))
+
+
+def usable_peers(
+    router: Router, holders: Sequence[NodeId], origin: NodeId, node: NodeId
+) -> list[NodeId]:
+    """Return the holders of a blob, besides its origin, from which a node may fetch it.
+
+    A node is only sent to holders that came before it, so no two nodes wait for each other. A node
+    of a release before 0.5.0 fetches everything from the origin.
+    """
+    if not holders or V5 not in advertised_by(router, node):
+        return []
+    suspects = router.directory.suspects
+    earlier = takewhile(lambda holder: holder != node, holders)
+    return [holder for holder in earlier if holder != origin and holder not in suspects]
+
+
+def is_in_orbit(router: Router, node: NodeId) -> bool:
+    """Return whether a node is a satellite, so that other satellites need no ground link to it."""
+    site = router.directory.site(node)
+    return site is not None and router.geometry.is_satellite(site)
+
+
+def _best_first(
+    router: Router, holders: Sequence[NodeId], node: NodeId, delays: Delays
+) -> list[NodeId]:
+    """Sort the reachable holders of a blob by how well they would serve a node.
+
+    Those in contact come first, then those that need no ground link, and then the nearest. The
+    earliest of the best kind is always among the first two, because the others may still be
+    fetching the blob themselves.
+    """
+    side = is_in_orbit(router, node)
+
+    def rank(holder: NodeId) -> tuple[bool, bool, Duration]:
+        delay_ns = delays[holder]
+        return PLACEMENT.is_gap(delay_ns), is_in_orbit(router, holder) != side, delay_ns
+
+    ranks = {holder: rank(holder) for holder in holders if holder in delays}
+    best = sorted(ranks, key=ranks.__getitem__)
+    earliest = [holder for holder in ranks if ranks[holder][:2] == ranks[best[0]][:2]][:1]
+    return list(dict.fromkeys([*best[:1], *earliest, *best]))
