@@ -100,6 +100,11 @@ class RunShard:
     """
     scratch_bytes_max: int | UnsetType = UNSET
     """Limit on the disk space of the files that the program creates, or UNSET for the default."""
+    passed_files: tuple[tuple[str, Cid], ...] | UnsetType = UNSET
+    """The files that earlier shards left in `out/`, or UNSET if there are none.
+
+    Each pair is the name of a subfolder of `passed/`, and the tar archive to unpack there.
+    """
 
     @property
     def options(self) -> RunOptions:
@@ -110,7 +115,8 @@ class RunShard:
     def cids(self) -> tuple[Cid, ...]:
         """The content ids of all blobs that the shard needs in order to run."""
         own = tuple(cid for cid in (self.model, self.state) if cid is not None)
-        return (*own, *self.inputs, *(cid for _, cid in self.files), *self.options.cids)
+        files = (cid for _, cid in (*self.files, *(self.passed_files or ())))
+        return (*own, *self.inputs, *files, *self.options.cids)
 
 
 @dataclass(frozen=True, slots=True)

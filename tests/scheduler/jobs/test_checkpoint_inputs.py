@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.core import BlobStored, BlobWanted
-from meshd.scheduler.jobs.leases import CLAIM_WINDOW_NS
+from meshd.scheduler.jobs.lease_grants import CLAIM_WINDOW_NS
 from meshd.scheduler.jobs.replicated_rows import job_to_rows
 from meshd.scheduler.jobs.replicator import BecameLeader
 from protocols.cid import cid_of

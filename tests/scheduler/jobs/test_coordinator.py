@@ -26,7 +26,8 @@ from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
 from meshd.scheduler.jobs import coordinator as limits
 from meshd.scheduler.jobs.coordinator import JobCoordinator
-from meshd.scheduler.jobs.leases import CLAIM_WINDOW_NS, FAILURES_MAX
+from meshd.scheduler.jobs.lease_grants import CLAIM_WINDOW_NS
+from meshd.scheduler.jobs.leases import FAILURES_MAX
 from meshd.scheduler.jobs.states import JobStatus, Phase, ShardRow
 from meshd.scheduler.placement.explain import FIRST
 from meshd.scheduler.placement.node_loads import LoadTable

@@ -19,7 +19,8 @@ from test_coordinator import (
 from meshd.core import Effect, Persist
 from meshd.scheduler.jobs import coordinator as booking
 from meshd.scheduler.jobs.job_log import LOG_CHARS_MAX
-from meshd.scheduler.jobs.leases import CLAIM_WINDOW_NS, FAILURES_MAX
+from meshd.scheduler.jobs.lease_grants import CLAIM_WINDOW_NS
+from meshd.scheduler.jobs.leases import FAILURES_MAX
 from meshd.scheduler.jobs.states import JobStatus, Phase
 from protocols.job import (
     Accept,
