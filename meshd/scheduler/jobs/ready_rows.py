@@ -1,0 +1,70 @@
+"""The order in which the waiting rows of one job are placed: by upward rank, as in HEFT.
+
+A shard's upward rank is the estimated run time of the longest chain of shards that begins with it
+(Topcuoglu 2002). Placing the highest first gives the links and the slots to the critical path.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Sequence
+
+from meshd.scheduler.placement.estimates import claimed_ns
+from protocols.jobspec import JobSpec
+from protocols.types import Duration
+
+
+class ReadyRows:
+    """A priority queue of the rows that may be ready for placement.
+
+    A row must be added whenever it begins to wait, and whenever one of its inputs appears. It is
+    removed lazily, so finding the first rows costs the same in a job of any size.
+    """
+
+    def __init__(self) -> None:
+        self._ranks: list[Duration] = []
+        """The upward rank of each shard. Without stages it is empty, and shards go by number."""
+        self._heap: list[tuple[Duration, int, int]] = []
+        """A min-heap of (negated rank, shard, row number)."""
+        self._queued: set[int] = set()
+
+    def rank(self, spec: JobSpec, consumers: Sequence[Sequence[int]]) -> None:
+        """Compute the upward ranks of a job with stages, before any row is added."""
+        ranks = self._ranks = [0] * len(spec.shards)
+        for shard in reversed(range(len(ranks))):  # Consumers have higher numbers.
+            own = spec.shards[shard]
+            tail_ns = max((ranks[consumer] for consumer in consumers[shard]), default=0)
+            ranks[shard] = claimed_ns(spec.work(own), own) + tail_ns
+
+    def rank_ns(self, shard: int) -> Duration:
+        """Return a shard's upward rank, or 0 in a job without stages."""
+        return self._ranks[shard] if self._ranks else 0
+
+    def add(self, number: int, shard: int) -> None:
+        """Queue row `number`, which runs `shard`, unless it is queued already."""
+        if number not in self._queued:
+            self._queued.add(number)
+            heapq.heappush(self._heap, (-self.rank_ns(shard), shard, number))
+
+    def first(
+        self, count: int, is_ready: Callable[[int], bool], is_due: Callable[[int], bool]
+    ) -> list[int]:
+        """Return the first `count` rows that are ready and due, with at most one of each shard.
+
+        Args:
+            is_ready: Tells whether a row waits and has its inputs. Any other row is removed.
+            is_due: Tells whether a ready row may be placed now. Any other row stays queued.
+        """
+        kept = []
+        rows: dict[int, int] = {}
+        while self._heap and len(rows) < count:
+            _, shard, number = entry = heapq.heappop(self._heap)
+            if not is_ready(number):
+                self._queued.remove(number)
+                continue
+            kept.append(entry)
+            if shard not in rows and is_due(number):
+                rows[shard] = number
+        for entry in kept:
+            heapq.heappush(self._heap, entry)
+        return list(rows.values())
