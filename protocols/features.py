@@ -85,8 +85,18 @@ V4_FEATURES = frozenset({"job.held_by", "job.image", "job.input_bytes"})
 V5 = "v5"
 """Feature of a node of release 0.5.0 or later, which understands `Backlog` and `RuleValue`."""
 
+LONG_RUNS = "job.long_runs"
+"""Feature of a node that accepts times beyond `V4_WORK_S_MAX` and `V4_DEADLINE_S_MAX`."""
+
+V4_WORK_S_MAX = 86_400
+"""The longest time limit or run time that release 0.4.0 decodes, in seconds."""
+
+V4_DEADLINE_S_MAX = 604_800
+"""The longest time to a job's deadline that release 0.4.0 decodes, in seconds."""
+
 V5_FEATURES = frozenset(
     {
+        LONG_RUNS,
         "job.cores",
         "job.entrypoint",
         "job.expected_bytes",
@@ -228,8 +238,23 @@ def best_first(accelerators: Iterable[str]) -> list[str]:
 
 def features_of(spec: JobSpec) -> frozenset[str]:
     """Return the features that a node needs in order to replicate this job or run its shards."""
-    works: list[JobSpec | StageSpec] = [spec, *spec.stages]
-    parts = [part for work in works for part in (work, work.limits, *work.files)]
+    if "features" not in spec.cache:
+        names = {f"job.{name}" for name in _added_keys(spec)}
+        spec.cache["features"] = frozenset(names | {LONG_RUNS} if _is_long(spec) else names)
+    features: frozenset[str] = spec.cache["features"]
+    return features
+
+
+def _is_long(spec: JobSpec) -> bool:
+    """Return whether a job has a time that release 0.4.0 cannot decode."""
+    times = [max(work.limits.wall_s, work.estimate_s) for work in spec.works]
+    times += [spec.work(each).estimate_s * each.weight for each in spec.shards if each.weight > 1]
+    return max(times) > V4_WORK_S_MAX or spec.deadline_s > V4_DEADLINE_S_MAX
+
+
+def _added_keys(spec: JobSpec) -> set[str]:
+    """Return the keys added after release 0.1.0 with which a job is sent to other nodes."""
+    parts = [part for work in spec.works for part in (work, work.limits, *work.files)]
     used = {
         name
         for part in (*parts, spec.placement, spec.placement.region)
@@ -241,4 +266,4 @@ def features_of(spec: JobSpec) -> frozenset[str]:
     for name in _added_fields(type(spec.shards[0])):
         if set(map(attrgetter(name), spec.shards)) != {msgspec.UNSET}:
             used.add(name)
-    return frozenset(f"job.{name}" for name in used)
+    return used - {"reserved_mb"}  # It travels beside the job: see `protocols.reservations`.

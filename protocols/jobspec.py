@@ -6,7 +6,8 @@ Unlike other wire structs, these are encoded as maps, and unknown keys are rejec
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Annotated, Literal, TypeAlias
+from functools import cached_property
+from typing import Annotated, Any, Literal, TypeAlias
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
@@ -140,6 +141,9 @@ VERIFY = r"\A(none|dup|spot:(1|0?\.[0-9]{1,6})|vote:[3579])\Z"
 MEMORY_MB = 512
 """Default limit on the memory of a shard's program, in mebibytes. It reserves nothing."""
 
+ReservedMemory: TypeAlias = Annotated[int, Meta(ge=0, le=1_048_576)]
+"""The memory that a shard reserves on its node, in mebibytes."""
+
 SCRATCH_MB = 4_096
 """Default limit on the disk space that a shard's program may use, in mebibytes."""
 
@@ -170,10 +174,11 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     cores: Annotated[int, Meta(ge=1, le=SLOTS_MAX)] | UnsetType = UNSET
     """Number of a node's slots that the shard occupies. The default is 1."""
-    reserved_mb: Annotated[int, Meta(ge=0, le=1_048_576)] | UnsetType = UNSET
+    reserved_mb: ReservedMemory | UnsetType = UNSET
     """The memory that the shard reserves on its node, in mebibytes.
 
-    The default is `memory_mb`, or nothing if that has its default value.
+    The default is `memory_mb`, or nothing if that has its default value. Between nodes, the key
+    travels as `protocols.reservations` describes.
     """
 
     @property
@@ -187,6 +192,11 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if self.reserved_mb is not UNSET:
             return self.reserved_mb
         return 0 if self.memory_mb == MEMORY_MB else self.memory_mb
+
+    @property
+    def size(self) -> tuple[int, int]:
+        """The slots and the mebibytes that a shard with these limits takes from its node."""
+        return self.slots, self.reservation_mb
 
 
 class File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -322,7 +332,7 @@ class PlacementSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether a node must be in full sunlight for a shard's whole expected run."""
 
 
-class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict=True):
     """The specification of a job in the form that a daemon accepts.
 
     Files are referred to by CID, and must already be stored as blobs on that daemon.
@@ -411,6 +421,22 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     By default models and WebAssembly modules get one, and commands do not.
     """
 
+    @cached_property
+    def cache(self) -> dict[str, Any]:
+        """Values that are derived from all shards, and so are computed only once for each job."""
+        return {}
+
+    @property
+    def works(self) -> tuple[JobSpec | StageSpec, ...]:
+        """The settings of each stage, starting with the job's own."""
+        return (self, *self.stages)
+
+    @property
+    def voters(self) -> int:
+        """The number of different nodes that must run a shard whose result is verified."""
+        rule, _, count = self.verify.partition(":")
+        return int(count) if rule == "vote" else 1 if rule == "none" else 2
+
     @property
     def failures_max(self) -> int:
         """The number of failed runs after which a shard is given up."""
@@ -431,7 +457,7 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
         Published inputs are not among them, because they stay on the nodes that hold them.
         """
-        works: list[JobSpec | StageSpec] = [self, *self.stages]
+        works = self.works
         cids = [work.model for work in works if work.model is not None]
         cids += [file.cid for work in works for file in work.files]
         cids += [cid for work in works for cid in image_cids(work.image or {})]

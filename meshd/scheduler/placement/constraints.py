@@ -1,6 +1,6 @@
 """Placement constraints: which nodes a job may run on, and why the others are ruled out.
 
-`PlacementConstraints` checks what nodes publish about themselves (features, labels and
+`PlacementConstraints` checks what nodes publish about themselves (features, size, labels and
 certificates). For region and sunlight constraints it asks the constellation's `Geometry`.
 """
 
@@ -9,7 +9,8 @@ from __future__ import annotations
 import heapq
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
+from itertools import islice
 from typing import TypeAlias
 
 from meshd.orbits.geometry import is_sunlit
@@ -27,6 +28,7 @@ from protocols.jobspec import (
     CPU,
     Image,
     JobSpec,
+    Limits,
     PlacementSpec,
     RegionSpec,
     StageSpec,
@@ -116,7 +118,7 @@ class PlacementConstraints:
         Eligible candidates are omitted.
         """
         spec = request.spec
-        checks = list(self._fixed_checks(spec, request.work))
+        checks = self._fixed_checks(spec, request.work)
         checks += self._position_checks(spec.placement, now)
         outages = self._router.outages
         checks += [self._outage] if outages.schedules or outages.departures else []
@@ -142,7 +144,7 @@ class PlacementConstraints:
         self, spec: JobSpec, work: JobSpec | StageSpec | None = None
     ) -> Callable[[NodeId], str]:
         """Return a function that gives one node's reason as in `permanent_reasons`, or ""."""
-        return partial(_first_reason, list(self._fixed_checks(spec, work or spec)), start=0, end=0)
+        return partial(_first_reason, self._fixed_checks(spec, work or spec), start=0, end=0)
 
     def position_reason(self, spec: PlacementSpec, node: NodeId, now: Instant, end: Instant) -> str:
         """Return why a node violates the region or sunlight constraint before `end`, or ""."""
@@ -165,7 +167,17 @@ class PlacementConstraints:
 
     # --- checks ---------------------------------------------------------------------------------
 
-    def _fixed_checks(self, job: JobSpec, work: JobSpec | StageSpec) -> Iterator[Check]:
+    def _fixed_checks(self, job: JobSpec, work: JobSpec | StageSpec) -> list[Check]:
+        """Return a stage's checks that do not depend on a node's position."""
+        checks = list(self._suitability_checks(job, work))
+        if work.limits.slots > 1:
+            checks.append(partial(self._slots, work.limits))
+        if work.limits.reservation_mb:
+            fits = cache(partial(self._fits_somewhere, job, work, tuple(checks)))
+            checks.append(partial(self._memory, work.limits, fits))
+        return checks
+
+    def _suitability_checks(self, job: JobSpec, work: JobSpec | StageSpec) -> Iterator[Check]:
         """Yield a stage's checks on features, hardware, node id, labels and operator."""
         spec = job.placement
         if self._router.required_features:
@@ -195,6 +207,47 @@ class PlacementConstraints:
                 yield partial(self._inside, region, now)
             else:
                 yield lambda node, start, end: "its position is unknown: no orbits are loaded"
+
+    def _slots(self, limits: Limits, node: NodeId, start: Instant, end: Instant) -> str:
+        """Check that a node has as many slots as a shard has cores."""
+        slots = slots_of(self._router, node)
+        if slots is None or slots >= limits.slots:
+            return ""
+        has = "1 slot" if slots == 1 else f"{slots} slots"
+        return f"it has {has}, and a shard needs {limits.slots} (limits.cores)"
+
+    def _memory(
+        self, limits: Limits, fits: Callable[[], bool], node: NodeId, start: Instant, end: Instant
+    ) -> str:
+        """Check that a node has the memory that a shard reserves.
+
+        A node of unknown size passes. So does one without a configured size, unless `fits` says
+        that other nodes are large enough, because `memory_mb` was once only a limit.
+        """
+        memory = memory_in(advertised_by(self._router, node))
+        if not 0 < memory.size_mb < limits.reservation_mb or not (memory.is_configured or fits()):
+            return ""
+        needs = f"a shard needs {limits.reservation_mb:,} MB (limits.memory_mb)"
+        return f"it has {memory.size_mb:,} MB of memory, and {needs}"
+
+    def _fits_somewhere(
+        self, job: JobSpec, work: JobSpec | StageSpec, checks: Sequence[Check]
+    ) -> bool:
+        """Return whether enough nodes that pass `checks` have the memory for a stage's shards."""
+        directory = self._router.directory
+        needs_orbit = bool(regions_of(job.placement))
+        large = (
+            node
+            for node, member in directory.members.items()
+            if memory_in(member.presence.features).size_mb >= work.limits.reservation_mb
+            and (idle := member.presence.idle) is not None
+            and idle.slots
+            and work.kind in idle.kinds
+            and not directory.is_gone(node)
+            and not (needs_orbit and directory.satellite(node) is None)
+            and not _first_reason(checks, node, 0, 0)
+        )
+        return len(list(islice(large, job.voters))) == job.voters
 
     def _outage(self, node: NodeId, start: Instant, end: Instant) -> str:
         """Check that a run would not meet a planned outage of its node."""
@@ -283,6 +336,12 @@ class PlacementConstraints:
         return ""
 
 
+def is_unconstrained(spec: JobSpec) -> bool:
+    """Return whether a job may run on any node, so that only the nearest need to be considered."""
+    is_small = all(work.limits.size == (1, 0) for work in spec.works)
+    return is_small and spec.placement == PlacementSpec() and not features_of(spec)
+
+
 def regions_of(placement: PlacementSpec) -> list[RegionSpec]:
     """Return the regions that a node must be in, with sunlight as one of them."""
     regions = [placement.region] if placement.region else []
@@ -293,6 +352,12 @@ def advertised_by(router: Router, node: NodeId) -> tuple[str, ...]:
     """Return the features that a node advertises, which are none if it is unknown."""
     member = router.directory.members.get(node)
     return member.presence.features if member else ()
+
+
+def slots_of(router: Router, node: NodeId) -> int | None:
+    """Return the number of slots that a node advertises, or None if it is unknown."""
+    member = router.directory.members.get(node)
+    return member.presence.idle.slots if member and member.presence.idle else None
 
 
 def memory_of(router: Router, node: NodeId) -> int:

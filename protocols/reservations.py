@@ -1,0 +1,64 @@
+"""How the memory that shards reserve travels between nodes.
+
+Release 0.4.0 rejects `Limits.reserved_mb`, and to it `memory_mb` is only a limit. A reservation
+must not keep a job from its nodes, so it travels beside the specification, in an appended field.
+Whatever arrives without that field, such as a job that 0.4.0 stored, reserves nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import Annotated, TypeAlias
+
+from msgspec import UNSET, Meta
+from msgspec.structs import replace
+
+from protocols.bounds import STAGES_MAX
+from protocols.features import V5
+from protocols.jobspec import JobSpec, Limits, ReservedMemory
+
+Reservations: TypeAlias = Annotated[tuple[ReservedMemory, ...], Meta(max_length=STAGES_MAX + 1)]
+"""The memory that a shard of each stage reserves, in mebibytes, starting with stage 0."""
+
+
+def reservations_of(spec: JobSpec) -> Reservations | None:
+    """Return what each stage of a job reserves, or None if no stage reserves anything."""
+    reserved = tuple(work.limits.reservation_mb for work in spec.works)
+    return reserved if any(reserved) else None
+
+
+def without_reservations(spec: JobSpec) -> JobSpec:
+    """Return a job without the key `reserved_mb`, to be sent together with `reservations_of`."""
+    return _with_limits(spec, [replace(work.limits, reserved_mb=UNSET) for work in spec.works])
+
+
+def with_reservations(spec: JobSpec, reserved: Reservations | None) -> JobSpec:
+    """Return a job whose stages reserve the given memory. Those without an entry reserve none."""
+    sizes = dict(enumerate(reserved or ()))
+    limits = [reserving(work.limits, sizes.get(n, 0)) for n, work in enumerate(spec.works)]
+    return _with_limits(spec, limits)
+
+
+def reserving(limits: Limits, size_mb: int) -> Limits:
+    """Return limits that reserve `size_mb`, with the key `reserved_mb` only if they need it."""
+    plain = replace(limits, reserved_mb=UNSET)
+    return plain if plain.reservation_mb == size_mb else replace(limits, reserved_mb=size_mb)
+
+
+def offered_limits(limits: Limits, features: Container[str]) -> Limits:
+    """Return the limits of an offer to a node with these features.
+
+    In an offer only `reserved_mb` reserves memory, so those of release 0.4.0 reserve none.
+    """
+    size_mb = limits.reservation_mb if V5 in features else 0
+    return replace(limits, reserved_mb=size_mb or UNSET)
+
+
+def _with_limits(spec: JobSpec, limits: list[Limits]) -> JobSpec:
+    """Return a job with these limits for its stages, which is `spec` itself if it has them."""
+    if limits == [work.limits for work in spec.works]:
+        return spec
+    stages = (
+        replace(stage, limits=own) for stage, own in zip(spec.stages, limits[1:], strict=True)
+    )
+    return replace(spec, limits=limits[0], stages=tuple(stages))
