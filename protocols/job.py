@@ -22,6 +22,7 @@ from protocols.bounds import (
     HOLDERS_MAX,
     INPUTS_MAX,
     SHARDS_RENEWED_MAX,
+    SLOTS_MAX,
     SOURCED_BLOBS_MAX,
     SPEED_MAX,
     SPEED_MIN,
@@ -46,6 +47,9 @@ from protocols.sketch import Sketch
 OutFiles: TypeAlias = Annotated[tuple[Cid_, ...], Meta(max_length=1)]
 """The CID of the tar archive of a program's other files in `out/`, or () if it left none."""
 
+Cores: TypeAlias = Annotated[int, Meta(ge=1, le=SLOTS_MAX)]
+"""The number of slots that one shard occupies."""
+
 URGENT_PRIORITY = 10
 """The priority with which a sink fetches an urgent result, which is above that of any job."""
 
@@ -62,11 +66,13 @@ RESULTS_LOST = "results-lost"
 """The code with which a sink reports that it lacks results that it had confirmed."""
 
 
-class Probe(msgspec.Struct, frozen=True, array_like=True, tag="probe"):
+class Probe(LastFieldOptional, frozen=True, tag="probe"):
     """A coordinator's query of when a node could start some work, which is answered with `Bid`.
 
     The node reserves a slot until an offer arrives or `hold_ns` has passed.
     """
+
+    optional_items = 3
 
     ask: Nanoseconds
     """An id that is unique among the sender's probes, which the `Bid` echoes."""
@@ -76,6 +82,12 @@ class Probe(msgspec.Struct, frozen=True, array_like=True, tag="probe"):
     """Run time to reserve, which is the amount of work that the node is likely to be offered."""
     hold_ns: WorkNanoseconds
     """Time after which the node drops the reservation if no offer has arrived."""
+    slots: Cores | None = None
+    """Number of slots that each shard occupies, or None for one."""
+    memory_mb: Count | None = None
+    """The memory that each shard reserves, in mebibytes, or None if it reserves none."""
+    user: Name | None = None
+    """The user whose work it is, or None for the owner of the coordinator's node."""
 
 
 class Bid(msgspec.Struct, frozen=True, array_like=True, tag="bid"):
@@ -86,20 +98,31 @@ class Bid(msgspec.Struct, frozen=True, array_like=True, tag="bid"):
     code: Code
     """The code "ok", or the error code with which the node would decline the work."""
     free_ns: Annotated[tuple[Nanoseconds, ...], Meta(max_length=BID_SLOTS_MAX)]
-    """Time until each of the node's slots is free, from the probe's arrival, earliest first."""
+    """Time until each of the node's slots is free, from the probe's arrival, earliest first.
+
+    If the probe names a size, there is one time for each such shard that can run at once.
+    """
     speed: Annotated[float, Meta(ge=SPEED_MIN, le=SPEED_MAX)]
     """The node's relative compute speed. At 1.0 a shard takes its estimated run time."""
     behind_ns: Nanoseconds = 0
     """Time for which the links that the probe crossed are busy with other transfers."""
 
 
-class Steal(msgspec.Struct, frozen=True, array_like=True, tag="steal"):
+class Steal(LastFieldOptional, frozen=True, tag="steal"):
     """A work-stealing request, with which an idle node asks a busy one for a queued shard."""
+
+    optional_items = 3
 
     kinds: Annotated[tuple[Name, ...], Meta(max_length=8)]
     """The kinds of work that the idle node can run, such as "onnx"."""
     speed: Annotated[float, Meta(ge=SPEED_MIN, le=SPEED_MAX)]
     """The idle node's relative compute speed, where 1.0 is nominal."""
+    slots: Cores | None = None
+    """Maximum number of slots that the shard may occupy, or None for one."""
+    memory_mb: Count | None = None
+    """Maximum memory that the shard may reserve, in mebibytes, or None if no limit is known."""
+    work_ns: Nanoseconds | None = None
+    """Maximum run time, multiplied by slots, that the node has power for, or None if ample."""
 
 
 class Yield(msgspec.Struct, frozen=True, array_like=True, tag="yield"):
@@ -122,9 +145,11 @@ class Input(msgspec.Struct, frozen=True, array_like=True):
     node: Node_
 
 
-def inputs_digest(inputs: Iterable[Input]) -> bytes:
+def inputs_digest(inputs: Iterable[Input], passed: Iterable[PassedFiles] | None = None) -> bytes:
     """Return the `InputsDigest` of a run's inputs. It does not depend on where they are stored."""
-    return blake2b("".join(given.cid for given in inputs).encode(), digest_size=16).digest()
+    cids = [given.cid for given in inputs]
+    archives = [f"{each.shard}:{each.archive}" for each in passed or ()]
+    return blake2b("".join(cids + archives).encode(), digest_size=16).digest()
 
 
 class Source(msgspec.Struct, frozen=True, array_like=True):
@@ -358,6 +383,8 @@ class CheckpointSaved(LastFieldOptional, frozen=True, tag="saved"):
     The coordinator fetches the checkpoint, so that another node can resume if the holder is lost.
     """
 
+    optional_items = 2
+
     job: Job_
     shard: ShardIndex
     epoch: Epoch
@@ -367,6 +394,31 @@ class CheckpointSaved(LastFieldOptional, frozen=True, tag="saved"):
     """Total time for which the shard had run at the checkpoint, summed over all its holders."""
     inputs: InputsDigest | None = None
     """The inputs of the run, or None if it has none or the holder runs release 0.3.0 or earlier."""
+    wants_ack: bool | None = None
+    """True if the holder asks for `CheckpointStored`, otherwise None."""
+
+
+class CheckpointStored(msgspec.Struct, frozen=True, array_like=True, tag="secured"):
+    """The coordinator's acknowledgement that it has a checkpoint, which allows preemption."""
+
+    job: Job_
+    shard: ShardIndex
+    epoch: Epoch
+    ran_ns: Nanoseconds
+    """Total time for which the shard had run at that checkpoint."""
+
+
+class OutputsPublished(msgspec.Struct, frozen=True, array_like=True, tag="published"):
+    """A holder's reply to `protocols.files.PublishOutputs`, sent once the files are on disk."""
+
+    job: Job_
+    shard: ShardIndex
+    epoch: Epoch
+    code: Code
+    """The code "ok", or the reason why the outputs cannot be published."""
+    message: Text = ""
+    second: Node_ | None = None
+    """The node that has the second copy, or None if the job asks for none."""
 
 
 JOB_ENDED = "job-ended"
@@ -457,6 +509,7 @@ ShardMessage: TypeAlias = (
     | LogOutput
     | CheckpointSaved
     | Finished
+    | OutputsPublished
     | ResultStored
     | ResultUnavailable
 )
@@ -477,7 +530,9 @@ JobMessage: TypeAlias = (
     | Overdue
     | LogOutput
     | CheckpointSaved
+    | CheckpointStored
     | Finished
+    | OutputsPublished
     | Release
     | ResultReady
     | ResultStored

@@ -93,10 +93,14 @@ PowerForecast: TypeAlias = Annotated[
 class Beacon(LastFieldOptional, frozen=True, tag="beacon"):
     """A gossip statement of a node's current load, which coordinators use to place shards."""
 
+    optional_items = 2
+
     slots: Slots
     """Number of shards that the node can run at the same time."""
     running: Slots
+    """Number of slots in use."""
     queued: Slots
+    """Number of shards that wait, whatever their sizes."""
     wait_ns: Nanoseconds
     """Expected time until a newly accepted shard would start."""
     speed: Annotated[float, Meta(ge=SPEED_MIN, le=SPEED_MAX)]
@@ -107,6 +111,8 @@ class Beacon(LastFieldOptional, frozen=True, tag="beacon"):
     """The node's power and thermal forecast, or None if it has no such limits."""
     forecast: PowerForecast | None = None
     """The future power of an idle node, which sends no further beacon before the last step."""
+    priorities: Annotated[tuple[Slots, ...], Meta(min_length=10, max_length=10)] | None = None
+    """Number of queued shards at each priority from 0 to 9, or None if all have the default."""
 
 
 class Presence(msgspec.Struct, frozen=True, array_like=True, tag="presence"):

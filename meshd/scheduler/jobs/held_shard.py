@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from meshd.core import RunShard
-from protocols.job import Adopt, CheckpointSaved, Finished, Input, LogOutput, Offer
+from meshd.core import BlobWanted, RunShard
+from protocols.job import (
+    Adopt,
+    CheckpointSaved,
+    Finished,
+    InputsReady,
+    LogOutput,
+    Offer,
+    inputs_digest,
+)
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
 
 Lease = tuple[JobId, int, int]
@@ -17,6 +26,9 @@ Lease = tuple[JobId, int, int]
 
 MEGABYTE = 1 << 20
 """Number of bytes in the "MB" of a job's memory and output limits (one mebibyte)."""
+
+FETCH_NS = 60 * SECOND
+"""Timeout for fetching one of the blobs that a shard needs."""
 
 WITHHELD_MAX = 8
 """Number of a shard's latest log chunks that are kept while its coordinator is out of contact."""
@@ -90,16 +102,47 @@ class HeldShard:
         files = [(file.cid, home) for file in offer.files]
         if offer.options is not None:
             files += [(cid, home) for cid in offer.options.cids]
-        return [*model, *((given.cid, given.node) for given in offer.inputs), *files]
+        return [*model, *_inputs_of(offer, home), *files]
+
+    def requests(self, blobs: Iterable[tuple[Cid, NodeId]], me: NodeId) -> list[BlobWanted]:
+        """Return the requests for some of the shard's `blobs`, each with its other known holders.
+
+        Whatever comes from the coordinator may also be at the job's guardians.
+        """
+        offer = self.offer
+        sources = {source.cid: source.nodes for source in offer.sources or ()}
+        requests = []
+        for cid, node in blobs:
+            holders = (*sources.get(cid, ()), *(offer.guardians if node == self.scheduler else ()))
+            others = tuple(other for other in dict.fromkeys(holders) if other not in (node, me))
+            requests.append(BlobWanted(cid, node, FETCH_NS, offer.priority, others))
+        return requests
+
+    @property
+    def inputs_digest(self) -> bytes:
+        """The digest of the run's inputs and of the files that earlier stages pass to it."""
+        return inputs_digest(self.offer.inputs, self.offer.passed)
 
     @property
     def awaits_input(self) -> bool:
         """Whether this is a pipeline shard that is still waiting for `InputsReady`."""
         return self.state is RunState.FETCHING and self.offer.waits_ns is not None
 
-    def add_inputs(self, inputs: tuple[Input, ...]) -> None:
-        self.offer = replace(self.offer, inputs=(*self.offer.inputs, *inputs), waits_ns=None)
-        self.missing = tuple(dict.fromkeys((*self.missing, *(given.cid for given in inputs))))
+    def add_inputs(self, ready: InputsReady) -> list[tuple[Cid, NodeId]]:
+        """Give a pipeline shard its remaining inputs, and return the blobs that this adds."""
+        offer = self.offer
+        shift = len(offer.inputs)
+        passed = (replace(each, position=shift + each.position) for each in ready.passed or ())
+        self.offer = replace(
+            offer,
+            inputs=(*offer.inputs, *ready.inputs),
+            waits_ns=None,
+            sources=(*(offer.sources or ()), *(ready.sources or ())) or None,
+            passed=(*(offer.passed or ()), *passed) or None,
+        )
+        added = _inputs_of(ready, self.scheduler)
+        self.missing = tuple(dict.fromkeys((*self.missing, *(cid for cid, _ in added))))
+        return added
 
     def is_led_by(self, node: NodeId) -> bool:
         """Return whether `node` is the job's coordinator, or a guardian that may have
@@ -130,6 +173,7 @@ class HeldShard:
         offer = self.offer
         speed = self.speed
         scratch_mb = offer.limits.scratch_mb
+        passed = tuple((f"shard-{each.shard:04d}", each.archive) for each in offer.passed or ())
         return RunShard(
             run=self.run,
             kind=offer.kind,
@@ -148,7 +192,18 @@ class HeldShard:
             state=offer.state,
             given_options=offer.options or UNSET,
             scratch_bytes_max=UNSET if scratch_mb is UNSET else scratch_mb * MEGABYTE,
+            passed_files=passed or UNSET,
         )
+
+
+def _inputs_of(message: Offer | InputsReady, home: NodeId) -> list[tuple[Cid, NodeId]]:
+    """Return the inputs and the passed archives that a message names, each with its node.
+
+    An archive whose position names no input is fetched from the coordinator, `home`.
+    """
+    nodes = dict(enumerate(given.node for given in message.inputs))
+    archives = [(each.archive, nodes.get(each.position, home)) for each in message.passed or ()]
+    return [*((given.cid, given.node) for given in message.inputs), *archives]
 
 
 def expected_run_ns(offer: Offer) -> Duration:

@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import (
     BlobUnwanted,
-    BlobWanted,
     Effect,
     ShardCheckpointed,
     ShardFinished,
@@ -32,6 +31,7 @@ from meshd.routing.local_health import LocalHealth
 from meshd.routing.outages import Outages
 from meshd.routing.route_rates import RouteRates
 from meshd.scheduler.jobs.batches import BATCH_NS
+from meshd.scheduler.jobs.held_shard import FETCH_NS as FETCH_NS
 from meshd.scheduler.jobs.held_shard import HeldShard as HeldShard
 from meshd.scheduler.jobs.held_shard import Lease as Lease
 from meshd.scheduler.jobs.held_shard import RunState as RunState
@@ -54,6 +54,7 @@ from protocols.job import (
     Adopt,
     Bid,
     CheckpointSaved,
+    CheckpointStored,
     Decline,
     Finished,
     InputsReady,
@@ -79,9 +80,6 @@ FOREIGN_SHARE = 3
 The quota is at least one shard. It counts all of the operator's unfinished shards on this node,
 including queued ones.
 """
-
-FETCH_NS = 60 * SECOND
-"""Timeout for fetching one of the blobs that a shard needs."""
 
 SAVED_MAX = 2
 """Number of a running shard's checkpoints kept, so that one can be fetched as the next is saved."""
@@ -144,7 +142,9 @@ class ShardRunner:
         gaps: Gaps | None = None,
         rates: RouteRates | None = None,
         forecast_end: Callable[[Instant], Instant | None] = lambda now: None,
+        is_v5: Callable[[NodeId], bool] = lambda node: False,
     ) -> None:
+        self._is_v5 = is_v5
         self._forecast_end = forecast_end
         """Returns how far ahead this node may forecast its power, or None if it may not."""
         self._features = features
@@ -251,7 +251,7 @@ class ShardRunner:
         task.begins_at = None if offer.waits_ns is None else now + offer.waits_ns
         self.schedule.add(lease, task)
         self.renewals.due_by(now + renewal_ns(offer))
-        wanted = [BlobWanted(cid, node, FETCH_NS, offer.priority) for cid, node in shard.blobs]
+        wanted = shard.requests(shard.blobs, self._me)
         # Send `Accept` last: the coordinator may be this node, and may release a result at once.
         return [*wanted, *(self._start(now) if not shard.missing else []), accept]
 
@@ -265,7 +265,7 @@ class ShardRunner:
             if shard is None or shard.scheduler != scheduler or offer.waits_ns is not None:
                 continue
             is_sound = shard.finished is None or shard.finished.code == "ok"
-            is_same = inputs_digest(shard.offer.inputs) == inputs_digest(offer.inputs)
+            is_same = shard.inputs_digest == inputs_digest(offer.inputs, offer.passed)
             if is_sound and is_same and self._gaps and self._gaps.is_intermittent(scheduler, now):
                 return Adopt(offer.job, offer.shard, offer.epoch, epoch, offer.guardians)
         return None
@@ -286,10 +286,14 @@ class ShardRunner:
             return self._start(now)
         if not ready.inputs:
             self.schedule.mark_first(lease)
-        shard.add_inputs(ready.inputs)
-        priority = shard.offer.priority
-        wanted = [BlobWanted(each.cid, each.node, FETCH_NS, priority) for each in ready.inputs]
+        wanted = shard.requests(shard.add_inputs(ready), self._me)
         return [*wanted, *self._start(now)]
+
+    def on_checkpoint_stored(
+        self, scheduler: NodeId, stored: CheckpointStored, now: Instant
+    ) -> list[Effect]:
+        """Note that the coordinator has a shard's checkpoint, so that it may be preempted."""
+        return []
 
     def on_release(self, scheduler: NodeId, release: Release, now: Instant) -> list[Effect]:
         """Stop and discard a shard whose lease has ended, and start queued work in its place.
@@ -387,9 +391,7 @@ class ShardRunner:
                 continue
             is_cut_off = shard.lost and code == "fetch-timeout"
             if is_cut_off and self._gaps and self._gaps.is_intermittent(shard.scheduler, now):
-                sources = (node for each, node in shard.blobs if each == cid)
-                priority = shard.offer.priority
-                effects += [BlobWanted(cid, node, FETCH_NS, priority) for node in sources]
+                effects += shard.requests((b for b in shard.blobs if b[0] == cid), self._me)
                 continue
             shard.failed += (cid,)
             if shard.state is RunState.FETCHING:
@@ -426,7 +428,7 @@ class ShardRunner:
             return [BlobUnwanted(event.state)]
         shard = self.held[lease]
         ran_ns = shard.offer.ran_ns + now - shard.since
-        inputs = inputs_digest(shard.offer.inputs) if shard.offer.inputs else None
+        inputs = shard.inputs_digest if shard.offer.inputs else None
         saved = (*shard.saved, CheckpointSaved(*lease, event.state, ran_ns, inputs))
         shard.saved = saved[-SAVED_MAX:]
         old = saved[:-SAVED_MAX]

@@ -141,9 +141,11 @@ class BeaconPublisher:
 
     def _has_changed(self, current: Beacon) -> bool:
         """Return whether the load differs from the last beacon by more than a slightly shorter
-        queue.
+        queue. Other priorities in the queue are no reason for a beacon.
         """
         last = self._last
+        if last is not None and last.priorities != current.priorities:
+            current = replace(current, priorities=last.priorities)
         if last is None or current.queued >= last.queued:
             return current != last
         return (
