@@ -23,6 +23,7 @@ class Directory:
     """The members that a node knows of, and the site of the constellation that each occupies."""
 
     def __init__(self, me: NodeId, geometry: Geometry) -> None:
+        self.me = me
         self.geometry = geometry
         self.roster = EMPTY_ROSTER
         self.unlisted: dict[NodeId, Member] = {}

@@ -269,6 +269,8 @@ class BlobFlows:
                 size = subflow.rate * (now - since) * min(shares[arc] for arc in subflow.arcs)
                 flow.credit_bytes += size
                 flow.fetch.byte_hops += round(size * len(subflow.arcs))
+                path = (flow.source.id, *(arc.receiver.id for arc in subflow.arcs))
+                flow.host.running.router.blob_traffic.add(flow.fetch.cid, path, round(size))
                 for arc in subflow.arcs:
                     carried[arc] += size
             if flow.blobs.is_running(flow.fetch):

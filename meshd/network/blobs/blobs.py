@@ -217,6 +217,7 @@ class Blobs:
         if len(self._fetches) >= FETCHES_MAX or not self._has_room_for(wanted.source):
             return [BlobFailed(cid, "fetches-full")]
         fetch = BlobFetch(cid, wanted.source, patience_ns, wanted.priority, pace)
+        self._router.blob_traffic.take([cid])  # An earlier copy's traffic is not this fetch's.
         # The store may still hold a released copy, which makes waiting for a contact needless.
         fetch.has_begun = self._enqueue(fetch, now).is_in_gap
         return [OpenBlob(cid)] if fetch.has_begun else []
@@ -569,6 +570,7 @@ class Blobs:
             source.delivery.on_piece(now - piece.asked_at, now)
         fetch.on_piece(chunk.offset, length, self._share(fetch), now)
         fetch.byte_hops += length * (len(event.hops) - 1)
+        self._router.blob_traffic.add(chunk.cid, event.hops, length)
         if fetch.size is None:
             fetch.on_size(chunk.size, length)
             self._changed[fetch.source] = None
@@ -600,6 +602,7 @@ class Blobs:
         self._pushes.add(cid)
         fetch.on_pushed(size, now + pace.stretch(WRITE_NS))
         fetch.byte_hops += size * (len(event.hops) - 1)
+        self._router.blob_traffic.add(cid, event.hops, size)
         return [WriteBlob(cid, 0, chunk.data, size)]
 
     def _fail(self, cid: Cid, code: str) -> list[Effect]:
