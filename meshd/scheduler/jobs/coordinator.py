@@ -30,6 +30,7 @@ from meshd.core import (
 )
 from meshd.routing.router import Router
 from meshd.scheduler.jobs import attempts, stages
+from meshd.scheduler.jobs.backups import Backups
 from meshd.scheduler.jobs.batches import ShardBatcher
 from meshd.scheduler.jobs.dispatcher import BATCHED, LIGHT_BYTES, ShardDispatcher
 from meshd.scheduler.jobs.identity import JOB_EXISTS, WITHDRAWN, is_void, stem_of
@@ -66,8 +67,10 @@ from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, JobWait, Pha
 from meshd.scheduler.jobs.stealing import may_move
 from meshd.scheduler.jobs.store import JobStore, persist_first
 from meshd.scheduler.jobs.verification import sample_copies
+from meshd.scheduler.jobs.waits import JobWaits
 from meshd.scheduler.placement.broker import ResourceBroker
 from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.estimates import claimed_ns, sort_of
 from meshd.scheduler.placement.explain import RankedCandidate, with_decline_reason
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
@@ -83,6 +86,7 @@ from protocols.job import (
     Bid,
     Finished,
     Leased,
+    Overdue,
     Renew,
     ResultStored,
     ResultUnavailable,
@@ -91,7 +95,7 @@ from protocols.job import (
 )
 from protocols.types import SECOND, Instant, JobId, NodeId
 
-JOBS_MAX = 1_024
+JOBS_MAX = 10_000
 """Maximum number of running jobs that one node coordinates at a time."""
 
 REVOKED = "revoked"
@@ -139,9 +143,14 @@ class JobCoordinator:
         self.broker = ResourceBroker(me, loads, constraints, transfer_costs, rng, router.pace, rule)
         voters = LastVoters(loads, constraints)
         batcher = None if rule else ShardBatcher(router, loads, constraints)
+        waits = JobWaits(loads, self.broker, constraints, rng)
+        self.queue = waits.queue
         self._dispatcher = ShardDispatcher(
-            self.store, self._leases, self.broker, rng, voters, batcher
+            self.store, self._leases, self.broker, voters, batcher, waits
         )
+        self._backups = Backups(self.store, self._leases, loads, self.broker, constraints)
+        self._accepting: dict[JobId, ActiveJob] = {}
+        """The strict submissions that are not durable yet."""
         self.scout = scout = Scout(me, "o", router, zones, rng)
         self._splitter = (
             None
@@ -169,7 +178,8 @@ class JobCoordinator:
 
     def wait_of(self, name: JobId, now: Instant) -> JobWait | None:
         """Return a job's place in this node's queue, or None if none of its shards waits there."""
-        return None
+        job = self.store.running.get(name)
+        return self.queue.wait_of(job, now) if job else None
 
     def log(self, name: JobId) -> JobLog:
         """Return a job's buffered log output, which is empty if the job is unknown."""
@@ -264,6 +274,8 @@ class JobCoordinator:
         """
         spec = job.row.spec
         is_strict = job.state is JobState.ACCEPTING
+        if is_strict:
+            self._accepting[job.name] = job
         job.place_by(now)
         costs = self.broker.transfer_costs
         for manifest, parts in (spec.parts or {}).items():
@@ -298,6 +310,7 @@ class JobCoordinator:
         """
         if isinstance(message, Finished):
             self._loads.on_ended(source, (message.job, message.shard))
+            self.on_load_changed(source, now)
         job = self.store.jobs.get(message.job)
         if job is not None and source == job.sink:
             self._sink_failover.on_heard(job, now)
@@ -319,17 +332,20 @@ class JobCoordinator:
             self._learn(job, source, message, now)
         effects = self._leases.on_message(job, source, message, now)
         effects += self._dispatcher.on_report(job, source, message, now)
+        if job.overdue and isinstance(message, Overdue | Finished):
+            effects += self._backups.review(job, now)
         return persist_first([*effects, *self._advance(job, now)])
 
     def _learn(self, job: ActiveJob, node: NodeId, finished: Finished, now: Instant) -> None:
-        """Learn from a successful run how long such work takes, and which layers its node has."""
+        """Learn from a successful run how long such work takes, and how fast its node is."""
         row = job.shards[finished.shard]
         shard = job.spec_of(finished.shard)
         if finished.output is not None and job.consumers[job.shard_of(finished.shard)]:
             self.broker.transfer_costs.set_size(finished.output, finished.output_bytes)
-        if image := job.row.spec.work(shard).image:
-            self.broker.transfer_costs.learn_layers(node, image)
         if row.phase is not Phase.FINISHED and not row.resumed_ns:
+            work = job.row.spec.work(shard)
+            self._backups.on_finished(job, node, finished, now)
+            self._loads.on_ran(node, sort_of(work), claimed_ns(work, shard), finished.wall_ns, now)
             took_ns = self._loads.unslowed_ns(node, finished.wall_ns, now)
             self.broker.learn(job.row.spec, shard, took_ns)
             job.on_measured(took_ns)
@@ -372,7 +388,7 @@ class JobCoordinator:
 
     def on_bid(self, source: NodeId, bid: Bid, now: Instant) -> list[Effect]:
         """Pass a probed node's bid to the broker, and offer any shards that are now placed."""
-        self.broker.on_bid(source, bid, now)
+        self.broker.on_bid(source, self._loads.corrected(source, bid, now), now)
         return persist_first(self._dispatcher.offer_placed(now))
 
     def on_yield(self, source: NodeId, proposal: Yield, now: Instant) -> list[Effect]:
@@ -393,6 +409,7 @@ class JobCoordinator:
             job.shards[number].phase is not Phase.HELD
             or not may_move(job, number, node, now)
             or self.broker.rule is not None
+            or self._loads.speeds.slowness(node, now) > self._loads.speeds.slowness(source, now)
             or self._constraints.permanent_reasons(spec, (node,), work)
             or not stages.may_begin(job, number)  # Its inputs may have been lost meanwhile.
             or not self._loads.accepts(node, work.kind, job.sink, now)
@@ -406,6 +423,11 @@ class JobCoordinator:
         return persist_first(effects)
 
     # --- other events and timers ----------------------------------------------------------------
+
+    def on_load_changed(self, node: NodeId, now: Instant) -> None:
+        """Call the jobs that wait for a node, if it has room again."""
+        if self.queue and self._loads.has_room(node, now):
+            self.queue.on_room(node, now)
 
     def on_packet_lost(self, lost: PayloadLost, now: Instant) -> list[Effect]:
         """Handle the loss of an offer or a result announcement.
@@ -462,33 +484,40 @@ class JobCoordinator:
         """Handle due timers: lease expiries, job deadlines, sink failover and placement retries."""
         self.broker.wake(now)
         effects: list[Effect] = []
-        for job in self._accepting():
-            if job.has_timed_out(now):
-                effects += self._end(job, JobStatus.CANCELLED, WITHDRAWN, now)
+        due = self.store.take_due(now)
         # Expire leases first, so that no new offer refers to an output that has been lost.
-        for job in self.store.running.values():
+        for job in due:
             for shard in job.expired(now) if now < job.deadline else ():
                 effects += self._leases.on_timer(job, shard, now)
         effects += self._dispatcher.offer_placed(now)
-        for job in list(self.store.running.values()):
-            if job.deadline <= now:
-                effects += self._end(job, JobStatus.FAILED, "deadline", now)
-                continue
-            if job.has_timed_out(now):
-                effects += self._sink_failover.on_timeout(job, now)
-            if job.unplaceable_count and job.place_at is not None and job.place_at <= now:
-                self._sink_failover.review(job, now)
-                for index in job.waiting:  # Nodes that were full may have capacity by now.
-                    job.watches[index].readmit(now)
-            effects += self._advance(job, now)
+        woken: set[JobId] = set()
+        # A job that finds room calls the next in the queue, which is then due as well.
+        while due := [job for job in (*due, *self.store.take_due(now)) if job.name not in woken]:
+            for job in sorted(due, key=self.queue.rank):
+                if job.running and job.name not in woken:
+                    effects += self._wake(job, now)
+                woken.add(job.name)
         return persist_first(effects)
+
+    def _wake(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        if job.awaits_acceptance and job.has_timed_out(now):
+            return self._end(job, JobStatus.CANCELLED, WITHDRAWN, now)
+        if job.deadline <= now:
+            return self._end(job, JobStatus.FAILED, "deadline", now)
+        effects = self._sink_failover.on_timeout(job, now) if job.has_timed_out(now) else []
+        if job.unplaceable_count and job.place_at is not None and job.place_at <= now:
+            self._sink_failover.review(job, now)
+            job.readmit(now)  # Nodes that were full may have capacity by now.
+        if job.backups_at is not None and job.backups_at <= now:
+            effects += self._backups.review(job, now)
+        return [*effects, *self._advance(job, now)]
 
     # --- replicated jobs ------------------------------------------------------------------------
 
     def apply_replication(self, now: Instant) -> list[Effect]:
         """Apply the Raft commits and leadership changes that occurred since the last call."""
         effects: list[Effect] = []
-        for job in filter(self._is_durable, self._accepting()):
+        for job in self._newly_durable() if self._accepting else ():
             job.on_accepted()
             self._sink_failover.review(job, now)
             effects += [ReportJob(job.name, "accepted"), *self._advance(job, now)]
@@ -516,6 +545,7 @@ class JobCoordinator:
                 ]
             case LostLeadership():
                 self.broker.cancel(job.name)
+                self.queue.remove(job, now)
                 for number, held in job.rows_held():
                     self._loads.on_ended(held.holder or self._me, (job.name, number))
                 pinned = [] if job.has_ended else job.pinned_blobs
@@ -528,8 +558,11 @@ class JobCoordinator:
     def _is_replicated(self, job: ActiveJob) -> bool:
         return self._replicator is not None and self._replicator.is_replicated(job.name)
 
-    def _accepting(self) -> list[ActiveJob]:
-        return [job for job in self.store.running.values() if job.awaits_acceptance]
+    def _newly_durable(self) -> list[ActiveJob]:
+        """Return the strict submissions that may now be accepted."""
+        waiting = self._accepting.items()
+        self._accepting = {name: job for name, job in waiting if job.state is JobState.ACCEPTING}
+        return [job for job in self._accepting.values() if self._is_durable(job)]
 
     def _is_durable(self, job: ActiveJob) -> bool:
         return not self._replicator or self._replicator.durability(job.name, job.row.spec).is_safe
@@ -547,6 +580,7 @@ class JobCoordinator:
         rows = result_rows(job, {shard: row.delivered(stored)})
         if stages.is_last(job, shard) and job.allows(JobEvent.FINISHED):
             self.store.begin_ending(job, JobEvent.FINISHED)
+            self.queue.remove(job, now)
             rows |= end_row(replace(job.row, status=JobStatus.COMPLETED, ended_at=now))
         return self._replicator.propose(job.name, rows, now)
 
@@ -595,6 +629,7 @@ class JobCoordinator:
             return effects
         self._leases.review_absent(job, now)
         if self._splitter and self._splitter.takes(job):
+            self.queue.remove(job, now)
             self._sink_failover.on_result_waiting(job, now)
             effects += self._splitter.advance(job, now)
             return persist_first([*effects, *self._settle(job, now)])
@@ -642,6 +677,7 @@ class JobCoordinator:
         """End a job immediately or, if it is replicated, propose the end to its Raft group."""
         row = replace(job.row, status=status, code=code, ended_at=now)
         self.store.begin_ending(job, cause)
+        self.queue.remove(job, now)
         if self._replicator and self._is_replicated(job):
             return self._replicator.propose(job.name, end_row(row), now)
         return self._close(job, row, now)
@@ -658,6 +694,7 @@ class JobCoordinator:
         for shard, _ in job.rows_held():
             effects += self._leases.release(job, shard, code, now)
         self.broker.cancel(job.name)
+        self.queue.remove(job, now)
         return [*effects, *self._end_children(job, now), *map(BlobUnwanted, job.pinned_blobs)]
 
 

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterable
-from random import Random
 
-from meshd.base.waits import Backoff
-from meshd.core import Effect, Note, ReportJob
+from meshd.core import Effect, Note
 from meshd.scheduler.jobs import offers, stages
 from meshd.scheduler.jobs.batches import ShardBatcher, is_tiny
 from meshd.scheduler.jobs.job import ActiveJob
@@ -16,10 +14,12 @@ from meshd.scheduler.jobs.leases import Leases
 from meshd.scheduler.jobs.requests import request_for
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.jobs.store import JobStore
+from meshd.scheduler.jobs.waits import PLACEMENT_BACKOFF as PLACEMENT_BACKOFF
+from meshd.scheduler.jobs.waits import JobWaits
 from meshd.scheduler.placement.broker import ResourceBroker, ShardPlacement
 from meshd.scheduler.placement.request import Lot, PlacementRequest
 from protocols.errors import InputError
-from protocols.job import Accept, Finished, ShardMessage
+from protocols.job import Accept, Decline, Finished, ShardMessage
 from protocols.jobspec import JobSpec, StageSpec
 from protocols.types import SECOND, Instant, JobId, NodeId
 
@@ -44,9 +44,6 @@ LIGHT_BYTES = 1 << 20
 BATCHED = "sent in a batch of tiny shards: the node was running out of work"
 """The placement explanation shown for a shard that was offered in a batch, without an auction."""
 
-PLACEMENT_BACKOFF = Backoff(SECOND, 8 * SECOND)
-"""Delay before placement is retried when no node could take a shard."""
-
 
 class ShardDispatcher:
     """Asks the broker for nodes for waiting shards, and offers each shard to the chosen node."""
@@ -56,25 +53,27 @@ class ShardDispatcher:
         store: JobStore,
         leases: Leases,
         broker: ResourceBroker,
-        rng: Random,
         voters: LastVoters,
         batcher: ShardBatcher | None,
+        waits: JobWaits,
     ) -> None:
+        self._waits = waits
         self._batcher = batcher
         self._voters = voters
         self._store = store
         self._leases = leases
         self._broker = broker
-        self._rng = rng
 
     def place(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Start placing the job's shards that are ready to run, by auction or in batches."""
         job.on_attempt()
         backlogged = self._leases.backlogged(now)
         if times := [at for node, at in backlogged.items() if job.unfinished[node]]:
+            self._waits.queue.remove(job, now)
             job.place_by(min(times))
             return []
         if self._batcher and is_tiny(job) and any(job.unfinished[n] for n in job.batch_sizes):
+            self._waits.queue.remove(job, now)
             if job.waiting:
                 job.place_by(now + NEXT_OFFERS_NS)
             is_light = self._broker.lot(job.row.spec, job.spec_of(0)).size_bytes <= LIGHT_BYTES
@@ -82,8 +81,9 @@ class ShardDispatcher:
                 return []
             batches = self._batcher.recruit(job, self._broker.transfer_costs, now)
             return self._offer_batches(job, batches, now)
-        effects: list[Effect] = []
-        for work, shards in stages.by_work(job, self._due(job, now)):
+        groups = stages.by_work(job, self._due(job, now))
+        groups, effects = self._waits.admit(job, groups, now)
+        for work, shards in groups:
             job.on_requested(shards)
             try:
                 effects += self._broker.request(self._request(job, work, shards), now)
@@ -111,12 +111,21 @@ class ShardDispatcher:
     def _request(
         self, job: ActiveJob, work: JobSpec | StageSpec, shards: list[int]
     ) -> PlacementRequest:
-        return request_for(job, work, shards, is_in_contact=self._ahead(job) >= OFFERS_AHEAD_MAX)
+        return request_for(
+            job,
+            work,
+            shards,
+            is_in_contact=self._ahead(job) >= OFFERS_AHEAD_MAX,
+            is_owed=self._waits.queue.shares.is_owed(job.user),
+            behind=self._waits.shards_beside(job, shards),
+        )
 
     def on_report(
         self, job: ActiveJob, node: NodeId, report: ShardMessage, now: Instant
     ) -> list[Effect]:
         """Speed up further offers once all pending offers are accepted or a batch is finished."""
+        if isinstance(report, Decline):
+            self._waits.charge(job, report.shard, now, is_refund=True)
         if self._batcher is None or not job.waiting or not job.running:
             return []
         if is_tiny(job):
@@ -141,6 +150,7 @@ class ShardDispatcher:
             for shard in shards:
                 effects += self._leases.grant(job, shard, node, now, lot)
                 job.watches[shard].on_batched(now)
+                self._waits.charge(job, shard, now)
         return effects
 
     def _ahead(self, job: ActiveJob) -> int:
@@ -175,12 +185,15 @@ class ShardDispatcher:
                     voter = self._voters.choose(job, placement.shard, now)
                     placements[index] = dataclasses.replace(placement, node=voter)
                 effects += self._offer(job, placements[index], now)
-            if job.row.copies:
+            if job.is_verified:
                 job.place_by(now)  # Place the verification copies next, on different nodes.
             unplaced = [placement.shard for placement in placements if placement.node is None]
             for gang in dict.fromkeys(job.gangs[i] for i in unplaced if i in job.gangs):
                 effects += self._leases.release_gang(job, gang, now)
-            effects += self._schedule_search(job, bool(unplaced), now)
+            if unplaced:
+                effects += self._waits.on_unplaced(job, unplaced, now)
+            else:
+                self._waits.on_placed(job, [placement.shard for placement in placements], now)
         return effects
 
     def _offer(self, job: ActiveJob, placement: ShardPlacement, now: Instant) -> list[Effect]:
@@ -195,16 +208,5 @@ class ShardDispatcher:
         job.watches[shard].on_auctioned(placement.begins_at)
         pushed = offers.pushed(job, shard, node)
         granted = self._leases.grant(job, shard, node, now, placement.lot, placement.booking)
+        self._waits.charge(job, shard, now)
         return [*pushed, *granted]
-
-    def _schedule_search(self, job: ActiveJob, has_unplaced: bool, now: Instant) -> list[Effect]:
-        """Schedule a placement retry with exponential backoff if any shard found no node."""
-        if not has_unplaced:
-            job.on_placeable()
-            return []
-        is_first = job.unplaceable_count == 0
-        pause_ns = PLACEMENT_BACKOFF.delay_ns(job.unplaceable_count)
-        if job.gangs:  # Add jitter, so that competing pipelines do not retry at the same time.
-            pause_ns += self._rng.randrange(pause_ns)
-        job.on_unplaceable(retry_at=now + pause_ns)
-        return [ReportJob(job.name, "starved", code="no-candidates")] if is_first else []

@@ -20,9 +20,11 @@ from meshd.scheduler.jobs.gangs import gangs_of
 from meshd.scheduler.jobs.job_log import JobLog
 from meshd.scheduler.jobs.lease_deadline import LEASE_NS
 from meshd.scheduler.jobs.lifecycle import TRANSITIONS, JobEvent, JobState
+from meshd.scheduler.jobs.ready_rows import ReadyRows
 from meshd.scheduler.jobs.split import SplitState
 from meshd.scheduler.jobs.states import IDLE, JobRow, JobStatus, JobView, Phase, ShardRow
 from meshd.scheduler.placement.forecast import Booking
+from protocols.job import DISPLACED
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId, PacketId
 
@@ -34,6 +36,9 @@ Beyond this number the oldest are forgotten.
 
 _UNFINISHED = (Phase.OFFERED, Phase.HELD)
 """The phases in which a shard is assigned to a node that has not finished it yet."""
+
+_FULL_CODES = (": queue-full", f": {DISPLACED}")
+"""The endings of the reasons that say that a node had no room for a shard."""
 
 
 @dataclass(slots=True)
@@ -109,6 +114,12 @@ class ActiveJob:
     """The latest batch size of each node that has been given a batch of this job's shards."""
     overdue: dict[int, Instant] = field(default_factory=dict)
     """The start of each run that its holder has reported as taking longer than expected."""
+    ready: ReadyRows = field(default_factory=ReadyRows)
+    """The waiting rows that may have their inputs, in the order of placement."""
+    backups_at: Instant | None = None
+    """Time at which the overdue runs are next considered for backup copies, or None."""
+    stirred: dict[JobId, None] = field(default_factory=dict)
+    """The jobs whose timers may have changed. The store shares it with all of its jobs."""
     split: SplitState | None = None
     """The job's children if its shards run in child jobs, whose hosts then hold all leases."""
     _ends: list[tuple[Instant, int]] = field(default_factory=list)
@@ -141,14 +152,19 @@ class ActiveJob:
             results=sum(not takers for takers in consumers),
             log=JobLog(),
             state=JobState.RUNNING if row.status is JobStatus.RUNNING else JobState.ENDED,
-            waiting=dict.fromkeys(i for i, r in enumerate(shards) if r.phase is Phase.WAITING),
             count=Counter(shard.phase for shard in shards),
         )
+        idle = (number for number, each in enumerate(shards) if each.phase is Phase.WAITING)
+        job.waiting = dict.fromkeys(number for number in idle if not job.is_backup(number))
         if strict_ns:
             job.state = JobState.ACCEPTING
             job.state_until = min(row.submitted_at + strict_ns, job.deadline)
             job.awaits_acceptance = True
         job.gangs = gangs_of(spec) if job.staged else {}
+        if job.staged:
+            job.ready.rank(spec, consumers)
+        for number in job.waiting:
+            job.ready.add(number, job.shard_of(number))
         for shard in range(len(copies)):
             job.settle_output(shard)
             job.stored += shards[shard].phase is Phase.DELIVERED and not consumers[shard]
@@ -160,6 +176,11 @@ class ActiveJob:
     def running(self) -> bool:
         """Whether the job's timers run, because its end has not been proposed."""
         return self.allows(JobEvent.STOPPED)
+
+    @property
+    def user(self) -> str:
+        """The user whose share the job counts against. Each home has its own owner and users."""
+        return f"{self.row.home}/{self.row.user or ''}"
 
     @property
     def has_ended(self) -> bool:
@@ -210,6 +231,14 @@ class ActiveJob:
 
     # --- the job as a whole ---------------------------------------------------------------------
 
+    def on_stored(self, stirred: dict[JobId, None]) -> None:
+        """Report changes of this job's timers in `stirred` from now on."""
+        self.stirred = stirred
+        self._stir()
+
+    def _stir(self) -> None:
+        self.stirred[self.name] = None
+
     def allows(self, event: JobEvent) -> bool:
         """Return whether `event` may happen in the job's current state."""
         return event in TRANSITIONS[self.state]
@@ -221,6 +250,7 @@ class ActiveJob:
         self.state = TRANSITIONS[before][event]
         if self.state is not before:
             self.state_until = None
+            self._stir()
 
     def has_timed_out(self, now: Instant) -> bool:
         """Return whether the job has been in its state for as long as it may."""
@@ -239,6 +269,7 @@ class ActiveJob:
     def fail(self, code: str) -> None:
         """Record that the job cannot complete, so that the coordinator ends it with `code`."""
         self.failure_code = code
+        self._stir()
 
     def split_into(self, split: SplitState) -> None:
         """Run the job's shards in child jobs from now on."""
@@ -273,6 +304,7 @@ class ActiveJob:
         """Wait for the sink until `replace_at`, unless an earlier wait ends sooner."""
         self.apply(JobEvent.SINK_MISSED)
         self.state_until = min(self.state_until or replace_at, replace_at)
+        self._stir()
 
     def switch_sink(self, sink: NodeId, now: Instant) -> None:
         """Make `sink` the job's sink, and requeue the shards delivered to the lost one."""
@@ -298,10 +330,12 @@ class ActiveJob:
     def place_by(self, at: Instant) -> None:
         """Schedule an attempt to place the waiting shards no later than `at`."""
         self.place_at = at if self.place_at is None else min(self.place_at, at)
+        self._stir()
 
     def on_attempt(self) -> None:
         """Record that the scheduled attempt to place shards is being made."""
         self.place_at = None
+        self._stir()
 
     def on_requested(self, numbers: Iterable[int]) -> None:
         """Record that the broker is choosing nodes for these rows."""
@@ -319,6 +353,17 @@ class ActiveJob:
         """Record that a shard has found no node, and put the next attempt off until `retry_at`."""
         self.unplaceable_count += 1
         self.place_at = retry_at
+        self._stir()
+
+    def on_queued(self) -> None:
+        """Record that shards wait behind another job, which has failed to find a node as well."""
+        self.unplaceable_count = max(2, self.unplaceable_count)
+
+    def readmit(self, now: Instant) -> None:
+        """Let the waiting rows go to the nodes whose exclusion has expired."""
+        watches = self.watches
+        for number in [number for number in self.waiting if watches[number].declined]:
+            watches[number].readmit(now)
 
     def on_measured(self, took_ns: Duration) -> None:
         """Add the run time of a shard to the job's moving average."""
@@ -329,6 +374,10 @@ class ActiveJob:
         if self.shards[number].phase is Phase.HELD:
             self.overdue.setdefault(number, since)
 
+    def review_backups_at(self, at: Instant | None) -> None:
+        self.backups_at = at
+        self._stir()
+
     def on_batch(self, node: NodeId, size: int) -> None:
         self.batch_sizes[node] = size
 
@@ -336,13 +385,16 @@ class ActiveJob:
         """Place no shard before `until`, because a node may still hold this row and claim it."""
         self.watches[number].awaits_claim = True
         self.claims_until = max(self.claims_until, until)
+        self._stir()
 
     def await_holder(self, number: int, holder: NodeId, due_at: Instant = 0) -> None:
         """Hold a row back for the node that held it before a restart. See `absent`."""
         self.absent[number] = (holder, due_at)
+        self._stir()
 
     def stop_awaiting_holder(self, number: int) -> None:
         self.absent.pop(number, None)
+        self._stir()
 
     # --- shards and their rows ------------------------------------------------------------------
 
@@ -389,7 +441,7 @@ class ActiveJob:
         self.outputs.pop(shard, None)
         if len(self.copies[shard]) == 1:
             if (row := self.shards[shard]).phase is Phase.FINISHED and row.output:
-                self.outputs[shard] = (row.output, row.out_files)
+                self._accept_output(shard, row.output, row.out_files)
             return
         rows = [self.shards[number] for number in self.copies[shard]]
         made = [row for row in rows if row.phase is Phase.FINISHED and row.output]
@@ -397,7 +449,13 @@ class ActiveJob:
         tolerance = self.row.spec.tolerance
         output = verification.majority_output(made, agree, tolerance)
         if output is not None:
-            self.outputs[shard] = (output, verification.majority_files(made, output, agree))
+            self._accept_output(shard, output, verification.majority_files(made, output, agree))
+
+    def _accept_output(self, shard: int, output: Cid, files: tuple[Cid, ...] | None) -> None:
+        self.outputs[shard] = (output, files)
+        for consumer in self.consumers[shard]:
+            for number in self.copies[consumer]:
+                self.ready.add(number, consumer)
 
     def voting_rule(self, shard: int) -> verification.VotingRule:
         """Return the rule that says how many nodes must agree on this shard's output."""
@@ -416,6 +474,7 @@ class ActiveJob:
             return
         self.offered_ahead.discard(number)
         self.overdue.pop(number, None)
+        self._stir()
         if before is Phase.FINISHED:
             self._forget_announcements(number)
         if row.phase in (Phase.WAITING, Phase.FINISHED):
@@ -426,10 +485,15 @@ class ActiveJob:
         self.count[row.phase] += 1
         if number < len(self.consumers) and not self.consumers[number]:
             self.stored += (row.phase is Phase.DELIVERED) - (before is Phase.DELIVERED)
-        if row.phase is Phase.WAITING and self.shard_of(number) not in self.abandoned:
-            self.waiting[number] = None
+        is_wanted = not self.is_backup(number) and self.shard_of(number) not in self.abandoned
+        if row.phase is Phase.WAITING and is_wanted:
+            self._wait(number)
         else:
             self.waiting.pop(number, None)
+
+    def _wait(self, number: int) -> None:
+        self.waiting[number] = None
+        self.ready.add(number, self.shard_of(number))
 
     def lease(
         self, number: int, holder: NodeId, *, is_ahead: bool = False, **changes: object
@@ -465,14 +529,17 @@ class ActiveJob:
             self.watches[number].awaits_claim = False
         return numbers
 
-    def add_copy(self, shard: int) -> None:
-        """Append a waiting row that runs a shard once more, to verify its output."""
+    def add_copy(self, shard: int) -> int:
+        """Append a row that runs a shard once more, as a vote or a backup, and return its number."""
+        number = len(self.shards)
         self.row = replace(self.row, copies=(*self.row.copies, shard))
-        self.copies[shard].append(len(self.shards))
-        self.waiting[len(self.shards)] = None
+        self.copies[shard].append(number)
+        if self.is_verified:
+            self._wait(number)
         self.count[Phase.WAITING] += 1
         self.shards.append(ShardRow())
         self.watches.append(ShardWatch())
+        return number
 
     def on_sent(self, packet: PacketId, number: int) -> None:
         """Record which row an offer or result announcement is for, in case the packet is lost."""
@@ -492,12 +559,14 @@ class ActiveJob:
         watch.expires_at = expires_at
         watch.until = min(expires_at, review_at)
         heapq.heappush(self._ends, (watch.until, number))
+        self._stir()
 
     def expired(self, now: Instant) -> list[int]:
         """Return the sorted numbers of the rows whose leases have expired, and clear
         their timers.
         """
         rows = set()
+        self._stir()
         while (end := self._next_end()) is not None and end <= now:
             rows.add(heapq.heappop(self._ends)[1])
         return sorted(rows)
@@ -516,7 +585,7 @@ class ActiveJob:
         return None if first is None else max(first, self.claims_until)
 
     def next_deadline(self) -> Instant:
-        times = (self.deadline, self._next_end(), self.search_at, self.state_until)
+        times = (self.deadline, self._next_end(), self.search_at, self.state_until, self.backups_at)
         return min(at for at in times if at is not None)
 
     def _next_end(self) -> Instant | None:
@@ -658,7 +727,8 @@ class ShardWatch:
     @property
     def full_nodes(self) -> list[NodeId]:
         """The nodes that are avoided because their queues were full."""
-        return [node for node in self.declined if self.reasons.get(node) == "declined: queue-full"]
+        reasons = self.reasons
+        return [node for node in self.declined if reasons.get(node, "").endswith(_FULL_CODES)]
 
     def readmit(self, now: Instant) -> None:
         """Make the nodes whose exclusion has expired eligible for the shard again."""

@@ -332,7 +332,7 @@ class Scheduler:
                     *coordinator.on_revocation(now),
                 ]
             case StatementAccepted() | RosterLoaded():
-                self._learn(event)
+                self._learn(event, now)
                 return []
             case PayloadArrived():
                 return self._on_payload(event, now)
@@ -436,13 +436,14 @@ class Scheduler:
                 delivered.append(effect)
         return delivered
 
-    def _learn(self, event: StatementAccepted | RosterLoaded) -> None:
+    def _learn(self, event: StatementAccepted | RosterLoaded, now: Instant) -> None:
         clocks = self._router.clocks
         match event:
             case RosterLoaded(roster=roster):
                 self.loads.load_roster(roster)
             case StatementAccepted(author=author, body=Beacon() as beacon, issued_at=issued_at):
                 self.loads.on_beacon(author, beacon, clocks.local_time(author, issued_at))
+                self.coordinator.on_load_changed(author, now)
                 if author == self._me:
                     self.runner.beacon_publisher.on_own(beacon)
             case StatementAccepted(author=author, body=Bookings() as bookings):

@@ -13,12 +13,18 @@ from typing import Annotated, TypeAlias
 import msgspec
 
 from meshd.scheduler.placement.forecast import Booking
-from protocols.appended import LastFieldOptional
+from protocols.appended import LastFieldOptional, shortened
 from protocols.bounds import EPOCH_LIMIT, Job_, Name, Nanoseconds, Node_, ShardIndex
 from protocols.guard import InputsDigest
 from protocols.job import OutFiles, ResultStored, Traffic
 from protocols.jobspec import JobSpec, Kind
 from protocols.receipt import SignedReceipt, read_receipt
+from protocols.reservations import (
+    Reservations,
+    reservations_of,
+    with_reservations,
+    without_reservations,
+)
 from protocols.sketch import Sketch
 from protocols.types import Cid, Duration, Instant, JobId, NodeId
 
@@ -90,7 +96,7 @@ class JobStatus(StrEnum):
 class JobRow(LastFieldOptional, frozen=True):
     """The persistent record of a job, which survives a restart of its coordinator."""
 
-    optional_items = 4
+    optional_items = 5
 
     spec: JobSpec
     submitted_at: Nanoseconds
@@ -114,6 +120,8 @@ class JobRow(LastFieldOptional, frozen=True):
     """The id that the user gave if the job's identity shortens it (see `identity`), or None."""
     user: Name | None = None
     """The user whose share of the mesh the job counts against, or None for the home's owner."""
+    reserved: Reservations | None = None
+    """The reservations of `spec` while the row is encoded (see `encode_job_row`); else None."""
 
 
 class ShardRow(LastFieldOptional, frozen=True):
@@ -313,13 +321,27 @@ result_rows: msgspec.msgpack.Decoder[ResultRow] = msgspec.msgpack.Decoder(Result
 job_specs: msgspec.msgpack.Decoder[JobSpec] = msgspec.msgpack.Decoder(JobSpec)
 
 
+def encode_job_row(row: JobRow) -> bytes:
+    """Encode a job row with its reservations beside its job, so that release 0.4.0 can read it."""
+    reserved = reservations_of(row.spec)
+    plain = msgspec.structs.replace(row, spec=without_reservations(row.spec), reserved=reserved)
+    return msgspec.msgpack.encode(shortened(plain))
+
+
+def decode_job_row(data: bytes) -> JobRow:
+    """Decode what `encode_job_row` has encoded. A job of release 0.4.0 reserves nothing."""
+    row = job_rows.decode(data)
+    spec = with_reservations(row.spec, row.reserved)
+    return msgspec.structs.replace(row, spec=spec, reserved=None)
+
+
 def read_job_row(data: bytes) -> JobRow:
     """Decode a job row, and check that it refers only to shards and stages that exist.
 
     Raises:
         Exception: One of `protocols.errors.UNREADABLE` if the row is malformed or inconsistent.
     """
-    row = job_rows.decode(data)
+    row = decode_job_row(data)
     for index, shard in enumerate(row.spec.shards):
         if shard.stage > len(row.spec.stages) or any(taken >= index for taken in shard.takes):
             raise ValueError(f"shard {index} names a stage or an earlier shard that the job lacks")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from meshd.base.timers import Timers
 from meshd.core import Effect, Persist
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.lifecycle import JobEvent
@@ -13,7 +14,8 @@ from meshd.scheduler.jobs.states import (
     JobRow,
     Phase,
     ShardRow,
-    job_rows,
+    decode_job_row,
+    encode_job_row,
     shard_rows,
 )
 from protocols.appended import shortened
@@ -35,6 +37,13 @@ class JobStore:
         self.jobs: dict[JobId, ActiveJob] = {}
         self.running: dict[JobId, ActiveJob] = {}
         """The jobs for which `ActiveJob.running` holds."""
+        self._ended: tuple[dict[JobId, None], dict[JobId, None]] = ({}, {})
+        """The ended jobs of executors' workers and all other ended jobs, each oldest first."""
+        self._timers: Timers[JobId] = Timers()
+        self._stirred: dict[JobId, None] = {}
+        """The jobs whose entries in `_timers` may be out of date."""
+        self._failed: dict[JobId, None] = {}
+        """The running jobs that cannot complete, and that the next timer ends."""
 
     def add(
         self,
@@ -47,6 +56,7 @@ class JobStore:
         fresh = [ShardRow()] * (len(row.spec.shards) + len(row.copies))
         job = ActiveJob.of(name, row, self._me, fresh if shards is None else shards, strict_ns)
         self.jobs[name] = job
+        job.on_stored(self._stirred)
         if job.running:
             self.running[name] = job
         return job
@@ -60,12 +70,14 @@ class JobStore:
         """Mark a job as ended with its final `row`, and return the effect that persists the row."""
         job.on_closed(row)
         self.running.pop(job.name, None)
+        self._ended_like(job)[job.name] = None
         return self.keep_job(job)
 
     def drop(self, job: ActiveJob) -> list[Effect]:
         """Remove a job from memory, and return the effects that delete its stored rows."""
         job.apply(JobEvent.DROPPED)
         del self.jobs[job.name]
+        self._ended_like(job).pop(job.name, None)
         self.running.pop(job.name, None)
         keys = [shard_key(job.name, index) for index in range(len(job.shards))]
         return [Persist(key, None) for key in (JOB_ROW + job.name, *keys)]
@@ -82,7 +94,7 @@ class JobStore:
             if not key.startswith(JOB_ROW):
                 continue
             name = JobId(key[len(JOB_ROW) :])
-            row = job_rows.decode(value)
+            row = decode_job_row(value)
             producers = {index for shard in row.spec.shards for index in shard.takes}
             runs = (*range(len(row.spec.shards)), *row.copies)
             stored = [known.get(shard_key(name, number), ShardRow()) for number in range(len(runs))]
@@ -93,28 +105,48 @@ class JobStore:
             for number in job.waiting:
                 if holder := stored[number].holder:
                     job.await_holder(number, holder)
+        for job in sorted(self.jobs.values(), key=lambda job: (job.row.ended_at, job.name)):
+            if job.has_ended:
+                self._ended_like(job)[job.name] = None
         return list(self.jobs.values())
+
+    def _ended_like(self, job: ActiveJob) -> dict[JobId, None]:
+        workers, others = self._ended
+        return workers if job.row.spec.piped else others
 
     def forget_oldest(self) -> list[Effect]:
         """Evict the job that ended first, if `ENDED_MAX` ended jobs are stored.
 
         The jobs of executors' workers go before all others: they are many, and have no results.
         """
-        if len(self.jobs) < ENDED_MAX:
+        workers, others = self._ended
+        if len(workers) + len(others) < ENDED_MAX:
             return []
-        ended = [job for job in self.jobs.values() if job.has_ended]
-        if len(ended) < ENDED_MAX:
-            return []
-        return self.drop(
-            min(ended, key=lambda job: (not job.row.spec.piped, job.row.ended_at, job.name))
-        )
+        return self.drop(self.jobs[next(iter(workers or others))])
 
     def next_deadline(self) -> Instant | None:
-        return min((job.next_deadline() for job in self.running.values()), default=None)
+        self._update_timers()
+        return self._timers.next_deadline()
+
+    def take_due(self, now: Instant) -> list[ActiveJob]:
+        """Return the running jobs that have failed, or have a timer that is due."""
+        self._update_timers()
+        names = self._failed | dict.fromkeys(self._timers.pop_due(now))
+        self._failed = {}
+        self._stirred |= names
+        return [self.running[name] for name in names if name in self.running]
+
+    def _update_timers(self) -> None:
+        for name in self._stirred:
+            job = self.running.get(name)
+            self._timers.set(name, job.next_deadline() if job else None)
+            if job is not None and job.failure_code:
+                self._failed[name] = None
+        self._stirred.clear()
 
     def keep_job(self, job: ActiveJob) -> Persist:
         """Return the effect that persists a job's current job row."""
-        return Persist(JOB_ROW + job.name, msgspec.msgpack.encode(shortened(job.row)))
+        return Persist(JOB_ROW + job.name, encode_job_row(job.row))
 
     def keep_shard(self, job: ActiveJob, shard: int) -> Persist:
         """Return the effect that persists the current row of one shard."""

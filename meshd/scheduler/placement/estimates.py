@@ -46,6 +46,14 @@ def claimed_ns(work: JobSpec | StageSpec, shard: ShardSpec) -> Duration:
     return round(min(work.estimate_s * shard.weight * SECOND, WORK_NS_MAX))
 
 
+def sort_of(work: JobSpec | StageSpec) -> tuple[str, str]:
+    """Return the key under which run times are learned: the kind and the model.
+
+    Commands have no model, so the name of the job or stage is used instead.
+    """
+    return work.kind, work.model or work.name
+
+
 class RuntimeEstimates:
     """Predicts the run times of shards from past runs of the same type of work.
 

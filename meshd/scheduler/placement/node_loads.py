@@ -31,20 +31,21 @@ from meshd.scheduler.placement.candidates import (
     Longs,
     utilization,
 )
+from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.forecast import Booking, Forecast
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.load_beacon import FORECAST_GRID_NS, FORECAST_SPAN_NS, predicted
+from meshd.scheduler.placement.queue_room import OWED_ROOM, REFILL_MIN, ranked
+from meshd.scheduler.placement.queue_room import QUEUE_MAX as QUEUE_MAX
 from meshd.scheduler.placement.reputation import Reputation
 from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.placement.shared_bookings import SharedBookings
-from protocols.bounds import BID_SLOTS_MAX
+from meshd.scheduler.placement.speeds import NodeSpeeds
+from protocols.bounds import BID_SLOTS_MAX, SPEED_MIN
 from protocols.features import V5
 from protocols.job import Bid
 from protocols.record import Beacon, BookedRun
 from protocols.types import SECOND, Duration, Instant, NodeId
-
-QUEUE_MAX = 64
-"""Maximum number of shards that a node queues in addition to those running in its slots."""
 
 NEAREST_MAX = 168
 """Number of nearest nodes considered for a shard, about eight hops in a grid.
@@ -149,6 +150,7 @@ class LoadTable:
         self._before_v5: list[NodeId] | None = None
         """The members that ignore power forecasts, or None if members have changed since."""
         self.reputation = Reputation()
+        self.speeds = NodeSpeeds()
         self.gaps = Gaps(me, router)
         self._bookings: dict[NodeId, dict[Hashable, Booking]] = {}
         """The predicted times of the unfinished shards that this node has leased to each node."""
@@ -216,9 +218,12 @@ class LoadTable:
         self.queues = {node: queue for node, queue in self.queues.items() if queue[1] >= oldest}
 
     def on_bid(self, node: NodeId, bid: Bid, now: Instant) -> None:
-        """Record a node's bid, which describes its load more recently than its beacon does."""
+        """Record a node's `corrected` bid, which is more recent than its beacon."""
         if bid.free_ns and (node in self._loads or self._idle(node)):
             self._reassess(node)
+            if (slowness := self.speeds.slowness(node, now)) > 1:  # `assess` corrects it again.
+                free_ns = tuple(round(each / slowness) for each in bid.free_ns)
+                bid = replace(bid, free_ns=free_ns, speed=bid.speed * slowness)
             self._bids[node] = (now - self.trip_ns(node, now), bid)
 
     def on_sent(
@@ -264,12 +269,26 @@ class LoadTable:
         self._reassess(node)
         self.reputation.on_wrong(node, now)
 
+    def on_ran(
+        self, node: NodeId, sort: Hashable, claimed_ns: Duration, wall_ns: Duration, now: Instant
+    ) -> None:
+        """Judge a node's speed by a successful run."""
+        self._reassess(node)
+        took_ns = round(wall_ns * self.advertised_speed(node, now))
+        self.speeds.on_finished(sort, claimed_ns, node, took_ns, now)
+
+    def on_overtaken(self, node: NodeId, ran_ns: Duration, took_ns: Duration, now: Instant) -> None:
+        """Judge a node's speed by a backup copy that has won, as `NodeSpeeds` does."""
+        self._reassess(node)
+        self.speeds.on_overtaken(node, ran_ns, took_ns, now)
+
     def exclude(self, node: NodeId) -> None:
         """Discard everything known about a node's load, so that it gets no work."""
         self._before_v5 = None
         self._bids.pop(node, None)
         self._bookings.pop(node, None)
         self.shared.forget(node)
+        self.speeds.forget(node)
         self._reassess(node)
         self._loads.pop(node, None)
         self._idle_changes.pop(node, None)
@@ -342,10 +361,22 @@ class LoadTable:
         trip_ns: Duration = self._router.delays_from(self._me, now).get(node, 0)
         return trip_ns
 
+    def advertised_speed(self, node: NodeId, now: Instant) -> float:
+        """Return the speed that a node has last reported, or 1 if it is unknown."""
+        beacon, _ = self._current(node, now)
+        return 1.0 if beacon is None else beacon.speed
+
     def unslowed_ns(self, node: NodeId, wall_ns: Duration, now: Instant) -> Duration:
         """Normalize a run time measured on `node` to speed 1, using the node's current speed."""
-        beacon, _ = self._current(node, now)
-        return wall_ns if beacon is None else round(wall_ns * beacon.speed)
+        return round(wall_ns * self.advertised_speed(node, now) / self.speeds.slowness(node, now))
+
+    def corrected(self, node: NodeId, bid: Bid, now: Instant) -> Bid:
+        """Return a bid as its node would have made it if it knew how slow it is."""
+        slowness = self.speeds.slowness(node, now)
+        if slowness == 1:
+            return bid
+        free_ns = tuple(min(round(each * slowness), NEVER_NS // 4) for each in bid.free_ns)
+        return replace(bid, free_ns=free_ns, speed=max(SPEED_MIN, bid.speed / slowness))
 
     def delay_between(self, table: CandidateTable, now: Instant) -> DelayBetween:
         """Return a function that estimates the delay between pipeline stages on two candidates.
@@ -452,6 +483,38 @@ class LoadTable:
         self._set_delays(self._delays_for(kind, sink, now))
         return list(self._able(now, [node for node in self._nearest if node in nodes]))
 
+    def with_room_for(
+        self, request: PlacementRequest, candidates: list[Candidate], now: Instant
+    ) -> list[Candidate]:
+        """Return the candidates with the room and the wait that they have for a request.
+
+        A node starts a shard before those of a lower priority, and hands them back to make room.
+        """
+        busy = self.queues.keys() | self._bookings.keys() | {self._me}
+        return [
+            self._with_room_for(request, each, now) if each.node in busy else each
+            for each in candidates
+        ]
+
+    def _with_room_for(self, request: PlacementRequest, node: Candidate, now: Instant) -> Candidate:
+        if not node.wait_ns and node.room >= QUEUE_MAX:
+            return node
+        own = self._bookings.get(node.node, {})
+        priorities = [booking.priority for booking in own.values()]
+        beacon = None if node.is_away else self._current(node.node, now)[0]
+        displaces = V5 in advertised_by(self._router, node.node)
+        is_owed = request.is_owed or len(own) < OWED_ROOM
+        priority = request.spec.priority
+        return ranked(node, beacon, priorities, priority, displaces=displaces, is_owed=is_owed)
+
+    def has_room(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a node has room for enough shards to be worth a round of offers."""
+        beacon, since = self._current(node, now)
+        if beacon is None:
+            return False
+        busy = beacon.running + beacon.queued + len(self._sent_since(since, node, now))
+        return beacon.slots + QUEUE_MAX - busy >= REFILL_MIN
+
     def accepts(self, node: NodeId, kind: str, sink: NodeId, now: Instant) -> bool:
         """Return whether `node` may be given work of `kind` whose results go to `sink`."""
         return self.candidate(node, kind, sink, now) is not None
@@ -553,6 +616,9 @@ class LoadTable:
             busy += len(sent)
             if busy >= beacon.slots:
                 wait_ns += sum(sent) // beacon.slots
+        slowness = self.speeds.slowness(node, now)
+        if slowness > 1 and not is_away:
+            wait_ns = min(round(wait_ns * slowness), NEVER_NS // 4)
         power = beacon.power
         light = ALWAYS_SUNLIT
         if power is not None:
@@ -563,7 +629,7 @@ class LoadTable:
             node=node,
             slots=beacon.slots,
             wait_ns=wait_ns,
-            speed=max(beacon.speed, 1e-3),
+            speed=max(beacon.speed / slowness, SPEED_MIN),
             to_ns=to_ns,
             back_ns=back_ns,
             room=beacon.slots + QUEUE_MAX - busy,
@@ -709,4 +775,5 @@ def _with_bid(beacon: Beacon, bid: Bid) -> Beacon:
         speed=bid.speed,
         kinds=beacon.kinds,
         power=beacon.power,
+        priorities=None if idle else beacon.priorities,
     )

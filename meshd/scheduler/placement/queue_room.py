@@ -1,0 +1,52 @@
+"""The room in a node's queue, as a shard of a given priority and user finds it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from meshd.scheduler.placement.candidates import Candidate
+from protocols.jobspec import DEFAULT_PRIORITY
+from protocols.record import Beacon
+
+QUEUE_MAX = 64
+"""Maximum number of shards that a node queues in addition to those running in its slots."""
+
+REFILL_MIN = QUEUE_MAX // 4
+"""Number of free places in a queue that was full at which waiting jobs are called at once."""
+
+OWED_ROOM = 8
+"""Number of shards that a full node is offered for a user who has had less than others."""
+
+
+def ranked(
+    node: Candidate,
+    beacon: Beacon | None,
+    booked: Sequence[int],
+    priority: int,
+    *,
+    displaces: bool,
+    is_owed: bool,
+) -> Candidate:
+    """Return a candidate with the room and the wait that a shard of `priority` has there.
+
+    Args:
+        beacon: The node's load, or None if the node is out of contact.
+        booked: The priority of each shard that this coordinator has on the node.
+        displaces: Whether the node hands back queued shards to make room, unlike release 0.4.0.
+        is_owed: Whether the shard's user has had much less of the node than others.
+    """
+    lower = max(0, sum(each < priority for each in booked) - node.slots)
+    equal = booked.count(priority)
+    if beacon is not None and displaces:
+        counts = beacon.priorities or (0,) * DEFAULT_PRIORITY + (beacon.queued,)
+        lower = max(lower, sum(counts[:priority]))
+        equal = max(equal, sum(counts[priority : priority + 1]))
+    room = node.room + lower if displaces else node.room
+    if displaces and is_owed and room <= 0 and not node.is_away:
+        room = min(OWED_ROOM, equal)
+    wait_ns = node.wait_ns
+    if lower and not node.is_away and node.power is None:
+        queued = max(lower, QUEUE_MAX - node.room)
+        wait_ns = wait_ns * (queued - lower + node.slots) // (queued + node.slots)
+    is_same = (room, wait_ns) == (node.room, node.wait_ns)
+    return node if is_same else node._replace(room=room, wait_ns=wait_ns)
