@@ -8,7 +8,8 @@ import re
 
 from source_files import SOURCES, name_of, tree_of
 
-from meshd.scheduler.jobs.job import ActiveJob, ShardWatch
+from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.shard_watch import ShardWatch
 
 FIELDS = "|".join(
     each.name for kind in (ActiveJob, ShardWatch) for each in dataclasses.fields(kind)

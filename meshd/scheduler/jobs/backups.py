@@ -105,10 +105,9 @@ class Backups:
             if (each.free or each.slots) >= work.limits.slots
         ]
         refused = self._constraints.reasons(request, idle, now)
-        fastest = sorted(
-            (each for each in idle if each.node not in refused), key=lambda c: -c.speed
-        )
-        moves = (self._broker.move(request, holder, c.node, now) for c in fastest[:IDLE_NODES_MAX])
+        idle.sort(key=lambda each: -each.speed)
+        nodes = [each.node for each in idle if each.node not in refused][:IDLE_NODES_MAX]
+        moves = (self._broker.move(request, holder, node, now) for node in nodes)
         return next((move for move in moves if move is not None), None)
 
     def _start(self, job: ActiveJob, placement: ShardPlacement, now: Instant) -> list[Effect]:

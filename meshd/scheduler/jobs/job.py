@@ -11,20 +11,17 @@ import heapq
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from meshd.scheduler.jobs import verification
 from meshd.scheduler.jobs.gangs import gangs_of
 from meshd.scheduler.jobs.job_log import JobLog
-from meshd.scheduler.jobs.lease_deadline import LEASE_NS
 from meshd.scheduler.jobs.lifecycle import TRANSITIONS, JobEvent, JobState
 from meshd.scheduler.jobs.ready_rows import ReadyRows
+from meshd.scheduler.jobs.shard_watch import ShardWatch
 from meshd.scheduler.jobs.split import SplitState
 from meshd.scheduler.jobs.states import IDLE, JobRow, JobStatus, JobView, Phase, ShardRow
-from meshd.scheduler.placement.forecast import Booking
-from protocols.job import DISPLACED
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId, PacketId
 
@@ -36,9 +33,6 @@ Beyond this number the oldest are forgotten.
 
 _UNFINISHED = (Phase.OFFERED, Phase.HELD)
 """The phases in which a shard is assigned to a node that has not finished it yet."""
-
-_FULL_CODES = (": queue-full", f": {DISPLACED}")
-"""The endings of the reasons that say that a node had no room for a shard."""
 
 
 @dataclass(slots=True)
@@ -530,7 +524,7 @@ class ActiveJob:
         return numbers
 
     def add_copy(self, shard: int) -> int:
-        """Append a row that runs a shard once more, as a vote or a backup, and return its number."""
+        """Append a row that runs a shard again, as a vote or a backup, and return its number."""
         number = len(self.shards)
         self.row = replace(self.row, copies=(*self.row.copies, shard))
         self.copies[shard].append(number)
@@ -597,157 +591,6 @@ class ActiveJob:
                 return until
             heapq.heappop(ends)
         return None
-
-
-class FormerLease(NamedTuple):
-    """A lease that has expired without a `Release`, so that its run may have gone on."""
-
-    epoch: int
-    inputs: bytes | None
-    """Digest of the inputs of that run, or None if they are unknown or fixed."""
-
-
-@dataclass(slots=True)
-class ShardWatch:
-    """The coordinator's timers and placement history for one shard row.
-
-    This state is not persisted. After a restart the shard is adopted or placed again.
-    """
-
-    until: Instant = 0
-    """Time at which the offer or lease expires, or is reviewed if its expiry is far off."""
-    expires_at: Instant = 0
-    """Time at which the offer or lease expires. It is renewed until the result is delivered."""
-    lease_ns: Duration = LEASE_NS
-    """Lease duration: how long the node that holds the shard may go without renewing."""
-    presence_at: Instant = 0
-    """Issue time of the holder's presence when the lease was granted or last renewed."""
-    overdue_count: int = 0
-    """Number of times since then that a pass was taken to have held up the renewal."""
-    former: dict[NodeId, FormerLease] = field(default_factory=dict)
-    """The holders that lost the shard behind a gap, and may still return with their work."""
-    declined: dict[NodeId, Instant] = field(default_factory=dict)
-    """Nodes that declined or failed the shard, each with the earliest time to retry it."""
-    reasons: dict[NodeId, str] = field(default_factory=dict)
-    """Human-readable reason why each node declined, returned or failed the shard."""
-    input_failures: int = 0
-    """Number of attempts that failed because another shard's output could not be fetched."""
-    awaits_claim: bool = False
-    """Whether a node may still hold the shard from before a takeover or restart, and claim it."""
-    awaiting_input: bool = False
-    """Whether the shard is part of a pipeline and its holder is waiting for `InputsReady`."""
-    inputs: bytes | None = None
-    """Digest of the inputs of the shard's latest run, or None if they are unknown or fixed."""
-    begins_at: Instant = 0
-    """Time at which a pipeline shard is expected to receive its inputs and start."""
-    work_ns: Duration = 0
-    """Expected run time of the shard."""
-    booking: Booking | None = None
-    """The times that placement predicted for the latest offer, or None for a batch."""
-    batched_at: Instant = 0
-    """Time of the shard's latest offer if that was part of a batch, otherwise 0."""
-    deliveries: int = 0
-    """Number of times that the shard's result has been announced to the sink."""
-    announced_at: Instant = 0
-    """Time at which the result was last announced to the sink; 0 if an announcement is needed."""
-    announced_by: Instant = 0
-    """Arrival time of the last result announcement, as predicted when it was sent."""
-
-    def on_offered(
-        self, work_ns: Duration, lease_ns: Duration, booking: Booking | None, *, awaits_input: bool
-    ) -> None:
-        """Record the terms of a new offer."""
-        self.work_ns = work_ns
-        self.lease_ns = lease_ns
-        self.booking = booking
-        self.awaiting_input = awaits_input
-        self.awaits_claim = False
-
-    def on_adopted(self, lease_ns: Duration, *, awaits_input: bool) -> None:
-        """Record that a run of an earlier leader goes on, with inputs that are unknown here."""
-        self.lease_ns = lease_ns
-        self.awaiting_input = awaits_input
-        self.inputs = None
-
-    def on_renewed(self, presence_at: Instant) -> None:
-        self.presence_at = presence_at
-        self.overdue_count = 0
-
-    def on_overdue(self) -> None:
-        self.overdue_count += 1
-
-    def on_lost_behind_gap(self, holder: NodeId, epoch: int) -> None:
-        """Remember a holder that is not told to stop. It may not know of its latest epoch."""
-        known = self.former.get(holder)
-        if known is None or known.inputs != self.inputs:
-            self.former[holder] = FormerLease(epoch, self.inputs)
-
-    def on_released(self, holder: NodeId) -> None:
-        self.former.pop(holder, None)
-
-    def on_claimed(self) -> None:
-        self.awaits_claim = False
-
-    def on_auctioned(self, begins_at: Instant) -> None:
-        self.batched_at = 0
-        self.begins_at = max(self.begins_at, begins_at)
-
-    def on_batched(self, now: Instant) -> None:
-        self.batched_at = now
-
-    def expect_inputs(self, at: Instant) -> None:
-        self.begins_at = at
-
-    def on_fed(self) -> None:
-        """Record that a pipeline shard's holder has been told to start."""
-        self.awaiting_input = False
-
-    def on_inputs(self, digest: bytes | None) -> None:
-        self.inputs = digest
-
-    def on_input_failure(self, failures_max: int) -> bool:
-        """Count a failed fetch of inputs, and return True for every `failures_max`-th."""
-        self.input_failures = (self.input_failures + 1) % failures_max
-        return self.input_failures == 0
-
-    def on_announcement_lost(self) -> None:
-        """Let the holder's next renewal repeat an announcement, without counting the lost one."""
-        self.announced_at = 0
-        self.deliveries = max(0, self.deliveries - 1)
-
-    def avoid(self, nodes: Iterable[NodeId], now: Instant) -> None:
-        """Try other nodes for the shard before these."""
-        self.declined |= dict.fromkeys(nodes, now)
-
-    def exclude(self, node: NodeId, until: Instant, outcome: str, code: str) -> None:
-        """Avoid placing the shard on `node` before `until`, and record the reason for display."""
-        self.declined[node] = until
-        self.reasons[node] = f"{outcome}: {code}"
-
-    @property
-    def full_nodes(self) -> list[NodeId]:
-        """The nodes that are avoided because their queues were full."""
-        reasons = self.reasons
-        return [node for node in self.declined if reasons.get(node, "").endswith(_FULL_CODES)]
-
-    def readmit(self, now: Instant) -> None:
-        """Make the nodes whose exclusion has expired eligible for the shard again."""
-        self.declined = {node: until for node, until in self.declined.items() if until > now}
-
-    def is_announced(self, trip_ns: Duration, patience_ns: Duration, now: Instant) -> bool:
-        """Return whether a result announcement was sent to the sink and has not timed out yet.
-
-        An announcement sent during a planned gap in connectivity arrives when the gap ends. If the
-        gap ends early, the timeout shrinks too: the sink's reply may have been dropped, because the
-        sink did not see a route that would arrive in time either.
-
-        Args:
-            trip_ns: The one-way delay to the sink, as predicted now.
-            patience_ns: Time that the sink is given to reply, on top of the round trip.
-        """
-        if now + trip_ns + SECOND > self.announced_by:
-            trip_ns = self.announced_by - self.announced_at
-        return self.announced_at > 0 and now < self.announced_at + 2 * trip_ns + patience_ns
 
 
 def _consumers(spec: JobSpec) -> list[tuple[int, ...]]:

@@ -79,10 +79,12 @@ from meshd.scheduler.zones.directory import ZoneDirectory
 from protocols.certificate import Revocations
 from protocols.children import CHILD_PORT, ChildReport
 from protocols.errors import ProtocolError
+from protocols.features import V5
 from protocols.job import (
     STILL_FETCHING,
     Adopt,
     Bid,
+    CheckpointStored,
     Decline,
     Finished,
     InputsReady,
@@ -183,6 +185,7 @@ class Scheduler:
             self.gaps,
             RouteRates(self._me, router),
             self.loads.forecast_end,
+            lambda node: V5 in advertised_by(router, node),
         )
 
     def _message_handlers(self) -> dict[type, Callable[[NodeId, Any, Instant], list[Effect]]]:
@@ -196,6 +199,7 @@ class Scheduler:
             NotLeader: self.runner.on_new_leader,
             Adopt: self.runner.on_new_leader,
             Release: self.runner.on_release,
+            CheckpointStored: self.runner.on_checkpoint_stored,
             ResultReady: self.host.on_ready if self.host else self.sink.on_ready,
             Renew: self.coordinator.on_renewal,
         }

@@ -113,9 +113,7 @@ class JobWaits:
 
     def _shortage(self, job: ActiveJob, rows: list[int], now: Instant) -> Shortage | None:
         """Return why no job with the needs of these rows could be placed, or None if some could."""
-        if (
-            job.state is not JobState.RUNNING
-        ):  # Its sink is missing, and its own timer watches that.
+        if job.state is not JobState.RUNNING:  # Its own timer watches the missing sink.
             return None
         spec = job.row.spec
         work = spec.work(job.spec_of(rows[0]))
