@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import ClassVar, Literal
 
 import msgspec
@@ -93,6 +94,7 @@ from sim.engine.links import LinkLayer
 from sim.engine.medium import CABLE_RATES_BPS, Medium
 from sim.engine.modelled_shards import HostWorkers
 from sim.engine.random_streams import random_bits, random_stream
+from sim.engine.repeated_bytes import Content
 from sim.engine.simulator import Simulator
 from sim.engine.sky_plans import NodePlanners
 from sim.faults.injector import FaultInjector
@@ -112,7 +114,7 @@ from sim.outcomes.recorder import (
     predicted_arrival,
 )
 from sim.scenario.actions import Submit
-from sim.scenario.workload import each_job_file, modelled_job
+from sim.scenario.workload import stored_job
 
 PACKET_LIFETIME_NS = 60 * SECOND
 """Default time for which a packet sent with `World.send` may travel before it expires."""
@@ -609,7 +611,7 @@ class World(Simulator):
         """Send an echo request and return its packet id. It counts as arrived with the reply."""
         return self.send(source, destination, payload, "ping")
 
-    def store(self, name: str, data: bytes) -> Cid:
+    def store(self, name: str, data: Content) -> Cid:
         """Store a blob on the named node, and return its CID."""
         host = self.hosts[name]
         cid = host.blobs.put(data)
@@ -623,6 +625,7 @@ class World(Simulator):
         blobs: Iterable[bytes] = (),
         id: str = "",
         strict_ns: Duration = 0,
+        user: str = "",
     ) -> JobId:
         """Store `blobs` on the named node, submit a job there, and return the job's id.
 
@@ -632,6 +635,7 @@ class World(Simulator):
             id: The id that the client chooses. The result is then the job's identity, such as
                 `nightly@3f9a01c2`.
             strict_ns: Time after which the job is withdrawn unless it is durable; 0 for never.
+            user: The user whose fair share the job counts against; "" for the node's owner.
         """
         host = self.hosts[name]
         for data in blobs:
@@ -645,7 +649,10 @@ class World(Simulator):
         if key != job:
             self._shared_ids.add(job)
         data = msgspec.msgpack.encode(spec)
-        self.inject(host, JobSubmitted(job, data, UNSET, JobId(id) or UNSET, strict_ns or UNSET))
+        event = JobSubmitted(
+            job, data, UNSET, JobId(id) or UNSET, strict_ns or UNSET, user or UNSET
+        )
+        self.inject(host, event)
         return key
 
     def _identity(self, name: str, job: JobId) -> JobId:
@@ -691,7 +698,7 @@ class World(Simulator):
                 log.expected[len(log.steps)] = booking.arrives_at
         recorder.record_report(log, effect, self.now)
 
-    def serve(self, name: str, service: str, turn: JobSpec, program: bytes, *rhythm: int) -> None:
+    def serve(self, name: str, service: str, turn: JobSpec, program: Content, *rhythm: int) -> None:
         """Store a service's program on the named node, and make that node manage the service.
 
         Args:
@@ -700,7 +707,7 @@ class World(Simulator):
             rhythm: The interval between turns in nanoseconds, then optionally the number of turns.
         """
         host = self.hosts[name]
-        self.inject(host, BlobStored(host.blobs.put(program), len(program)))
+        self.store(name, program)
         self.inject(host, ServiceWanted(service, msgspec.msgpack.encode(turn), *rhythm))
 
     def job(self, job: JobId) -> JobView | None:
@@ -780,11 +787,9 @@ def submit_job(world: World, asked: Submit, guardians: int = 0) -> JobId:
     Args:
         guardians: Number of nodes that replicate the job's state; 0 for what `asked` says.
     """
-    files = each_job_file(world.seed, asked, len(world.recorder.jobs))
-    *inputs, model = (world.store(asked.source, data) for data in files)
-    spec = modelled_job(
-        asked, world.host(asked.sink).id, inputs, model, lambda name: world.host(name).id
-    )
+    store = partial(world.store, asked.source)
+    number = len(world.recorder.jobs)
+    spec = stored_job(world.seed, asked, number, store, lambda name: world.host(name).id)
     spec = msgspec.structs.replace(spec, guardians=guardians or asked.guardians)
     strict_ns = parse_duration(asked.strict) if asked.strict else 0
-    return world.submit(asked.source, spec, id=asked.id, strict_ns=strict_ns)
+    return world.submit(asked.source, spec, (), asked.id, strict_ns, asked.user or "")

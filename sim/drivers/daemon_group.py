@@ -56,14 +56,16 @@ from sim.drivers.commands import (
     SubmitJob,
 )
 from sim.drivers.environment import ExperimentEnvironment, RealEnvironment
+from sim.engine.repeated_bytes import Content
 from sim.engine.simulator import LETTER_READ_DELAY_NS
 from sim.outcomes.power import PowerLog
 from sim.outcomes.recorder import letter_payload, packets_held_by, predicted_arrival
 from sim.outcomes.samples import NodeSnapshot, planned_pairs, snapshot_nodes
 from sim.scenario.craft import craft_of
+from sim.scenario.hardware import computers_of
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
-from sim.scenario.workload import each_job_file, modelled_job, stored_request
+from sim.scenario.workload import stored_job, stored_request
 
 NotificationCallback: TypeAlias = Callable[[Notification, Instant], None]
 
@@ -140,7 +142,7 @@ class LocalDaemonGroup:
         s.
         """
         setting = self._setting
-        node = self._scenario.node
+        computer = computers_of(self._scenario, setting)[name]
         satellite = setting.kinds[setting.names.index(name)] == "satellite"
         site = name if setting.is_site(name) else ""
         craft = craft_of(self._scenario, setting.folder) if satellite else None
@@ -150,7 +152,7 @@ class LocalDaemonGroup:
             name=name,
             satellite=site if satellite else "",
             city="" if satellite else site,
-            slots=node.slots if satellite else node.ground_slots,
+            slots=computer.slots,
             craft="none" if craft is None else craft.name,
         )
         if isinstance(self._environment, RealEnvironment):
@@ -261,12 +263,12 @@ class LocalDaemonGroup:
         daemon = self._daemon(command.action.source)
         if daemon is None:
             return None
-        files = each_job_file(self._environment.run_seed, action, command.number)
-        cids = [_store(daemon, data) for data in files]
-        spec = modelled_job(
-            action, self._ids[action.sink], cids[:-1], cids[-1], self._ids.__getitem__
+        seed = self._environment.run_seed
+        store = partial(_store, daemon)
+        spec = stored_job(seed, action, command.number, store, self._ids.__getitem__)
+        daemon.driver.post(
+            JobSubmitted(command.job, msgspec.msgpack.encode(spec), user=action.user)
         )
-        daemon.driver.post(JobSubmitted(command.job, msgspec.msgpack.encode(spec)))
         return self.now
 
     def _store_and_request(self, command: StoreAndRequest) -> bool:
@@ -310,7 +312,7 @@ def _held_by(daemon: Daemon) -> tuple[PacketId, ...]:
     return (*packets_held_by(daemon.node), *(offer.packet for offer in offers))
 
 
-def _store(daemon: Daemon, data: bytes) -> Cid:
-    cid = daemon.blobs.put(data)
+def _store(daemon: Daemon, data: Content) -> Cid:
+    cid = daemon.blobs.put(data[:])
     daemon.driver.post(BlobStored(cid, len(data)))
     return cid

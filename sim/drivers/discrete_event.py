@@ -18,7 +18,6 @@ from meshd.core import StandingJobWanted
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.node.node import work_at
 from meshd.orbits.sky import parse_duration
-from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from protocols.errors import InputError
 from protocols.outage import PlannedOutage
 from protocols.types import Instant, JobId
@@ -76,6 +75,7 @@ from sim.scenario.actions import (
 from sim.scenario.craft import craft_of
 from sim.scenario.dishes import dishes_of
 from sim.scenario.errors import ScenarioError
+from sim.scenario.hardware import computers_of, default_computer
 from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.modes import TRAFFIC, can_fail
 from sim.scenario.node_selection import as_names, select_nodes
@@ -460,9 +460,10 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
     if setting.is_lazy and _has_applications(scenario, setting):
         raise ScenarioError(f"streams and served models need {ALL_WHOLE}", "node.whole")
     if setting.is_lazy:
-        flying = WorkPolicy(node.slots, craft=craft_of(scenario, setting.folder))
+        flying = default_computer(node, "satellite").work_policy(craft_of(scenario, setting.folder))
+        grounded = default_computer(node, "ground").work_policy()
         span = scenario.start, scenario.end + PLAN_MARGIN_NS
-        lazy = LazyWorld(seed, span, options, (flying, WorkPolicy(node.ground_slots)), node.speed)
+        lazy = LazyWorld(seed, span, options, (flying, grounded), node.speed)
         lazy.kill_sites(sorted(map(lazy.lattice.index_of, asleep)))
         return lazy
     world = _world_type(scenario, setting, mode)(seed, setting.plan, scenario.start, options)
@@ -481,14 +482,14 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
 
 def _add_hosts(world: World, scenario: Scenario, setting: Topology) -> None:
     """Add a host for each node of a topology that the world does not have yet."""
-    node = scenario.node
-    flying = WorkPolicy(node.slots, craft=craft_of(scenario, setting.folder))
+    craft = craft_of(scenario, setting.folder)
+    computers = computers_of(scenario, setting)
     for name, kind in zip(setting.names, setting.kinds, strict=True):
-        work = flying if kind == "satellite" else WorkPolicy(node.ground_slots)
+        work = computers[name].work_policy(craft if kind == "satellite" else None)
         if setting.lattice is not None:
             work = work_at(setting.lattice, name, work)
         if name not in world.hosts:
-            world.add(name, name if setting.is_site(name) else "", work, node.speed)
+            world.add(name, name if setting.is_site(name) else "", work, computers[name].speed)
 
 
 def _world_type(scenario: Scenario, setting: Topology, mode: Mode) -> type[World]:

@@ -42,6 +42,7 @@ from sim.engine.medium import CABLE_RATES_BPS, Impairment, Medium
 from sim.engine.modelled_shards import ModelledWorkers
 from sim.engine.random_streams import random_bits, random_stream
 from sim.scenario.dishes import dishes_of
+from sim.scenario.hardware import computers_of
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
 
@@ -227,10 +228,12 @@ class SimulatedEnvironment(ExperimentEnvironment):
 
     def workers(self, daemon: Daemon, post: Callable[[Event], None]) -> WorkerPort:
         if not self.options.real_workers:
-            return ModelledWorkers(self.call_after, daemon.blobs, post, speed=self.options.speed)
+            return ModelledWorkers(
+                self.call_after, daemon.blobs, post, speed=self.options.speed_of(daemon)
+            )
 
         make = partial(super().workers, daemon)
-        return TimedWorkers(make, self.call_after, post, self.options.speed)
+        return TimedWorkers(make, self.call_after, post, self.options.speed_of(daemon))
 
 
 class RealEnvironment(ExperimentEnvironment):
@@ -308,7 +311,9 @@ class RealEnvironment(ExperimentEnvironment):
         return (light_ns + access_ns) / SECOND / self.clock.speed
 
     def workers(self, daemon: Daemon, post: Callable[[Event], None]) -> WorkerPort:
-        return ModelledWorkers(self.call_after, daemon.blobs, post, speed=self.options.speed)
+        return ModelledWorkers(
+            self.call_after, daemon.blobs, post, speed=self.options.speed_of(daemon)
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -329,6 +334,11 @@ class EnvironmentOptions:
     """The contacts that links follow, if they are not those of the plan that daemons are given."""
     clock_errors_ns: Mapping[str, Duration] = field(default_factory=dict)
     """The time by which each node's clock is ahead of the true time, by node name."""
+    speeds: Mapping[str, float] = field(default_factory=dict)
+    """The computing speed of each host that does not have `speed`, by node name."""
+
+    def speed_of(self, daemon: Daemon) -> float:
+        return self.speeds.get(daemon.config.name, self.speed)
 
     @classmethod
     def from_scenario(cls, scenario: Scenario, setting: Topology) -> EnvironmentOptions:
@@ -339,6 +349,7 @@ class EnvironmentOptions:
             dishes=dishes,
             truth=setting.truth,
             clock_errors_ns=setting.clock_errors_ns,
+            speeds={name: each.speed for name, each in computers_of(scenario, setting).items()},
         )
 
 

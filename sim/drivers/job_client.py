@@ -7,18 +7,19 @@ or whose node is down, has no effect.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from meshd.base.names import did_you_mean
 from meshd.core import JobCancelled, JobRetried
 from meshd.scheduler.jobs.attempts import RETRYABLE, next_attempt_id
 from meshd.scheduler.jobs.states import JobStatus, JobView
-from protocols.types import JobId
+from protocols.types import JobId, NodeId
 from sim.engine.host import Host
 from sim.outcomes.recorder import JobLog
 from sim.scenario.actions import Cancel, Retry, Submit
 from sim.scenario.errors import ScenarioError
-from sim.scenario.workload import each_job_file
+from sim.scenario.workload import stored_job
 from sim.world import World, submit_job
 
 
@@ -66,8 +67,7 @@ class JobClient:
         attempt = next_attempt_id(view) if view and view.row.status in RETRYABLE else None
         if view is None or attempt is None:
             return ""
-        for data in each_job_file(world.seed, submit, number):
-            world.store(host.name, data)
+        stored_job(world.seed, submit, number, partial(world.store, host.name), NodeId)
         key = world.recorder.job_key(attempt, host.id)
         attempt_log = JobLog(attempt, host.id, world.now, log.shards, log.name, sink=log.sink)
         world.recorder.jobs.setdefault(key, attempt_log)

@@ -19,8 +19,9 @@ from sim.invariants.packets import packets_so_far
 from sim.invariants.time_bounds import TimeBounds
 from sim.outcomes.contacts import contacts_until
 from sim.outcomes.metrics import is_built_in
-from sim.outcomes.outcome import Outcome, TimelineEvent
+from sim.outcomes.outcome import Outcome, TimelineEvent, WorkflowOutcome
 from sim.outcomes.recorder import job_outcome
+from sim.outcomes.workflows import workflow_outcome
 from sim.scenario.actions import (
     Action,
     Kill,
@@ -80,6 +81,7 @@ class ScenarioRunner:
         self.mesh = mesh
         self.timeline: list[TimelineEvent] = []
         self.measured: dict[str, float] = {}
+        self._workflows: dict[str, WorkflowOutcome] = {}
         self.claims = 0
         self.failed_claims: list[str] = []
         self.warnings: list[str] = []
@@ -173,6 +175,8 @@ class ScenarioRunner:
         name = await self.mesh.act(action) if getattr(action, "nodes", True) else ""
         if isinstance(action, PublishSky):
             self._follow_sky()
+        if isinstance(action, Submit) and action.workflow:
+            self._add_workflow(name, action)
         if isinstance(action, Send | Ping):
             sent = self.mesh.recorder.sent[PacketId(name)]
             self.bounds.watch(sent, parse_duration(action.lifetime))
@@ -183,6 +187,14 @@ class ScenarioRunner:
             what = str(type(action).__struct_config__.tag)
             self.timeline.append(TimelineEvent(self.mesh.now, what, as_names(nodes)))
         return name
+
+    def _add_workflow(self, job: str, action: Submit) -> None:
+        """Compute the baselines of a workflow, and warn if even HEFT would miss its deadline."""
+        workflow = workflow_outcome(job, action, self.scenario, self.setting, self.mesh.now)
+        self._workflows.setdefault(job, workflow)
+        if workflow.heft_s and workflow.heft_s > action.deadline_s:
+            late = f"{workflow.heft_s:,.0f} s for {workflow.file}"
+            self.warn(f"even HEFT needs {late}: raise deadline_s, which is {action.deadline_s:g}")
 
     def _follow_sky(self) -> None:
         """Take over the nodes, the contacts and the warnings that a script's version has added."""
@@ -270,6 +282,7 @@ class ScenarioRunner:
             results=tuple(self.mesh.recorder.results),
             broken=(*outcome.broken, *self.failed_claims),
             claims=self.claims,
+            workflows=tuple(self._workflows.values()),
             contacts=contacts_until(self.setting, outcome.finish),
             warnings=(*outcome.warnings, *self.warnings),
         )

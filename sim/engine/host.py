@@ -20,7 +20,7 @@ from protocols.forward import Authenticator
 from protocols.record import Body, Presence, Record, Signer, Statement, sign
 from protocols.types import Cid, Duration, Instant, LinkId, NodeId
 from sim.engine.medium import Link
-from sim.engine.repeated_bytes import RepeatedBytes, cid_of_compacted, compacted, part_of
+from sim.engine.repeated_bytes import RepeatedBytes, cid_of_compacted, compacted, has_cid, part_of
 
 MILLION = 1_000_000
 """The denominator of clock drift, which is given in parts per million."""
@@ -171,7 +171,7 @@ class MemoryBlobStore:
         blob = self._blobs.get(cid)
         return None if blob is None else blob[:]
 
-    def put(self, data: bytes) -> Cid:
+    def put(self, data: bytes | RepeatedBytes) -> Cid:
         blob = compacted(data)
         cid = cid_of_compacted(blob)
         self._blobs[cid] = blob
@@ -226,7 +226,7 @@ class MemoryBlobStore:
             return "partial"
         del self._partials[cid]
         whole = part.joined()
-        if cid_of_compacted(whole) != cid:
+        if not has_cid(whole, cid):
             return "hash-mismatch"
         self._blobs[cid] = whole
         return "stored"

@@ -24,7 +24,13 @@ from protocols.jobspec import JobSpec
 from protocols.types import Cid, Duration, JobId
 from sim.engine.host import Host, MemoryBlobStore
 from sim.engine.random_streams import random_fraction
-from sim.engine.repeated_bytes import PATTERN_BYTES, RepeatedBytes
+from sim.engine.repeated_bytes import (
+    HASHED_BYTES_MAX,
+    PATTERN_BYTES,
+    RepeatedBytes,
+    cid_of_compacted,
+    modelled_bytes,
+)
 from sim.engine.simulator import Simulator
 
 CHECKPOINT_BYTES_MAX = 1_024
@@ -35,6 +41,12 @@ VARYING = ("varying",)
 
 FILTER = "filter"
 """The first word of the command of a modelled standing job; see `filter_command`."""
+
+TASK = "task"
+"""The first word of the command of a workflow's task; see `task_command`."""
+
+TASK_HASHED_BYTES_MAX = 1 << 18
+"""Maximum size of a workflow's file whose CID is the hash of its content."""
 
 URGENT_MARK = b"!"
 """The first byte of a published file in which a modelled filter finds something urgent."""
@@ -124,11 +136,11 @@ class ModelledWorkers:
         """Return the output of a shard that has finished after running for `took_ns`."""
         return modelled_output(shard)
 
-    def store(self, data: bytes) -> Cid:
+    def store(self, data: bytes | RepeatedBytes) -> Cid:
         """Store an output or checkpoint and return its CID. Raise `MeshError` if the
         store is full.
         """
-        return self._blobs.put(data)
+        return self._blobs.put(data[:])
 
     # --- checkpoints and completion -------------------------------------------------------------
 
@@ -173,25 +185,22 @@ class ModelledWorkers:
             return ShardFinished(
                 shard.run, code, "the shard exceeded its time limit", wall_ns=took_ns
             )
-        output, is_urgent = self._filtered(shard, self.output_of(shard, took_ns))
+        is_urgent = self._is_urgent(shard)
+        output = _sized(self.output_of(shard, took_ns), shard.command, is_urgent)
         try:
             cid = self.store(output)
         except MeshError as error:
             return ShardFinished(shard.run, error.code, error.message, wall_ns=took_ns)
-        data = output if len(output) <= PUSHED_BYTES_MAX else None
+        data = output[:] if len(output) <= PUSHED_BYTES_MAX else None
         urgent = is_urgent or msgspec.UNSET
         return ShardFinished(
             shard.run, "ok", "", cid, len(output), took_ns, data=data, urgent=urgent
         )
 
-    def _filtered(self, shard: RunShard, output: bytes) -> tuple[bytes, bool]:
-        """Return an output in the size that a filter's command sets, and whether it is urgent."""
-        if shard.command[:1] != (FILTER,):
-            return output, False
-        routine_bytes, urgent_bytes = map(int, shard.command[1:])
-        is_urgent = urgent_bytes > 0 and self._blobs.read(shard.inputs[0], 0, 1) == URGENT_MARK
-        size = urgent_bytes if is_urgent else routine_bytes
-        return RepeatedBytes(output[:PATTERN_BYTES], size)[:], is_urgent
+    def _is_urgent(self, shard: RunShard) -> bool:
+        """Return whether a shard is a filter with urgent results, and has an urgent input."""
+        has_urgent = shard.command[:1] == (FILTER,) and int(shard.command[2]) > 0
+        return has_urgent and self._blobs.read(shard.inputs[0], 0, 1) == URGENT_MARK
 
 
 class HostWorkers(ModelledWorkers):
@@ -224,7 +233,7 @@ class HostWorkers(ModelledWorkers):
     def speed_of(self, shard: RunShard) -> float:
         return self.host.speed * self.host.speed_factor * shard.speed
 
-    def store(self, data: bytes) -> Cid:
+    def store(self, data: bytes | RepeatedBytes) -> Cid:
         if self.host.blobs.full:
             raise InputError("store-full", "the blob store is full")
         return self.host.blobs.put(data)
@@ -301,16 +310,27 @@ def filter_command(routine_bytes: int, urgent_bytes: int) -> tuple[str, ...]:
     return FILTER, str(routine_bytes), str(urgent_bytes)
 
 
+def task_command(output_bytes: int, index: int) -> tuple[str, ...]:
+    """Return the command of a shard of a workflow. The index makes its output unlike all others."""
+    return TASK, str(output_bytes), str(index)
+
+
+def _sized(output: bytes, command: tuple[str, ...], urgent: bool = False) -> bytes | RepeatedBytes:
+    """Return a modelled output in the size that the command of a filter or a task sets."""
+    if command[:1] not in ((FILTER,), (TASK,)):
+        return output
+    hashed_max = TASK_HASHED_BYTES_MAX if command[0] == TASK else HASHED_BYTES_MAX
+    return modelled_bytes(output[:PATTERN_BYTES], int(command[2 if urgent else 1]), hashed_max)
+
+
 def expected_outputs(spec: JobSpec) -> list[Cid]:
     """Return the CID of the correct modelled output of each shard of a job, in shard order."""
     outputs: list[Cid] = []
     for shard in spec.shards:
         work = spec.work(shard)
         own = () if shard.input is None else (shard.input,)
-        inputs = own + tuple(outputs[taken] for taken in shard.takes)
+        inputs = (*own, *(shard.more_inputs or ()), *(outputs[taken] for taken in shard.takes))
         given = ShardInputs(work.kind, work.model, inputs, shard.command)
         output = modelled_output(given)
-        if shard.command[:1] == (FILTER,):
-            output = RepeatedBytes(output[:PATTERN_BYTES], int(shard.command[1]))[:]
-        outputs.append(cid_of(output))
+        outputs.append(cid_of_compacted(_sized(output, shard.command)))
     return outputs

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import lru_cache
+from typing import TypeAlias
 
 from protocols.cid import Hasher, cid_of
 from protocols.types import Cid
 
 PATTERN_BYTES = 8
 """Length of the pattern that a simulated file repeats."""
+
+HASHED_BYTES_MAX = 1 << 26
+"""Maximum size of a modelled file whose CID is the hash of its content, as in release 0.4.0."""
 
 _COMPACTED_BYTES_MIN = 1_024
 """Size below which data is kept as it is."""
@@ -40,6 +44,29 @@ class RepeatedBytes:
         return pattern * repeats + pattern[:rest]
 
 
+@dataclass(frozen=True, slots=True)
+class UnhashedBytes(RepeatedBytes):
+    """Repeated data whose CID is the hash of its pattern and size, which takes constant time.
+
+    Only a simulated store accepts such a CID. It still detects any change of the content.
+    """
+
+
+Content: TypeAlias = bytes | RepeatedBytes
+"""The content of a blob, which may be in the compact form."""
+
+
+def modelled_bytes(pattern: bytes, size: int, hashed_max: int = HASHED_BYTES_MAX) -> RepeatedBytes:
+    """Return the content of a modelled file, which is not hashed if it exceeds `hashed_max`."""
+    return (RepeatedBytes if size <= hashed_max else UnhashedBytes)(pattern, size)
+
+
+def has_cid(data: bytes | RepeatedBytes, cid: Cid) -> bool:
+    """Return whether received data is the blob with this CID, which may be of either kind."""
+    unhashed = UnhashedBytes(data.pattern, data.size) if isinstance(data, RepeatedBytes) else None
+    return bool(unhashed and cid_of_compacted(unhashed) == cid) or cid_of_compacted(data) == cid
+
+
 def part_of(data: bytes | RepeatedBytes, offset: int, length: int) -> bytes | RepeatedBytes:
     """Return a range of the data, which is compact if the data is and the range is large."""
     length = min(length, len(data) - offset)
@@ -50,6 +77,8 @@ def part_of(data: bytes | RepeatedBytes, offset: int, length: int) -> bytes | Re
 
 def cid_of_compacted(data: bytes | RepeatedBytes) -> Cid:
     """Return the CID of data that may be in the compact form."""
+    if isinstance(data, UnhashedBytes):
+        return cid_of(b"%b repeated to %d bytes" % (data.pattern, data.size))
     return _cid_of_repeated(data) if isinstance(data, RepeatedBytes) else cid_of(data)
 
 

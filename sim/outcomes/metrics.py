@@ -30,6 +30,7 @@ from sim.outcomes.outcome import (
     Sample,
 )
 from sim.outcomes.parity import TOLERANCE_NS
+from sim.outcomes.workflows import ground_bytes, needed_bytes, worst_time_ratio
 from sim.scenario.errors import ScenarioError
 from sim.scenario.schema import Expectation, Scenario
 from sim.scenario.script_source import ScriptUse
@@ -255,6 +256,26 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         lambda f: f.outcome.counters.get("shards_rerun", nan),
     ),
     **_percentiles("job_s"),
+    "workflow_heft_s": (
+        "time that HEFT with full knowledge takes for a replayed workflow, the longest",
+        lambda f: max((each.heft_s or nan for each in f.outcome.workflows), default=nan),
+    ),
+    "workflow_bound_s": (
+        "larger of a workflow's critical path and its work divided by the slots, the longest",
+        lambda f: max((each.bound_s or nan for each in f.outcome.workflows), default=nan),
+    ),
+    "workflow_time_ratio": (
+        "time of a replayed workflow divided by that of HEFT, the highest",
+        lambda f: worst_time_ratio(f.outcome),
+    ),
+    "workflow_ground_mb": (
+        "megabytes that crossed the links of the nodes at which workflows were submitted",
+        lambda f: ground_bytes(f.outcome) / 1e6,
+    ),
+    "workflow_ground_ratio": (
+        "that traffic divided by the size of the workflows' inputs and final outputs",
+        lambda f: ground_bytes(f.outcome) / needed_bytes(f.outcome),
+    ),
     "service_turns": (
         "turns completed by the services of `serve` actions, at nodes that are running",
         lambda f: f.outcome.counters.get("service_turns", nan),

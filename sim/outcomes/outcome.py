@@ -204,6 +204,20 @@ class JobOutcome(msgspec.Struct, frozen=True):
         return sum(shard.phase == "delivered" for shard in self.shards[: self.size])
 
 
+class WorkflowOutcome(msgspec.Struct, frozen=True):
+    """The figures with which the replay of a workflow is compared."""
+
+    job: str
+    file: str
+    tasks: int
+    heft_s: float | None
+    """The time that HEFT takes with full knowledge; None if some task fits no node."""
+    bound_s: float | None
+    """The larger of the critical path and the work divided by the slots; None without slots."""
+    input_bytes: int
+    final_bytes: int
+
+
 class ProgramOutcome(msgspec.Struct, frozen=True):
     """The record of one unmodified program that the emulator ran."""
 
@@ -320,3 +334,5 @@ class Outcome(msgspec.Struct, frozen=True):
     """
     contacts: tuple[PairContacts, ...] = ()
     """The predicted and the actual contacts, if the scenario has `[truth]`."""
+    workflows: tuple[WorkflowOutcome, ...] = ()
+    """The baselines of the jobs that replay workflows."""

@@ -12,6 +12,7 @@ from sim.outcomes.flows import BEHIND_COUNTER, behind_warning, lateness_text
 from sim.outcomes.load import Congestion
 from sim.outcomes.metrics import RANKS, RunMetrics
 from sim.outcomes.outcome import FLOW_BYTES_COUNTER, LATENESS_COUNTER, WHOLE_PEAK_COUNTER, Outcome
+from sim.outcomes.workflows import workflow_rows
 from sim.scenario.schema import WHOLE_MODES, Expectation, Scenario
 
 LATENESS_MAX_MS = 1_000.0
@@ -155,6 +156,7 @@ def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
         ("beyond prediction", _spread(result, "excess_us", "us")),
         *_congestion_rows(result, outcome),
         *_job_rows(result, outcome),
+        *workflow_rows(outcome),
     ]
     if outcome.results or any(what == "standing" for _, what, _ in result.timeline):
         urgent = sum(each.urgent for each in outcome.results)

@@ -11,8 +11,14 @@ from typing import Annotated, Literal, TypeAlias, get_args
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from protocols.bounds import LETTER_BYTES_MAX
-from protocols.jobspec import VERIFY, JobPriority
+from protocols.bounds import (
+    BLOB_BYTES_MAX,
+    DEADLINE_S_MAX,
+    FILE_BYTES_MAX,
+    LETTER_BYTES_MAX,
+    WORK_S_MAX,
+)
+from protocols.jobspec import FILE_PATH, VERIFY, JobPriority
 
 NodeSelector: TypeAlias = str | tuple[str, ...]
 """One or several node names or wildcard patterns, such as `iridium-4-*`."""
@@ -20,7 +26,9 @@ NodeSelector: TypeAlias = str | tuple[str, ...]
 Fraction: TypeAlias = Annotated[float, Meta(ge=0, le=1)]
 PayloadSize: TypeAlias = Annotated[int, Meta(ge=0, le=196_608)]
 LetterSize: TypeAlias = Annotated[int, Meta(ge=0, le=LETTER_BYTES_MAX)]
-FileSize: TypeAlias = Annotated[int, Meta(ge=1, le=1 << 26)]
+FileSize: TypeAlias = Annotated[int, Meta(ge=1, le=FILE_BYTES_MAX)]
+BlobSize: TypeAlias = Annotated[int, Meta(ge=1, le=BLOB_BYTES_MAX)]
+MemorySize: TypeAlias = Annotated[int, Meta(ge=16, le=1_048_576)]
 Positive: TypeAlias = Annotated[float, Meta(gt=0)]
 Arrivals: TypeAlias = Literal["periodic", "poisson"]
 """The arrival process of a flow: equal gaps, or independent exponential gaps of the same mean."""
@@ -104,16 +112,17 @@ class Submit(_Action, frozen=True, kw_only=True, tag="submit"):
 
     The job has `stages` stages of `shards` shards each. A shard of a later stage takes as input the
     output of the shard at the same position in the previous stage. With `gather`, one additional
-    shard takes all outputs of the last stage.
+    shard takes all outputs of the last stage. With `workflow`, the job replays a recorded workflow.
     """
 
-    shards: Annotated[int, Meta(ge=1, le=10_000)]
+    shards: Annotated[int, Meta(ge=1, le=10_000)] = 0
+    """Number of shards in each stage. Only a job with `workflow` or `published` leaves it out."""
     source: str = msgspec.field(name="from")
     sink: str = msgspec.field(name="to")
     name: str = "job"
-    estimate_s: Annotated[float, Meta(gt=0, le=86_400)] = 10.0
+    estimate_s: Annotated[float, Meta(gt=0, le=WORK_S_MAX)] = 10.0
     """Run time of one shard on a node of speed 1, in seconds."""
-    deadline_s: Annotated[float, Meta(gt=0, le=604_800)] = 600.0
+    deadline_s: Annotated[float, Meta(gt=0, le=DEADLINE_S_MAX)] = 600.0
     model_bytes: FileSize = 100_000
     input_bytes: FileSize = 10_000
     stages: Annotated[int, Meta(ge=1, le=64)] = 1
@@ -132,7 +141,7 @@ class Submit(_Action, frozen=True, kw_only=True, tag="submit"):
     """Whether each run of a first-stage shard has a different output, as if it were random."""
     priority: JobPriority | UnsetType = UNSET
     """Priority from 0 to 9, by default 5. A node starts the shards with a higher one first."""
-    output_bytes: Annotated[int, Meta(ge=8, le=1 << 26)] | UnsetType = UNSET
+    output_bytes: Annotated[int, Meta(ge=8, le=BLOB_BYTES_MAX)] | UnsetType = UNSET
     """Size of the output of each shard, in every stage. By default it is 64 bytes."""
     on: NodeSelector | UnsetType = UNSET
     """The only nodes that may run the job's shards."""
@@ -140,6 +149,22 @@ class Submit(_Action, frozen=True, kw_only=True, tag="submit"):
     """Number of such jobs, which arrive at `rate_hz` from the time of the action."""
     rate_hz: Positive | UnsetType = UNSET
     arrivals: Arrivals | UnsetType = UNSET
+    workflow: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
+    """A file in WfFormat 1.5 next to the scenario, whose tasks become the job's shards."""
+    published: Annotated[str, Meta(min_length=1, max_length=200)] | UnsetType = UNSET
+    """A pattern of published files. The first stage has one shard for each file that matches."""
+    user: Annotated[str, Meta(min_length=1, max_length=64)] | UnsetType = UNSET
+    """The user whose fair share the job counts against. By default it is the node's owner."""
+    cores: Annotated[int, Meta(ge=1, le=1_024)] | UnsetType = UNSET
+    """Number of slots that each shard occupies, or the most that a task of a workflow does."""
+    memory_mb: MemorySize | UnsetType = UNSET
+    """The memory that each shard reserves, in mebibytes. By default it reserves none."""
+    speculate: bool | UnsetType = UNSET
+    """Whether a straggler gets a backup copy, which it does by default."""
+    publish: Annotated[str, Meta(max_length=128, pattern=FILE_PATH)] | UnsetType = UNSET
+    """The prefix under which the job's outputs are published on the nodes that made them."""
+    publish_copies: Literal[1, 2] | UnsetType = UNSET
+    """Number of nodes that hold each published output. The default is 1."""
 
     @property
     def shards_in_all(self) -> int:
@@ -174,7 +199,7 @@ class Serve(_Action, frozen=True, kw_only=True, tag="serve"):
     turns: Annotated[int, Meta(ge=1, le=10_000)] = 10
     every: str = "5s"
     estimate_s: Positive = 1.0
-    program_bytes: FileSize = 1_000
+    program_bytes: BlobSize = 1_000
 
 
 class Publish(_Action, frozen=True, kw_only=True, tag="publish"):
@@ -182,7 +207,7 @@ class Publish(_Action, frozen=True, kw_only=True, tag="publish"):
 
     source: str = msgspec.field(name="from")
     name: str
-    size_bytes: Annotated[int, Meta(ge=8, le=1 << 26)] = 100_000
+    size_bytes: Annotated[int, Meta(ge=8, le=BLOB_BYTES_MAX)] = 100_000
     urgent: bool = False
     """Whether the file has the content that a standing job with `urgent_bytes` looks for."""
 
@@ -200,10 +225,10 @@ class Standing(RegionalAction, frozen=True, kw_only=True, tag="standing"):
     name: Annotated[str, Meta(min_length=1, pattern=JOB_ID)] = "standing"
     estimate_s: Positive = 1.0
     """Run time for one file on a node of speed 1, in seconds."""
-    model_bytes: FileSize = 100_000
-    output_bytes: FileSize = 64
+    model_bytes: BlobSize = 100_000
+    output_bytes: BlobSize = 64
     """Size of a routine result."""
-    urgent_bytes: Annotated[int, Meta(ge=0, le=1 << 26)] = 0
+    urgent_bytes: Annotated[int, Meta(ge=0, le=BLOB_BYTES_MAX)] = 0
     """Size of the urgent result of a file that is `urgent`. With 0, all results are routine."""
 
 
@@ -212,7 +237,7 @@ class OpenStream(_Action, frozen=True, kw_only=True, tag="stream"):
 
     source: str = msgspec.field(name="from")
     destination: str = msgspec.field(name="to")
-    size_bytes: FileSize = 100_000
+    size_bytes: Annotated[int, Meta(ge=1, le=1 << 26)] = 100_000
     writes: Annotated[int, Meta(ge=1, le=1_000_000)] = 1
     """Number of equal pieces in which the bytes are written, at `rate_hz`."""
     rate_hz: Positive = 10.0
@@ -236,7 +261,7 @@ class ServeModel(_Action, frozen=True, kw_only=True, tag="serve-model"):
     """Time that one frame, or one step of a stage, takes on a node of speed 1."""
     stages: Annotated[int, Meta(ge=0, le=16)] = 0
     """Number of pipeline stages of a language model, or 0 for a model that takes frames."""
-    model_bytes: FileSize = 100_000
+    model_bytes: BlobSize = 100_000
 
 
 class StopModel(_Action, frozen=True, kw_only=True, tag="stop-model"):

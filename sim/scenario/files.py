@@ -47,6 +47,7 @@ from sim.scenario.schema import (
     Cable,
     ContactWindow,
     EmulatorRules,
+    Hardware,
     LetterFlow,
     LinkRules,
     Liveness,
@@ -76,6 +77,7 @@ TABLES: dict[str, type[msgspec.Struct]] = {
 """The scenario keys that hold one TOML table, with its type, in the order `to_toml` writes."""
 
 LISTS: dict[str, Any] = {
+    "hardware": Hardware,
     "packets": PacketFlow,
     "letters": LetterFlow,
     "jobs": Submit,
@@ -368,6 +370,17 @@ def _check_action(action: Action, prefix: str) -> None:
             raise ScenarioError(f"give `{key}`, or a region in `over`", prefix + key)
 
 
+_NO_SHARDS = "missing required field `shards`: give it, or a `workflow` or `published` files"
+"""The error message for a job that does not say what its shards are."""
+
+_DETERMINED_KEYS = {
+    "workflow": "shards published stages gather estimate_s model_bytes input_bytes output_bytes"
+    " varying memory_mb",
+    "published": "shards input_bytes",
+}
+"""The keys of a job that would have no effect beside each of these two, separated by spaces."""
+
+
 def _check_job(job: Submit, prefix: str) -> None:
     """Check the combinations of a job's keys. `prefix` begins each key path."""
     is_flow = job.count is not msgspec.UNSET
@@ -378,10 +391,18 @@ def _check_job(job: Submit, prefix: str) -> None:
         ("id", job.id and is_flow, "jobs with one id are one job: remove `id` or `count`"),
         ("on", job.on in ("", ()), "name at least one node, or leave `on` out"),
         ("varying", job.varying and job.output_bytes, "give varying or output_bytes, not both"),
+        ("shards", not (job.shards or job.workflow or job.published), _NO_SHARDS),
+        ("publish_copies", job.publish_copies and not job.publish, "copies need `publish`"),
+        ("to", job.workflow and job.sink != job.source, "a workflow's results return to `from`"),
     )
     for key, is_wrong, message in mistakes:
         if is_wrong:
             raise ScenarioError(message, prefix + key)
+    plain = Submit(source=job.source, sink=job.sink)
+    for origin, keys in _DETERMINED_KEYS.items():
+        for key in keys.split() if getattr(job, origin) else ():
+            if getattr(job, key) != getattr(plain, key):
+                raise ScenarioError(f"`{origin}` determines this: remove `{key}`", prefix + key)
 
 
 def _durations(scenario: Scenario) -> Iterator[tuple[str, str]]:

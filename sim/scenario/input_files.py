@@ -1,4 +1,4 @@
-"""The files of orbits and bookings that a scenario names, in its folder or in `inline_files`."""
+"""The files of orbits, bookings and workflows that a scenario names, in its folder or inline."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from meshd.orbits.contacts.booking_check import BookingList
 from meshd.orbits.sky.elements import RejectedEntry
 from meshd.queries.interchange.bookings import read_bookings
 from protocols.errors import InputError
-from sim.scenario.actions import NodeSelector, PublishSky
+from sim.scenario.actions import Action, NodeSelector, PublishSky, Submit
 from sim.scenario.node_selection import as_names
 from sim.scenario.schema import Scenario
 
@@ -73,9 +73,15 @@ def unused_inline_files(scenario: Scenario) -> list[str]:
 
 
 def version_files(scenario: Scenario) -> tuple[str, ...]:
-    """Return the paths of the `named_files` that are not inline, of which a run keeps copies."""
+    """Return the paths of the `named_files` that are not inline, and those of the workflows.
+
+    A run keeps copies of these files.
+    """
     inline = dict(scenario.inline_files or ())
-    return tuple(name for name in named_files(scenario) if name not in inline)
+    actions = (*scenario.jobs, *scenario.timeline)
+    workflows = (each.workflow for each in actions if isinstance(each, Submit) and each.workflow)
+    names = (name for name in named_files(scenario) if name not in inline)
+    return tuple(dict.fromkeys((*names, *workflows)))
 
 
 def with_version_files(scenario: Scenario, path_of: Callable[[str], str]) -> Scenario:
@@ -87,11 +93,15 @@ def with_version_files(scenario: Scenario, path_of: Callable[[str], str]) -> Sce
     def moved(value: NodeSelector) -> tuple[str, ...]:
         return tuple(paths.get(name, name) for name in listed(value))
 
-    timeline = tuple(
-        replace(action, **{key: moved(getattr(action, key)) for key in FILE_FIELDS})
-        if isinstance(action, PublishSky)
-        else action
-        for action in scenario.timeline
-    )
+    def moved_job(job: Submit) -> Submit:
+        return replace(job, workflow=paths[job.workflow]) if job.workflow else job
+
+    def moved_action(action: Action) -> Action:
+        if isinstance(action, PublishSky):
+            return replace(action, **{key: moved(getattr(action, key)) for key in FILE_FIELDS})
+        return moved_job(action) if isinstance(action, Submit) else action
+
+    timeline = tuple(map(moved_action, scenario.timeline))
+    jobs = tuple(map(moved_job, scenario.jobs))
     bookings = scenario.bookings and moved(scenario.bookings)
-    return replace(scenario, timeline=timeline, bookings=bookings)
+    return replace(scenario, timeline=timeline, jobs=jobs, bookings=bookings)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from random import Random
 from typing import get_args
 
@@ -11,7 +12,7 @@ import msgspec
 from msgspec import UNSET
 
 from meshd.orbits.sky import Sky, parse_duration
-from protocols.types import SECOND, Instant
+from protocols.types import SECOND, Cid, Instant, NodeId
 from sim.engine.random_streams import random_stream
 from sim.scenario.actions import (
     FIXED_NODES_MAX,
@@ -35,10 +36,13 @@ from sim.scenario.actions import (
 )
 from sim.scenario.draws import DRAWN_PLANE, drawn_pairs, drawn_plane
 from sim.scenario.errors import ScenarioError, at_key
+from sim.scenario.hardware import computers_of
+from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.node_selection import as_names, select_nodes
 from sim.scenario.regions import radius_of, satellites_over
 from sim.scenario.schema import LetterFlow, NodePair, PacketFlow, Scenario
 from sim.scenario.topology import Topology
+from sim.scenario.workload import stored_job
 
 HOLDER = "holder"
 """A special value of `nodes` in a `kill`: the node with the most unfinished shards at that time."""
@@ -122,6 +126,7 @@ def steps_of(
     action = _resolve_drawn(entry.action, topology, seed, where)
     if isinstance(action, Submit):
         rng = rng or random_stream(seed, "arrivals", where)
+        action = _with_workflow(action, scenario, topology, where) if action.workflow else action
         return _jobs(action, at, scenario, rng, where, warn)
     what = f"`{action.__struct_config__.tag}`" + (f" of {where}" if where else "")
     key = "nodes" if hasattr(action, "nodes") else "on"
@@ -264,6 +269,21 @@ def _pair(
 ) -> NodePair:
     """Return the ends of an item. Taking turns would make the gaps of each pair too regular."""
     return rng.choice(pairs) if flow.arrivals == "poisson" else pairs[number % len(pairs)]
+
+
+def _with_workflow(job: Submit, scenario: Scenario, topology: Topology, where: str) -> Submit:
+    """Check a job's workflow, and return the job with its full path and its limit on cores."""
+    if topology.is_lazy:
+        raise ScenarioError(f"a workflow needs {ALL_WHOLE}", f"{where}.workflow")
+    computers = computers_of(scenario, topology)
+    slots = max(computers[name].slots for name in (as_names(job.on) if job.on else computers))
+    path = (topology.folder / Path(job.workflow or "").expanduser()).absolute()
+    job = msgspec.structs.replace(
+        job, workflow=str(path), cores=min(job.cores or slots, slots) or 1
+    )
+    with at_key(f"{where}.workflow"):
+        stored_job(0, job, 0, lambda data: Cid(""), NodeId)
+    return job
 
 
 def _jobs(

@@ -17,6 +17,7 @@ from sim.scenario.actions import (
     Action,
     Arrivals,
     LetterSize,
+    MemorySize,
     NodeSelector,
     PayloadSize,
     Positive,
@@ -160,6 +161,17 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     placement: str | UnsetType = UNSET
     """A user's placement rule like `mine.py:place`, or `meshd` for the built-in one."""
+    memory_mb: MemorySize | UnsetType = UNSET
+    """The memory that shards may reserve on each node, in mebibytes. Default: unlimited."""
+
+
+class Hardware(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """One of the `[[hardware]]` tables, which give some nodes other values than `[node]` does."""
+
+    nodes: NodeSelector
+    slots: Slots | UnsetType = UNSET
+    memory_mb: MemorySize | UnsetType = UNSET
+    speed: Positive | UnsetType = UNSET
 
 
 class Subset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -401,6 +413,8 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Files of the passes that are booked from the start. A station with any uses no others."""
     inline_files: tuple[tuple[str, str], ...] | UnsetType = UNSET
     """Name and text of files for `catalog`, `bookings` and `publish-sky`, in place of real ones."""
+    hardware: tuple[Hardware, ...] | UnsetType = UNSET
+    """The slots, memory and speed of the nodes that differ from the others."""
 
     @property
     def true_catalog(self) -> str:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
 
 import msgspec
 from msgspec import UNSET
@@ -11,19 +12,64 @@ from msgspec import UNSET
 from meshd.core import FilePublished, StandingJobWanted
 from meshd.network.files.names import name_fault
 from meshd.scheduler.jobs.states import JobView, Phase
-from protocols.bounds import WORK_NS_MAX
-from protocols.cid import cid_of
-from protocols.jobspec import DEFAULT_PRIORITY, JobSpec, Limits, PlacementSpec, ShardSpec, StageSpec
-from protocols.types import SECOND, Cid, Instant, NodeId
-from sim.engine.modelled_shards import ROUTINE_MARK, URGENT_MARK, VARYING, filter_command
+from protocols.jobspec import DEFAULT_PRIORITY, JobSpec, PlacementSpec, ShardSpec, StageSpec
+from protocols.types import Cid, Instant, NodeId
+from sim.engine.modelled_shards import (
+    ROUTINE_MARK,
+    TASK_HASHED_BYTES_MAX,
+    URGENT_MARK,
+    VARYING,
+    filter_command,
+)
 from sim.engine.random_streams import random_stream
-from sim.engine.repeated_bytes import PATTERN_BYTES, RepeatedBytes
+from sim.engine.repeated_bytes import PATTERN_BYTES, RepeatedBytes, cid_of_compacted, modelled_bytes
 from sim.scenario.actions import Publish, Serve, Standing, Submit
 from sim.scenario.errors import ScenarioError
+from sim.scenario.modelled_files import ModelledFiles, StoreBlob, pattern_of
 from sim.scenario.node_selection import as_names
+from sim.scenario.wfformat import Workflow, read_workflow
+from sim.scenario.workflow_job import declared, modelled_limits, workflow_job
 
 UNFINISHED = (Phase.OFFERED, Phase.HELD)
 """The phases in which a shard is assigned to a node but has no result yet."""
+
+
+def stored_job(
+    seed: int,
+    submit: Submit,
+    number: int,
+    store: StoreBlob,
+    id_of: Callable[[str], NodeId],
+    published: Sequence[ShardSpec] = (),
+) -> JobSpec:
+    """Pass the files of the run's `number`-th job to `store`, and return the job's spec.
+
+    The contents are pseudo-random, determined by the seed, and differ from file to file. The files
+    of a job with a chosen id depend on its id and name, so that it can be submitted again.
+
+    Args:
+        id_of: Returns the id of the node that has a name.
+        published: A shard for each file that matches the pattern of a job with `published`.
+
+    Raises:
+        InputError: "unreadable-file" if the job's workflow cannot be replayed.
+    """
+    key = _file_key(submit, number)
+    if submit.workflow:
+        files = ModelledFiles(seed, store, TASK_HASHED_BYTES_MAX)
+        spec = workflow_job(workflow_of(submit), files, key, submit.checkpoint_s)
+    else:
+        files = ModelledFiles(seed, store)
+        inputs = (files.add(submit.input_bytes, key, shard) for shard in range(submit.shards))
+        first = published or [ShardSpec(cid) for cid in inputs]
+        spec = _staged_job(submit, first, files.add(submit.model_bytes, key, "model"))
+    spec = msgspec.structs.replace(spec, parts=files.parts or UNSET)
+    return _with_settings(spec, submit, id_of(submit.sink), id_of)
+
+
+def workflow_of(submit: Submit) -> Workflow:
+    """Read the workflow of a job, and return its tasks in the sizes that the job declares."""
+    return declared(read_workflow(Path(submit.workflow or "")), submit.cores or 1)
 
 
 def job_files(seed: int, submit: Submit, number: int) -> tuple[list[bytes], bytes]:
@@ -33,20 +79,19 @@ def job_files(seed: int, submit: Submit, number: int) -> tuple[list[bytes], byte
 
 
 def each_job_file(seed: int, submit: Submit, number: int) -> Iterator[bytes]:
-    """Yield the input file of each shard and then the model file, for the run's `number`-th job.
-
-    The contents are pseudo-random, determined by the seed, and differ from file to file. The files
-    of a job with a chosen id depend on its id and name, so that it can be submitted again.
-    """
-    key = f"{submit.id}/{submit.name}" if submit.id else number
+    """Yield the input file of each shard and then the model file, for the run's `number`-th job."""
+    key = _file_key(submit, number)
     for shard in range(submit.shards):
-        yield _file(seed, submit.input_bytes, key, shard)
-    yield _file(seed, submit.model_bytes, key, "model")
+        yield _file(seed, submit.input_bytes, key, shard)[:]
+    yield _file(seed, submit.model_bytes, key, "model")[:]
 
 
-def _file(seed: int, size: int, *key: int | str) -> bytes:
-    """Generate a file of `size` bytes by repeating a few random bytes derived from seed and key."""
-    return RepeatedBytes(random_stream(seed, "file", *key).randbytes(PATTERN_BYTES), size)[:]
+def _file_key(submit: Submit, number: int) -> int | str:
+    return f"{submit.id}/{submit.name}" if submit.id else number
+
+
+def _file(seed: int, size: int, *key: int | str) -> RepeatedBytes:
+    return modelled_bytes(pattern_of(seed, *key), size)
 
 
 def modelled_job(
@@ -68,10 +113,17 @@ def modelled_job(
         raise ScenarioError("this call makes one job: leave out `count`, or use `mesh.submit`")
     if submit.on and id_of is None:
         raise ScenarioError("a job with `on` needs the ids of its nodes: pass `id_of`")
-    nodes = tuple(map(id_of, as_names(submit.on))) if submit.on and id_of else ()
+    if submit.workflow or submit.published:
+        raise ScenarioError("a job with `workflow` or `published` needs `mesh.submit`")
+    spec = _staged_job(submit, [ShardSpec(cid) for cid in inputs], model)
+    return _with_settings(spec, submit, sink, id_of or NodeId)
+
+
+def _staged_job(submit: Submit, first: Sequence[ShardSpec], model: Cid) -> JobSpec:
+    """Return a job of equal stages, of which the first has the inputs of the given shards."""
     output_bytes = submit.output_bytes or 0
-    limits = _limits(submit.estimate_s, submit.checkpoint_s)
-    rows = submit.stages - 1 + submit.gather
+    sizes = submit.cores or 1, submit.memory_mb or 0
+    limits = modelled_limits(submit.estimate_s, submit.checkpoint_s, *sizes)
     stage = StageSpec(
         "next",
         "onnx",
@@ -83,22 +135,35 @@ def modelled_job(
     return JobSpec(
         name=submit.name,
         kind="onnx",
-        shards=_shards(submit, inputs),
-        stages=(stage,) * rows,
-        sink=sink,
+        shards=_shards(submit, first),
+        stages=(stage,) * (submit.stages - 1 + submit.gather),
         model=model,
-        deadline_s=submit.deadline_s,
         estimate_s=submit.estimate_s,
         limits=limits,
-        verify=submit.verify,
-        guardians=submit.guardians,
         output_bytes=output_bytes,
-        priority=DEFAULT_PRIORITY if submit.priority is UNSET else submit.priority,
-        placement=PlacementSpec(nodes=nodes),
     )
 
 
-def modelled_service_turn(seed: int, serve: Serve) -> tuple[JobSpec, bytes]:
+def _with_settings(
+    spec: JobSpec, submit: Submit, sink: NodeId, id_of: Callable[[str], NodeId]
+) -> JobSpec:
+    """Return a spec with those of an action's keys that apply to a job of any shape."""
+    return msgspec.structs.replace(
+        spec,
+        name=submit.name,
+        sink=sink,
+        deadline_s=submit.deadline_s,
+        verify=submit.verify,
+        guardians=submit.guardians,
+        priority=DEFAULT_PRIORITY if submit.priority is UNSET else submit.priority,
+        placement=PlacementSpec(nodes=tuple(map(id_of, as_names(submit.on or ())))),
+        speculate=submit.speculate,
+        publish=submit.publish,
+        publish_copies=submit.publish_copies,
+    )
+
+
+def modelled_service_turn(seed: int, serve: Serve) -> tuple[JobSpec, RepeatedBytes]:
     """Return the job spec for one turn of a simulated service, and the service's program file.
 
     A turn runs for exactly its estimated time.
@@ -108,7 +173,7 @@ def modelled_service_turn(seed: int, serve: Serve) -> tuple[JobSpec, bytes]:
         serve.name,
         "onnx",
         (ShardSpec(),),
-        model=cid_of(program),
+        model=cid_of_compacted(program),
         estimate_s=serve.estimate_s,
     )
     return turn, program
@@ -117,7 +182,7 @@ def modelled_service_turn(seed: int, serve: Serve) -> tuple[JobSpec, bytes]:
 def stored_request(
     seed: int,
     action: Publish | Standing,
-    store: Callable[[bytes], Cid],
+    store: StoreBlob,
     id_of: Callable[[str], NodeId],
     now: Instant,
 ) -> FilePublished | StandingJobWanted:
@@ -131,7 +196,7 @@ def stored_request(
             raise ScenarioError(f"cannot publish {action.name!r}: {fault}")
         rest = random_stream(seed, action.source, action.name, now).randbytes(PATTERN_BYTES - 1)
         mark = URGENT_MARK if action.urgent else ROUTINE_MARK
-        data = RepeatedBytes(mark + rest, action.size_bytes)[:]
+        data = modelled_bytes(mark + rest, action.size_bytes)
         return FilePublished(action.name, store(data), len(data))
     model = _file(seed, action.model_bytes, "standing", action.name)
     spec = JobSpec(
@@ -140,22 +205,16 @@ def stored_request(
         (ShardSpec(command=filter_command(action.output_bytes, action.urgent_bytes)),),
         model=store(model),
         estimate_s=action.estimate_s,
-        limits=_limits(action.estimate_s),
+        limits=modelled_limits(action.estimate_s),
     )
     nodes = tuple(map(id_of, as_names(action.on)))
     encoded = msgspec.msgpack.encode(spec)
     return StandingJobWanted(action.name, encoded, action.pattern, nodes)
 
 
-def _limits(estimate_s: float, checkpoint_s: float = 0.0) -> Limits:
-    """Return limits that leave a run ten times its estimate, as far as a job may ask for that."""
-    wall_s = min(max(60.0, 10 * estimate_s), WORK_NS_MAX / SECOND)
-    return Limits(wall_s=wall_s, checkpoint_s=checkpoint_s)
-
-
-def _shards(submit: Submit, inputs: list[Cid]) -> tuple[ShardSpec, ...]:
-    width = submit.shards
-    shards = [ShardSpec(cid, VARYING if submit.varying else ()) for cid in inputs]
+def _shards(submit: Submit, first: Sequence[ShardSpec]) -> tuple[ShardSpec, ...]:
+    width = len(first)
+    shards = [msgspec.structs.replace(s, command=VARYING) if submit.varying else s for s in first]
     for index in range(width, width * submit.stages):
         # A distinct command makes this shard's output differ from its predecessor's.
         shards.append(

@@ -41,6 +41,7 @@ from tests.bench import (
     waits,
     whole,
     wire,
+    workflows,
 )
 from tests.bench.benchmark_page import MarkdownConsole, write_section
 from tests.bench.measure import hardware, show_rows
@@ -57,6 +58,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "topology": topology.show,
     "routes": _show_routes,
     "placement": lambda console: show_rows(console, placement.rows()),
+    "workflows": workflows.show,
     "wire": lambda console: show_rows(console, wire.rows()),
     "kernel": kernel.show,
     "whole": lambda console: whole.show(console, whole.THOUSAND),

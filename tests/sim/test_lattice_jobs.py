@@ -13,9 +13,8 @@ from meshd.scheduler.jobs.shard_runner import RunState
 from protocols.cid import cid_of
 from protocols.jobspec import PlacementSpec, RegionSpec
 from protocols.types import SECOND, JobId
-from sim import world as worlds
 from sim.scenario.actions import Submit
-from sim.scenario.workload import job_files
+from sim.scenario.workload import job_files, modelled_job
 from sim.world import World
 from tests.sim.test_zones import (
     ONE_RING,
@@ -52,7 +51,7 @@ def submit_placed(world: World, name: str, placement: PlacementSpec, **asked: fl
     action = Submit(source=name, sink=name, input_bytes=64, **asked)
     inputs, model = job_files(world.seed, action, 0)
     cids = [cid_of(data) for data in inputs]
-    spec = worlds.modelled_job(action, world.host(name).id, cids, cid_of(model))
+    spec = modelled_job(action, world.host(name).id, cids, cid_of(model))
     return world.submit(name, replace(spec, placement=placement), [*inputs, model])
 
 
