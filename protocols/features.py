@@ -249,7 +249,7 @@ def _is_long(spec: JobSpec) -> bool:
     """Return whether a job has a time that release 0.4.0 cannot decode."""
     times = [max(work.limits.wall_s, work.estimate_s) for work in spec.works]
     times += [spec.work(each).estimate_s * each.weight for each in spec.shards if each.weight > 1]
-    return max(times) > V4_WORK_S_MAX or spec.deadline_s > V4_DEADLINE_S_MAX
+    return round(max(times), 9) > V4_WORK_S_MAX or spec.deadline_s > V4_DEADLINE_S_MAX
 
 
 def _added_keys(spec: JobSpec) -> set[str]:

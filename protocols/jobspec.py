@@ -507,6 +507,8 @@ class RunOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     entrypoint: Command | None = None
     shm_mb: ShmSize | None = None
     network: Network = "host"
+    publish: Annotated[str, Meta(max_length=255)] = ""
+    """The name under which the shard's outputs are published, or "" if they go to the sink."""
 
     @property
     def own_image(self) -> PlatformImage | None:

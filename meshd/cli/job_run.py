@@ -13,6 +13,8 @@ from typing import Annotated, Any
 
 import typer
 
+from meshd.base.names import some_names
+from meshd.base.sizes import parse_mebibytes
 from meshd.cli.completion import complete_node
 from meshd.cli.job import (
     JobId,
@@ -26,7 +28,7 @@ from meshd.cli.job import (
 )
 from meshd.cli.job_result import mention_out_files
 from meshd.cli.job_stdin import STDIN_NAME, note_unread_stdin, spooled_stdin
-from meshd.cli.output import Home, Json, format_count, parse_mebibytes, parse_seconds
+from meshd.cli.output import Home, Json, format_count, parse_seconds
 from meshd.client.connection import Client, job_path
 from meshd.client.published import held_file_finder
 from meshd.host.adapters.terminal import print_bytes, print_status, print_warning, working
@@ -35,8 +37,9 @@ from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.parser import JobDocument
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.split_input import count_text_lines
-from protocols.bounds import SLOTS_MAX, WORK_S_MAX
+from protocols.bounds import DEADLINE_S_MAX, SLOTS_MAX, WORK_S_MAX
 from protocols.errors import InputError, MeshError
+from protocols.features import V4_DEADLINE_S_MAX, V4_WORK_S_MAX, V5
 from protocols.jobspec import RETRIES, SHM_MB, Limits
 
 Texts = list[str] | None
@@ -383,6 +386,25 @@ def run_job(
     _await(client, job, live=live, json=json)
 
 
+def with_possible_time_limit(client: Client, keys: dict[str, Any]) -> dict[str, Any]:
+    """Return the keys from `job_keys` with a time limit that all nodes accept, and warn of that.
+
+    The options give one time for the job and for its shards. A long one is often meant for a wait
+    between passes, so it does not keep the job from nodes of earlier releases.
+    """
+    seconds = keys["deadline_s"]
+    if not V4_WORK_S_MAX < seconds <= DEADLINE_S_MAX:
+        return keys
+    rows = client.get("/v1/nodes") if seconds <= V4_DEADLINE_S_MAX else []
+    old = [r["name"] for r in rows if V5 not in r.get("features", ()) and r["state"] != "left"]
+    if old:
+        print_warning(f"a shard may run for only 24 hours until you upgrade {some_names(old)}")
+        return keys | {"limits": keys["limits"] | {"wall_s": V4_WORK_S_MAX}}
+    if seconds > WORK_S_MAX:
+        print_warning(f"a shard may run for only {WORK_S_MAX // 86_400} days")
+    return keys
+
+
 def _check_stray_options(command: list[str]) -> None:
     """Keep `meshd job run grep -i word` from running `grep word` in silence.
 
@@ -449,6 +471,7 @@ def _submit(
     client: Client, keys: dict[str, Any], submission: Submission, complete: Completion
 ) -> tuple[str, bool]:
     """Submit a job built from job file keys, and return its id and whether its output is live."""
+    keys = with_possible_time_limit(client, keys)
     title = Path((keys["command"] or [keys["image"]])[0]).name[:128]
     parsed = check_job(JobDocument(keys, {}), Path(), "the job", title)
     if complete is None:

@@ -14,7 +14,7 @@ from meshd.cli import job_run
 from meshd.cli.job import JobId, Submission
 from meshd.cli.output import Home, Json
 from meshd.client.connection import Client
-from meshd.client.executor_options import MEMORY_MB
+from meshd.client.executor_options import MEMORY_MB, with_python_memory
 from meshd.client.requirements import add_requirements, eligible_nodes
 from meshd.host.adapters.terminal import print_warning
 from meshd.host.dependencies.script_header import ScriptHeader, parse_header
@@ -45,11 +45,12 @@ Version = Annotated[
     ),
 ]
 Memory = Annotated[
-    str,
+    str | None,
     typer.Option(
         "--memory",
         metavar="SIZE",
-        help="Memory limit of each shard, such as 2G, or a number of MiB.",
+        help="Memory that each shard reserves and may use, such as 2G, or a number of MiB. "
+        f"Default: a limit of {MEMORY_MB}, and no reservation.",
     ),
 ]
 
@@ -76,7 +77,7 @@ def run(
     publish: job_run.Publish = None,
     publish_copies: job_run.PublishCopies = None,
     cores: job_run.Cores = 1,
-    memory: Memory = str(MEMORY_MB),
+    memory: Memory = None,
     output_size: job_run.OutputSize = None,
     node: job_run.Nodes = None,
     label: job_run.Labels = None,
@@ -93,6 +94,7 @@ def run(
     path = _path_in_job(script)
     keys = job_run.job_keys(env, shards, keep_going, retries, deadline, memory, output_size, cores)
     keys |= job_run.output_keys(publish, publish_copies, speculate)
+    keys["limits"] = with_python_memory(keys["limits"])
     keys["name"] = script.name[:128]
     keys["command"] = ["python", "-u", f"./{path}", *(arguments or ())]
     keys["files"] = file or []

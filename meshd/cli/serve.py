@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from meshd.cli.output import Home, Json, format_bytes, parse_mebibytes, print_fields, split_names
+from meshd.base.sizes import parse_mebibytes
+from meshd.cli.output import Home, Json, format_bytes, print_fields, split_names
 from meshd.cli.region import Heading, Speed
 from meshd.cli.scratch_folder import scratch_folder
 from meshd.cli.transfer_progress import TransferProgress

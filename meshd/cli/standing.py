@@ -11,6 +11,7 @@ import typer
 
 from meshd.cli.completion import complete_node
 from meshd.cli.job_run import (
+    Cores,
     Entrypoint,
     Files,
     ImageOption,
@@ -24,6 +25,7 @@ from meshd.cli.job_run import (
     container_keys,
     job_keys,
     program_keys,
+    with_possible_time_limit,
 )
 from meshd.cli.output import (
     Columns,
@@ -105,6 +107,7 @@ def run(
     file: Files = None,
     env: Variables = None,
     retries: Retries = None,
+    cores: Cores = 1,
     memory: Memory = None,
     output_size: OutputSize = None,
     time_limit: TimeLimit = "10m",
@@ -121,7 +124,7 @@ def run(
     """
     if not command and model is None and image is None:
         raise InputError("usage", "give a command after a double dash, an --image or a --model")
-    keys = job_keys(env, 1, False, retries, time_limit, memory, output_size)
+    keys = job_keys(env, 1, False, retries, time_limit, memory, output_size, cores)
     del keys["shards"], keys["keep_going"]
     keys |= container_keys(image, user, entrypoint, shm_size, network)
     if model is None:
@@ -131,7 +134,7 @@ def run(
         keys |= {"command": command or [], "image": image or "", "files": file or []}
     client = Client(home)
     client.get("/v1/id")  # Fail before reading any files if no daemon is running.
-    job = build_standing(keys, name, print_warning)
+    job = build_standing(with_possible_time_limit(client, keys), name, print_warning)
     answer = start_standing(client, name, job, pattern, nodes, existing)
     for warning in answer.get("warnings", ()):
         print_warning(warning)

@@ -68,6 +68,7 @@ def status(home: Home = None, json: Json = False) -> None:
             ("trust", _trust(answer["trust"])),
             ("links", f"{answer['peers']} up{missing}; {_members(answer)}"),
             ("work", _work(answer)),
+            *_memory(answer),
             *([("sandbox", describe_sandbox(answer["sandbox"]))] if "sandbox" in answer else []),
             ("power", _power(answer["power"])),
             ("jobs", jobs or "none"),
@@ -156,6 +157,14 @@ def _work(answer: dict[str, Any]) -> str:
         f"{answer['running']} of {answer['slots']} slots busy, {answer['queued']} queued; "
         f"runs {', '.join(answer['kinds'])}; accepts jobs of {source}"
     )
+
+
+def _memory(answer: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return the row with the node's memory, which releases up to 0.4.0 do not report."""
+    if "memory_mb" not in answer:
+        return []
+    source = "set by --memory" if answer["memory_configured"] else "the machine's or container's"
+    return [("memory", f"{answer['memory_mb']:,} MB ({source})")]
 
 
 def _power(power: dict[str, Any] | None) -> str:
@@ -289,6 +298,9 @@ def nodes(home: Home = None, json: Json = False) -> None:
         "BUSY": lambda row: (
             "unknown" if row["slots"] is None else f"{row['running']}/{row['slots']}"
         ),
+        "MEMORY": lambda row: (
+            f"{row['memory_mb']:,} MB" if row.get("memory_mb") and row["slots"] else None
+        ),
         "QUEUED": lambda row: row["queued"] or None,
         "WAIT": lambda row: f"{row['wait_ms'] / 1e3:.1f} s" if row["wait_ms"] else None,
         "RUNS": lambda row: (
@@ -299,7 +311,7 @@ def nodes(home: Home = None, json: Json = False) -> None:
         "ID": "node",
     }
     empty = "no node is known yet, not even this one: the daemon has just started"
-    print_records(rows, columns, empty, json=json)
+    print_records(rows, columns, empty, json=json, spare=("MEMORY",))
 
 
 def _power_reserve(row: dict[str, Any]) -> str:

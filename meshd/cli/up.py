@@ -75,6 +75,8 @@ SETTINGS: dict[str, Any] = {
     "ION or HDTN plan. A station with bookings uses no other pass. Can be repeated.",
     "slots": "Number of shards (tasks of jobs) that this node runs at once; 0 runs none. Default: "
     "1.",
+    "memory": "Memory that shards may reserve on this node, such as 8G, or a number of MiB. "
+    "Default: that of the machine or its container.",
     "craft": "Spacecraft whose battery and temperature are simulated: odc (a data centre of 100 "
     "kW), ai1 (SpaceX's design of 120 kW), cubesat, bench, a file such as mine.toml, or none for "
     "mains power. Append :cone to model the penumbra, as in odc:cone. Default: none.",

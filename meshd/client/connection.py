@@ -13,7 +13,8 @@ import sys
 import time
 from base64 import b64decode
 from collections.abc import Generator, Iterable, Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -90,7 +91,8 @@ class Client:
         """Send a POST request with the keyword arguments as its JSON body; return the
         decoded JSON.
         """
-        return self._json("POST", path, msgspec.json.encode(body))
+        with self._post(path, body, self._answer_s) as response:
+            return msgspec.json.decode(response.read())
 
     def post_bytes(self, path: str, query: dict[str, str], body: bytes) -> Any:
         """Send a POST request with a query and a raw body, and return the decoded JSON."""
@@ -183,7 +185,7 @@ class Client:
 
     def lines_of(self, path: str, **body: Any) -> Generator[Any]:
         """Send a POST request with a JSON body and yield each object of its NDJSON response."""
-        with self._ask("POST", path, msgspec.json.encode(body), None) as response:
+        with self._post(path, body, None) as response:
             while line := response.readline():
                 yield msgspec.json.decode(line)
 
@@ -240,6 +242,25 @@ class Client:
                 yield chunk
             if response.length:
                 raise ConnectionError(f"{response.length:,} bytes of the response are missing")
+
+    @contextmanager
+    def _post(
+        self, path: str, body: dict[str, Any], answer_s: float | None
+    ) -> Iterator[HTTPResponse]:
+        """Send a POST request with a JSON body and yield its response, as `_ask` does.
+
+        A daemon of release 0.4.0 or earlier reserves no memory, and gets its jobs without that key.
+        """
+        with ExitStack() as stack:
+            ask = partial(self._ask, "POST", path, answer_s=answer_s)
+            try:
+                response = stack.enter_context(ask(msgspec.json.encode(body)))
+            except InputError as error:
+                if "spec" not in body or "unknown field `reserved_mb`" not in error.message:
+                    raise
+                plain = body | {"spec": _without_reservations(body["spec"])}
+                response = stack.enter_context(ask(msgspec.json.encode(plain)))
+            yield response
 
     @contextmanager
     def _ask(
@@ -372,6 +393,13 @@ def served_path(model: str) -> str:
     return f"/v1/served/{quote(model.rpartition('/')[2], safe='') or '-'}"
 
 
+def _without_reservations(work: dict[str, Any]) -> dict[str, Any]:
+    """Return the JSON form of a job or of a stage without `reserved_mb` in its limits."""
+    limits = {key: value for key, value in work.get("limits", {}).items() if key != "reserved_mb"}
+    stages = [_without_reservations(stage) for stage in work.get("stages", ())]
+    return work | {"limits": limits} | ({"stages": stages} if stages else {})
+
+
 def _refusal(response: HTTPResponse) -> MeshError:
     """Convert an HTTP error response into the `MeshError` that it describes."""
     try:
@@ -381,6 +409,6 @@ def _refusal(response: HTTPResponse) -> MeshError:
     except (msgspec.DecodeError, KeyError, TypeError):
         code = "bad-answer"
         message = f"the daemon answered {response.status} without a reason"
-    if code == "unknown-path":
+    if code == "unknown-path" or (code == "bad-job" and "unknown field" in message):
         message += "; if the daemon runs an earlier release (see `meshd status`), upgrade it"
     return _KINDS.get(response.status, MeshError)(code, message)

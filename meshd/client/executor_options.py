@@ -20,6 +20,7 @@ from meshd.client.upload import upload
 from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.schema import Placement, Region
+from protocols.bounds import WORK_S_MAX
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import Limits
 
@@ -30,26 +31,21 @@ WORKERS = 64
 """Default upper bound on the number of an executor's workers."""
 
 MEMORY_MB = 2_048
-"""Default memory limit of a worker, in mebibytes."""
+"""Default memory limit of a worker, in mebibytes. It reserves nothing."""
 
 WALL_S = 86_400.0
-"""Default time limit of a worker, which is the longest that a shard may run."""
+"""Default time limit of a worker, which is the longest that release 0.4.0 accepts."""
 
 DEADLINE_S = 604_800.0
-"""The deadline of a worker's job in mission time, which is the longest that a job may have."""
+"""The deadline of a worker's job in mission time, unless its time limit is longer."""
 
 ESTIMATE_S = 30.0
 """Default time for which a node must still qualify, and have power, in order to get a worker."""
 
-ONE_CORE = {
-    "OMP_NUM_THREADS": "1",
-    "OPENBLAS_NUM_THREADS": "1",
-    "MKL_NUM_THREADS": "1",
-    "JOBLIB_MULTIPROCESSING": "0",
-}
-"""The default environment of a worker, which keeps numerical libraries within its one slot."""
+_THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
+"""The environment variables that set the number of threads of numerical libraries."""
 
-_LIMITS = ("memory_mb", "scratch_mb", "wall_s")
+_LIMITS = ("cores", "memory_mb", "scratch_mb", "wall_s")
 """The options that belong to a job's `limits`."""
 
 
@@ -81,12 +77,15 @@ class WorkerOptions(TypedDict, total=False):
     sunlit: bool
     placement: Placement
     """The six options above as one object, as in a `Job`."""
+    cores: int
+    """The number of a node's slots that each worker occupies, and of its libraries' threads."""
     memory_mb: int
+    """The memory that each worker reserves and may use. By default it reserves none."""
     scratch_mb: int
     wall_s: float
     """The time limit of one worker. A worker is renewed after half of it."""
     limits: Limits
-    """The three options above as one object, as in a `Job`."""
+    """The four options above as one object, as in a `Job`."""
     estimate_s: float
     """The time for which a node must stay over the region or in sunlight to get a worker."""
     priority: int
@@ -129,7 +128,7 @@ def open_executor(
 
         add_requirements(client, job, requirements, may_wait=bool(wait_s))
     upload(client, job.blobs)
-    inheritance = Inheritance(options.get("env") or {}, ONE_CORE)
+    inheritance = Inheritance(options.get("env") or {}, thread_environment(job.spec["limits"]))
     session = ExecutorSession(client, retries, setup, inheritance, calls_max)
     executor = MeshExecutor(session, workers)
     wait_s = wait_s and min(wait_s, sys.float_info.max)  # JSON has no infinity
@@ -192,20 +191,34 @@ def _job_document(options: dict[str, Any]) -> dict[str, Any]:
             given[name] = [given[name]]
     if isinstance(given.get("region"), str):
         given["region"] = {"place": given["region"]}
-    # The seed is as random as this process's own, and is the same for all of its executors.
-    given["env"] = ONE_CORE | interpreter_environment(hash("meshd")) | dict(given.get("env", {}))
     placement = _changed(given.pop("placement", Placement()))
-    limits = {"memory_mb": MEMORY_MB, "wall_s": WALL_S} | _changed(given.pop("limits", Limits()))
+    limits = {"wall_s": WALL_S} | _changed(given.pop("limits", Limits()))
     placement |= {name: given.pop(name) for name in Placement.__struct_fields__ if name in given}
     limits |= {name: given.pop(name) for name in _LIMITS if name in given}
+    limits = with_python_memory(limits)
+    # The seed is as random as this process's own, and is the same for all of its executors.
+    environment = thread_environment(limits) | interpreter_environment(hash("meshd"))
+    given["env"] = environment | dict(given.get("env", {}))
     if limits.get("checkpoint_s"):
         raise InputError("bad-job-file", "a worker saves no checkpoints: remove checkpoint_s")
     script = Path(sys.argv[0]).stem if sys.argv and sys.argv[0].endswith(".py") else "python"
     defaults = {"name": script[:80], "estimate_s": min(ESTIMATE_S, _number(limits["wall_s"]))}
-    fixed = {"kind": "command", "command": ["python3"], "deadline_s": DEADLINE_S, "guardians": 1}
+    deadline_s = max(DEADLINE_S, min(_number(limits["wall_s"]), WORK_S_MAX))
+    fixed = {"kind": "command", "command": ["python3"], "deadline_s": deadline_s, "guardians": 1}
     fixed["retries"] = 0  # The executor replaces a worker that fails, under a new job.
     document = defaults | given | fixed | {"placement": placement, "limits": limits}
     return dict(msgspec.to_builtins(document, enc_hook=os.fspath))
+
+
+def with_python_memory(limits: dict[str, Any]) -> dict[str, Any]:
+    """Return a `limits` table with `MEMORY_MB` as a mere limit, unless it declares its memory."""
+    return limits if "memory_mb" in limits else {"memory_mb": MEMORY_MB, "reserved_mb": 0} | limits
+
+
+def thread_environment(limits: Mapping[str, Any]) -> dict[str, str]:
+    """Return the variables that keep numerical libraries within the slots of a `limits` table."""
+    threads = dict.fromkeys(_THREAD_VARIABLES, str(limits.get("cores", 1)))
+    return threads | {"JOBLIB_MULTIPROCESSING": "0"}
 
 
 def _changed(settings: Any) -> dict[str, Any]:

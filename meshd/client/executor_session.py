@@ -127,6 +127,8 @@ class ExecutorSession:
         if opened is None:
             raise MeshError("daemon-gone", "the daemon stopped before the executor was open")
         self.id = opened["executor"]
+        if warning := opened.get("message"):
+            _log.warning(warning)
         self._start_thread(partial(self._follow, rows))
         self._start_thread(self.monitor.run)
 

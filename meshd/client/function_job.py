@@ -28,7 +28,7 @@ from meshd.apps.executor.worker.batch import RESULTS_MAGIC
 from meshd.apps.executor.worker.frames import PACKAGE
 from meshd.apps.executor.worker.importer import ModuleReply
 from meshd.base.python_version import python_version
-from meshd.client.executor_options import MEMORY_MB, ONE_CORE, WALL_S
+from meshd.client.executor_options import WALL_S, thread_environment, with_python_memory
 from meshd.client.generated_job import check_generated_job
 from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.content import Content
@@ -75,12 +75,13 @@ def build_function_job(job: Job, folder: Path) -> BuiltJob:
             raise InputError("bad-job-file", f"a job with 'function' cannot have {key!r}")
     items = list(job.items)
     # `Limits` has no unset values, so those that equal its defaults get the ones of a function.
-    usual = Job().limits
-    roomy = {"memory_mb": MEMORY_MB, "output_mb": OUTPUT_MB, "wall_s": WALL_S}
-    if job.limits == usual:
-        keys["limits"] = roomy
+    limits = keys.get("limits", {})
+    if not isinstance(limits, dict):
+        raise InputError("bad-job-file", "the job's 'limits' must be a Limits or a dict")
+    if limits.keys() <= {"cores", "reserved_mb"}:
+        keys["limits"] = with_python_memory({"output_mb": OUTPUT_MB, "wall_s": WALL_S} | limits)
     # The seed is fixed, so that every run of a script submits the same job.
-    environment = ONE_CORE | interpreter_environment(1) | keys.get("env", {})
+    environment = thread_environment(limits) | interpreter_environment(1) | keys.get("env", {})
     keys |= {"command": ["python", _FUNCTION_FILE], "env": environment}
     if isinstance(count := keys.get("shards", SHARDS), int):
         keys["shards"] = min(count, max(1, len(items)))

@@ -69,6 +69,7 @@ from meshd.host.adapters.libp2p.client_requests import ClientRequests
 from meshd.host.adapters.libp2p.links import Libp2pLinks, TransportLimits
 from meshd.host.adapters.libp2p.stream import LinkLimits
 from meshd.host.adapters.lost_store import STORE, check_store_exists
+from meshd.host.adapters.machine_memory import usable_memory_bytes
 from meshd.host.adapters.packet_auth import PairwiseMac
 from meshd.host.adapters.packet_cipher import PairwiseCipher
 from meshd.host.adapters.processes import raise_file_limit, usable_cores
@@ -366,6 +367,8 @@ class Daemon:
             runnable_kinds(config, self.shared.pool.sandbox),
             config.accepts_remote_jobs,
             self._craft,
+            memory_mb=config.memory_mb or usable_memory_bytes() >> 20,
+            is_memory_configured=config.memory_mb is not None,
         )
         lattice = None if self.lattice is None else self.lattice.spec
         return NodeConfig(

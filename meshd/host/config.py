@@ -20,6 +20,7 @@ from msgspec import Meta
 from meshd.base.durations import parse_duration
 from meshd.base.intake.places import name_of_place, split_places
 from meshd.base.names import did_you_mean
+from meshd.base.sizes import parse_mebibytes
 from meshd.host.adapters.address import host_and_port, split_address
 from meshd.host.adapters.home_age import predates_sandbox
 from meshd.host.adapters.user_files import read_user_settings
@@ -62,6 +63,12 @@ RIVALS = {
 
 PASS_TOLERANCE_MAX_NS = 5 * MINUTE
 """Largest accepted value of the setting `pass_tolerance`."""
+
+MEMORY_MB_MIN = 16
+"""Smallest accepted value of the setting `memory`, which is the lowest limit of a shard."""
+
+MEMORY_MB_MAX = 1 << 26
+"""Largest accepted value of the setting `memory`, in mebibytes, which is 64 TiB."""
 
 Text = Annotated[str, Meta(max_length=1_024)]
 
@@ -144,6 +151,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     slots: Annotated[int, Meta(ge=0, le=4_096)] = 1
     """Number of shards that this node runs concurrently."""
+    memory: Text | int = ""
+    """Memory that shards may reserve on this node, such as `8G`, or a number of MiB. Defaults to
+    that of the machine or its container, which a shard may exceed if no node is larger.
+    """
     craft: Text = "none"
     """The spacecraft model that simulates this node's battery and radiator: a built-in name, a
     spacecraft file, or `none` for mains power.
@@ -239,6 +250,11 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 is_loopback(split_address(address)[1]) for address in self.listen + self.announce
             )
         return self.accept_jobs == "yes"
+
+    @property
+    def memory_mb(self) -> int | None:
+        """The setting `memory` in mebibytes, or None if it is not set."""
+        return None if self.memory == "" else parse_mebibytes(str(self.memory))
 
     @property
     def kinds(self) -> tuple[str, ...]:
@@ -408,7 +424,16 @@ def _convert(data: dict[str, Any], source: str) -> Config:
     except msgspec.ValidationError as error:
         raise InputError("bad-config", f"{source}: {error}") from None
     _check_pass_tolerance(config.pass_tolerance, source)
+    _check_memory(config, source)
     return config
+
+
+def _check_memory(config: Config, source: str) -> None:
+    with suppress(InputError):
+        if config.memory_mb is None or MEMORY_MB_MIN <= config.memory_mb <= MEMORY_MB_MAX:
+            return
+    allowed = f"a size from {MEMORY_MB_MIN}M to {MEMORY_MB_MAX >> 20}T, such as 8G, or that in MiB"
+    raise InputError("bad-config", f"{source}: memory must be {allowed}, not {config.memory!r}")
 
 
 def _check_pass_tolerance(text: str, source: str) -> None:

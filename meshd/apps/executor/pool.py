@@ -11,8 +11,8 @@ The pool reads its node's state but never changes it. `PoolDriver` performs the 
 from __future__ import annotations
 
 import math
-from collections import Counter
-from collections.abc import Callable, Container
+from collections import defaultdict
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass
 from random import Random
 from typing import Any, NamedTuple, TypeAlias
@@ -32,12 +32,13 @@ from meshd.core import Event, JobCancelled, JobSubmitted
 from meshd.node.node import Node
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from meshd.scheduler.placement.candidates import Candidate
-from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.constraints import PlacementConstraints, memory_of
 from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.zones.scout import Scout
 from protocols.errors import MeshError
-from protocols.jobspec import JobSpec
+from protocols.jobspec import JobSpec, Limits
+from protocols.record import Beacon
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, JobId, NodeId
 
 REVIEW_NS = 100 * MILLISECOND
@@ -141,6 +142,8 @@ class PlacedWorker:
     is_retiring: bool = False
     asked_until: Instant = 0
     """The time before which the client is not asked again to give up the worker's slot."""
+    blocks_since: Instant | None = None
+    """The time since which other work has been queued on the node of this worker, while idle."""
     lost_at: Instant | None = None
     """The time at which the end of the worker's shard was first seen."""
     ended_at: Instant | None = None
@@ -370,11 +373,27 @@ class ExecutorPool:
         is_stuck = self._crowded_since is not None and now.real > self._crowded_since + WAITING_NS
         for worker in spare:
             is_needed = is_stuck or worker.node in crowded or worker.node in wanted
+            is_needed |= self._blocks_large_shard(worker, loads, now)
             if is_needed and worker.started_at is not None and now.real >= worker.asked_until:
                 self._has_yielded = self._demand.calls != "waiting"
                 worker.asked_until = now.real + WAITING_NS
                 why = "it was idle, and other work was waiting for a slot"
                 self._effects.append(self._report_on("retiring", worker, code="idle", message=why))
+
+    def _blocks_large_shard(
+        self, worker: PlacedWorker, loads: Mapping[NodeId, tuple[Beacon, Instant]], now: PoolTime
+    ) -> bool:
+        """Return whether other work has been queued on a worker's node for `WAITING_NS`.
+
+        A shard that needs several slots, or memory, may wait although the node has a free slot.
+        """
+        load = loads[worker.node][0] if worker.node in loads else None
+        starting = [w for w in self._live() if w.started_at is None] if load and load.queued else []
+        if load is None or load.queued <= sum(self._holder_of(w) == worker.node for w in starting):
+            worker.blocks_since = None
+            return False
+        worker.blocks_since = worker.blocks_since or now.real
+        return now.real > worker.blocks_since + WAITING_NS
 
     def _release(self, worker: PlacedWorker, now: PoolTime) -> None:
         if worker.started_at is None and worker.ended_at is None:
@@ -413,7 +432,7 @@ class ExecutorPool:
         if not able and len(starting) == len(live) and now.real > self._qualified_at + WAITING_NS:
             self._review_at = self._search_at = max(self._search_at, now.real + IDLE_REVIEW_NS)
         holders = [self._holder_of(worker) for worker in live]
-        slots = _free_slots(able, Counter([*holders, *self._other_holders()]))
+        slots = self._free_slots(able, holders)
         is_starved = self._demand.calls == "waiting" and not slots and len(live) < self._size
         self.wanted = frozenset(each.node for each in able if is_starved)
         if all(each.node in self._avoided for each in slots) and len(live) < self._size:
@@ -464,11 +483,26 @@ class ExecutorPool:
         at = now.mission
         self._effects += self._scout.search(self._spec.placement, at, at, at + self._estimate_ns)
 
-    def _other_holders(self) -> list[NodeId | None]:
-        """Return the node of each worker of this daemon's other executors."""
+    def _free_slots(self, able: list[Candidate], holders: list[NodeId | None]) -> list[Candidate]:
+        """List each node once for each worker that it has room for: all first ones, then seconds.
+
+        Args:
+            holders: The node of each of this executor's workers.
+        """
+        limits = self._spec.limits
+        held: defaultdict[NodeId | None, list[Limits]] = defaultdict(list)
+        for node in holders:
+            held[node].append(limits)
         own = {worker.job for worker in self.workers.values()}
-        jobs = self._node.scheduler.coordinator.store.running.values()
-        return [job.shards[0].holder for job in jobs if job.row.spec.piped and job.name not in own]
+        for job in self._node.scheduler.coordinator.store.running.values():
+            if job.row.spec.piped and job.name not in own:
+                held[job.shards[0].holder].append(job.row.spec.limits)
+        free = [
+            (each, room_for(limits, each, memory_of(self._node.router, each.node), held[each.node]))
+            for each in able
+        ]
+        most = min(WORKERS_MAX, max((count for _, count in free), default=0))
+        return [each for turn in range(most) for each, count in free if count > turn]
 
     def _fill(self, indexes: list[int], slots: list[Candidate], now: PoolTime) -> None:
         """Submit workers, each with its own share of the free slots, so that none has to queue."""
@@ -572,12 +606,16 @@ class ExecutorPool:
         )
 
 
-def _free_slots(able: list[Candidate], own: Counter[NodeId | None]) -> list[Candidate]:
-    """List each node once for each of its free slots: all first slots, then all second ones.
+def room_for(limits: Limits, node: Candidate, memory_mb: int, held: list[Limits]) -> int:
+    """Return how many more workers with these limits a node can start now.
 
     Args:
-        own: The number of this daemon's workers on each node, which a beacon may not show.
+        memory_mb: The node's memory, or 0 if it is unknown. A larger worker runs there alone.
+        held: The limits of this daemon's workers on the node, which a beacon may not show.
     """
-    free = [(each, min(each.room - QUEUE_MAX, each.slots - own[each.node])) for each in able]
-    most = min(WORKERS_MAX, max((count for _, count in free), default=0))
-    return [each for turn in range(most) for each, count in free if count > turn]
+    slots = min(node.room - QUEUE_MAX, node.slots - sum(each.slots for each in held))
+    count = slots // limits.slots
+    if not (memory_mb and limits.reservation_mb):
+        return count
+    free_mb = memory_mb - sum(each.reservation_mb for each in held)
+    return min(count, max(free_mb // limits.reservation_mb, 0 if held else 1))

@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
+from msgspec.structs import replace
 
 from meshd.apps.executor.piped_shards import PipedShards
 from meshd.apps.executor.pool_driver import PoolDriver
@@ -20,7 +21,7 @@ from meshd.daemon.api.schema import JsonObject, StoredBlob
 from meshd.daemon.applications.loader import Application, Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.blobs import BlobsApi
-from meshd.daemon.handlers.job_admission import admit, check_candidates
+from meshd.daemon.handlers.job_admission import admit, check_candidates, release_warnings
 from protocols import cid as cids
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.stream import Target
@@ -74,7 +75,8 @@ class ExecutorsApi(Application):
         if not request.wait_s:
             check_candidates(self._context, spec)
             await pool.find_nodes()
-        return self._while_read(name, pool, reports, rows)
+        warning = "; ".join(release_warnings(self._context, spec))
+        return self._while_read(name, pool, reports, rows, warning)
 
     async def _while_read(
         self,
@@ -82,6 +84,7 @@ class ExecutorsApi(Application):
         pool: PoolDriver,
         reports: trio.MemorySendChannel[ExecutorReport],
         rows: trio.MemoryReceiveChannel[ExecutorReport],
+        warning: str,
     ) -> AsyncIterator[ExecutorReport]:
         def wanted() -> set[NodeId]:
             others = (each for each in self._pools.values() if each is not pool)
@@ -96,7 +99,7 @@ class ExecutorsApi(Application):
         self._applications.nursery.start_soon(run)
         try:
             async for row in rows:
-                yield row
+                yield replace(row, message=warning) if row.event == "opened" else row
         finally:
             pool.close()
 

@@ -64,6 +64,6 @@ class ExecutorReport(msgspec.Struct, omit_defaults=True):
     A `retiring` report with the code `idle` may be ignored if the worker has since been used.
     """
     message: str = ""
-    """The reason for the change, for people."""
+    """The reason for the change, for people. With `opened`, it is a warning or empty."""
     crashed: bool = False
     """Whether the worker's process died, and all that it wrote to its pipe has been passed on."""

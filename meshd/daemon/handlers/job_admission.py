@@ -17,6 +17,7 @@ from meshd.core import BlobStored
 from meshd.core.trust.policy import TrustPolicy
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.job_sizes import check_sizes, outdated_names, size_warnings
 from meshd.daemon.handlers.nodes import drained_nodes
 from meshd.host.adapters.address import in_base58
 from meshd.host.jobfiles import validate
@@ -138,6 +139,7 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
         MeshError: "no-candidates" if there are none, or fewer than the job's `verify` setting
             requires. The message says what is lacking.
     """
+    _check_sink(context, spec)
     beacons = _usable_beacons(context, spec)
     has_workers = any(beacon.slots and beacon.kinds for beacon in beacons.values())
     if context.node.roll_calls and not (has_workers or spec.placement.nodes):
@@ -145,9 +147,35 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
     for kind in dict.fromkeys(spec.work(shard).kind for shard in spec.shards):
         _check_kind(context, spec, beacons, kind)
     _check_python(context, spec, beacons)
-    works: list[JobSpec | StageSpec] = [spec, *(stage for stage in spec.stages if stage.image)]
+    check_sizes(context, spec, beacons)
+    special = (stage for stage in spec.stages if stage.image or stage.limits.size != (1, 0))
+    works: list[JobSpec | StageSpec] = [spec, *special]
     allowed = [_allowed_nodes(context, spec, work, beacons) for work in works]
     return list(dict.fromkeys(node for nodes in allowed for node in nodes))
+
+
+def check_node_sizes(context: DaemonContext, spec: JobSpec) -> list[str]:
+    """Refuse work that may wait for a node if the known ones are too small, and return warnings.
+
+    Raises:
+        MeshError: "no-candidates" as in `check_sizes`, or if no node's release supports `cores`.
+    """
+    if spec.limits.slots > 1:
+        check_candidates(context, spec)
+    beacons = _usable_beacons(context, spec)
+    check_sizes(context, spec, beacons)
+    return size_warnings(context, spec, beacons)
+
+
+def _check_sink(context: DaemonContext, spec: JobSpec) -> None:
+    """Raise "no-candidates" if a job publishes its outputs, but its sink's release cannot."""
+    router = context.node.router
+    if not spec.publish or spec.sink is None or spec.sink not in router.directory.members:
+        return
+    if missing_features(router, spec.sink, frozenset(["job.publish"])):
+        name = context.names.name_of(spec.sink)
+        message = f"the sink {name} runs a release that lacks job.publish"
+        raise MeshError("no-candidates", f"{message}; upgrade it, or choose another sink")
 
 
 def _check_kind(
@@ -190,6 +218,8 @@ def _allowed_nodes(
             f"{len(able_nodes) or 'none'} of the {len(nodes)} nodes known here may run it ({some})"
         )
         more = f", and verify = {spec.verify!r} asks for {copies}" if able_nodes else ""
+        if names := outdated_names(context, spec, (n for n in unable if beacons[n].slots)):
+            more += f"; upgrade {names}"
         raise MeshError("no-candidates", message + more)
     return able_nodes
 
@@ -252,6 +282,13 @@ def common_accelerator(context: DaemonContext, spec: JobSpec, nodes: list[NodeId
 
 
 def release_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
+    """Return warnings about nodes that cannot honour a job's keys: its memory, or newer ones."""
+    is_sized = any(work.limits.reservation_mb for work in spec.works)
+    sizes = size_warnings(context, spec, _usable_beacons(context, spec)) if is_sized else []
+    return _guardian_warnings(context, spec) + sizes
+
+
+def _guardian_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
     """Return a warning if too few nodes run a release new enough to replicate the job's state.
 
     A node can be one of a job's guardians only if it understands every key that the job uses.
@@ -268,7 +305,8 @@ def release_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
     known = len(router.directory.members)
     return [
         f"only {able} of the {known} nodes run a release that supports {keys}: the "
-        f"job has fewer than {wanted} guardians and may be lost if one fails; upgrade the others"
+        f"job has fewer than {wanted} guardians and may be lost if one fails; upgrade the others "
+        f"({outdated_names(context, spec, router.directory.members)})"
     ]
 
 

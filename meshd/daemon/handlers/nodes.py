@@ -39,7 +39,7 @@ from meshd.scheduler.jobs.shard_runner import RunState
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.certificate import decode_certificate
 from protocols.errors import ProtocolError
-from protocols.features import DRAINED, accelerators_in, can_decrypt
+from protocols.features import DRAINED, accelerators_in, can_decrypt, memory_in
 from protocols.record import Beacon, Presence
 from protocols.types import HOUR, MILLISECOND, SECOND, Duration, Instant, NodeId
 
@@ -103,6 +103,8 @@ class NodesApi:
             trust=trust_status(node.trust),
             emulate_light=config.emulate_light,
             slots=config.slots,
+            memory_mb=node.config.work.memory_mb,
+            memory_configured=node.config.work.is_memory_configured,
             kinds=list(runnable_kinds(config, context.sandbox)),
             sandbox=sandbox_status(context.sandbox),
             accepts_remote_jobs=config.accepts_remote_jobs,
@@ -264,6 +266,7 @@ class NodesApi:
         rows = []
         for member, known in node.router.directory.members.items():
             presence = known.presence
+            memory = memory_in(presence.features)
             delay = delays.get(member)
             state, dark_until = self._state_of(member, now)
             sunlit, light_changes_at = sunlight_at(node, member, now)
@@ -289,6 +292,8 @@ class NodesApi:
                     operator=_operator_of(presence),
                     encrypts=can_decrypt(presence.features),
                     behind=member in behind,
+                    memory_mb=memory.size_mb or None,
+                    memory_configured=memory.is_configured,
                 )
             )
         return sorted(rows, key=lambda row: (row.name, row.node))

@@ -24,7 +24,12 @@ from meshd.daemon.api.schema.jobs import (
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
-from meshd.daemon.handlers.job_admission import admit, reclaim_blobs, retirement_warnings
+from meshd.daemon.handlers.job_admission import (
+    admit,
+    check_node_sizes,
+    reclaim_blobs,
+    retirement_warnings,
+)
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.services import SERVICES_MAX, Service, Tenure
 from protocols.errors import InputError, MeshError, NotFound
@@ -85,6 +90,10 @@ class ServicesApi:
         if len(spec.shards) != 1 or spec.shards[0].input is not None or spec.stages:
             message = "a service must be one shard with no input or stages: its input is its state"
             raise InputError("bad-service", message)
+        if spec.publish or spec.speculate:
+            message = "a service cannot have 'publish' or 'speculate': a turn's output is its state"
+            raise InputError("bad-service", message)
+        warnings = check_node_sizes(self._context, spec)
         if (
             name in services and not services[name].row.stopped
         ) or name in self._controlled_models():
@@ -96,7 +105,7 @@ class ServicesApi:
         every_ns = round(every_s * SECOND)
         reclaim_blobs(self._context, spec.cids)
         await self._driver.submit(ServiceWanted(name, msgspec.msgpack.encode(spec), every_ns))
-        warnings = retirement_warnings(self._context, "the service ends with it", None)
+        warnings += retirement_warnings(self._context, "the service ends with it", None)
         return replace(self.get(name), warnings=warnings)
 
     async def ask(self, service: str, request: AskServiceRequest) -> ServiceAnswer:

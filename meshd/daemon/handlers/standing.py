@@ -26,6 +26,7 @@ from meshd.daemon.api.schema.standing import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import admit, reclaim_blobs, retirement_warnings
+from meshd.daemon.handlers.job_sizes import check_sizes, size_warnings
 from meshd.network.files.names import name_fault
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.placement.constraints import advertised_by, image_refusal, missing_features
@@ -94,6 +95,7 @@ class StandingApi:
             raise InputError("bad-job", fault)
         nodes = tuple(dict.fromkeys(node for text in request.nodes for node in self._nodes(text)))
         self._check_releases(nodes, spec)
+        warnings = self._check_sizes(nodes, spec)
         if name in self._jobs:
             advice = "stop it and remove it with meshd standing rm, or choose another name"
             raise MeshError("job-exists", f"a standing job {name} exists; {advice}")
@@ -103,7 +105,7 @@ class StandingApi:
         pattern = request.pattern.rstrip("/")
         reclaim_blobs(self._context, spec.cids)
         await self._driver.submit(StandingJobWanted(name, data, pattern, nodes, request.existing))
-        warnings = retirement_warnings(self._context, "no later result is collected", None)
+        warnings += retirement_warnings(self._context, "no later result is collected", None)
         return replace(self.get(name), warnings=warnings)
 
     async def results(self, name: str, request: StandingResultsRequest) -> StandingResults:
@@ -186,6 +188,18 @@ class StandingApi:
                 message = f"{self._names.name_of(node)} cannot run this standing job: {why}"
                 raise MeshError("no-candidates", message)
 
+    def _check_sizes(self, nodes: tuple[NodeId, ...], spec: JobSpec) -> list[str]:
+        """Raise "no-candidates" if one of the nodes is too small for a run, and return warnings."""
+        warnings = []
+        members = self._context.node.router.directory.members
+        for node in nodes if spec.limits.size != (1, 0) else ():
+            if (idle := members[node].presence.idle) is not None:
+                # A node runs its own standing jobs even if it advertises no kinds of work.
+                beacons = {node: replace(idle, kinds=(spec.kind,))}
+                check_sizes(self._context, spec, beacons)
+                warnings += size_warnings(self._context, spec, beacons)
+        return warnings[:1]
+
     def _node(self, member: MemberProgress) -> StandingNode:
         return StandingNode(
             node=member.row.node,
@@ -240,5 +254,7 @@ def _fault(request: StartStandingRequest, spec: JobSpec, spec_bytes: int) -> str
             "a standing job must be one shard with no input, stages, verify or placement, and with "
             "at most 63 environment variables: each node runs it alone, on its own files"
         )
+    if spec.publish or spec.speculate:
+        return "a standing job cannot have 'publish' or 'speculate': its results go to this node"
     fault = name_fault(request.pattern.rstrip("/"))
     return fault and f"{request.pattern!r} is not a valid pattern: {fault}"

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
 from pathlib import Path
 
 from meshd.base.intake.text import Document, decode
+from meshd.host.adapters.machine_memory import usable_memory_bytes
 from meshd.host.adapters.user_files import expand_station_files, read_members, read_user_text
 from meshd.orbits.sky.elements import RejectedEntry
 from meshd.orbits.sky.formats.hypatia import FILES, SATELLITES
@@ -130,7 +129,4 @@ def check_memory(sites: int, length: Duration, share: float = 1.0) -> None:
 
 
 def _longest_plan_ns(sites: int) -> Duration:
-    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    with suppress(OSError, ValueError):  # a container's limit, which is "max" if unlimited
-        memory = min(memory, int(Path("/sys/fs/cgroup/memory.max").read_bytes()))
-    return memory * HOUR // (sites * SITE_HOUR_BYTES)
+    return usable_memory_bytes() * HOUR // (sites * SITE_HOUR_BYTES)

@@ -218,6 +218,7 @@ def _work(
         and work.limits.memory_mb == Limits().memory_mb
     ):
         limits["memory_mb"] += MEMORY_BY_MODEL_SIZE * model.size >> 20
+        limits["reserved_mb"] = work.limits.reservation_mb
     return {
         "kind": work.kind,
         "model": None if model is None else blobs.add(model.model),

@@ -30,7 +30,7 @@ from meshd.host.jobfiles.parser import DOCUMENT_BYTES_MAX, JobDocument, Place, p
 from meshd.host.jobfiles.programs import placeholder_warnings, program_faults, program_warnings
 from meshd.host.jobfiles.region import region_faults, region_warnings
 from meshd.host.jobfiles.schema import Job, Stage, WorkSpec
-from meshd.host.jobfiles.validate import content_faults
+from meshd.host.jobfiles.validate import content_faults, prefix_fault
 from meshd.network.files.names import name_fault
 from protocols.bounds import (
     FILE_BYTES_MAX,
@@ -41,6 +41,7 @@ from protocols.bounds import (
     STAGES_MAX,
 )
 from protocols.errors import InputError
+from protocols.reservations import reserving
 
 FAULTS_MAX = 50
 """Maximum number of errors listed for one job file."""
@@ -139,10 +140,14 @@ def check_job(document: JobDocument, folder: Path, source: str, name: str) -> Pa
 _Work = TypeVar("_Work", bound=WorkSpec)
 
 
-def _completed(work: _Work, keys: Container[str], folder: Path) -> _Work:
-    """Return `work` with its wildcards expanded and, unless `keys` has "kind", its kind
-    inferred.
+def _completed(work: _Work, keys: Mapping[str, Any], folder: Path) -> _Work:
+    """Return `work` with its wildcards expanded, and with what follows from the given `keys`.
+
+    A missing kind is inferred, and memory is reserved if it was declared, even as the default.
     """
+    limits = keys.get("limits")
+    if isinstance(limits, dict) and "memory_mb" in limits and "reserved_mb" not in limits:
+        work = replace(work, limits=reserving(work.limits, work.limits.memory_mb))
     kind = work.kind
     if "kind" not in keys and (work.wasm or str(work.model).lower().endswith(".wasm")):
         kind = "wasm"
@@ -302,7 +307,7 @@ def _job_faults(
 
 def _output_faults(job: Job, keys: Container[str]) -> Iterator[tuple[str, str]]:
     """Yield (key, message) for each error in the keys that publish outputs or make backups."""
-    if job.publish is not None and (fault := name_fault(job.publish.rstrip("/"))):
+    if job.publish is not None and (fault := prefix_fault(job.publish.rstrip("/"))):
         yield "publish", f"publish: {job.publish!r} is not a valid prefix: {fault}"
     if job.publish_copies is not None and "publish" not in keys:
         yield "publish_copies", "'publish_copies' needs a prefix in 'publish'"

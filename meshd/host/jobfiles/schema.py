@@ -29,6 +29,7 @@ A job with several stages has one table per stage, which lists the stages that i
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeAlias
@@ -37,6 +38,7 @@ import msgspec
 from msgspec import Meta, field
 
 from protocols.bounds import DEADLINE_S_MAX, SPLIT_SHARDS_MAX, WORK_S_MAX
+from protocols.features import V4_WORK_S_MAX
 from protocols.jobspec import (
     CPU,
     RETRIES,
@@ -189,7 +191,12 @@ class WorkSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
         elif (self.inputs or self.published) and any(sizes):
             mean = sum(sizes) / len(sizes)
             weights = [max(size / mean, LIGHTEST) for size in sizes]
-        return [min(max(round(weight, 3), 1e-3), HEAVIEST) for weight in weights]
+        weights = [min(max(round(weight, 3), 1e-3), HEAVIEST) for weight in weights]
+        if max(self.limits.wall_s, self.seconds) > V4_WORK_S_MAX:
+            return weights
+        # No run outlasts its limit, and a longer estimate would exclude nodes of release 0.4.0.
+        heaviest = math.floor(V4_WORK_S_MAX / self.seconds * 1_000) / 1_000
+        return [min(weight, heaviest) for weight in weights]
 
 
 class Stage(WorkSpec, frozen=True, kw_only=True):
@@ -312,4 +319,8 @@ def _without_defaults(work: WorkSpec) -> dict[str, Any]:
     for key in ("inputs", "files"):
         if isinstance(getattr(work, key), str | os.PathLike):  # one name instead of a list
             values[key] = [values[key]]
+    if isinstance(work.limits, Limits):  # A default that is written out would count as declared.
+        usual = defaults["limits"]
+        changed = {key: value for key, value in values["limits"].items() if value != usual.get(key)}
+        values["limits"] = changed or usual
     return {key: value for key, value in values.items() if value != defaults[key]}

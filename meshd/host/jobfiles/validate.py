@@ -18,6 +18,7 @@ from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.onnx_weights import inspect_model_file
 from meshd.host.jobfiles.schema import Stage, WorkSpec
 from meshd.host.jobfiles.split_input import count_text_lines, rows_of, settings_in, split_arrays
+from meshd.network.files.names import name_fault
 from meshd.scheduler.jobs.verification import rule_of
 from protocols.bounds import FILE_BYTES_MAX, INPUTS_MAX, SHARDS_MAX
 from protocols.errors import MeshError
@@ -42,7 +43,15 @@ def spec_faults(spec: JobSpec) -> list[str]:
     return faults
 
 
+def prefix_fault(prefix: str) -> str:
+    """Return why outputs cannot be published under a prefix, or "" if they can."""
+    has_wildcard = any(character in prefix for character in "*?[")
+    return "it has one of the wildcards * ? [" if has_wildcard else name_fault(prefix)
+
+
 def _output_faults(spec: JobSpec) -> Iterator[str]:
+    if spec.publish and (fault := prefix_fault(spec.publish)):
+        yield f"its 'publish' is not a valid prefix: {fault}"
     if spec.publish_copies and not spec.publish:
         yield "it has 'publish_copies', which needs a prefix in 'publish'"
     if spec.publish and spec.piped:
@@ -71,8 +80,7 @@ def _region_faults(region: RegionSpec | None) -> Iterator[str]:
 
 
 def _stage_faults(spec: JobSpec) -> Iterator[str]:
-    works: list[JobSpec | StageSpec] = [spec, *spec.stages]
-    for number, work in enumerate(works):
+    for number, work in enumerate(spec.works):
         name = f"stage {number}" if spec.stages else "the job"
         if work.kind in ("onnx", "wasm") and work.model is None:
             what = "model" if work.kind == "onnx" else "module"
@@ -113,8 +121,7 @@ def _verify_faults(spec: JobSpec) -> Iterator[str]:
         yield f"verify = {spec.verify!r} needs {runs} shard runs; the limit is {SHARDS_MAX}"
     if spec.tolerance and spec.verify == "none":
         yield f"tolerance = {spec.tolerance:g} has no effect because verify is none"
-    works: list[JobSpec | StageSpec] = [spec, *spec.stages]
-    if spec.tolerance and all(work.kind != "onnx" for work in works):
+    if spec.tolerance and all(work.kind != "onnx" for work in spec.works):
         yield "remove tolerance: the runs of a command or WebAssembly must give the same bytes"
 
 

@@ -252,6 +252,10 @@ class DaemonStatus(DaemonIdentity):
     """Whether frames are artificially delayed by the light time of their link."""
     slots: int
     """Number of shards that the node can run concurrently."""
+    memory_mb: int
+    """Memory that shards may reserve on the node, in mebibytes."""
+    memory_configured: bool
+    """Whether `meshd up --memory` has set that size. If not, it is the machine's or container's."""
     kinds: list[str]
     """The kinds of shard that the node runs: `onnx`, `wasm` and, if allowed, `command`."""
     accepts_remote_jobs: bool

@@ -128,6 +128,10 @@ class KnownNode(msgspec.Struct):
     """
     behind: bool = False
     """Whether the node has yet to report a published version of the sky, or its withdrawal."""
+    memory_mb: int | None = None
+    """Memory that shards may reserve on the node, in mebibytes; null if its release has no size."""
+    memory_configured: bool = False
+    """Whether `meshd up --memory` has set that size. If not, it is the machine's or container's."""
 
 
 class ConnectRequest(Request, frozen=True):

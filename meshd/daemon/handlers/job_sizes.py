@@ -1,0 +1,130 @@
+"""The part of admission control that compares the size of a job's shards with that of the nodes.
+
+A shard is refused if it exceeds every node's slots or configured memory. If it exceeds only memory
+that nobody configured, it runs with a warning, because `memory_mb` was once only a limit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from meshd.base.names import some_names
+from meshd.daemon.context import DaemonContext
+from meshd.scheduler.placement.constraints import (
+    PlacementConstraints,
+    advertised_by,
+    missing_features,
+)
+from protocols.errors import MeshError
+from protocols.features import NodeMemory, features_of, memory_in
+from protocols.jobspec import JobSpec, Limits, StageSpec
+from protocols.record import Beacon
+from protocols.types import NodeId
+
+_NAMES_LISTED = 3
+"""Number of nodes that one message names."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeSize:
+    """The name and the size of a node that could run a stage's shards if they were small."""
+
+    name: str
+    slots: int
+    memory: NodeMemory
+
+    def may_run(self, limits: Limits) -> bool:
+        """Return whether a shard may run on the node, if need be beyond its detected memory."""
+        exceeds = self.memory.is_configured and self.memory.size_mb < limits.reservation_mb
+        return self.slots >= limits.slots and not exceeds
+
+
+def check_sizes(context: DaemonContext, spec: JobSpec, beacons: Mapping[NodeId, Beacon]) -> None:
+    """Raise "no-candidates", naming the largest node, if too few nodes are large enough."""
+    for subject, limits, nodes in _sized_stages(context, spec, beacons):
+        small = [node for node in nodes if not node.may_run(limits)]
+        able = len(nodes) - len(small)
+        if not small or able >= spec.voters:
+            continue
+        largest = max(small, key=lambda n: (min(n.slots, limits.slots), n.memory.size_mb, n.slots))
+        message = f"{subject} needs {_describe(*limits.size)}, and "
+        if able:
+            message += f"verify = {spec.verify!r} asks for {spec.voters} such nodes, but only "
+            message += f"{able} known here may run it; the next largest"
+        else:
+            message += "no node known here that may run it is that large; the largest"
+        message += f", {largest.name}, has {_describe(largest.slots, largest.memory.size_mb)}"
+        is_narrow = largest.slots < limits.slots
+        key, flag = ("cores", "--slots") if is_narrow else ("memory_mb", "--memory")
+        advice = f"lower limits.{key}, or start a node with more {flag}"
+        if names := outdated_names(context, spec, (n for n in beacons if beacons[n].slots)):
+            advice += f", or upgrade {names}"
+        raise MeshError("no-candidates", f"{message}; {advice}")
+
+
+def size_warnings(
+    context: DaemonContext, spec: JobSpec, beacons: Mapping[NodeId, Beacon]
+) -> list[str]:
+    """Return a warning for each stage that will run on nodes that may lack its memory."""
+    warnings = []
+    for subject, limits, nodes in _sized_stages(context, spec, beacons):
+        able = [node for node in nodes if node.may_run(limits)]
+        unsure = [node for node in able if node.memory.size_mb < limits.reservation_mb]
+        if not unsure or len(able) - len(unsure) >= spec.voters:
+            continue
+        known = [node for node in unsure if node.memory.size_mb]
+        places = []
+        if known:
+            largest = max(known, key=lambda node: node.memory.size_mb)
+            size = f"{largest.name} has {largest.memory.size_mb:,} MB"
+            places.append(f"alone on a smaller node ({size})")
+        if unknown := [node.name for node in unsure if not node.memory.size_mb]:
+            names = some_names(sorted(unknown), _NAMES_LISTED)
+            places.append(f"without a reservation on {names}, whose release reports no memory")
+        warnings.append(
+            f"{subject} declares {limits.reservation_mb:,} MB, which too few nodes are known to "
+            f"have: it runs {' or '.join(places)}, and may run out of memory"
+        )
+    return list(dict.fromkeys(warnings))
+
+
+def outdated_names(context: DaemonContext, spec: JobSpec, nodes: Iterable[NodeId]) -> str:
+    """Return some names of those of `nodes` whose release lacks a feature of a job, or ""."""
+    features = features_of(spec)
+    outdated = (node for node in nodes if missing_features(context.node.router, node, features))
+    return some_names(sorted(map(context.names.name_of, outdated)), _NAMES_LISTED)
+
+
+def _sized_stages(
+    context: DaemonContext, spec: JobSpec, beacons: Mapping[NodeId, Beacon]
+) -> Iterator[tuple[str, Limits, list[NodeSize]]]:
+    """Yield a phrase, the limits and the possible nodes of each stage with cores or memory."""
+    names = (spec.stage, *(stage.name for stage in spec.stages))
+    for name, work in zip(names, spec.works, strict=True):
+        if work.limits.size != (1, 0):
+            subject = f"a shard of stage {name!r}" if spec.stages else "a shard"
+            yield subject, work.limits, _possible_nodes(context, spec, work, beacons)
+
+
+def _possible_nodes(
+    context: DaemonContext,
+    spec: JobSpec,
+    work: JobSpec | StageSpec,
+    beacons: Mapping[NodeId, Beacon],
+) -> list[NodeSize]:
+    """Return the working nodes that meet all constraints of a stage except those on size."""
+    router = context.node.router
+    refusal = PlacementConstraints(router).permanent_check(spec, replace(work, limits=Limits()))
+    return [
+        NodeSize(context.names.name_of(node), beacon.slots, memory_in(advertised_by(router, node)))
+        for node, beacon in beacons.items()
+        if beacon.slots and work.kind in beacon.kinds and not refusal(node)
+    ]
+
+
+def _describe(slots: int, memory_mb: int) -> str:
+    memory = f" and {memory_mb:,} MB of memory" if memory_mb else ""
+    return f"{slots:,} slot{'' if slots == 1 else 's'}{memory}"
