@@ -105,6 +105,8 @@ class RunShard:
 
     Each pair is the name of a subfolder of `passed/`, and the tar archive to unpack there.
     """
+    cores: int | UnsetType = UNSET
+    """Number of slots that the shard occupies, or UNSET for one."""
 
     @property
     def options(self) -> RunOptions:

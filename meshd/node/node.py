@@ -73,7 +73,7 @@ from meshd.scheduler.zones.roll_call import RollCalls
 from protocols.bounds import ADDRESSES_MAX
 from protocols.children import CHILD_PORT
 from protocols.cipher import Cipher
-from protocols.features import DRAINED, FILES, MODEL, NODE_FEATURES, V4, can_decrypt
+from protocols.features import DRAINED, FILES, MODEL, NODE_FEATURES, V4, NodeMemory, can_decrypt
 from protocols.files import FILE_PORT
 from protocols.forward import Authenticator
 from protocols.link import Instance
@@ -152,8 +152,10 @@ class NodeConfig:
         certificate = self.trust.certificate
         craft = self.work.craft
         slot_w = None if craft is None else craft.slot_w(self.work.slots)
+        memory = NodeMemory(self.work.memory_mb, self.work.is_memory_configured)
+        features = self.features + memory.features
         return Presence(
-            self.name, self.site, addresses, idle, certificate, self.labels, slot_w, self.features
+            self.name, self.site, addresses, idle, certificate, self.labels, slot_w, features
         )
 
 
@@ -229,7 +231,9 @@ class Node:
         self.sky = SkyVersions(me, self.router, self.trust, self.blobs, self._is_neighbour)
         self.membership = Membership(me, self.router, SkySwitch(self.sky, self.router.pace))
         self.letters = Letters(me, self.router)
-        receipts = ReceiptSigner(me, signer, verifier, self.blobs.pins.take_byte_hops)
+        receipts = ReceiptSigner(
+            me, signer, verifier, self.blobs.pins.take_byte_hops, self.router.blob_traffic.take
+        )
         zones = self.roll_calls.directory if self.roll_calls else None
         self.scheduler: Scheduler = Scheduler(
             self.router, config.work, self.trust, receipts, rng, zones, config.placement

@@ -32,6 +32,7 @@ from meshd.scheduler.jobs.replicated_rows import TERM_BITS
 from meshd.scheduler.jobs.replicator import JobReplicator
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.jobs.store import JobStore
+from meshd.scheduler.placement import holders
 from meshd.scheduler.placement.constraints import PlacementConstraints, advertised_by, regions_of
 from meshd.scheduler.placement.estimates import claimed_ns
 from meshd.scheduler.placement.forecast import Booking
@@ -40,6 +41,7 @@ from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
 from meshd.scheduler.placement.request import Lot
 from protocols.errors import InputError
+from protocols.features import V5
 from protocols.guard import Members
 from protocols.job import (
     JOB_ENDED,
@@ -53,13 +55,22 @@ from protocols.job import (
     Offer,
     Release,
 )
-from protocols.types import Duration, Instant, JobId, NodeId
+from protocols.types import SECOND, Duration, Instant, JobId, NodeId
 
 CLAIM_WINDOW_NS = LEASE_NS // 2
 """Time that a new or restarted leader waits for nodes to claim the shards they still hold.
 
 It is longer than the interval at which holders renew their leases.
 """
+
+NEWER_NODE_WAIT_NS = 30 * SECOND
+"""Time for which a shard with passed files avoids the nodes that would ignore those files."""
+
+FILES_NOT_PASSED = (
+    "[the files in out/ of earlier stages are discarded, because this node runs release 0.4.0 "
+    "or earlier]\n"
+)
+"""The log text of a shard that runs on a node which cannot receive passed files."""
 
 
 class LeaseGrants:
@@ -103,10 +114,15 @@ class LeaseGrants:
     ) -> list[Effect]:
         """Offer a waiting shard to a node under a new epoch.
 
+        The shard goes on waiting instead if it needs a newer node than this one.
+
         Args:
             lot: The shard's expected run time and the size of the data that it needs.
             booking: The shard's predicted times, if placement has computed them.
         """
+        if self._waits_for_newer_node(job, shard, node, now):
+            job.place_by(now)
+            return []
         discarded = self.checkpoints.before_offer(job, shard)
         lease_ns = LONG_LEASE_NS if self._is_long(job, shard) else lease_length_ns(lot.work_ns)
         awaits_input = shard in job.gangs and not stages.may_begin(job, shard)
@@ -117,18 +133,64 @@ class LeaseGrants:
         self._extend(job, shard, now)
         self._loads.on_sent(node, (job.name, shard), lot.work_ns, now, booking)
         lease_ns = self._deadlines.lease_ns(lease_ns) + self._deadlines.thin_allowance_ns(node, now)
-        leaders = self._leaders(job.name)
-        offer = offers.offer_of(job, shard, self._me, lease_ns, leaders, now)
-        options = offers.options_of(
-            job.row.spec, job.spec_of(shard), advertised_by(self._router, node)
+        offer = self._offer(job, shard, node, lot, lease_ns, now)
+        haul_bytes = holders.record_offer(self._router, self._me, lot, node, now)
+        return [*discarded, *self._send_lease(job, offer, now, haul_bytes)]
+
+    def _offer(
+        self, job: ActiveJob, shard: int, node: NodeId, lot: Lot, lease_ns: Duration, now: Instant
+    ) -> Offer:
+        """Build the offer of a shard that has just been leased to `node`."""
+        features = advertised_by(self._router, node)
+        offer = replace(
+            offers.offer_of(job, shard, self._me, lease_ns, self._leaders(job.name), now),
+            expected_ns=lot.work_ns,
+            options=offers.options_of(job.row.spec, job.spec_of(shard), features),
+            sources=holders.sources_for(self._router, self._me, lot, node, now),
         )
-        offer = replace(offer, expected_ns=lot.work_ns, options=options)
         if self._router.geometry.is_lattice and (regions := regions_of(job.row.spec.placement)):
             # The holder discards the shard before it leaves, however late the shard has started.
             site = self._router.directory.site(node)
             leaves_at = self._router.geometry.stays_until(site, regions, now, job.deadline)
             offer = replace(offer, ends_at=leaves_at)
-        return [*discarded, *self._send_lease(job, offer, now, lot.size_bytes)]
+        return offers.fitted(offer, features)
+
+    def _waits_for_newer_node(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> bool:
+        """Keep a shard from a node that would ignore its passed files, if another could run it.
+
+        Otherwise the shard runs without the files, as in release 0.4.0, and its log says so.
+        """
+        if self._receives_files(node) or not offers.passed_files(job, shard):
+            return False
+        watch = job.watches[shard]
+        # The newer nodes may never pass over the job's region, so they get only one chance.
+        had_chance = node in watch.reasons and bool(regions_of(job.row.spec.placement))
+        if had_chance or node in watch.declined or not self._has_newer_node(job, shard):
+            job.log.add(now, shard, node, FILES_NOT_PASSED)
+            return False
+        for other in self._router.directory.members:
+            if not self._receives_files(other):
+                watch.exclude(other, now + NEWER_NODE_WAIT_NS, "passed over", "earlier-release")
+        return True
+
+    def _receives_files(self, node: NodeId) -> bool:
+        """Return whether a node understands passed files. An unknown node is taken to do so."""
+        member = self._router.directory.members.get(node)
+        return member is None or V5 in member.presence.features
+
+    def _has_newer_node(self, job: ActiveJob, shard: int) -> bool:
+        """Return whether a node that understands passed files may run a row, whatever its load."""
+        work = job.row.spec.work(job.spec_of(shard))
+        reason_against = self._constraints.permanent_check(job.row.spec, work)
+        directory = self._router.directory
+        voters = {job.shards[i].holder for i in job.copies[job.shard_of(shard)] if i != shard}
+        for node, member in directory.members.items():
+            idle = member.presence.idle
+            has_slots = idle is None or (idle.slots > 0 and work.kind in idle.kinds)
+            is_usable = has_slots and node not in voters and not directory.is_gone(node)
+            if is_usable and self._receives_files(node) and not reason_against(node):
+                return True
+        return False
 
     def adopt(
         self, job: ActiveJob, claim: HolderMessage, node: NodeId, now: Instant
@@ -443,6 +505,10 @@ class LeaseGrants:
         for shard in gang:
             waits = job.shards[shard].phase is Phase.HELD and job.watches[shard].awaiting_input
             if waits and stages.may_begin(job, shard):
+                holder = job.shards[shard].holder
+                if holder and self._waits_for_newer_node(job, shard, holder, now):
+                    effects += self.reclaim(job, shard, "moved", now)
+                    continue
                 job.watches[shard].on_fed()
                 effects.append(self._feed(job, shard, now))
                 followers = stages.expect_followers(job, shard, now)
@@ -461,7 +527,12 @@ class LeaseGrants:
         row = job.shards[shard]
         waits = job.watches[shard].awaiting_input
         assert row.holder is not None
-        inputs = () if waits else offers.consumed_inputs(job, shard)
-        waits_ns = stages.wait_ns(job, shard, now) if waits else None
-        ready = InputsReady(job.name, shard, row.epoch, inputs, waits_ns)
+        if waits:
+            features = advertised_by(self._router, row.holder)
+            waits_ns = offers.decodable_ns(stages.wait_ns(job, shard, now), features)
+            ready = InputsReady(job.name, shard, row.epoch, (), waits_ns)
+        else:
+            inputs = offers.consumed_inputs(job, shard)
+            passed = offers.passed_files(job, shard)
+            ready = InputsReady(job.name, shard, row.epoch, inputs, passed=passed)
         return self._messenger.send(row.holder, ready, now)

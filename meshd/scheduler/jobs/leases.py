@@ -12,6 +12,7 @@ from typing import assert_never
 from msgspec.structs import replace
 
 from meshd.core import Effect, ReportJob
+from meshd.routing.blob_traffic import total_traffic
 from meshd.scheduler.jobs import stages, verification
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.lease_grants import LeaseGrants
@@ -27,6 +28,7 @@ from protocols.job import (
     Decline,
     Finished,
     LogOutput,
+    OutputsPublished,
     Overdue,
     ResultReady,
     ResultStored,
@@ -58,7 +60,6 @@ class Leases(LeaseGrants):
     ) -> list[Effect]:
         """Apply a message about a shard. The caller has already checked its epoch and sender."""
         shard = message.shard
-        phase = job.shards[message.shard].phase
         if isinstance(message, Accept | Finished):
             job.watches[shard].on_claimed()
         match message:
@@ -77,18 +78,26 @@ class Leases(LeaseGrants):
             case Finished():
                 told = self._tell_rule(job, shard, message.code, now, message.wall_ns)
                 return [*told, *self._on_finished(job, message, now)]
-            case ResultStored():
-                if phase is not Phase.FINISHED:
-                    return []
-                result = job.shards[shard].delivered(message)
-                return self.deliver(job, job.shard_of(shard), result, now)
-            case ResultUnavailable(code=code) if code == STILL_FETCHING:
-                job.on_answered(shard)
+            case OutputsPublished():
                 return []
-            case ResultUnavailable(code=code):
-                return self.reclaim(job, shard, code, now) if phase is Phase.FINISHED else []
+            case ResultStored() | ResultUnavailable():
+                return self._on_sink_message(job, message, now)
             case _:
                 assert_never(message)
+
+    def _on_sink_message(
+        self, job: ActiveJob, message: ResultStored | ResultUnavailable, now: Instant
+    ) -> list[Effect]:
+        number = message.shard
+        row = job.shards[number]
+        if isinstance(message, ResultUnavailable) and message.code == STILL_FETCHING:
+            job.on_answered(number)
+            return []
+        if row.phase is not Phase.FINISHED:
+            return []
+        if isinstance(message, ResultUnavailable):
+            return self.reclaim(job, number, message.code, now)
+        return self.deliver(job, job.shard_of(number), row.delivered(message), now)
 
     # --- results --------------------------------------------------------------------------------
 
@@ -99,14 +108,11 @@ class Leases(LeaseGrants):
             return self.announce_result(job, number, now)
         if row.phase not in (Phase.OFFERED, Phase.HELD):
             return []
+        if finished.traffic is not None:
+            row = replace(row, traffic=total_traffic((row.traffic, finished.traffic)))
+            job.put(number, row)
         if finished.code != "ok" or finished.output is None:
-            return self._on_failed(job, finished, now)
-        is_final = not job.consumers[job.shard_of(number)]
-        if finished.out_files and not is_final and row.holder is not None:
-            text = (
-                "[its other files in out/ are discarded, because a later stage takes its output]\n"
-            )
-            job.log.add(now, number, row.holder, text)
+            return self._on_failed(job, number, finished.code, finished.message, now)
         row = row.to(
             Phase.FINISHED,
             code="",
@@ -115,7 +121,7 @@ class Leases(LeaseGrants):
             wall_ns=finished.wall_ns,
             receipt=finished.receipt,
             sketch=finished.sketch,
-            out_files=finished.out_files if is_final else None,
+            out_files=finished.out_files,
             urgent=finished.urgent or None,
         )
         job.put(number, row)
@@ -131,6 +137,8 @@ class Leases(LeaseGrants):
         """
         shard = job.shard_of(number)
         job.settle_output(shard)
+        if shard not in job.outputs and job.consumers[shard]:
+            _discard_disputed_files(job, shard, now)
         effects = self.announce_result(job, number, now)
         producer = job.producer_of(shard)
         if producer is None:
@@ -177,10 +185,10 @@ class Leases(LeaseGrants):
         job.place_by(now)
         return [self._store.keep_job(job)]
 
-    def _on_failed(self, job: ActiveJob, finished: Finished, now: Instant) -> list[Effect]:
-        shard = finished.shard
-        code = finished.code
-        row = job.shards[finished.shard]
+    def _on_failed(
+        self, job: ActiveJob, shard: int, code: str, message: str, now: Instant
+    ) -> list[Effect]:
+        row = job.shards[shard]
         if job.is_backup(shard):  # Only the failures of the shard's own row count.
             return self.reclaim(job, shard, code, now)
         if row.holder is not None:  # The node may be at fault, so try another one first.
@@ -191,7 +199,7 @@ class Leases(LeaseGrants):
         dropped = self.checkpoints.drop(job, shard) if is_stuck else []
         if code in stages.INPUT_ERRORS and job.spec_of(shard).takes:
             return [*dropped, *self._on_missing_input(job, shard, code, now)]
-        row = job.shards[shard].failed(code, finished.message)
+        row = job.shards[shard].failed(code, message)
         job.put(shard, row)
         if row.failures < job.row.spec.failures_max:
             return [*dropped, *self.reclaim(job, shard, code, now)]
@@ -314,16 +322,62 @@ class Leases(LeaseGrants):
             return []
         rows = stages.releasable_rows(job, shard)
         maker = job.result_of(shard) or job.shards[shard]
+        backups = [i for i in rows if job.is_backup(i) and job.producer_of(job.shard_of(i)) == i]
         effects: list[Effect] = []
         for number in rows:
             effects += self.release(job, number, "delivered", now)
             effects += self.checkpoints.drop(job, number)
             job.put(number, job.shards[number].to(Phase.DELIVERED))
+        for number in backups:
+            _credit_backup(job, number)
         # The sink keeps the first result that it receives, which may be from an earlier epoch.
         own = job.shards[shard]
         # The lease may end before the commit does.
         if own.receipt is None and len(job.copies[shard]) == 1:
-            own = replace(own, receipt=result.receipt)
+            own = replace(own, receipt=result.receipt, traffic=own.traffic or result.traffic)
         job.put(shard, replace(own, output=result.output, byte_hops=result.byte_hops))
         persisted = [self._store.keep_shard(job, number) for number in rows]
         return [*persisted, ReportJob(job.name, "delivered", shard, maker.holder), *effects]
+
+
+def _credit_backup(job: ActiveJob, number: int) -> None:
+    """Show the run of a backup copy that has won in its shard's own row.
+
+    The receipt moves there, so that it is counted once.
+    """
+    shard = job.shard_of(number)
+    won = job.shards[number]
+    own = replace(
+        job.shards[shard],
+        holder=won.holder,
+        output=won.output,
+        wall_ns=won.wall_ns,
+        receipt=won.receipt,
+        out_files=won.out_files,
+        code="",
+        message="",
+    )
+    job.put(shard, own)
+    job.put(number, replace(won, receipt=None))
+
+
+def _discard_disputed_files(job: ActiveJob, shard: int, now: Instant) -> None:
+    """Accept an intermediate output without its files if only the files keep differing.
+
+    Files such as logs differ in every run. A bit flip does not recur, so each voter first runs
+    twice.
+    """
+    rule = job.voting_rule(shard)
+    numbers = [i for i in job.copies[shard] if job.shards[i].phase is Phase.FINISHED]
+    if len(numbers) < 2 * rule.copies:
+        return
+    bare = {number: replace(job.shards[number], out_files=None) for number in numbers}
+    if not verification.majority_output([*bare.values()], rule.agree, job.row.spec.tolerance):
+        return
+    for number, row in bare.items():
+        job.put(number, row)
+    job.settle_output(shard)
+    accepted = job.result_of(shard)
+    assert accepted is not None and accepted.holder is not None
+    text = "[its files in out/ are not passed on, because they differ from run to run]\n"
+    job.log.add(now, shard, accepted.holder, text)

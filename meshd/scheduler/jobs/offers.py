@@ -5,16 +5,24 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import islice
 
+from msgspec.structs import replace
+
 from meshd.core import BlobPushed, Effect
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.stages import has_inputs, wait_ns
 from meshd.scheduler.placement.estimates import claimed_ns
 from meshd.scheduler.placement.messenger import PUSHED_MAX
+from protocols.bounds import INPUTS_MAX
+from protocols.features import V4_WORK_S_MAX, V5
 from protocols.guard import Members
-from protocols.job import Input, Offer, inputs_digest
+from protocols.job import Input, Offer, Passed, PassedFiles, inputs_digest
 from protocols.jobspec import CPU, NO_OPTIONS, JobSpec, RunOptions, ShardSpec, image_cids
 from protocols.platforms import image_for
-from protocols.types import Duration, Instant, NodeId
+from protocols.reservations import offered_limits
+from protocols.types import SECOND, Duration, Instant, NodeId
+
+SOURCED_PASSED_MAX = INPUTS_MAX // 2
+"""Number of passed archives above which an offer names no further sources, to fit in a packet."""
 
 
 def offer_of(
@@ -56,7 +64,29 @@ def offer_of(
         ran_ns=row.saved_ns,
         sink=None if job.consumers[own] or is_compared else job.sink,
         user=job.row.user,
+        passed=None if awaits_input else passed_files(job, number, first=len(inputs)),
     )
+
+
+def fitted(offer: Offer, features: Sequence[str]) -> Offer:
+    """Return an offer that fits in a packet, and that a node with these features can decode."""
+    offer = replace(offer, limits=offered_limits(offer.limits, features))
+    if V5 in features:
+        is_crowded = len(offer.passed or ()) > SOURCED_PASSED_MAX
+        return replace(offer, sources=None) if is_crowded else offer
+    return replace(
+        offer,
+        estimate_ns=decodable_ns(offer.estimate_ns, features),
+        lease_ns=decodable_ns(offer.lease_ns, features),
+        waits_ns=offer.waits_ns and decodable_ns(offer.waits_ns, features),
+        expected_ns=offer.expected_ns and decodable_ns(offer.expected_ns, features),
+        passed=offer.passed if not features else None,  # Only a known node is surely old.
+    )
+
+
+def decodable_ns(time_ns: Duration, features: Sequence[str]) -> Duration:
+    """Return a duration of work, limited to one day for a node of release 0.4.0 or earlier."""
+    return time_ns if V5 in features else min(time_ns, V4_WORK_S_MAX * SECOND)
 
 
 def options_of(spec: JobSpec, shard: ShardSpec, features: Sequence[str]) -> RunOptions | None:
@@ -95,12 +125,30 @@ def consumed_inputs(job: ActiveJob, number: int) -> tuple[Input, ...]:
     return tuple(Input(row.output, row.holder) for row in rows if row.output and row.holder)
 
 
+def passed_files(job: ActiveJob, number: int, first: int = 0) -> Passed | None:
+    """Return the archives of `out/` that a row gets with `consumed_inputs`, or None if none.
+
+    Args:
+        first: The position of the first consumed input among the inputs of the message.
+    """
+    own = job.spec_of(number)
+    if not own.takes or job.row.spec.work(own).kind == "onnx":  # A model reads no files.
+        return None
+    made = [(shard, row) for shard in own.takes if (row := job.result_of(shard)) is not None]
+    passed = {
+        shard: PassedFiles(position, shard, row.out_files[0])
+        for position, (shard, row) in enumerate(made, first)
+        if row.out_files
+    }
+    return tuple(passed.values()) or None
+
+
 def digest_of_inputs(job: ActiveJob, number: int) -> bytes | None:
     """Return the digest of the inputs that a row would get now, or None if any is missing."""
     if not has_inputs(job, job.shard_of(number)):
         return None
     own = _own_inputs(job.spec_of(number), job.sink)
-    return inputs_digest((*own, *consumed_inputs(job, number)))
+    return inputs_digest((*own, *consumed_inputs(job, number)), passed_files(job, number))
 
 
 def pushed(job: ActiveJob, number: int, node: NodeId) -> list[Effect]:

@@ -322,7 +322,7 @@ def _spawn(
     environment = telemetry_environment() if image else limits.environment(folder)
     if shard.options.environments:  # The wheels' programs are beside the environment's Python.
         environment["PATH"] = f"{Path(shard.command[0]).parent}{os.pathsep}{environment['PATH']}"
-    environment |= shard.options.env
+    environment |= limits.cores_environment(shard) | shard.options.env
     if image is None:
         program = _program(shard, folder, environment["PATH"])
     else:

@@ -78,6 +78,12 @@ def environment(folder: Path) -> dict[str, str]:
     }
 
 
+def cores_environment(shard: RunShard) -> dict[str, str]:
+    """Return the variables that tell a program with several slots how many threads to use."""
+    names = ("MESHD_CORES", "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
+    return dict.fromkeys(names, str(shard.cores)) if (shard.cores or 1) > 1 else {}
+
+
 @contextmanager
 def memory(size: int) -> Iterator[None]:
     """Limit this process to allocating `size` more bytes while the context is active.

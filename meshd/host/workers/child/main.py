@@ -183,7 +183,8 @@ class Worker:
         # GPU drivers map far more than they use, so rely on the pool's check of resident memory.
         with limits.memory(shard.memory_bytes) if choices == (CPU,) else nullcontext():
             inputs = [blobs.whole(cid, folder) for cid in shard.inputs]
-            outputs = self._models.run((model, shard.files), model_file, inputs, choices)
+            key = (model, shard.files)
+            outputs = self._models.run(key, model_file, inputs, choices, shard.cores or 1)
             outputs.write(Path(assignment.output), shard.output_bytes_max)
             sketch = sketch_of(outputs.arrays) if shard.sketch else None
         used = UNSET if wanted == CPU else outputs.accelerator

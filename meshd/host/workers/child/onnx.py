@@ -52,6 +52,7 @@ class OnnxRunner:
         model_file: Callable[[], Path],
         sources: Sequence[Path],
         accelerators: tuple[str, ...] = (CPU,),
+        threads: int = 1,
     ) -> ModelOutputs:
         """Run a model on the arrays in the input files, and return its outputs.
 
@@ -60,23 +61,28 @@ class OnnxRunner:
             model_file: Returns the model's path. It is called only on a cache miss.
             sources: The .npy or .npz input files. Arrays that the model does not name are ignored.
             accelerators: The accelerators to try in order; the first that loads the model is used.
+            threads: The number of threads that one operator may use.
 
         Raises:
             MeshError: "bad-model", "no-accelerator" or "bad-input".
             MemoryError: If an allocation fails.
         """
         arrays_by_name = arrays.concatenate([arrays.read(source) for source in sources])
-        session = self._session(key, model_file, accelerators)
+        session = self._session((key, threads), model_file, accelerators, threads)
         outputs = run_session(session, select_inputs(session, arrays_by_name))
         return ModelOutputs(outputs, _accelerator_of(session.get_providers()[0]))
 
     def _session(
-        self, key: Hashable, model_file: Callable[[], Path], accelerators: tuple[str, ...]
+        self,
+        key: Hashable,
+        model_file: Callable[[], Path],
+        accelerators: tuple[str, ...],
+        threads: int,
     ) -> Any:
         session = self._sessions.get((key, accelerators))
         if session is None:
             model = model_file()
-            session = first_session(model, accelerators)
+            session = first_session(model, accelerators, threads)
             size = sum(file.stat().st_size for file in model.parent.rglob("*"))
             self._sessions.keep((key, accelerators), session, size)
         return session
@@ -103,12 +109,12 @@ def run_session(session: Any, feed: dict[str, Array]) -> dict[str, Array]:
     return outputs
 
 
-def first_session(model: Path, accelerators: Sequence[str]) -> Any:
+def first_session(model: Path, accelerators: Sequence[str], threads: int = 1) -> Any:
     """Load a model on the first of `accelerators` that works, or raise the last one's error."""
     for accelerator in accelerators[:-1]:
         with suppress(MeshError):
-            return load_session(model, accelerator)
-    return load_session(model, accelerators[-1])
+            return load_session(model, accelerator, threads=threads)
+    return load_session(model, accelerators[-1], threads=threads)
 
 
 def choose_accelerators(wanted: str, offered: Sequence[str]) -> tuple[str, ...]:
@@ -190,9 +196,14 @@ def select_inputs(session: Any, arrays_by_name: dict[str, Array]) -> dict[str, A
 
 
 def load_session(
-    model: bytes | Path, accelerator: str = CPU, *, packed: bool = True, weights: Path | None = None
+    model: bytes | Path,
+    accelerator: str = CPU,
+    *,
+    packed: bool = True,
+    weights: Path | None = None,
+    threads: int = 1,
 ) -> Any:
-    """Load an ONNX model into a deterministic, single-threaded onnxruntime session.
+    """Load an ONNX model into a deterministic onnxruntime session, by default with one thread.
 
     Args:
         model: The serialised model, or its path.
@@ -207,7 +218,7 @@ def load_session(
         MemoryError: If an allocation fails.
     """
     options = onnxruntime.SessionOptions()
-    options.intra_op_num_threads = 1
+    options.intra_op_num_threads = threads
     options.inter_op_num_threads = 1
     options.enable_cpu_mem_arena = False  # without an arena, memory is freed after each shard
     options.use_deterministic_compute = True

@@ -12,8 +12,10 @@ from pathlib import Path
 from typing import Any
 
 from meshd.core import RunShard
-from meshd.host.adapters.folder_archive import unpack
+from meshd.host.adapters.folder_archive import ArchiveError, unpack
 from meshd.host.workers.child.shard_blobs import ShardBlobs
+from protocols.errors import MeshError
+from protocols.jobspec import SCRATCH_MB
 
 RUN_FOLDER = "run"
 """Name of the folder, inside a worker's scratch folder, that holds the current shard's files."""
@@ -26,6 +28,9 @@ The pool reads the file as it grows.
 
 RESERVED_NAMES = ("in", "files", "out")
 """The subfolders that meshd creates in every program's working directory."""
+
+PASSED_FOLDER = "passed"
+"""The subfolder of the working directory with the files of earlier stages, if there are any."""
 
 _PROGRAM_HEADS = (b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
 """The magic bytes of executable files: `#!` scripts, and ELF and Mach-O binaries."""
@@ -50,6 +55,7 @@ class RunFolder:
     - `in/0`, `in/1`, ...: the inputs.
     - `in/state`: the checkpoint to resume from.
     - `files/`: the job's files. A command also finds them at their own relative paths.
+    - `passed/shard-0003/`, ...: the other files that each earlier shard left in its `out/`.
     - `out/result`: the output, if the program writes it here instead of to stdout.
     - `out/state`: the program's latest checkpoint, which it must replace atomically.
     - `out/.urgent`: a file that marks the result as urgent, so that it travels before others.
@@ -117,6 +123,30 @@ class RunFolder:
             top = path.partition("/")[0]
             if top not in RESERVED_NAMES or (top == "in" and shard.options.image):
                 _duplicate(file, self.work / path)
+        self._unpack_passed(shard, blobs)
+
+    def _unpack_passed(self, shard: RunShard, blobs: ShardBlobs) -> None:
+        """Unpack the files of earlier shards, which together must fit in the scratch limit.
+
+        Raises:
+            MeshError: "scratch-limit", or "bad-input" if an archive cannot be unpacked.
+        """
+        bytes_max = left = scratch_bytes_max(shard)
+        for name, cid in shard.passed_files or ():
+            archive = blobs.whole(cid, self.folder)
+            try:
+                with archive.open("rb") as source:
+                    unpack(source, self.work / PASSED_FOLDER / name, bytes_max=left)
+                left -= archive.stat().st_size  # Its headers stand for the cost of each file.
+            except ArchiveError as error:
+                if error.code == "folder-limit":
+                    limit = f"its limit of scratch_mb = {bytes_max >> 20}"
+                    message = f"the files of earlier stages take more space than {limit}"
+                    raise MeshError("scratch-limit", message) from None
+                message = f"cannot unpack {PASSED_FOLDER}/{name}: {error.message}"
+                raise MeshError("bad-input", message) from None
+            if archive.parent == self.folder:
+                archive.unlink()
 
     def _unpack(self, archive: Path, *, is_command: bool) -> None:
         """Unpack an archive of the job's files into `files/` and, for a command, beside it too."""
@@ -165,6 +195,12 @@ class RunFolder:
             file.seek(max(0, self.stderr.stat().st_size - _TAIL_BYTES))
             lines = file.read().decode("utf-8", "replace").strip().splitlines()
         return ": " + "\n".join(lines[-_TAIL_LINES:]) if lines else ""
+
+
+def scratch_bytes_max(shard: RunShard) -> int:
+    """Return the limit on the disk space of the files that a program creates."""
+    default = max(SCRATCH_MB << 20, shard.output_bytes_max + shard.memory_bytes)
+    return shard.scratch_bytes_max or default
 
 
 def text_end(path: Path, size: int, start: int = 0) -> str:

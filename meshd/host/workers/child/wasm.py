@@ -2,8 +2,9 @@
 
 A module reads its input from stdin, and its arguments follow the program name "main.wasm". It can
 also read its inputs as /in/0, /in/1 and so on, and the job's files under /files or at their
-own relative paths. All of these are read-only. Its output is what it writes to /out/result, or else
-to stdout. Other files that it writes to /out are returned too.
+own relative paths. The files of earlier stages are under /passed. All of these are read-only. Its
+output is what it writes to /out/result, or else to stdout. Other files that it writes to /out are
+returned too.
 
 NaNs are canonicalised, so the output is identical on every CPU unless the module reads the clock or
 random numbers.
@@ -26,7 +27,7 @@ from wasmtime.component import Component
 from meshd.core import RunShard
 from meshd.host.workers.child import limits
 from meshd.host.workers.child.model_cache import ModelCache
-from meshd.host.workers.child.run_folder import RunFolder
+from meshd.host.workers.child.run_folder import PASSED_FOLDER, RunFolder
 from meshd.host.workers.child.watch import SAMPLE_S, FileWatch
 from meshd.host.workers.pipe import UNLOADABLE
 from protocols.errors import MeshError
@@ -393,7 +394,9 @@ def _wasi(shard: RunShard, folder: RunFolder, target: Path) -> WasiConfig:
     wasi.preopen_dir(f"{folder.work}/out", "/out")
     if shard.files:
         wasi.preopen_dir(str(folder.work / "files"), ".", fs_mutable=False)
-    wasi.env = list(shard.options.env.items())
+    if shard.passed_files:
+        wasi.preopen_dir(f"{folder.work}/{PASSED_FOLDER}", f"/{PASSED_FOLDER}", fs_mutable=False)
+    wasi.env = list((limits.cores_environment(shard) | shard.options.env).items())
     return wasi
 
 

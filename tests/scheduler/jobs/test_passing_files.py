@@ -1,0 +1,154 @@
+"""Tests of the files that a stage passes to the next, and of what offers and deliveries keep."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+from test_coordinator import OUT, T0, A, B, C, CoordinatorHarness, D, J, messages
+from test_stages import CHAIN, finished, offers
+
+import protocols
+from meshd.core import BlobStored, Persist, StatementAccepted
+from meshd.scheduler.jobs import offers as offering
+from meshd.scheduler.jobs.lease_grants import FILES_NOT_PASSED
+from meshd.scheduler.placement.request import Lot
+from protocols.bounds import INPUTS_MAX, PAYLOAD_BYTES_MAX
+from protocols.cid import cid_of
+from protocols.features import NODE_FEATURES, V5
+from protocols.job import (
+    DISPLACED,
+    PREEMPTED,
+    Accept,
+    CheckpointSaved,
+    Decline,
+    Input,
+    PassedFiles,
+    ResultStored,
+    Traffic,
+    inputs_digest,
+)
+from protocols.receipt import SignedReceipt
+from protocols.record import Presence
+from protocols.types import HOUR, SECOND, NodeId
+
+pytestmark = pytest.mark.usefixtures("no_probes")
+
+FILES = cid_of(b"archive")
+"""The archive of the files that a shard has left in `out/`."""
+
+
+def mesh(*upgraded: NodeId) -> CoordinatorHarness:
+    """Return a coordinator whose nodes run an earlier release, except those given."""
+    harness = CoordinatorHarness()
+    for node in upgraded:
+        presence = Presence(node, f"n{'ABCD'.index(node)}", (), features=NODE_FEATURES)
+        harness.router.handle(StatementAccepted(node, presence, T0 + 1), T0)
+    return harness
+
+
+def finish(harness: CoordinatorHarness, number: int, files: str = FILES, **changes: object):
+    """Report a row as finished by its holder, and return the offers that follow at once."""
+    row = harness.row(number)
+    report = replace(finished(number, row.epoch), out_files=(files,), **changes)
+    effects = harness.coordinator.on_message(row.holder, report, T0)
+    return offers([*effects, *harness.coordinator.wake(T0)]), effects
+
+
+def log_of(harness: CoordinatorHarness) -> str:
+    return repr(harness.coordinator.log(J).since(0))
+
+
+def test_the_next_stage_gets_the_archive_also_after_a_restart():
+    harness = mesh(B, C, D)
+    first = harness.submit(shards=CHAIN)
+    ((_, offer),), second = finish(harness, 0)
+    assert offer.passed == (PassedFiles(0, 0, FILES),)
+    job = harness.coordinator.store.jobs[J]
+    digest = offering.digest_of_inputs(job, 1)
+    assert digest == inputs_digest(offer.inputs, offer.passed) != inputs_digest(offer.inputs)
+    rows = {e.key: e.value for e in (*first, *second) if isinstance(e, Persist)}
+    restarted = mesh(B, C, D).coordinator
+    restarted.restore(tuple(rows.items()), T0)
+    assert offering.passed_files(restarted.store.jobs[J], 1) == offer.passed
+
+
+def test_a_shard_with_passed_files_goes_to_the_only_newer_node():
+    harness = mesh(D)
+    harness.submit(shards=CHAIN)
+    ((node, offer),), _ = finish(harness, 0)
+    assert node == D and offer.passed
+
+
+def test_without_a_newer_node_the_shard_runs_without_the_files_and_says_so():
+    harness = mesh()
+    harness.submit(shards=CHAIN)
+    ((_, offer),), _ = finish(harness, 0)
+    assert offer.shard == 1 and FILES_NOT_PASSED.strip() in log_of(harness)
+
+
+@pytest.mark.parametrize(("made", "agreed"), [("aa", "a"), ("aba", "a"), ("abcd", None)])
+def test_a_verified_stage_passes_only_files_that_agree(made, agreed):
+    harness = mesh(B, C, D)
+    harness.submit(shards=CHAIN, verify="dup")
+    job = harness.coordinator.store.jobs[J]
+    for run, name in enumerate(made):
+        assert 0 not in job.outputs
+        number = job.copies[0][run]
+        if harness.row(number).holder is None:  # Every node has voted, so one runs it again.
+            harness.coordinator._leases.grant(job, number, B, T0, Lot(SECOND))
+        finish(harness, number, cid_of(name.encode()))
+    assert job.outputs[0] == (OUT, agreed and (cid_of(agreed.encode()),))
+    assert ("differ from run to run" in log_of(harness)) == (agreed is None)
+
+
+def test_an_offer_with_the_most_inputs_and_their_files_fits_in_a_packet():
+    ((_, offer),) = offers(mesh(B, C, D).submit())
+    inputs = (Input(OUT, NodeId("n" * 52)),) * INPUTS_MAX
+    passed = tuple(PassedFiles(i, 9_000 + i, FILES) for i in range(INPUTS_MAX))
+    full = offering.fitted(replace(offer, inputs=inputs, passed=passed), (V5,))
+    assert len(protocols.JOB.encode(full)) < PAYLOAD_BYTES_MAX - 4_096
+
+
+def test_an_offer_to_an_earlier_release_names_no_time_above_a_day():
+    ((_, offer),) = offers(mesh().submit())
+    names = ("estimate_ns", "lease_ns", "waits_ns", "expected_ns")
+    long = replace(offer, **dict.fromkeys(names, 25 * HOUR))
+    assert {getattr(offering.fitted(long, ("v4",)), name) for name in names} == {24 * HOUR}
+    assert offering.fitted(long, (V5,)).expected_ns == 25 * HOUR
+
+
+@pytest.mark.parametrize("code", [DISPLACED, PREEMPTED])
+def test_a_shard_that_makes_way_loses_no_retry_and_keeps_its_checkpoint(code):
+    harness = mesh(B, C, D)
+    ((node, _),) = offers(harness.submit(retries=0))
+    coordinator = harness.coordinator
+    coordinator.on_message(node, Accept(J, 0, 1), T0)
+    coordinator.on_message(node, CheckpointSaved(J, 0, 1, FILES, SECOND), T0)
+    coordinator.on_blob_stored(BlobStored(FILES, 7), T0)
+    ((_, again),) = offers(coordinator.on_message(node, Decline(J, 0, 1, code), T0))
+    assert (again.state, again.ran_ns, harness.row().failures) == (FILES, SECOND, 0)
+
+
+def test_the_traffic_of_all_runs_is_summed_once():
+    harness = mesh(B, C, D)
+    harness.submit()
+    finish(harness, 0, code="crashed", output=None, traffic=Traffic(1, 0, 10))
+    for _ in range(2):
+        finish(harness, 0, traffic=Traffic(2, 5, 0))
+    harness.coordinator.on_message(A, ResultStored(J, 0, 2, OUT), T0)
+    assert harness.row().traffic == Traffic(3, 5, 10)
+
+
+def test_a_backup_that_wins_is_shown_in_the_row_of_its_shard():
+    harness = mesh(B, C, D)
+    harness.submit()
+    job = harness.coordinator.store.jobs[J]
+    job.add_copy(0)
+    harness.coordinator._leases.grant(job, 1, D, T0, Lot(SECOND))
+    receipt = SignedReceipt(b"receipt", b"signature")
+    _, effects = finish(harness, 1, receipt=receipt, wall_ns=7)
+    assert (B, "overtaken") in [(to, getattr(m, "code", "")) for to, m in messages(effects)]
+    harness.coordinator.on_message(A, ResultStored(J, 1, 1, OUT), T0)
+    own = harness.row(0)
+    assert (own.holder, own.wall_ns, own.receipt, own.out_files) == (D, 7, receipt, (FILES,))
+    assert harness.row(1).receipt is None
