@@ -46,6 +46,11 @@ class ReceiptSigner:
         self._signer = signer
         self._verifier = verifier
 
+    def take_result_hops(self, cid: Cid) -> int:
+        """Return the byte hops of a fetched result, whose traffic no shard is then charged for."""
+        self.take_traffic([cid])
+        return self.take_byte_hops(cid)
+
     def receipt(
         self,
         lease: tuple[JobId, int, int],
