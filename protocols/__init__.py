@@ -12,7 +12,7 @@ docs/reference/protocol.md.
 |                            | Finished, Release, ResultReady, ResultStored, ResultUnavailable |
 | packet port "blob"         | Want, Chunk, Missing                                            |
 | packet port "guard"        | AppendRows, AppendReply, RequestVote, VoteReply, MemberRemoved, |
-|                            | CheckpointAvailable                                             |
+|                            | CheckpointAvailable, NodeHeartbeat, NodeHeartbeatReply          |
 | packet port "letter"       | Letter, Receipt                                                 |
 | packet port "file.list"    | ListFiles, FileChanges                                          |
 | packet port "lattice.zone" | RollCall, RollReport, PagesWanted, Pages, TalliesWanted, Tallies|

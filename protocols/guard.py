@@ -43,6 +43,9 @@ Incarnation: TypeAlias = Nanoseconds
 It is the time at which the guardian's process started, so a restored disk cannot bring it back.
 """
 
+Session: TypeAlias = Nanoseconds
+"""A number that a node changes whenever its promises about quiescent groups become void."""
+
 InputsDigest: TypeAlias = Annotated[bytes, Meta(min_length=16, max_length=16)]
 """The 16-byte BLAKE2b hash of the CIDs of a run's inputs, joined in order."""
 
@@ -59,6 +62,8 @@ class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
 
     A message that carries no rows and no new version is a heartbeat.
     """
+
+    optional_items = 2
 
     job: Job_
     term: Term
@@ -79,10 +84,14 @@ class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
     rows: Annotated[tuple[Row, ...], Meta(max_length=16_384)]
     absent: Members | None = None
     """The members that are not known to hold the job and its files, or None if all do."""
+    session: Session | None = None
+    """The leader's session if it offers to let `NodeHeartbeat` stand for this group, else None."""
 
 
 class AppendReply(LastFieldOptional, frozen=True, tag="guarded"):
     """A follower's reply to `AppendRows`, which reports the state that it has on disk."""
+
+    optional_items = 2
 
     job: Job_
     term: Term
@@ -98,7 +107,28 @@ class AppendReply(LastFieldOptional, frozen=True, tag="guarded"):
     behind: bool
     """Whether the follower lacks the delta's base version, so that it needs a full snapshot."""
     incarnation: Incarnation | None = None
-    """The follower's incarnation, or None if either node runs release 0.3.0 or earlier."""
+    """The follower's incarnation, or None if it has little room for further jobs.
+
+    It is also None if either node runs release 0.3.0 or earlier.
+    """
+    session: Session | None = None
+    """The follower's session if it has stopped the group's election timer, else None."""
+
+
+class NodeHeartbeat(msgspec.Struct, frozen=True, array_like=True, tag="leading"):
+    """A leader's heartbeat for all groups in which it has offered quiescence to the receiver."""
+
+    session: Session
+    """The leader's session. A new one withdraws the offers that were made in the previous one."""
+
+
+class NodeHeartbeatReply(msgspec.Struct, frozen=True, array_like=True, tag="following"):
+    """A follower's reply to `NodeHeartbeat`."""
+
+    session: Session
+    """The follower's session. A new one says that its groups need their own heartbeats again."""
+    incarnation: Incarnation | None
+    """The follower's incarnation, or None if it has little room for further jobs."""
 
 
 class RequestVote(LastFieldOptional, frozen=True, tag="seek"):
@@ -173,5 +203,7 @@ class CheckpointAvailable(LastFieldOptional, frozen=True, tag="ahead"):
 RaftMessage: TypeAlias = AppendRows | AppendReply | RequestVote | VoteReply | MemberRemoved
 """Any message of the Raft protocol proper, which excludes notices and refusals."""
 
-GuardMessage: TypeAlias = RaftMessage | CheckpointAvailable | JobExists
+GuardMessage: TypeAlias = (
+    RaftMessage | CheckpointAvailable | JobExists | NodeHeartbeat | NodeHeartbeatReply
+)
 """Any message on packet port "guard"."""

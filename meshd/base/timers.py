@@ -23,6 +23,9 @@ class Timers(Generic[Key]):
     def __len__(self) -> int:
         return len(self._live)
 
+    def __contains__(self, key: Key) -> bool:
+        return key in self._live
+
     def set(self, key: Key, at: Instant | None) -> None:
         """Replace the deadline of a key. None cancels its timer."""
         if at is None:
@@ -49,7 +52,12 @@ class Timers(Generic[Key]):
         """Remove the timers whose deadline is `now` or earlier, and return their keys in order."""
         due = []
         while (at := self.next_deadline()) is not None and at <= now:
-            key = heapq.heappop(self._heap)[2]
-            del self._live[key]
-            due.append(key)
+            due.append(self.pop())
         return due
+
+    def pop(self) -> Key:
+        """Remove the earliest timer, whether or not it is due, and return its key."""
+        self.next_deadline()
+        key = heapq.heappop(self._heap)[2]
+        del self._live[key]
+        return key

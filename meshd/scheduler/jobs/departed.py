@@ -9,12 +9,13 @@ from __future__ import annotations
 import msgspec
 
 from meshd.core import Effect, Persist
+from meshd.scheduler.jobs.identity import IdentityIndex
 from protocols.types import Instant, JobId
 
 DEPARTED_ROW = "departed/"
 """Prefix of the storage key of the time at which a job left its origin. Its identity follows."""
 
-DEPARTED_MAX = 1_024
+DEPARTED_MAX = 16_384
 """Maximum number of departed jobs that a node remembers. The oldest is forgotten first."""
 
 
@@ -23,21 +24,27 @@ class DepartedJobs:
 
     def __init__(self) -> None:
         self.jobs: dict[JobId, Instant] = {}
-        """The time at which each job departed."""
+        """The time at which each job departed, oldest first."""
+        self.identities = IdentityIndex()
 
     def restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
-        self.jobs = {
+        stored = {
             JobId(key.removeprefix(DEPARTED_ROW)): msgspec.json.decode(value, type=Instant)
             for key, value in rows
             if key.startswith(DEPARTED_ROW)
         }
+        self.jobs = dict(sorted(stored.items(), key=lambda item: (item[1], item[0])))
+        for job in self.jobs:
+            self.identities.add(job)
 
     def add(self, job: JobId, now: Instant) -> list[Effect]:
         """Remember a job, and return the effects that persist the change."""
         self.jobs[job] = now
+        self.identities.add(job)
         effects: list[Effect] = [Persist(DEPARTED_ROW + job, msgspec.json.encode(now))]
         if len(self.jobs) > DEPARTED_MAX:
-            oldest = min(self.jobs, key=lambda name: (self.jobs[name], name))
+            oldest = next(iter(self.jobs))
             del self.jobs[oldest]
+            self.identities.discard(oldest)
             effects.append(Persist(DEPARTED_ROW + oldest, None))
         return effects

@@ -34,6 +34,29 @@ _TAG = re.compile(rf"{IDENTITY_MARK}[0-9a-f]{{8}}")
 """Pattern of the part of an identity that users do not see."""
 
 
+class IdentityIndex:
+    """Finds the identities of an id among many names of jobs, without reading the others."""
+
+    def __init__(self) -> None:
+        self._by_stem: dict[str, set[JobId]] = {}
+
+    def add(self, name: JobId) -> None:
+        stem, mark, _ = name.partition(IDENTITY_MARK)
+        if mark:
+            self._by_stem.setdefault(stem, set()).add(name)
+
+    def discard(self, name: JobId) -> None:
+        stem = name.partition(IDENTITY_MARK)[0]
+        names = self._by_stem.get(stem, set())
+        names.discard(name)
+        if not names:
+            self._by_stem.pop(stem, None)
+
+    def of(self, job: JobId) -> list[JobId]:
+        """Return the identities of the id `job` that were added, alone or with an attempt."""
+        return identities_among(job, self._by_stem.get(stem_of(job), ()))
+
+
 def identity_of(job: JobId, origin: NodeId, now: Instant) -> JobId:
     """Return the identity of the job that is submitted with the id `job` at `origin` at `now`."""
     tag = blake2b(f"{origin} {now}".encode(), digest_size=4).hexdigest()

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from meshd.core import BlobPushed, BlobUnwanted, BlobWanted, Effect
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
 from meshd.scheduler.placement.messenger import PUSHED_MAX
+from meshd.scheduler.replication.leader import SUSPENDED
 from meshd.scheduler.replication.raft import CATCH_UP_NS, RaftNode
 from meshd.scheduler.replication.reconfiguration import MembershipChange
 from protocols.bounds import SHARDS_MAX
@@ -81,8 +82,25 @@ class ReplicatedJob:
     def lapses_at(self) -> Instant:
         return self.raft.hard_state.ends_at + self.raft.pace.stretch(LAPSE_NS)
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether this leader has suspended its timers for all followers."""
+        return all(progress.next_send_at == SUSPENDED for progress in self.raft.followers.values())
+
+    @property
+    def is_short(self) -> bool:
+        """Whether the job's Raft group has fewer members than it should."""
+        return len(self.raft.hard_state.members) < self.membership.wanted
+
+    def is_election_due(self, now: Instant) -> bool:
+        due_at = None if self.raft.is_leader else self.raft.next_deadline()
+        return due_at is not None and due_at <= now < self.lapses_at
+
     def next_deadline(self) -> Instant:
-        look_at = self.membership.look_at if self.leads else None
+        followers = self.raft.followers.values()
+        is_quiescent = not self.is_short and all(each.heard_at == SUSPENDED for each in followers)
+        needs_look = self.leads and not (is_quiescent or self.raft.is_job_ended)
+        look_at = self.membership.look_at if needs_look else None
         times = (self.raft.next_deadline(), look_at, self.accept_by, self.fetch_at, self.lapses_at)
         return min(at for at in times if at is not None)
 
@@ -113,6 +131,10 @@ class ReplicatedJob:
     def has_all_blobs(self) -> bool:
         return self.keeps_blobs and not self.fetching and not self.missing
 
+    def awaits(self, cid: Cid) -> bool:
+        """Return whether this replica is fetching a blob, as a file or as a checkpoint."""
+        return cid in self.fetching or any(each.state == cid for each in self.arriving.values())
+
     def keep_blobs(self, me: NodeId) -> list[Effect]:
         """Start fetching and pinning the job's blobs, unless that has already begun."""
         if self.keeps_blobs or not self.has_job:
@@ -131,6 +153,7 @@ class ReplicatedJob:
 
         They come from the leader or, after a failure, from each guardian in turn. If the leader is
         lost, this node may be the only one with the newest rows, and needs the blobs to be elected.
+        The other guardians that are known to hold the job are named as further sources.
         """
         self.fetch_retries += self.fetch_at is not None
         self.fetch_at = None
@@ -142,7 +165,8 @@ class ReplicatedJob:
         for cid in cids:
             del self.missing[cid]
             self.fetching[cid] = None
-        return [BlobWanted(cid, source, FETCH_NS) for cid in cids]
+        others = tuple(node for node in self.holders() if node not in (me, source))
+        return [BlobWanted(cid, source, FETCH_NS, others=others) for cid in cids]
 
     def push_blobs(self, nodes: Iterable[NodeId]) -> list[Effect]:
         """Push the job's small blobs to newly invited guardians, without waiting for requests."""

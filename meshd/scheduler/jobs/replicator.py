@@ -18,16 +18,18 @@ from typing import TypeAlias
 import msgspec
 
 import protocols
+from meshd.base.timers import Timers
 from meshd.core import BlobPushed, Effect, PayloadArrived, Persist, ReportJob
 from meshd.core.refusals import refusal
-from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
-from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, NO_WAIT, PASS_TOLERANCE_NS
+from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.acceptance import Durability
 from meshd.scheduler.jobs.departed import DepartedJobs
+from meshd.scheduler.jobs.guardian_routes import GuardianRoutes
 from meshd.scheduler.jobs.incarnation import GuardianMemory
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.replica import ReplicatedJob
+from meshd.scheduler.jobs.replica_table import ReplicaTable
 from meshd.scheduler.jobs.replicated_rows import (
     JobEnd,
     RecordCheck,
@@ -42,18 +44,18 @@ from meshd.scheduler.jobs.replicated_rows import (
     view_of,
 )
 from meshd.scheduler.jobs.states import JobStatus, JobView
-from meshd.scheduler.placement.constraints import missing_features
+from meshd.scheduler.placement.constraints import advertised_by, missing_features
 from meshd.scheduler.placement.messenger import PUSHED_MAX, Messenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.replicas import choose_replicas, stays_in_contact
-from meshd.scheduler.replication.gap_waits import GapWaits
 from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS
-from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS, HEAD_KEY, RaftNode
-from meshd.scheduler.replication.reconfiguration import LOOK_NS
+from meshd.scheduler.replication.quiescence import FollowerQuiescence, LeaderQuiescence
+from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
+from meshd.scheduler.replication.reconfiguration import GONE_NS, LOOK_NS
 from meshd.scheduler.replication.state import END_KEY, RaftOutput, fits_messages, hard_states
 from protocols.bounds import GUARDIANS_MAX, PARTS_MAX, SHARDS_MAX, SPLIT_PARTS_MAX
 from protocols.errors import ProtocolError
-from protocols.features import features_of
+from protocols.features import V5, features_of
 from protocols.guard import (
     AppendReply,
     AppendRows,
@@ -63,13 +65,15 @@ from protocols.guard import (
     JobExists,
     MemberRemoved,
     Members,
+    NodeHeartbeat,
+    NodeHeartbeatReply,
     RaftMessage,
     RequestVote,
     Term,
     VoteReply,
 )
 from protocols.jobspec import JobSpec
-from protocols.types import MINUTE, SECOND, Cid, Duration, Instant, JobId, NodeId
+from protocols.types import MINUTE, SECOND, Cid, Instant, JobId, NodeId
 
 GUARD_PORT = "guard"
 """The mesh port on which the guardians of jobs exchange Raft messages."""
@@ -80,11 +84,26 @@ GUARD_ROW = "guard/"
 REPLICAS = 3
 """Default number of guardians (Raft members) of a job, provided that there are enough nodes."""
 
-REPLICATED_JOBS_MAX = 4_096
+REPLICATED_JOBS_MAX = 65_536
 """Maximum number of job records that a node replicates, including those of ended jobs.
 
 At the limit, the oldest ended job is evicted first.
 """
+
+ENDED_REPLICAS_MAX = 4_096
+"""Number of records of ended jobs from which each new record evicts one of them."""
+
+EARLIER_GUARDIAN_JOBS_MAX = 1_024
+"""Maximum number of running jobs that a leader gives a guardian of release 0.4.0 or earlier.
+
+Such a guardian has room for 4,096 jobs of all leaders, and needs heartbeats for each of them.
+"""
+
+QUIESCE_FROM = 8
+"""Number of groups with the same leader and follower from which the idle ones are quiesced."""
+
+SEARCHES_MAX = 256
+"""Number of jobs that may search for guardians in vain at the usual interval. More wait longer."""
 
 ACCEPT_NS = LOOK_NS + 2 * SECOND
 """Maximum time that a new job waits for its guardians before it is reported as accepted anyway.
@@ -103,9 +122,6 @@ QUORUM_LOST = "quorum-lost"
 
 MESSAGE_LIFETIME_NS = 30 * SECOND
 """Time after which the mesh drops a Raft message, beyond a gap and the tolerance of its pass."""
-
-LINK_SETUP_NS = 2 * SECOND
-"""Real time allowed after a gap for the link to come up and the waiting messages to cross it."""
 
 FETCH_AGAIN_NS = 5 * SECOND
 """Delay before a guardian retries a failed fetch of one of a job's blobs."""
@@ -180,22 +196,29 @@ class JobReplicator:
         self._coordinated = coordinated
         self._me = me
         self._router = router
-        self._rates = RouteRates(me, router)
+        self._routes = routes = GuardianRoutes(me, router, loads.gaps)
         self.runs_earlier_release = router.directory.runs_earlier_release
         self._loads = loads
         self._pace = router.pace
         lifetime_ns = self._pace.stretch(MESSAGE_LIFETIME_NS)
         self._messenger = Messenger(me, "g", GUARD_PORT, protocols.GUARD, lifetime_ns)
-        self.replicas: dict[JobId, ReplicatedJob] = {}
-        self.live: dict[JobId, ReplicatedJob] = {}
-        """The replicas that still need timers. Lapsed and fully ended jobs are removed from it."""
-        self._alone: dict[JobId, tuple[ActiveJob, Instant]] = {}
-        """Jobs that had too few candidate guardians, each with the time of the next attempt."""
+        self._table = ReplicaTable(me)
+        self.replicas = self._table.replicas
+        self.live = self._table.live
+        self.identities = self._table.identities
+        self._leading = LeaderQuiescence(
+            routes.trip_ns, routes.new_gap_waits(), self._pace, self._may_quiesce, self._on_resumed
+        )
+        self._following = FollowerQuiescence(
+            routes.trip_ns, routes.new_gap_waits(), self._pace, self._on_resumed
+        )
+        self._alone: dict[JobId, ActiveJob] = {}
+        """The jobs that had too few candidate guardians, or found no room."""
+        self._attempts = Timers[JobId]()
+        """The time of the next attempt to replicate each of those jobs."""
         self._events: list[ReplicationEvent] = []
-        self._answers_until: dict[NodeId, Instant] = {}
-        """The time until which each follower is presumed alive, based on its latest reply."""
-        self._incarnations: dict[NodeId, Incarnation | None] = {}
-        """The incarnation in each follower's latest reply."""
+        self._founders: dict[NodeId, tuple[Incarnation, Instant]] = {}
+        """The incarnation in each follower's latest reply, and until when it is presumed alive."""
         self._memory = GuardianMemory(0)
         self.departed = DepartedJobs()
 
@@ -293,15 +316,15 @@ class JobReplicator:
         others = self._candidates(features, (), job.deadline, now) if wanted > 1 else []
         # Use an odd size: a group of 2n members tolerates no more failures than one of 2n - 1.
         wanted = min(wanted, len(others) + 1 - len(others) % 2)
-        if wanted == 1:
+        if wanted == 1 or len(self.live) >= REPLICATED_JOBS_MAX:
             if job.row.spec.guardians != 1:
-                self._alone[job.name] = (job, self._next_attempt(job, now))
+                self._alone[job.name] = job
+                self._attempts.set(job.name, self._next_attempt(job, now))
             return []
-        self._alone.pop(job.name, None)
         rows = job_to_rows(job)
         effects = self._make_room()
         parts_max = SPLIT_PARTS_MAX if len(job.row.spec.shards) > SHARDS_MAX else PARTS_MAX
-        if not fits_messages(rows, parts_max) or len(self.replicas) >= REPLICATED_JOBS_MAX:
+        if not fits_messages(rows, parts_max):
             return effects
         replica = self._add(job.name)
         replica.membership.wanted = wanted
@@ -309,10 +332,10 @@ class JobReplicator:
         replica.features = features
         replica.accept_by = None if accepted else now + self._pace.stretch(ACCEPT_NS)
         first = tuple(others[: wanted - 1])
-        replica.is_seeded = at_once and all(self._answers_until.get(n, 0) > now for n in first)
+        answers = (self._founders.get(node) for node in first)
+        replica.is_seeded = at_once and all(answer and answer[1] > now for answer in answers)
         founders = first if replica.is_seeded else ()
-        heard = {node: self._incarnations[node] for node in founders}
-        rows |= founders_row({node: at for node, at in heard.items() if at is not None})
+        rows |= founders_row({node: self._founders[node][0] for node in founders})
         replica.reported_rows = set(rows)
         output = replica.raft.bootstrap(rows, job.deadline, now, founders)
         pushed = list(dict.fromkeys(job.blobs))[:PUSHED_MAX]
@@ -363,6 +386,8 @@ class JobReplicator:
             message = protocols.GUARD.decode(arrived.payload)
         except ProtocolError as error:
             return [refusal(source, error)]
+        if isinstance(message, NodeHeartbeat | NodeHeartbeatReply):
+            return self._on_node_message(source, message, now)
         name = message.job
         if "/" in name:  # A slash separates the job id from the row key in storage keys.
             bad_id = ProtocolError("bad-message", f"{name!r} is not a valid job id")
@@ -391,18 +416,22 @@ class JobReplicator:
             replica.raft.vouch(message.ends_at or now)
         output = replica.raft.on_message(source, message, now)
         if isinstance(message, AppendReply) and source in replica.raft.others:
-            self._answers_until[source] = now + self._pace.stretch(LEADER_HEARTBEAT_NS)
-            self._incarnations[source] = message.incarnation
+            self._on_answer(source, message.incarnation, now)
+        if isinstance(message, AppendReply) and name in self.live:
+            self._leading.on_append_reply(replica.raft, source, message, now)
+        elif isinstance(message, AppendRows) and name in self.live:
+            self._following.on_append(replica.raft, source, message, output, now)
         if output.refused:
             key, why = min(output.refused.items())
             reason = f"row {key!r} of job {name} cannot be read: {why}"
             effects.append(refusal(source, ProtocolError("bad-row", reason)))
             if is_new:
-                del self.replicas[name], self.live[name]
+                self._table.remove(name)
                 return effects
         if is_new and name in self._alone:
             # This node was restored from a backup that is older than the job's group.
             del self._alone[name]
+            self._attempts.set(name, None)
             self._events.append(LostLeadership(name))
         return [*effects, *self._after(name, replica, output, now)]
 
@@ -446,103 +475,111 @@ class JobReplicator:
         removed = MemberRemoved(reply.job, *state.held, state.ends_at)
         others = (node for node in replica.raft.others if node != source)
         sent = [self._send(node, removed, now) for node in others]
-        del self.live[reply.job]
         self._events.append(IdTaken(reply.job))
-        return [*self._forget(reply.job), *replica.release_blobs(), *sent]
+        effects = [*self._forget(reply.job), *replica.release_blobs(), *sent]
+        return self._table.track_blobs(reply.job, effects)
 
     def _on_checkpoint(self, source: NodeId, checkpoint: CheckpointAvailable) -> list[Effect]:
         """Fetch a checkpoint, unless this node has been removed from the job's group meanwhile."""
         replica = self.live.get(checkpoint.job)
         if replica is None or not replica.raft.rows:
             return []
-        return replica.on_checkpoint(source, checkpoint)
+        return self._table.track_blobs(checkpoint.job, replica.on_checkpoint(source, checkpoint))
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
-        for name, replica in list(self.live.items()):
+        for name, replica in self._table.pop_awaiting(cid):
             if cid in replica.fetching:
                 del replica.fetching[cid]
                 replica.kept[cid] = None
-                effects += replica.fetch(self._me)
+                effects += self._table.track_blobs(name, replica.fetch(self._me))
                 effects += self._after(name, replica, RaftOutput(), now)
             effects += replica.on_checkpoint_stored(cid)
         return effects
 
     def on_blob_failed(self, cid: Cid, now: Instant) -> None:
         """Schedule a retry of a failed blob fetch, from whichever node is the leader by then."""
-        for replica in self.live.values():
+        for name, replica in self._table.pop_awaiting(cid):
             replica.on_checkpoint_failed(cid)
             if cid in replica.fetching:
                 del replica.fetching[cid]
                 replica.missing[cid] = None
-                gaps = (self._gap_ns(node, now) for node in replica.raft.others)
+                gaps = (self._routes.gap_ns(node, now) for node in replica.raft.others)
                 replica.fetch_at = now + self._pace.stretch(FETCH_AGAIN_NS) + min(gaps, default=0)
+                self._table.refresh(name)
 
     def wake(self, now: Instant) -> list[Effect]:
-        effects: list[Effect] = []
-        for name, (job, look_at) in list(self._alone.items()):
-            if not job.running:
-                del self._alone[name]
-            elif look_at <= now:
+        effects = [self._send(node, beat, now) for node, beat in self._leading.wake(now)]
+        self._following.wake(now)
+        for name in self._attempts.pop_due(now):
+            job = self._alone.pop(name)
+            if job.running:
                 effects += self.replicate(job, now, accepted=True)
-        for name, replica in list(self.live.items()):
-            if replica.next_deadline() > now:
-                continue
+        for name in self._table.due(now):
+            replica = self.live[name]
             if replica.fetch_at is not None and replica.fetch_at <= now:
-                effects += replica.fetch(self._me)
+                effects += self._table.track_blobs(name, replica.fetch(self._me))
             effects += self._after(name, replica, replica.raft.wake(now), now)
-            if replica.lapses_at <= now:
-                effects += self._lapse(name, replica)
+            if replica.lapses_at <= now and name in self.live:
+                effects += self._table.track_blobs(name, self._lapse(name, replica))
         return effects
 
     def next_deadline(self) -> Instant | None:
-        looks = (look_at for _, look_at in self._alone.values())
-        deadlines = (replica.next_deadline() for replica in self.live.values())
-        return min((*looks, *deadlines), default=None)
+        parts = (self._table, self._attempts, self._leading.timers, self._following.timers)
+        times = [part.next_deadline() for part in parts]
+        return min([at for at in times if at is not None], default=None)
+
+    # --- idle groups ----------------------------------------------------------------------------
+
+    def _may_quiesce(self, node: NodeId, now: Instant) -> bool:
+        """Return whether the idle groups that this node leads may share a heartbeat to `node`."""
+        if self._table.led_groups[node] < QUIESCE_FROM or not self._runs_v5(node):
+            return False
+        is_retiring = self._router.outages.is_retiring
+        return not (is_retiring(self._me, now) or is_retiring(node, now))
+
+    def _runs_v5(self, node: NodeId) -> bool:
+        return V5 in advertised_by(self._router, node)
+
+    def _on_resumed(self, name: JobId, at: Instant) -> None:
+        replica = self.live[name]
+        if replica.leads:
+            replica.membership.look_at = at
+        self._table.refresh(name)
+
+    def _on_node_message(
+        self, source: NodeId, message: NodeHeartbeat | NodeHeartbeatReply, now: Instant
+    ) -> list[Effect]:
+        if isinstance(message, NodeHeartbeatReply):
+            self._leading.on_heartbeat_reply(source, message.session, now)
+            self._on_answer(source, message.incarnation, now)
+            return []
+        session = self._following.on_heartbeat(source, message.session, now)
+        return [self._send(source, NodeHeartbeatReply(session, self._incarnation), now)]
+
+    def _on_answer(self, node: NodeId, incarnation: Incarnation | None, now: Instant) -> None:
+        """Note a follower that may be a founding member of the next jobs, having room for them."""
+        if incarnation is None or not self._runs_v5(node):
+            self._founders.pop(node, None)
+        else:
+            self._founders[node] = (incarnation, now + self._pace.stretch(LEADER_HEARTBEAT_NS))
+
+    @property
+    def _incarnation(self) -> Incarnation | None:
+        """The incarnation for replies, or None if this node may soon have to ignore a new job."""
+        is_nearly_full = len(self.live) >= REPLICATED_JOBS_MAX * 7 // 8
+        return None if is_nearly_full else self._memory.incarnation
 
     # --- one job --------------------------------------------------------------------------------
 
     def _add(self, name: JobId) -> ReplicatedJob:
-        raft = RaftNode(self._me, name, self._trip_ns, RecordCheck().faults, self._pace)
+        raft = RaftNode(self._me, name, self._routes.trip_ns, RecordCheck().faults, self._pace)
         replica = ReplicatedJob(raft)
         replica.raft.readmits = lambda leader: not self.runs_earlier_release(leader)
         replica.raft.is_retiring = self._router.outages.is_retiring
-        replica.raft.gaps = GapWaits(self._gap_ns, self._router.is_gap_planned, self._grace_ns)
-        self.replicas[name] = self.live[name] = replica
+        replica.raft.gaps = self._routes.new_gap_waits()
+        self._table.add(name, replica)
         return replica
-
-    def _trip_ns(self, node: NodeId, at: Instant) -> Duration:
-        """Return the time that a message sent to `node` at `at` travels, without its waits.
-
-        Without a known route, only the allowance for processing delays is returned.
-        """
-        route = self._router.predict(self._me, node, at)
-        allowance_ns = self._router.local_health.slack_ns + self._rates.blocking_ns(node, at)
-        return allowance_ns + (0 if route is None else route.travel_ns)
-
-    def _gap_ns(self, node: NodeId, at: Instant) -> Duration:
-        """Return how long a message sent to `node` at `at` and its reply wait for contacts, or 0.
-
-        The lack of a route is a gap only while the plan gives this node no contact at all.
-        """
-        router = self._router
-        there = router.predict(self._me, node, at)
-        if there is None:
-            until = self._loads.gaps.isolated_until(at)
-        elif NO_WAIT.is_gap(there.wait_ns):
-            until = (router.predict(node, self._me, there.arrive) or there).arrive
-        else:
-            until = None
-        return 0 if until is None else until - at + self._pace.stretch(LINK_SETUP_NS)
-
-    def _grace_ns(self, node: NodeId, at: Instant) -> Duration:
-        """Return for how long the plan may claim a link to `node` that a pass lacks, or 0.
-
-        A break takes seconds to be noticed, and a wrong clock shifts both ends of every pass.
-        """
-        if not self._router.awaits_pass(node, at):
-            return 0
-        return max(CLOCK_TOLERANCE_NS, self._pace.stretch(ELECTION_TIMEOUT_NS))
 
     def _after(
         self, name: JobId, replica: ReplicatedJob, output: RaftOutput, now: Instant
@@ -553,8 +590,8 @@ class JobReplicator:
         effects += replica.drop_checkpoints(results_in(output.rows))
         if raft.is_job_ended:
             effects += replica.release_blobs()
-            if raft.next_deadline() is None:
-                self.live.pop(name, None)
+            if raft.next_deadline() is None and name in self.live:
+                self._retire(name)
         elif raft.rows and not replica.lapsed:
             effects += replica.keep_blobs(self._me)
         elif not raft.rows:
@@ -566,26 +603,35 @@ class JobReplicator:
         if replica.leads:
             self._report_ready(name, replica, now)
         self._report_changes(name, replica)
+        self._table.track_blobs(name, effects)
+        if name in self.live:
+            self._leading.review(raft, now)
+            self._following.review(raft, now)
         if replica.leads:
             effects += self._update_members(name, replica, now)
+        self._table.refresh(name)
         return effects
 
     def _effects(self, name: JobId, output: RaftOutput, now: Instant) -> list[Effect]:
         rows: list[Effect] = [
             Persist(f"{GUARD_ROW}{name}/{key}", value) for key, value in output.rows.items()
         ]
-        messages = ((node, self._identified(node, message)) for node, message in output.messages)
+        messages = (
+            (node, self._identified(node, message, now)) for node, message in output.messages
+        )
         return rows + [self._send(node, message, now) for node, message in messages]
 
-    def _identified(self, node: NodeId, message: RaftMessage) -> RaftMessage:
-        """Add the job's deadline and the incarnations to a message, if `node` can use them."""
+    def _identified(self, node: NodeId, message: RaftMessage, now: Instant) -> RaftMessage:
+        """Add the job's deadline, incarnations and sessions to a message, if `node` uses them."""
         if self.runs_earlier_release(node):
             return message
         raft = self.replicas[message.job].raft
         ends_at = raft.hard_state.ends_at
         match message:
+            case AppendRows() if message.job in self.live:
+                return self._leading.offer(raft, node, message, now)
             case AppendReply():
-                return msgspec.structs.replace(message, incarnation=self._memory.incarnation)
+                return msgspec.structs.replace(message, incarnation=self._incarnation)
             case RequestVote():
                 incarnation = founders_of(raft.rows).get(node)
                 return msgspec.structs.replace(message, ends_at=ends_at, incarnation=incarnation)
@@ -596,7 +642,7 @@ class JobReplicator:
 
     def _send(self, node: NodeId, message: GuardMessage, now: Instant) -> Effect:
         offer = self._messenger.send(node, message, now)
-        gap_ns = self._gap_ns(node, now)
+        gap_ns = self._routes.gap_ns(node, now)
         lifetime_ns = gap_ns + PASS_TOLERANCE_NS + offer.lifetime_ns
         return replace(offer, lifetime_ns=lifetime_ns) if gap_ns else offer
 
@@ -647,8 +693,12 @@ class JobReplicator:
             return self._candidates(replica.features, taken, replica.raft.hard_state.ends_at, now)
 
         before = replica.raft.others
+        is_due = now >= replica.membership.look_at
         output = replica.membership.update(replica.raft, find, now)
         if not (output.messages or output.rows):
+            rounds = len(self.live) // SEARCHES_MAX if is_due and replica.is_waiting else 0
+            if rounds and (replica.is_short or replica.raft.unresponsive(now, GONE_NS)):
+                replica.membership.look_at += rounds * self._pace.stretch(LOOK_NS)
             return []
         pushed = replica.push_blobs(node for node in replica.raft.others if node not in before)
         return [*pushed, *self._after(name, replica, output, now)]
@@ -661,6 +711,8 @@ class JobReplicator:
         ranked = choose_replicas(router, self._loads, self._me, taken, ends_at, now)
         able = (node for node in ranked if not missing_features(router, node, features))
         able = (node for node in able if not router.outages.is_retiring(node, now))
+        led = self._table.led_groups
+        able = (n for n in able if led[n] < EARLIER_GUARDIAN_JOBS_MAX or self._runs_v5(n))
         until = ends_at + PASS_TOLERANCE_NS  # A pass may end early, and take the quorum with it.
         steady = (node for node in able if stays_in_contact(router, self._me, node, until, now))
         return list(islice(steady, GUARDIANS_MAX))
@@ -669,14 +721,15 @@ class JobReplicator:
         """Return when to look again for the guardians of a job that has none."""
         age_ns = now - job.row.submitted_at
         until = self._loads.gaps.isolated_until(now) or now
-        return max(now + ALONE_NS, min(until, now + min(age_ns, ALONE_MAX_NS)))
+        interval_ns = ALONE_NS * (1 + len(self._alone) // SEARCHES_MAX)
+        return max(now + interval_ns, min(until, now + min(age_ns, ALONE_MAX_NS)))
 
     def _lapse(self, name: JobId, replica: ReplicatedJob) -> list[Effect]:
         """Stop replicating a job that is `LAPSE_NS` past its deadline, and release its blobs.
 
         If its end was never committed, a voting member reports the job's status as unknown.
         """
-        del self.live[name]
+        self._retire(name)
         raft = replica.raft
         effects = replica.release_blobs()
         if raft.is_job_ended:
@@ -689,17 +742,22 @@ class JobReplicator:
             return effects
         return [*effects, ReportJob(name, "unknown", code=QUORUM_LOST)]
 
+    def _retire(self, name: JobId) -> None:
+        self._table.retire(name)
+        self._leading.forget(name)
+        self._following.forget(name)
+
     def _make_room(self) -> list[Effect]:
-        """Evict the ended job with the earliest deadline if `REPLICATED_JOBS_MAX` is reached."""
-        if len(self.replicas) < REPLICATED_JOBS_MAX:
+        """Evict the ended job with the earliest deadline if a limit on replicas is reached."""
+        ended = len(self.replicas) - len(self.live)
+        if len(self.replicas) < REPLICATED_JOBS_MAX and ended < ENDED_REPLICAS_MAX:
             return []
-        ended = [name for name in self.replicas if name not in self.live]
-        if not ended:
-            return []
-        ends_at = {name: self.replicas[name].raft.hard_state.ends_at for name in ended}
-        return self._forget(min(ended, key=lambda name: (ends_at[name], name)))
+        name = self._table.pop_oldest_ended()
+        return [] if name is None else self._forget(name)
 
     def _forget(self, name: JobId) -> list[Effect]:
-        raft = self.replicas.pop(name).raft
+        if name in self.live:
+            self._retire(name)
+        raft = self._table.remove(name).raft
         self._memory.on_evicted(name)
         return [Persist(f"{GUARD_ROW}{name}/{key}", None) for key in (HEAD_KEY, *raft.rows)]

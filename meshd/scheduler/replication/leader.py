@@ -31,6 +31,9 @@ PART_NS = SECOND
 It allows for a link that is busy, or that carries only one megabit per second.
 """
 
+SUSPENDED: Instant = 1 << 62
+"""The time of a timer that `quiescence` has stopped. Setting the timer anew resumes it."""
+
 
 @dataclass(slots=True)
 class FollowerProgress:
@@ -39,7 +42,10 @@ class FollowerProgress:
     next_send_at: Instant
     """Time at which the follower is next sent new rows, a retransmission or a heartbeat."""
     heard_at: Instant
-    """Time of the follower's latest reply, or the time it was added if it has not replied."""
+    """Time of the follower's latest reply, or the time it was added if it has not replied.
+
+    It is `SUSPENDED` while the follower is quiescent, since it then answers for all groups at once.
+    """
     since: Instant
     """Time at which the leader began sending to this follower."""
     sent: StateVersion = NO_STATE
@@ -101,9 +107,7 @@ class LeaderState:
             progress.matched = NO_STATE
             progress.next_send_at = now
         elif progress.matched == state.held:
-            # Align the heartbeats of all jobs in time, so that they can share packets.
-            heartbeat_ns = self.pace.stretch(LEADER_HEARTBEAT_NS)
-            progress.next_send_at = now - now % heartbeat_ns + heartbeat_ns
+            progress.next_send_at = next_heartbeat(self.pace, now)
         elif progress.matched >= progress.sent:
             progress.next_send_at = now
         else:  # More parts are in flight. Retransmit only if the replies stop.
@@ -119,8 +123,7 @@ class LeaderState:
         progress = self.followers[node]
         progress.unanswered += 1
         progress.extra_ns = self.pace.stretch((parts - 1) * PART_NS)
-        margin_ns = self.pace.stretch(progress.unanswered * RETRY_NS)
-        retry_ns = min(2 * trip_ns + margin_ns, self.pace.stretch(RETRY_MAX_NS))
+        retry_ns = retry_delay_ns(self.pace, trip_ns, progress.unanswered)
         progress.timeout_ns = retry_ns + progress.extra_ns
         progress.next_send_at = now + progress.timeout_ns
 
@@ -151,6 +154,17 @@ class LeaderState:
         base = progress.matched.version if has_base else 0
         missing = {key: rows[key] for key in rows if self.changed.get(key, 1) > base}
         return split_append(job, state, missing, base)
+
+
+def next_heartbeat(pace: Pace, now: Instant) -> Instant:
+    """Return the time of the next heartbeats. All jobs use the same, so that they share packets."""
+    heartbeat_ns = pace.stretch(LEADER_HEARTBEAT_NS)
+    return now - now % heartbeat_ns + heartbeat_ns
+
+
+def retry_delay_ns(pace: Pace, trip_ns: Duration, unanswered: int) -> Duration:
+    """Return how long to wait for a reply after `unanswered` attempts, given the one-way delay."""
+    return min(2 * trip_ns + pace.stretch(unanswered * RETRY_NS), pace.stretch(RETRY_MAX_NS))
 
 
 def split_append(

@@ -117,7 +117,7 @@ class RaftNode:
     ) -> None:
         self._check = check
         self.me = me
-        self._job = job
+        self.job = job
         self._trip_ns = trip_ns
         self.pace = pace
         self.hard_state = HardState()
@@ -133,7 +133,7 @@ class RaftNode:
         self.catch_up_ns = CATCH_UP_NS
         """Time that this node, as the leader, gives a learner to fetch the job's blobs."""
         self._partial = PartialState()
-        self._election_at: Instant = 0
+        self.election_at: Instant = 0
         """Time at which the election timeout expires, unless the leader is heard from first."""
         self._candidacy: Candidacy | None = None
         self._newest_term = 0
@@ -185,12 +185,12 @@ class RaftNode:
     @property
     def do_all_have_blobs(self) -> bool:
         """Whether every follower has reported to this leader that it stores the job's files."""
-        return all(progress.has_blobs for progress in self._followers.values())
+        return all(progress.has_blobs for progress in self.followers.values())
 
     @property
     def absent(self) -> set[NodeId]:
         """The members that are not known to hold the job, or are known to have lost it."""
-        lost = (node for node, progress in self._followers.items() if progress.readmit_at)
+        lost = (node for node, progress in self.followers.items() if progress.readmit_at)
         return {*(self.hard_state.absent or ()), *lost}
 
     @property
@@ -215,11 +215,11 @@ class RaftNode:
     def caught_up_learners(self, now: Instant) -> tuple[NodeId, ...]:
         """Return the learners that are responsive and have all of the job's rows and blobs."""
         if not self._learners or not any(
-            progress.has_blobs for progress in self._followers.values()
+            progress.has_blobs for progress in self.followers.values()
         ):
             return ()  # Skip the more expensive check of which learners are responsive.
         return tuple(
-            node for node in self._responsive_learners(now) if self._followers[node].has_blobs
+            node for node in self._responsive_learners(now) if self.followers[node].has_blobs
         )
 
     def active_learners(self, now: Instant) -> tuple[NodeId, ...]:
@@ -227,14 +227,14 @@ class RaftNode:
         return tuple(
             node
             for node in self._responsive_learners(now)
-            if self._followers[node].has_blobs
-            or now - self._followers[node].since <= self.pace.stretch(self.catch_up_ns)
+            if self.followers[node].has_blobs
+            or now - self.followers[node].since <= self.pace.stretch(self.catch_up_ns)
         )
 
     def unresponsive(self, now: Instant, patience_ns: Duration) -> tuple[NodeId, ...]:
         """Return the followers silent for longer than `patience_ns` plus the predicted RTT."""
         silent = []
-        for node, progress in self._followers.items():
+        for node, progress in self.followers.items():
             allowed_ns = self.pace.stretch(patience_ns) + progress.extra_ns
             silent_ns = now - max(progress.heard_at, self.gaps.excused_until(node))
             overdue_ns = silent_ns - allowed_ns - 2 * self._trip_ns(node, now)
@@ -250,8 +250,8 @@ class RaftNode:
         if self.is_job_ended or not (self.rows or self._partial.parts):
             return None
         if self.me not in self.hard_state.voters:
-            return self._election_at + self.pace.stretch(LEARNER_NS)
-        return self._election_at
+            return self.election_at + self.pace.stretch(LEARNER_NS)
+        return self.election_at
 
     # --- commands from the local node -----------------------------------------------------------
 
@@ -292,7 +292,7 @@ class RaftNode:
         """
         self.hard_state = hard_state
         self.rows = rows
-        self._election_at = now + self._election_timeout_ns(now)
+        self.election_at = now + self.election_timeout_ns(now)
         if hard_state.voice == self.me and hard_state.held.term == hard_state.term:
             version = hard_state.held.version
             self._leader = LeaderState(self.pace, version, changed=dict.fromkeys(rows, version))
@@ -384,7 +384,7 @@ class RaftNode:
         elif self._leader is not None:
             self._send_due(output, now)
         elif (excused_until := self._leader_excused_until(now)) > now:
-            self._election_at = min(excused_until, now + RECHECK_NS)
+            self.election_at = min(excused_until, now + RECHECK_NS)
         elif self.me not in self.hard_state.voters:
             self._forget(output)
         else:
@@ -396,25 +396,26 @@ class RaftNode:
         if self._leader is None or not self.is_retiring(self.me, now) or self.is_job_ended:
             return False
         current = {*self._leader.holders(self.hard_state.held)} & {*self.hard_state.members}
-        return any(self._followers[n].has_blobs and not self.is_retiring(n, now) for n in current)
+        return any(self.followers[n].has_blobs and not self.is_retiring(n, now) for n in current)
 
     # --- the leader -----------------------------------------------------------------------------
 
     @property
-    def _followers(self) -> dict[NodeId, FollowerProgress]:
+    def followers(self) -> dict[NodeId, FollowerProgress]:
+        """The progress of each follower and learner. It is empty unless this node leads."""
         return self._leader.followers if self._leader else {}
 
     @property
     def _followers_to_tell(self) -> dict[NodeId, FollowerProgress]:
         """The followers that need appends or heartbeats: all but those that know the job's end."""
         if self._leader is None or not self.is_job_ended:
-            return self._followers
+            return self.followers
         return self._leader.uninformed(self.hard_state)
 
     def _responsive_learners(self, now: Instant) -> list[NodeId]:
         """Return the learners that have answered the latest heartbeat in time."""
         silent = self.unresponsive(now, LEADER_HEARTBEAT_NS + SECOND) if self._learners else ()
-        return [node for node in self._learners if node in self._followers and node not in silent]
+        return [node for node in self._learners if node in self.followers and node not in silent]
 
     def _advance(self, output: RaftOutput, now: Instant) -> None:
         """Write the pending rows or membership change as a new state, if the last is committed.
@@ -432,12 +433,12 @@ class RaftNode:
 
     def _awaits_newer_state(self) -> bool:
         version = self.hard_state.held.version
-        return any(progress.readmit_at > version for progress in self._followers.values())
+        return any(progress.readmit_at > version for progress in self.followers.values())
 
     def _track_holder(self, source: NodeId, reply: AppendReply) -> None:
         """Note whether a follower holds the job, has yet to receive it, or has lost it."""
         state = self.hard_state
-        progress = self._followers[source]
+        progress = self.followers[source]
         if reply.held_version:
             progress.readmit_at = 0
             if reply.whole or END_KEY in self.rows:
@@ -447,7 +448,7 @@ class RaftNode:
 
     def _readmit(self, now: Instant) -> None:
         """List as absent the members without a record that a commit has proved safe to refill."""
-        for node, progress in self._followers.items():
+        for node, progress in self.followers.items():
             is_safe = progress.readmit_at <= self.hard_state.settled or self.is_job_ended
             if progress.readmit_at and is_safe:
                 progress.readmit_at = 0
@@ -505,7 +506,7 @@ class RaftNode:
             if progress.next_send_at > now:
                 continue
             if self.gaps.try_send(node, now):
-                parts = self._leader.append_messages(self._job, node, self.hard_state, self.rows)
+                parts = self._leader.append_messages(self.job, node, self.hard_state, self.rows)
                 output.messages += [(node, part) for part in parts]
                 self._leader.on_sent(node, now, self._trip_ns(node, now), len(parts))
             else:
@@ -531,13 +532,13 @@ class RaftNode:
                 self._persist(output)
                 self._leader.send_soon(now)
             self._advance(output, now)
-        elif self._followers[source].readmit_at:
+        elif self.followers[source].readmit_at:
             self._advance(output, now)
         self._readmit(now)
         self._send_due(output, now)
 
     def _dismiss(self, output: RaftOutput, nodes: tuple[NodeId, ...]) -> None:
-        removed = MemberRemoved(self._job, *self.hard_state.held)
+        removed = MemberRemoved(self.job, *self.hard_state.held)
         output.messages += [(node, removed) for node in nodes if node not in self.hard_state.voters]
 
     # --- a follower -----------------------------------------------------------------------------
@@ -557,7 +558,7 @@ class RaftNode:
             self._follow(source, append.term, now)
             self._persist(output)
         self._candidacy = None
-        self._election_at = now + self._election_timeout_ns(now)
+        self.election_at = now + self.election_timeout_ns(now)
         if self._has_lost_record(source, append):
             self.hard_state = replace(self.hard_state, ends_at=append.ends_at)
             output.messages.append((source, self._append_reply()))
@@ -622,7 +623,7 @@ class RaftNode:
     def _append_reply(self, lacks_base: bool = False) -> AppendReply:
         state = self.hard_state
         return AppendReply(
-            self._job, state.term, *state.held, state.settled, self.has_blobs, lacks_base
+            self.job, state.term, *state.held, state.settled, self.has_blobs, lacks_base
         )
 
     def _follow(self, leader: NodeId | None, term: int, now: Instant) -> None:
@@ -633,7 +634,7 @@ class RaftNode:
         self._learners = ()
         self._removed = ()
         self.hard_state = replace(self.hard_state, term=term, voice=leader)
-        self._election_at = now + self._election_timeout_ns(now)
+        self.election_at = now + self.election_timeout_ns(now)
 
     def _forget(self, output: RaftOutput) -> None:
         """Delete the job's rows, but keep what this node needs to vote.
@@ -652,7 +653,7 @@ class RaftNode:
 
     # --- elections ------------------------------------------------------------------------------
 
-    def _election_timeout_ns(self, now: Instant) -> Duration:
+    def election_timeout_ns(self, now: Instant) -> Duration:
         """Return this node's election timeout, including the next heartbeat's predicted delay."""
         leader = self.hard_state.voice
         behind = len(self.hard_state.voters) if self.is_retiring(self.me, now) else 0
@@ -673,7 +674,7 @@ class RaftNode:
         if not gap_end:
             grace_end = self.gaps.grace_end(leader, now)
             return grace_end if grace_end < self.hard_state.ends_at else 0
-        return gap_end + self._election_timeout_ns(now) if gap_end < self.hard_state.ends_at else 0
+        return gap_end + self.election_timeout_ns(now) if gap_end < self.hard_state.ends_at else 0
 
     def _rank(self) -> int:
         return sorted({*self.hard_state.voters, self.me}).index(self.me)
@@ -683,7 +684,7 @@ class RaftNode:
         self._candidacy = Candidacy(max(self.hard_state.term, self._newest_term) + 1)
         farthest_ns = max((self._trip_ns(node, now) for node in self.others), default=0)
         round_ns = 2 * min(farthest_ns, self.pace.stretch(ELECTION_TIMEOUT_NS))
-        self._election_at = now + round_ns + self.pace.stretch(SECOND + self._rank() * STAGGER_NS)
+        self.election_at = now + round_ns + self.pace.stretch(SECOND + self._rank() * STAGGER_NS)
         if self._candidacy.term > TERM_MAX:  # Only a faulty node gets this far. Let the job lapse.
             self._candidacy = None
         elif self.hard_state.is_majority({self.me}):
@@ -693,7 +694,7 @@ class RaftNode:
 
     def _request_votes(self, candidacy: Candidacy, output: RaftOutput, now: Instant) -> None:
         request = RequestVote(
-            self._job, candidacy.term, *self.hard_state.held, candidacy.is_pre_vote
+            self.job, candidacy.term, *self.hard_state.held, candidacy.is_pre_vote
         )
         output.messages += [
             (node, request) for node in self.others if self.gaps.try_send(node, now)
@@ -745,14 +746,14 @@ class RaftNode:
             return
         is_current = StateVersion(request.held_term, request.held_version) >= acknowledged
         if source not in state.voters and self.is_committed and not is_current:
-            output.messages.append((source, MemberRemoved(self._job, *state.held)))
+            output.messages.append((source, MemberRemoved(self.job, *state.held)))
             return
         is_repeat = not request.trial and (term, source) == (state.term, state.voice)
         granted = (term > state.term or is_repeat) and is_current and not self._hears_leader(now)
         if granted and not request.trial:
             self._follow(source, term, now)
             self._persist(output)
-        vote = VoteReply(self._job, term, self.hard_state.term, request.trial, granted)
+        vote = VoteReply(self.job, term, self.hard_state.term, request.trial, granted)
         output.messages.append((source, vote))
         if self._leader is not None and source in self._leader.followers:
             self._leader.followers[source].next_send_at = now  # It has missed our heartbeats.
@@ -768,7 +769,7 @@ class RaftNode:
             return self.hard_state.is_majority(
                 {self.me, *self._leader.followers}.difference(silent)
             )
-        in_time = self._candidacy is None and now < self._election_at
+        in_time = self._candidacy is None and now < self.election_at
         return in_time and self.hard_state.voice not in (None, self.me)
 
     def _report_end(self, node: NodeId, term: int) -> list[tuple[NodeId, RaftMessage]]:
@@ -780,7 +781,7 @@ class RaftNode:
             return []
         state = self.hard_state
         version = StateVersion(max(state.term, term), state.held.version)
-        parts = split_append(self._job, replace(state, held=version), self.rows)
+        parts = split_append(self.job, replace(state, held=version), self.rows)
         return [(node, part) for part in parts]
 
     def _persist(self, output: RaftOutput) -> None:
