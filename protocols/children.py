@@ -10,6 +10,7 @@ from typing import Annotated, TypeAlias
 import msgspec
 from msgspec import Meta
 
+from protocols.appended import LastFieldOptional
 from protocols.bounds import (
     PAYLOAD_BYTES_MAX,
     STDERR_CHARACTERS_MAX,
@@ -17,12 +18,14 @@ from protocols.bounds import (
     Code,
     Count,
     Job_,
+    Name,
     Nanoseconds,
     Node_,
     ShardIndex,
     Text,
 )
 from protocols.job import OutFiles
+from protocols.reservations import Reservations
 
 CHILD_PORT = "lattice.child"
 """The packet port that carries the messages of this module."""
@@ -43,12 +46,18 @@ ChildId: TypeAlias = Annotated[Job_, Meta(pattern=r"\A[^/+]*\+[0-9a-f]{16}\Z")]
 """The id of a child job: the start of its parent's id, `CHILD_MARK` and a random number."""
 
 
-class StartChild(msgspec.Struct, frozen=True, array_like=True, tag="start-child"):
+class StartChild(LastFieldOptional, frozen=True, tag="start-child"):
     """A coordinator's request that a node coordinate some of a job's shards as a job of its own."""
+
+    optional_items = 2
 
     child: ChildId
     spec: Annotated[bytes, Meta(max_length=CHILD_BYTES_MAX)]
     """The child's `JobSpec`, encoded as msgpack. The sender has all of its blobs."""
+    user: Name | None = None
+    """The user whose share of the mesh the job counts against, or None for a node's owner."""
+    reserved: Reservations | None = None
+    """The memory that a shard of each stage reserves, or None if none reserves any."""
 
 
 class PollChild(msgspec.Struct, frozen=True, array_like=True, tag="poll-child"):

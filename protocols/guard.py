@@ -18,6 +18,7 @@ from protocols.bounds import (
     ROW_BYTES_MAX,
     SPLIT_PARTS_MAX,
     Cid_,
+    Count,
     Job_,
     Nanoseconds,
     Node_,
@@ -91,7 +92,7 @@ class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
 class AppendReply(LastFieldOptional, frozen=True, tag="guarded"):
     """A follower's reply to `AppendRows`, which reports the state that it has on disk."""
 
-    optional_items = 2
+    optional_items = 3
 
     job: Job_
     term: Term
@@ -113,6 +114,8 @@ class AppendReply(LastFieldOptional, frozen=True, tag="guarded"):
     """
     session: Session | None = None
     """The follower's session if it has stopped the group's election timer, else None."""
+    traffic: tuple[Count, Count, Count] | None = None
+    """The `Traffic` that brought the job's blobs to the follower, or None if it is unmeasured."""
 
 
 class NodeHeartbeat(msgspec.Struct, frozen=True, array_like=True, tag="leading"):

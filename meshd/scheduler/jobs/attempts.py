@@ -13,6 +13,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from meshd.scheduler.jobs.replicated_rows import without_backups
 from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, Phase, ShardRow
 from protocols.types import Instant, JobId, NodeId
 
@@ -60,20 +61,22 @@ def next_attempt(view: JobView, home: NodeId, now: Instant) -> tuple[JobRow, lis
 
     The attempt delivers to the sink that has the earlier results, and its deadline starts anew.
     """
+    earlier, rows = without_backups(view.row, view.rows)
     row = JobRow(
         spec=view.row.spec,
         submitted_at=now,
-        copies=view.row.copies,
+        copies=earlier.copies,
         home=home,
         sinks=() if view.sink == (view.row.spec.sink or home) else (view.sink,),
         input_names=view.row.input_names,
         retry_of=first_id(view),
         long_id=view.row.long_id,
+        user=view.row.user,
     )
     shards = [
         replace(shard, epoch=0, replaced=0, failures=0, code="", message="")
         if shard.phase is Phase.DELIVERED
         else ShardRow()
-        for shard in view.rows
+        for shard in rows
     ]
     return row, shards

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 import msgspec
+from msgspec import UNSET
 from msgspec.structs import replace
 
 import protocols
@@ -20,7 +21,7 @@ from meshd.core import BlobUnwanted, BlobWanted, Effect, JobSubmitted
 from meshd.core.refusals import refusal
 from meshd.scheduler.jobs.coordinator import JobCoordinator
 from meshd.scheduler.jobs.job import ActiveJob
-from meshd.scheduler.jobs.replicated_rows import abridged
+from meshd.scheduler.jobs.replicated_rows import abridged, without_backups
 from meshd.scheduler.jobs.sink import FETCH_NS, Sink
 from meshd.scheduler.jobs.split import CHILD_MESSAGE_NS, can_split
 from meshd.scheduler.jobs.states import JobRow, Phase, job_specs, read_job_row
@@ -40,6 +41,7 @@ from protocols.children import (
 from protocols.errors import UNREADABLE, ProtocolError
 from protocols.job import ResultReady
 from protocols.jobspec import JobSpec
+from protocols.reservations import with_reservations
 from protocols.types import MILLISECOND, SECOND, Cid, Instant, JobId, NodeId
 
 HOSTED_MAX = 64
@@ -70,6 +72,7 @@ class HostedChild:
     until: Instant
     missing: dict[Cid, None]
     """The child's blobs that have not been requested yet."""
+    user: str | None = None
     fetching: dict[Cid, None] = field(default_factory=dict)
     pinned: list[Cid] = field(default_factory=list)
     code: str = ""
@@ -168,9 +171,9 @@ class ChildHost:
         answer = self._messenger.send(parent, ChildReport(start.child, code), now)
         if code:
             return [answer]
-        child = HostedChild(
-            parent, spec, now + self._pace.stretch(CHILD_LEASE_NS), dict.fromkeys(spec.cids)
-        )
+        spec = with_reservations(spec, start.reserved)
+        until = now + self._pace.stretch(CHILD_LEASE_NS)
+        child = HostedChild(parent, spec, until, dict.fromkeys(spec.cids), start.user)
         self.children[start.child] = child
         return [answer, *self._fetch(start.child, child, now)]
 
@@ -184,7 +187,8 @@ class ChildHost:
         if child.fetching:
             return [BlobWanted(cid, child.parent, FETCH_NS) for cid in child.fetching]
         child.is_submitted = True
-        return self._coordinator.submit(JobSubmitted(name, msgspec.msgpack.encode(child.spec)), now)
+        data = msgspec.msgpack.encode(child.spec)
+        return self._coordinator.submit(JobSubmitted(name, data, user=child.user or UNSET), now)
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
@@ -235,12 +239,13 @@ class ChildHost:
         if len(child.outcomes) > child.results:
             return
         stored = self._sink.by_job.get(job.name, {})
+        rows = without_backups(job.row, job.shards)[1]
         for shard, result in islice(stored.items(), child.results, None):
-            row = job.shards[shard]
+            row = rows[shard]
             outcome = ShardOutcome(shard, result.output, result.out_files, row.holder, row.wall_ns)
             child.outcomes.append(outcome)
         child.results = len(child.outcomes)
-        for shard, row in enumerate(job.shards if job.has_ended else ()):
+        for shard, row in enumerate(rows if job.has_ended else ()):
             if row.failures >= job.row.spec.failures_max and row.phase is not Phase.DELIVERED:
                 message = abridged(row.message)
                 child.outcomes.append(ShardOutcome(shard, None, None, None, 0, row.code, message))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import islice
 
 from meshd.core import BlobPushed, BlobUnwanted, BlobWanted, Effect
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
@@ -13,6 +14,7 @@ from meshd.scheduler.replication.raft import CATCH_UP_NS, RaftNode
 from meshd.scheduler.replication.reconfiguration import MembershipChange
 from protocols.bounds import SHARDS_MAX
 from protocols.guard import CheckpointAvailable, Version
+from protocols.job import Traffic
 from protocols.types import MINUTE, SECOND, Cid, Instant, JobId, NodeId
 
 LAPSE_NS = 2 * MINUTE
@@ -67,6 +69,8 @@ class ReplicatedJob:
     """Time at which failed blob fetches are retried, or None if no retry is scheduled."""
     fetch_retries: int = 0
     """Number of times that fetches were retried. Each retry turns to the next guardian."""
+    traffic: dict[NodeId, Traffic] = field(default_factory=dict)
+    """The transfers that brought the job's blobs to each guardian, as far as this node knows."""
 
     checkpoints: dict[int, CheckpointAvailable] = field(default_factory=dict)
     """Each shard's newest completely fetched checkpoint, kept in case this node takes over."""
@@ -153,7 +157,8 @@ class ReplicatedJob:
 
         They come from the leader or, after a failure, from each guardian in turn. If the leader is
         lost, this node may be the only one with the newest rows, and needs the blobs to be elected.
-        The other guardians that are known to hold the job are named as further sources.
+        The other guardians that are known to hold the job are named as further sources, from which
+        a restarted leader also fetches what its disk has lost.
         """
         self.fetch_retries += self.fetch_at is not None
         self.fetch_at = None
@@ -161,11 +166,14 @@ class ReplicatedJob:
             return []
         sources = list(dict.fromkeys((self.raft.hard_state.voice or me, *self.raft.others)))
         source = sources[self.fetch_retries % len(sources)]
-        cids = list(self.missing)[:FETCHES_MAX]
+        holders = [node for node in self.holders() if node != me]
+        if source == me and holders:
+            source = holders[0]
+        cids = list(islice(self.missing, FETCHES_MAX))
         for cid in cids:
             del self.missing[cid]
             self.fetching[cid] = None
-        others = tuple(node for node in self.holders() if node not in (me, source))
+        others = tuple(node for node in holders if node != source)
         return [BlobWanted(cid, source, FETCH_NS, others=others) for cid in cids]
 
     def push_blobs(self, nodes: Iterable[NodeId]) -> list[Effect]:

@@ -35,6 +35,7 @@ class ReplicaTable:
         self._timers = Timers[JobId]()
         self._electing: set[JobId] = set()
         self._queued_elections = Timers[JobId]()
+        self._refreshed_at: Instant = 0
 
     def add(self, name: JobId, replica: ReplicatedJob) -> None:
         self.replicas[name] = self.live[name] = replica
@@ -86,12 +87,16 @@ class ReplicaTable:
 
     # --- timers ---------------------------------------------------------------------------------
 
-    def refresh(self, name: JobId) -> None:
-        """Bring the timer and the indexes of a replica up to date after it has changed."""
+    def refresh(self, name: JobId, now: Instant) -> None:
+        """Bring the timer and the indexes of a replica up to date after it has changed.
+
+        No timer is set in the past, because the node would take its lateness for overload.
+        """
+        self._refreshed_at = now
         replica = self.live.get(name)
         if replica is None:
             return
-        self._timers.set(name, replica.next_deadline())
+        self._timers.set(name, max(now, replica.next_deadline()))
         self._queued_elections.set(name, None)
         if not replica.raft.is_candidate:
             self._electing.discard(name)
@@ -102,9 +107,9 @@ class ReplicaTable:
             self._followers[name] = followers
 
     def next_deadline(self) -> Instant | None:
-        has_room = len(self._electing) < ELECTIONS_MAX
-        queued_at = self._queued_elections.next_deadline() if has_room else None
-        return self._timers.next_deadline() if queued_at is None else queued_at
+        if self._queued_elections and len(self._electing) < ELECTIONS_MAX:
+            return self._refreshed_at
+        return self._timers.next_deadline()
 
     def due(self, now: Instant) -> Iterator[JobId]:
         """Yield the replicas whose timers have expired. The caller must refresh each in turn.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -20,6 +20,8 @@ from meshd.scheduler.jobs.states import (
     JobView,
     Phase,
     ShardRow,
+    decode_job_row,
+    encode_job_row,
     job_rows,
     read_job_row,
     read_shard_row,
@@ -79,11 +81,28 @@ _founders = msgspec.msgpack.Decoder(dict[Node_, Incarnation])
 
 def job_to_rows(job: ActiveJob) -> dict[str, bytes]:
     """Encode a job and its delivered results as the rows to replicate."""
-    data = msgspec.msgpack.encode(shortened(job.row))
+    job_row, shards = without_backups(job.row, job.shards)
+    data = encode_job_row(job_row)
     pieces = range(0, len(data), ROW_BYTES_MAX)
     rows = {f"{JOB_KEY}{at // ROW_BYTES_MAX}": data[at : at + ROW_BYTES_MAX] for at in pieces}
-    delivered = {i: row for i, row in enumerate(job.shards) if row.phase is Phase.DELIVERED}
-    return rows | result_rows(job, delivered) | failed_rows(job, sorted(job.failed))
+    delivered = {i: row for i, row in enumerate(shards) if row.phase is Phase.DELIVERED}
+    failed = (shard for shard in sorted(job.failed) if shard < len(shards))
+    return rows | result_rows(job, delivered) | failed_rows(job, failed)
+
+
+def without_backups(row: JobRow, shards: Sequence[ShardRow]) -> tuple[JobRow, Sequence[ShardRow]]:
+    """Return a job's rows without its backup copies, which only their coordinator may know.
+
+    Release 0.4.0 would take them for votes. A copy that made a result replaces its shard's row.
+    """
+    if row.spec.verify != "none" or not row.copies:
+        return row, shards
+    own = list(shards[: len(row.spec.shards)])
+    for shard, copy in zip(row.copies, shards[len(own) :], strict=True):
+        has_won = copy.phase is Phase.DELIVERED and copy.output is not None
+        if has_won and copy.output == own[shard].output and not own[shard].wall_ns:
+            own[shard] = replace(copy, byte_hops=own[shard].byte_hops)
+    return replace(row, copies=()), own
 
 
 def failed_rows(job: ActiveJob, shards: Iterable[int]) -> dict[str, bytes]:
@@ -205,7 +224,7 @@ class RecordCheck:
 def job_row_from(rows: Mapping[str, bytes]) -> JobRow:
     """Rebuild a `JobRow` from replicated rows, including changes of sink and the job's end."""
     count = sum(key.startswith(JOB_KEY) for key in rows)
-    row = job_rows.decode(b"".join(rows[f"{JOB_KEY}{piece}"] for piece in range(count)))
+    row = decode_job_row(b"".join(rows[f"{JOB_KEY}{piece}"] for piece in range(count)))
     return end_of(replace(row, sinks=(*row.sinks, *sinks_of(rows).values())), rows)
 
 

@@ -21,6 +21,7 @@ import protocols
 from meshd.base.timers import Timers
 from meshd.core import BlobPushed, Effect, PayloadArrived, Persist, ReportJob
 from meshd.core.refusals import refusal
+from meshd.routing.blob_traffic import total_traffic
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.acceptance import Durability
@@ -72,6 +73,7 @@ from protocols.guard import (
     Term,
     VoteReply,
 )
+from protocols.job import Traffic
 from protocols.jobspec import JobSpec
 from protocols.types import MINUTE, SECOND, Cid, Instant, JobId, NodeId
 
@@ -417,6 +419,8 @@ class JobReplicator:
         output = replica.raft.on_message(source, message, now)
         if isinstance(message, AppendReply) and source in replica.raft.others:
             self._on_answer(source, message.incarnation, now)
+            if message.traffic is not None:
+                replica.traffic[source] = Traffic(*message.traffic)
         if isinstance(message, AppendReply) and name in self.live:
             self._leading.on_append_reply(replica.raft, source, message, now)
         elif isinstance(message, AppendRows) and name in self.live:
@@ -492,6 +496,9 @@ class JobReplicator:
             if cid in replica.fetching:
                 del replica.fetching[cid]
                 replica.kept[cid] = None
+                if not replica.leads and self._router.geometry.names:
+                    traffic = (replica.traffic.get(self._me), self._router.blob_traffic.take([cid]))
+                    replica.traffic[self._me] = total_traffic(traffic)
                 effects += self._table.track_blobs(name, replica.fetch(self._me))
                 effects += self._after(name, replica, RaftOutput(), now)
             effects += replica.on_checkpoint_stored(cid)
@@ -506,7 +513,7 @@ class JobReplicator:
                 replica.missing[cid] = None
                 gaps = (self._routes.gap_ns(node, now) for node in replica.raft.others)
                 replica.fetch_at = now + self._pace.stretch(FETCH_AGAIN_NS) + min(gaps, default=0)
-                self._table.refresh(name)
+                self._table.refresh(name, now)
 
     def wake(self, now: Instant) -> list[Effect]:
         effects = [self._send(node, beat, now) for node, beat in self._leading.wake(now)]
@@ -541,11 +548,11 @@ class JobReplicator:
     def _runs_v5(self, node: NodeId) -> bool:
         return V5 in advertised_by(self._router, node)
 
-    def _on_resumed(self, name: JobId, at: Instant) -> None:
+    def _on_resumed(self, name: JobId, now: Instant) -> None:
         replica = self.live[name]
-        if replica.leads:
-            replica.membership.look_at = at
-        self._table.refresh(name)
+        if replica.leads and replica.membership.look_at <= now:
+            replica.membership.look_at = replica.raft.next_deadline() or now
+        self._table.refresh(name, now)
 
     def _on_node_message(
         self, source: NodeId, message: NodeHeartbeat | NodeHeartbeatReply, now: Instant
@@ -609,7 +616,7 @@ class JobReplicator:
             self._following.review(raft, now)
         if replica.leads:
             effects += self._update_members(name, replica, now)
-        self._table.refresh(name)
+        self._table.refresh(name, now)
         return effects
 
     def _effects(self, name: JobId, output: RaftOutput, now: Instant) -> list[Effect]:
@@ -625,13 +632,17 @@ class JobReplicator:
         """Add the job's deadline, incarnations and sessions to a message, if `node` uses them."""
         if self.runs_earlier_release(node):
             return message
-        raft = self.replicas[message.job].raft
+        replica = self.replicas[message.job]
+        raft = replica.raft
         ends_at = raft.hard_state.ends_at
         match message:
             case AppendRows() if message.job in self.live:
                 return self._leading.offer(raft, node, message, now)
             case AppendReply():
-                return msgspec.structs.replace(message, incarnation=self._incarnation)
+                own = replica.traffic.get(self._me)
+                sizes = own and (own.up_bytes, own.down_bytes, own.laser_bytes)
+                incarnation = self._incarnation
+                return msgspec.structs.replace(message, incarnation=incarnation, traffic=sizes)
             case RequestVote():
                 incarnation = founders_of(raft.rows).get(node)
                 return msgspec.structs.replace(message, ends_at=ends_at, incarnation=incarnation)

@@ -42,7 +42,7 @@ from meshd.routing.router import Router
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus, job_specs
 from meshd.scheduler.placement.broker import NODES_MAX
-from meshd.scheduler.placement.constraints import PlacementConstraints, regions_of
+from meshd.scheduler.placement.constraints import PlacementConstraints, is_unconstrained, regions_of
 from meshd.scheduler.placement.succession import (
     AHEAD_NS,
     PassFinder,
@@ -538,7 +538,7 @@ class Services:
         """Return the eligible nodes that are over the region at time `at`, and when each leaves."""
         spec = service.row.spec
         service.excluded = {node: end for node, end in service.excluded.items() if end > now}
-        count = None if service.place is None else NODES_MAX
+        count = None if service.place is None and is_unconstrained(spec) else NODES_MAX
         candidates = self._scheduler.loads.candidates(spec.kind, self._me, now, count)
         nodes = [candidate.node for candidate in candidates]
         ineligible = self._constraints.permanent_reasons(spec, nodes)

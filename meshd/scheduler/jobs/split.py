@@ -67,11 +67,13 @@ def can_split(spec: JobSpec) -> bool:
     """Return whether a job's shards may run in child jobs.
 
     They may not if one coordinator must see all of them, as for votes and `spread`, or must talk to
-    them, or if the job names the nodes on which they are to run or that hold their inputs.
+    them, or if the job names the nodes on which they are to run or that hold their inputs. Only a
+    job's own coordinator publishes its outputs.
     """
     placement = spec.placement
     is_pinned = placement.nodes or placement.spread or any(shard.held_by for shard in spec.shards)
-    return spec.verify == "none" and not (is_pinned or spec.piped or spec.live_output)
+    needs_coordinator = spec.piped or spec.live_output or spec.publish
+    return spec.verify == "none" and not (is_pinned or needs_coordinator)
 
 
 def is_divisible(spec: JobSpec) -> bool:

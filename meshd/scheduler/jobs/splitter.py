@@ -31,7 +31,7 @@ from meshd.scheduler.jobs.split import (
 )
 from meshd.scheduler.jobs.states import IDLE, Phase
 from meshd.scheduler.jobs.store import JobStore
-from meshd.scheduler.placement.constraints import regions_of
+from meshd.scheduler.placement.constraints import missing_features, regions_of
 from meshd.scheduler.placement.messenger import Messenger
 from meshd.scheduler.zones.directory import ZoneDirectory
 from meshd.scheduler.zones.scout import Scout
@@ -46,8 +46,10 @@ from protocols.children import (
     ShardOutcome,
     StartChild,
 )
+from protocols.features import features_of
 from protocols.forward import addressed_site, site_address
 from protocols.job import ResultStored
+from protocols.reservations import reservations_of, without_reservations
 from protocols.types import SECOND, Instant, JobId, NodeId
 
 CHILDREN_MIN = 4
@@ -109,7 +111,7 @@ class Splitter:
         if job.split is not None:
             return True
         spec = job.row.spec
-        is_large = len(job.shards) > CHILD_SHARDS_MAX and not job.staged
+        is_large = len(spec.shards) > CHILD_SHARDS_MAX and not job.staged
         if CHILD_MARK in job.name or not (is_large or _is_stranded(job)) or not can_split(spec):
             return False
         if job.staged and len(msgspec.msgpack.encode(spec)) > CHILD_BYTES_MAX:
@@ -166,7 +168,8 @@ class Splitter:
         instants = now, now + POLL_NS + job.next_run_ns
         inside = self._scout.survey(regions, instants) if regions else None
         sampled = self._scout.sample(room - len(hosts), taken, now, inside)
-        hosts += [site_address(site) for site in sampled if site not in excluded]
+        able = (site for site in sampled if site not in excluded and self._can_host(job, site))
+        hosts += map(site_address, able)
         if not hosts and not split.children:
             split.districts = self._scout.choose_districts(inside)
             split.recruit_at += self._pace.stretch(POLL_NS)
@@ -174,11 +177,20 @@ class Splitter:
             effects += self._start(job, split, host, now)
         return effects
 
+    def _can_host(self, job: ActiveJob, site: int) -> bool:
+        """Return False if the node at a site is known to lack a feature that the job needs."""
+        node = self._router.directory.node_at(site)
+        if node is None or node not in self._router.directory.members:
+            return True
+        return not missing_features(self._router, node, features_of(job.row.spec))
+
     def _start(self, job: ActiveJob, split: SplitState, host: NodeId, now: Instant) -> list[Effect]:
         """Lease the next waiting shards to a host as one child job."""
         if not job.waiting or job.failure_code:
             return []
         shards, spec = _next_child(job, now)
+        if not shards:
+            return []
         if len(spec) > CHILD_BYTES_MAX:
             job.fail("shard-too-large")
             return []
@@ -190,7 +202,8 @@ class Splitter:
         name = JobId(f"{untagged(job.name)[:23]}{CHILD_MARK}{self._rng.getrandbits(64):016x}")
         poll_at = now + self._pace.stretch(POLL_NS)
         split.children[name] = ChildJob(name, host, shards, epochs, now, poll_at)
-        return [self._messenger.send(host, StartChild(name, spec), now)]
+        start = StartChild(name, spec, job.row.user, reservations_of(job.row.spec))
+        return [self._messenger.send(host, start, now)]
 
     def _retire(
         self, job: ActiveJob, split: SplitState, child: ChildJob, code: str, now: Instant
@@ -348,8 +361,9 @@ def _next_child(job: ActiveJob, now: Instant) -> tuple[list[int], bytes]:
 
     A job with stages is one child. Any other child is halved until it fits in a packet.
     """
-    spec = job.row.spec
-    shards = list(range(len(job.shards)) if job.staged else islice(job.waiting, CHILD_SHARDS_MAX))
+    spec = without_reservations(job.row.spec)
+    waiting = (number for number in job.waiting if not job.is_backup(number))
+    shards = list(range(len(spec.shards)) if job.staged else islice(waiting, CHILD_SHARDS_MAX))
     deadline_s = min(spec.deadline_s, max(1.0, (job.deadline - now) / SECOND))
     while True:
         own = tuple(spec.shards[shard] for shard in shards)

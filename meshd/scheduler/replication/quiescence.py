@@ -68,7 +68,7 @@ class LeaderQuiescence:
 
     Args:
         is_eligible: Returns whether this node may quiesce groups towards another at a given time.
-        on_resumed: Is called with each group whose timer runs again, and the time of that timer.
+        on_resumed: Is called with each group whose timer runs again, and the time.
     """
 
     def __init__(
@@ -208,14 +208,14 @@ class LeaderQuiescence:
             delay_ns = position * self._pace.stretch(RESUME_SPACING_NS)
             raft.followers[node].heard_at = silent_since + delay_ns
             raft.followers[node].next_send_at = now + delay_ns
-            self._on_resumed(raft.job, now + delay_ns)
+            self._on_resumed(raft.job, now)
         session.quiescent = {}
 
     def _resume_silent(self, node: NodeId, session: _LeaderSession, now: Instant) -> None:
         for position, (raft, retry_at) in enumerate(session.silent.values(), 1):
             at = max(retry_at, now + position * self._pace.stretch(RESUME_SPACING_NS))
             raft.followers[node].next_send_at = at
-            self._on_resumed(raft.job, at)
+            self._on_resumed(raft.job, now)
         session.silent = {}
 
 

@@ -52,7 +52,7 @@ from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.jobs.store import persist_first
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.standing.courier import Courier, answer_due
-from protocols.bounds import PUSHED_BYTES_MAX
+from protocols.bounds import DEADLINE_S_MAX, PUSHED_BYTES_MAX
 from protocols.errors import ProtocolError
 from protocols.files import PublishedFile
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
@@ -101,7 +101,7 @@ A result is pushed only if it takes no longer than its confirmation, which then 
 """
 
 TASK_DEADLINE_S = 604_800.0
-"""Deadline of the job for one file, which is the longest possible, since it may wait for power."""
+"""Shortest deadline of the job for one file, which is a week, since it may wait for power."""
 
 
 class OrderRow(msgspec.Struct, frozen=True, array_like=True):
@@ -585,7 +585,7 @@ def _job_for(spec: JobSpec, task: FileOutcome, me: NodeId) -> JobSpec:
         sink=me,
         placement=PlacementSpec(nodes=(me,)),
         guardians=1,
-        deadline_s=TASK_DEADLINE_S,
+        deadline_s=max(TASK_DEADLINE_S, min(3 * spec.limits.wall_s, DEADLINE_S_MAX)),
         live_output=UNSET,
     )
 

@@ -41,10 +41,13 @@ from meshd.scheduler.jobs.identity import identity_of, untagged
 from meshd.scheduler.jobs.sink import FETCH_NS
 from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.store import persist_first
+from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.standing.courier import Courier, answer_due
 from protocols.errors import ProtocolError
+from protocols.features import V5
 from protocols.job import URGENT_PRIORITY
 from protocols.record import Presence
+from protocols.reservations import without_reservations
 from protocols.standing import (
     ORDER_PORT,
     OUTCOME_PORT,
@@ -192,6 +195,7 @@ class StandingOrigin:
 
     def __init__(self, me: NodeId, router: Router, trust: Trust) -> None:
         self._me = me
+        self._router = router
         self._trust = trust
         self._pace = router.pace
         self._courier = Courier(me, "q", ORDER_PORT, router)
@@ -308,15 +312,23 @@ class StandingOrigin:
         member.tries = 0
         self._order_at = min(self._order_at or at, at)
 
+    def _order_for(self, job: StandingJob, node: NodeId) -> StandingOrder | StandingStop:
+        """Return a member's order or stop. Release 0.4.0 gets an order that reserves no memory."""
+        order = job.row.order
+        if job.row.stopped:
+            return StandingStop(order.job)
+        if V5 in advertised_by(self._router, node):
+            return order
+        return replace(order, spec=without_reservations(order.spec))
+
     def _send_orders(self, now: Instant) -> list[Effect]:
         """Send the orders and stops that are due. Each waits in custody for its contact."""
         effects: list[Effect] = []
         times: list[Instant] = []
         for job in self.jobs.values():
-            message = StandingStop(job.row.order.job) if job.row.stopped else job.row.order
             for node, member in job.members.items():
                 if member.order_at is not None and member.order_at <= now:
-                    sent = self._courier.send(node, message, now, member.tries)
+                    sent = self._courier.send(node, self._order_for(job, node), now, member.tries)
                     effects.append(sent)
                     member.order_at = answer_due(sent, now)
                     member.tries += 1

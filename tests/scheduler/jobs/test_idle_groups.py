@@ -186,5 +186,5 @@ def test_ended_groups_are_evicted_long_before_they_fill_a_guardian(monkeypatch):
     jobs = []
     for number in range(4):
         jobs.append(submit(world, "a", f"job{number}", spec_of(world, "a", estimate_s=0.1)))
-        world.run_for(SECOND)
+        world.run_for(3 * SECOND)
     assert list(world.node("b").scheduler.replicator.replicas) == jobs[2:]
