@@ -353,7 +353,7 @@ class ExecutorPool:
         has_outages = self._node.router.outages.may_stop(worker.node)
         if worker.node is None or not (placement.region or placement.sunlit or has_outages):
             return ""
-        request = self._request(replace(self._spec, estimate_s=ahead_ns / SECOND))
+        request = self._request(replace(self._spec, estimate_s=ahead_ns / SECOND, limits=Limits()))
         candidate = Candidate(worker.node, 1, 0, 1.0, 0, 0)
         reason = PlacementConstraints(self._node.router).reasons(request, [candidate], now.mission)
         return reason.get(worker.node, "").removesuffix(", before the shard would end")

@@ -242,7 +242,7 @@ class PlacementConstraints:
             if memory_in(member.presence.features).size_mb >= work.limits.reservation_mb
             and (idle := member.presence.idle) is not None
             and idle.slots
-            and work.kind in idle.kinds
+            and (work.kind in idle.kinds or (node == directory.me and not idle.kinds))
             and not directory.is_gone(node)
             and not (needs_orbit and directory.satellite(node) is None)
             and not _first_reason(checks, node, 0, 0)

@@ -36,7 +36,8 @@ def test_each_stage_s_keys_reach_its_shards_and_need_a_new_node(tmp_path: Path) 
         (None, ("id",), 256, "none"),
     ]
     assert not unsupported(features_of(spec), NODE_FEATURES) and not V5_FEATURES & {*NODE_FEATURES}
-    assert unsupported(features_of(spec), {*NODE_FEATURES} - {V5}) == V5_FEATURES
+    added = {"job.user", "job.entrypoint", "job.shm_mb", "job.network"}
+    assert unsupported(features_of(spec), {*NODE_FEATURES} - {V5}) == added
 
 
 def test_a_job_without_the_options_needs_no_feature(tmp_path: Path) -> None:
