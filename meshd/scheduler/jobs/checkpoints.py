@@ -2,7 +2,8 @@
 
 A program may save its state while it runs (`limits.checkpoint_s`). The node that runs it reports
 each checkpoint, and the coordinator fetches it. A checkpoint is used only once it is stored here,
-because a copy on the running node alone would be lost with that node.
+because a copy on the running node alone would be lost with that node. The coordinator then
+acknowledges it, which allows the node to preempt the shard.
 
 The output of an earlier stage may differ when it is produced again. A checkpoint of a shard that
 takes such outputs therefore carries a digest of its inputs, and is used only with the same ones.
@@ -12,14 +13,16 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import BlobUnwanted, BlobWanted, Effect, ReportJob
 from meshd.scheduler.jobs import offers
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.replicator import JobReplicator
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.jobs.store import JobStore
+from meshd.scheduler.placement.messenger import JobMessenger
 from protocols.guard import CheckpointAvailable
-from protocols.job import CheckpointSaved
+from protocols.job import CheckpointSaved, CheckpointStored
 from protocols.types import SECOND, Cid, Instant, JobId, NodeId
 
 FETCH_NS = 60 * SECOND
@@ -32,12 +35,17 @@ class Checkpoints:
     Only one checkpoint per shard is fetched at a time. Any that are reported meanwhile are skipped.
     """
 
-    def __init__(self, me: NodeId, store: JobStore, replicator: JobReplicator | None) -> None:
+    def __init__(
+        self, me: NodeId, store: JobStore, replicator: JobReplicator | None, pace: Pace = REAL_TIME
+    ) -> None:
         self._me = me
         self._store = store
         self._replicator = replicator
         self._arriving: dict[tuple[JobId, int], CheckpointAvailable] = {}
         """Checkpoints being fetched, by (job, shard), as the messages to send to guardians."""
+        self._senders: dict[tuple[JobId, int], tuple[NodeId, int]] = {}
+        """The holder and the epoch of each arriving checkpoint that is to be acknowledged."""
+        self._messenger = JobMessenger(me, "ck", pace)
 
     def on_saved(self, job: ActiveJob, source: NodeId, saved: CheckpointSaved) -> list[Effect]:
         """Fetch a newly reported checkpoint, unless one is already being fetched for the shard."""
@@ -49,6 +57,8 @@ class Checkpoints:
             return []
         watch.on_inputs(inputs)
         self._arriving[key] = CheckpointAvailable(*key, saved.state, saved.ran_ns, inputs)
+        if saved.wants_ack and not _is_service_turn(job):
+            self._senders[key] = (source, saved.epoch)
         return [BlobWanted(saved.state, source, FETCH_NS)]
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
@@ -60,12 +70,26 @@ class Checkpoints:
             effects += self.keep(checkpoint)
             if is_newer and self._replicator:
                 effects += self._replicator.replicate_checkpoint(checkpoint, now)
+            if sender := self._senders.pop(key, None):
+                effects += self._acknowledge(checkpoint, *sender, now)
         return effects
+
+    def _acknowledge(
+        self, checkpoint: CheckpointAvailable, holder: NodeId, epoch: int, now: Instant
+    ) -> list[Effect]:
+        """Tell a holder from where its shard would resume, if that is from the same inputs."""
+        job = self._store.running.get(checkpoint.job)
+        row = job.shards[checkpoint.shard] if job else None
+        if row is None or row.saved is None or row.saved_inputs != checkpoint.inputs:
+            return []
+        stored = CheckpointStored(checkpoint.job, checkpoint.shard, epoch, row.saved_ns)
+        return [self._messenger.send(holder, stored, now)]
 
     def on_blob_failed(self, cid: Cid) -> None:
         """Abandon a checkpoint whose fetch failed, so that the shard's next one can be fetched."""
         for key in [key for key, entry in self._arriving.items() if entry.state == cid]:
             del self._arriving[key]
+            self._senders.pop(key, None)
 
     def keep(self, checkpoint: CheckpointAvailable) -> list[Effect]:
         """Make a locally stored checkpoint its shard's current one, or release it if obsolete."""
@@ -116,3 +140,10 @@ class Checkpoints:
         lifetime_ns = round(job.row.spec.deadline_s * SECOND)
         saved = (row.saved for row in job.shards if row.saved is not None)
         return [BlobWanted(cid, self._me, lifetime_ns) for cid in saved]
+
+
+def _is_service_turn(job: ActiveJob) -> bool:
+    """Return whether a job has the shape of a service's turn, which preemption would fail."""
+    spec = job.row.spec
+    is_pinned = len(spec.shards) == 1 and len(spec.placement.nodes) == 1
+    return is_pinned and spec.guardians == 1 and spec.name == job.name

@@ -10,6 +10,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from meshd.core import BlobWanted, RunShard
+from meshd.scheduler.placement.slot_plan import Size
 from protocols.job import (
     Adopt,
     CheckpointSaved,
@@ -75,6 +76,17 @@ class HeldShard:
     """Number of renewals since the shard finished, which paces retransmission of its report."""
     withheld: tuple[LogOutput | CheckpointSaved, ...] = ()
     """The reports that wait for the next contact with the coordinator."""
+    secured_ns: Duration | None = None
+    """The shard's total run time at the coordinator's checkpoint, or None if it has none."""
+
+    @property
+    def lease(self) -> Lease:
+        """The current lease on the shard."""
+        return self.offer.job, self.offer.shard, self.offer.epoch
+
+    def ran_ns(self, now: Instant) -> Duration:
+        """Return the total time for which a running shard has run, on this node and on others."""
+        return self.offer.ran_ns + now - self.since
 
     def withhold(self, report: LogOutput | CheckpointSaved) -> None:
         """Keep the latest checkpoint and the end of the log for the next contact."""
@@ -154,6 +166,7 @@ class HeldShard:
         """Switch the shard to a new leader and lease epoch, while the run itself continues."""
         self.scheduler = leader
         self.lost = False
+        self.secured_ns = None
         self.offer = replace(self.offer, epoch=adopt.epoch, guardians=adopt.guardians)
         self.saved = tuple(replace(saved, epoch=adopt.epoch) for saved in self.saved)
         self.finished = self.finished and replace(self.finished, epoch=adopt.epoch)
@@ -193,6 +206,7 @@ class HeldShard:
             given_options=offer.options or UNSET,
             scratch_bytes_max=UNSET if scratch_mb is UNSET else scratch_mb * MEGABYTE,
             passed_files=passed or UNSET,
+            cores=offer.limits.slots if offer.limits.slots > 1 else UNSET,
         )
 
 
@@ -209,3 +223,16 @@ def _inputs_of(message: Offer | InputsReady, home: NodeId) -> list[tuple[Cid, No
 def expected_run_ns(offer: Offer) -> Duration:
     """Return a shard's run time at speed 1: the coordinator's estimate, or else the job's own."""
     return offer.estimate_ns if offer.expected_ns is None else offer.expected_ns
+
+
+def declared_size(offer: Offer) -> Size:
+    """Return the slots and the memory that an offered shard asks for.
+
+    Only `reserved_mb` reserves memory, so the offers of release 0.4.0 reserve none.
+    """
+    return Size(offer.limits.slots, offer.limits.reserved_mb or 0)
+
+
+def is_piped(offer: Offer) -> bool:
+    """Return whether an offered shard is an executor's worker, which serves calls over a pipe."""
+    return offer.options is not None and offer.options.piped

@@ -1,21 +1,21 @@
 """The worker side of jobs: accepts shards from coordinators, fetches their inputs and runs them.
 
 `ShardRunner` answers probes and offers, starts a shard once its inputs, a slot and power are
-available, and renews the lease until the result is delivered. `WorkPolicy` says which work the node
-accepts, and `placement.slots` decides the order in which queued shards run. Worker processes are
-controlled through the effects `RunShard` and `StopShard`. A `scheduler` argument is the node that
-coordinates the shard's job.
+available, and renews the lease until the result is delivered. `admission` decides which work the
+node accepts, `placement.slots` decides the order in which queued shards run, and `shard_reports`
+informs the coordinators. Worker processes are controlled through the effects `RunShard` and
+`StopShard`. A `scheduler` argument is the node that coordinates the shard's job.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from math import inf
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from meshd.base.timers import Timers
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import (
     BlobUnwanted,
@@ -26,37 +26,41 @@ from meshd.core import (
     StopShard,
 )
 from meshd.core.trust.trust import Trust
-from meshd.network.blobs.server import pushed_bytes_max
 from meshd.routing.local_health import LocalHealth
 from meshd.routing.outages import Outages
 from meshd.routing.route_rates import RouteRates
-from meshd.scheduler.jobs.batches import BATCH_NS
+from meshd.scheduler.jobs.admission import HELD_MAX as HELD_MAX
+from meshd.scheduler.jobs.admission import Admission
+from meshd.scheduler.jobs.admission import WorkPolicy as WorkPolicy
 from meshd.scheduler.jobs.held_shard import FETCH_NS as FETCH_NS
 from meshd.scheduler.jobs.held_shard import HeldShard as HeldShard
 from meshd.scheduler.jobs.held_shard import Lease as Lease
 from meshd.scheduler.jobs.held_shard import RunState as RunState
+from meshd.scheduler.jobs.held_shard import declared_size, is_piped
 from meshd.scheduler.jobs.held_shard import expected_run_ns as expected_run_ns
+from meshd.scheduler.jobs.overdue import OverdueRuns
+from meshd.scheduler.jobs.preemption import Preemption
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.renewals import Renewals, renewal_ns
+from meshd.scheduler.jobs.shard_reports import ShardReports
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_NS, BeaconPublisher
 from meshd.scheduler.placement.messenger import JobMessenger
-from meshd.scheduler.placement.node_loads import QUEUE_MAX
+from meshd.scheduler.placement.slot_plan import Size
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.forecast import UNFORESEEN_NS
-from meshd.scheduler.power.solar_supply import AMPLE_POWER
-from meshd.scheduler.power.spacecraft import Spacecraft
 from meshd.scheduler.power.supply import Mains, PowerSupply
 from protocols.bounds import SPEED_MIN
 from protocols.job import (
+    DISPLACED,
     JOB_END_CODES,
+    PREEMPTED,
     Accept,
     Adopt,
     Bid,
     CheckpointSaved,
     CheckpointStored,
     Decline,
-    Finished,
     InputsReady,
     LogOutput,
     NotLeader,
@@ -65,21 +69,10 @@ from protocols.job import (
     Release,
     inputs_digest,
 )
-from protocols.jobspec import STOP_GRACE_S, has_grace_period
+from protocols.jobspec import DEFAULT_PRIORITY, has_grace_period
 from protocols.platforms import best_platform, image_for, platform_in
-from protocols.receipt import BATCH_SHARDS_MAX, WorkReceipt
 from protocols.record import Beacon, PowerForecast
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
-
-HELD_MAX = 4_096
-"""Maximum number of shards that a node holds, including finished ones not yet released."""
-
-FOREIGN_SHARE = 3
-"""Quota for the jobs of other operators: each may use at most `slots // FOREIGN_SHARE` slots.
-
-The quota is at least one shard. It counts all of the operator's unfinished shards on this node,
-including queued ones.
-"""
 
 SAVED_MAX = 2
 """Number of a running shard's checkpoints kept, so that one can be fetched as the next is saved."""
@@ -95,29 +88,6 @@ EPOCHS_BACK_MAX = 4
 
 OUTAGE_RETRY_NS = 5 * SECOND
 """Time for which a shard that was declined for an outage stays away, as that may be cancelled."""
-
-
-@dataclass(frozen=True, slots=True)
-class WorkPolicy:
-    """The configuration of how much and which work a node accepts, and from whom."""
-
-    slots: int
-    """Number of shards that the node runs at the same time; 0 if it runs none."""
-    kinds: tuple[str, ...] = ("onnx",)
-    remote: bool = True
-    """Whether the node accepts shards of jobs that other nodes coordinate."""
-    craft: Spacecraft | None = None
-    """The model of the spacecraft's power and cooling, or None for a node on mains power."""
-    memory_mb: int = 0
-    """The memory that running shards may reserve in all, in mebibytes, or 0 if it is unknown."""
-    is_memory_configured: bool = False
-    """Whether the owner has set `memory_mb`. If not, a shard that exceeds it runs alone."""
-
-    @property
-    def idle(self) -> Beacon:
-        """The load beacon that a node with this policy publishes while it holds no shards."""
-        kinds = self.kinds if self.remote else ()  # Advertise no kinds, so no work is offered.
-        return Beacon(self.slots, 0, 0, 0, 1.0, kinds, None if self.craft is None else AMPLE_POWER)
 
 
 NO_WORK = Beacon(0, 0, 0, 0, 1.0, ())
@@ -145,31 +115,33 @@ class ShardRunner:
         is_v5: Callable[[NodeId], bool] = lambda node: False,
     ) -> None:
         self._is_v5 = is_v5
+        """Returns whether a coordinator understands the messages that release 0.5.0 added."""
         self._forecast_end = forecast_end
         """Returns how far ahead this node may forecast its power, or None if it may not."""
         self._features = features
         """Returns the features that this node advertises, which name its platforms."""
         self._outages = outages or Outages(me)
-        self._foreign_quota = max(policy.slots // FOREIGN_SHARE, 1)
-        self._accepts_batches = accepts_batches
-        self._unreported: list[tuple[HeldShard, WorkReceipt | None, bytes | None]] = []
-        """Ended shards waiting to be reported together, each with its receipt and small output."""
-        self._report_at: Instant | None = None
         self._fetching: dict[Lease, HeldShard] = {}
         """The held shards that have not yet received all of their inputs."""
         self._me = me
         self.policy = policy
-        self._trust = trust
         self.supply = supply or Mains()
         self._receipts = receipts
         self._health = health or LocalHealth()
         self._messenger = JobMessenger(me, "h", pace)
         self.held: dict[Lease, HeldShard] = {}
-        self.schedule: SlotSchedule[Lease] = SlotSchedule(policy.slots)
+        self.schedule: SlotSchedule[Lease] = SlotSchedule(policy.slots, memory_mb=policy.memory_mb)
+        self.admission = Admission(me, policy, trust, self.held, self.schedule)
+        self._runs: dict[str, HeldShard] = {}
+        """The running shards, by the ids under which workers know them."""
+        self._job_deadlines: Timers[Lease] = Timers()
         self._gaps = gaps
-        self._rates = rates
         self.renewals = Renewals(me, gaps)
-        self._draining = False
+        self._preemption = Preemption(self.held, self.schedule, self.supply, self.renewals, pace)
+        self._overdue = OverdueRuns(self.held, self._messenger, self.renewals, pace)
+        self._reports = ShardReports(
+            me, self._messenger, self.renewals, receipts, rates, accepts_batches
+        )
         self._replica_slots = 0.0
         """Number of slots' worth of computing that model replicas do, rounded to a tenth."""
         self.beacon_publisher = BeaconPublisher()
@@ -181,12 +153,28 @@ class ShardRunner:
         return tuple((lease, self.held[lease]) for lease in sorted(self.held))
 
     def next_deadline(self) -> Instant | None:
-        times = [shard.offer.ends_at for shard in self.held.values()]
-        publish_at = self.beacon_publisher.publish_at
-        look_at = self.schedule.look_at
-        renew_at = self.renewals.due_at
-        others = (publish_at, renew_at, self._report_at, look_at, self.supply.next_deadline())
-        return min((*times, *(at for at in others if at is not None)), default=None)
+        times = (
+            self._job_deadlines.next_deadline(),
+            self._overdue.next_deadline(),
+            self.beacon_publisher.publish_at,
+            self.renewals.due_at,
+            self._reports.due_at,
+            self.schedule.look_at,
+            self.supply.next_deadline(),
+        )
+        return min((at for at in times if at is not None), default=None)
+
+    def policy_refusal(self, scheduler: NodeId, kind: str) -> str:
+        """Return the code with which this node declines such work whatever its load, or ""."""
+        return self.admission.policy_refusal(scheduler, kind)
+
+    def child_refusal(self, parent: NodeId) -> str:
+        """Return the code with which this node declines to host a child job, or "" if it may."""
+        return self.admission.child_refusal(parent)
+
+    def foreign_quota(self, scheduler: NodeId) -> int | None:
+        """Return the number of slots that a node's operator may use, or None if it has no limit."""
+        return self.admission.foreign_quota(scheduler)
 
     # --- messages from coordinators -------------------------------------------------------------
 
@@ -200,19 +188,26 @@ class ShardRunner:
         Args:
             behind_ns: How long the links on the probe's path are busy with other transfers.
         """
-        code = self._refusal(scheduler, probe.kind)
         schedule = self.schedule
+        declared = Size(probe.slots or 1, probe.memory_mb or 0)
+        size = schedule.occupied_by(declared)
+        task = SlotTask(scheduler, probe.priority, probe.work_ns, size=size, user=probe.user)
+        code = self.admission.decide(scheduler, probe.kind, declared, task).code
         if not code and self._outages.obstacle(self._me, now, probe.work_ns):
             code = "outage"
-        begins = None if code else self.supply.earliest(probe.work_ns, now)
+        begins = None if code else self.supply.earliest(probe.work_ns, now, declared.slots)
         if begins is None:
             begins = now
             code = code or self.supply.shortage
-        times = () if code else schedule.free_ns(now, probe.priority)
+        times = (
+            ()
+            if code
+            else schedule.free_ns(now, probe.priority, size, self._preemption.losses(now))
+        )
         free_ns = tuple(max(at, begins - now) for at in times)
         until = now + probe.hold_ns
         if not code and not schedule.hold(
-            scheduler, probe.ask, probe.priority, probe.work_ns, until
+            scheduler, probe.ask, probe.priority, probe.work_ns, until, size
         ):
             code = "holds-full"
         bid = Bid(probe.ask, code or "ok", free_ns, schedule.speed, behind_ns)
@@ -221,7 +216,8 @@ class ShardRunner:
     def on_offer(self, scheduler: NodeId, offer: Offer, now: Instant) -> list[Effect]:
         """Accept an offered shard and fetch its blobs, or decline it with a code.
 
-        This is idempotent: a repeated offer is accepted again, but the shard runs only once.
+        This is idempotent: a repeated offer is accepted again, but the shard runs only once. A full
+        node hands back a queued shard if the offer outranks it.
         """
         lease = (offer.job, offer.shard, offer.epoch)
         accept = self._messenger.send(scheduler, Accept(*lease), now)
@@ -232,28 +228,43 @@ class ShardRunner:
             return [accept]
         if adoption := self._adoption_for(scheduler, offer, now):
             return self._on_adopt(scheduler, adoption, now)
-        if code := self._refusal(scheduler, offer.kind) or self._image_refusal(offer):
-            return [self._messenger.send(scheduler, Decline(*lease, code), now)]
         expected_ns = expected_run_ns(offer)
+        declared = declared_size(offer)
+        size = self.schedule.occupied_by(declared)
+        task = SlotTask(scheduler, offer.priority, expected_ns, now, size=size, user=offer.user)
+        refusal, displaced = self.admission.decide(scheduler, offer.kind, declared, task)
+        if code := refusal or self._image_refusal(offer):
+            return [self._messenger.send(scheduler, Decline(*lease, code), now)]
         if self._outages.obstacle(self._me, now, expected_ns):
             decline = Decline(*lease, "outage", now + OUTAGE_RETRY_NS)
             return [self._messenger.send(scheduler, decline, now)]
-        begins = self.supply.earliest(expected_ns, now)
-        if begins is None or now < begins > offer.ends_at - expected_ns:
+        begins = self.supply.earliest(expected_ns, now, declared.slots)
+        if begins is None or _is_powered_too_late(offer, begins, now):
             late = Decline(*lease, self.supply.shortage, begins or now + UNFORESEEN_NS)
             return [self._messenger.send(scheduler, late, now)]
+        # The new shard pins its blobs first, because the displaced one may share them.
+        shard = self._hold(scheduler, _with_own_wheels(offer, self._features), task, now)
+        effects: list[Effect] = [*shard.requests(shard.blobs, self._me)]
+        if displaced is not None:
+            effects += self._hand_back(displaced, DISPLACED, now)
+        if displaced is not None or not shard.missing:
+            effects += self._start(now)
+        # Send `Accept` last: the coordinator may be this node, and may release a result at once.
+        return [*effects, accept]
+
+    def _hold(self, scheduler: NodeId, offer: Offer, task: SlotTask, now: Instant) -> HeldShard:
+        """Record an accepted shard, and queue its task."""
         run = f"{offer.job}/{offer.shard}/{offer.epoch}"
-        offer = _with_own_wheels(offer, self._features)
         shard = HeldShard(scheduler, offer, run, RunState.FETCHING, (), now)
         shard.missing = tuple(dict.fromkeys(cid for cid, _ in shard.blobs))
-        self.held[lease] = self._fetching[lease] = shard
-        task = SlotTask(scheduler, offer.priority, expected_ns, now)
+        if offer.state is not None and self._is_v5(scheduler):
+            shard.secured_ns = offer.ran_ns
+        self.held[shard.lease] = self._fetching[shard.lease] = shard
         task.begins_at = None if offer.waits_ns is None else now + offer.waits_ns
-        self.schedule.add(lease, task)
+        self.schedule.add(shard.lease, task)
+        self._job_deadlines.set(shard.lease, offer.ends_at)
         self.renewals.due_by(now + renewal_ns(offer))
-        wanted = shard.requests(shard.blobs, self._me)
-        # Send `Accept` last: the coordinator may be this node, and may release a result at once.
-        return [*wanted, *(self._start(now) if not shard.missing else []), accept]
+        return shard
 
     def _adoption_for(self, scheduler: NodeId, offer: Offer, now: Instant) -> Adopt | None:
         """Return the adoption that an offer amounts to if the same run is here already, or None.
@@ -293,7 +304,11 @@ class ShardRunner:
         self, scheduler: NodeId, stored: CheckpointStored, now: Instant
     ) -> list[Effect]:
         """Note that the coordinator has a shard's checkpoint, so that it may be preempted."""
-        return []
+        shard = self.held.get((stored.job, stored.shard, stored.epoch))
+        if shard is None or shard.scheduler != scheduler:
+            return []
+        shard.secured_ns = max(stored.ran_ns, shard.secured_ns or 0)
+        return self._start(now) if self.schedule.waiting else []
 
     def on_release(self, scheduler: NodeId, release: Release, now: Instant) -> list[Effect]:
         """Stop and discard a shard whose lease has ended, and start queued work in its place.
@@ -321,16 +336,13 @@ class ShardRunner:
     def on_verdict(self, node: NodeId, verdict: str, now: Instant) -> list[Effect]:
         """React to the failure detector's new verdict on a node that coordinates shards held here.
 
-        While that node is "gone", renewals are also sent to the job's other guardians. Shards of
-        replicated jobs that still lack files are dropped, because the files were to come from it.
+        While that node is "gone", renewals are also sent to the job's other guardians. A shard that
+        still lacks files goes on fetching them, because the guardians have them too.
         """
-        effects: list[Effect] = []
-        shards = [(lease, shard) for lease, shard in self.held.items() if shard.scheduler == node]
-        for lease, shard in shards:
+        shards = [shard for shard in self.held.values() if shard.scheduler == node]
+        for shard in shards:
             shard.lost = verdict == "gone"
-            if shard.lost and shard.missing and shard.offer.guardians:
-                effects += self._drop(lease, now)
-        return [*effects, *self._renew(now)] if shards and verdict == "gone" else effects
+        return self._renew(now) if shards and verdict == "gone" else []
 
     def drop_revoked(self, is_revoked: Callable[[NodeId], bool], now: Instant) -> list[Effect]:
         """Stop and discard the shards whose coordinator's certificate has been revoked."""
@@ -359,13 +371,17 @@ class ShardRunner:
         shard = self.held.get(before)
         if shard is None or not shard.is_led_by(leader) or adopt.epoch <= adopt.held:
             return [self._messenger.send(leader, Decline(*lease, "not-held"), now)]
-        reports = self._report(now)
+        reports = self._reports.flush(now)
         if self._fetching.pop(before, None):
             self._fetching[lease] = shard
         del self.held[before]
         self.held[lease] = shard
         self.schedule.rename(before, lease, leader)
         shard.transfer_to(leader, adopt)
+        self._cancel_timers(before)
+        self._job_deadlines.set(lease, shard.offer.ends_at)
+        if shard.state is RunState.RUNNING:
+            self._watch_run(shard, now)
         if shard.finished is not None and self._receipts is not None:
             shard.finished = self._receipts.renewed(shard.finished)
         messages = [Accept(*lease), *shard.saved[-1:], shard.finished]
@@ -383,10 +399,11 @@ class ShardRunner:
     def on_blob_failed(self, cid: Cid, code: str, now: Instant) -> list[Effect]:
         """Fail every shard that is still waiting for a blob that could not be fetched.
 
-        A shard whose coordinator has only missed its passes fetches the blob again instead.
+        A shard whose coordinator has only missed its passes fetches the blob again instead. One
+        that has lost its leader is dropped, so that the next leader counts no failure.
         """
         effects: list[Effect] = []
-        for lease, shard in self.held.items():
+        for lease, shard in list(self._fetching.items()):
             if cid not in shard.missing:
                 continue
             is_cut_off = shard.lost and code == "fetch-timeout"
@@ -394,89 +411,77 @@ class ShardRunner:
                 effects += shard.requests((b for b in shard.blobs if b[0] == cid), self._me)
                 continue
             shard.failed += (cid,)
-            if shard.state is RunState.FETCHING:
-                failure = ShardFinished(shard.run, code, f"blob {cid}")
-                effects += self._finish(lease, failure, now)
+            if shard.lost and shard.offer.guardians:
+                effects += self._drop(lease, now)
+            elif shard.state is RunState.FETCHING:
+                effects += self._finish(shard, ShardFinished(shard.run, code, f"blob {cid}"), now)
         return effects
 
     def on_finished(self, event: ShardFinished, now: Instant) -> list[Effect]:
         """Report a run that a worker has ended, and start queued work in the freed slot."""
-        lease = self._running(event.run)
-        if lease is None:
+        shard = self._runs.get(event.run)
+        if shard is None:
             made = (event.output, *(event.out_files or ()))
             effects: list[Effect] = [BlobUnwanted(cid) for cid in made if cid]
             if event.run in self.schedule.stopping:
                 self.schedule.mark_stopped(event.run)
                 effects += self._start(now)
             return effects
-        reports = self._finish(lease, event, now)
+        reports = self._finish(shard, event, now)
         # If this node coordinates the job, a report may stop the next run, so that starts first.
         return [*self._start(now), *reports]
 
     def on_log(self, event: ShardLogged, now: Instant) -> list[Effect]:
         """Forward a running shard's log output to its coordinator."""
-        lease = self._running(event.run)
-        if lease is None:
+        shard = self._runs.get(event.run)
+        if shard is None:
             return []
         offset = None if event.stdout_offset is UNSET else event.stdout_offset
-        return self._report_progress(self.held[lease], LogOutput(*lease, event.text, offset), now)
+        return self._reports.progress(shard, LogOutput(*shard.lease, event.text, offset), now)
 
     def on_checkpoint(self, event: ShardCheckpointed, now: Instant) -> list[Effect]:
         """Report a new checkpoint to the coordinator, and keep only the shard's latest two."""
-        lease = self._running(event.run)
-        if lease is None:
+        shard = self._runs.get(event.run)
+        if shard is None:
             return [BlobUnwanted(event.state)]
-        shard = self.held[lease]
-        ran_ns = shard.offer.ran_ns + now - shard.since
         inputs = shard.inputs_digest if shard.offer.inputs else None
-        saved = (*shard.saved, CheckpointSaved(*lease, event.state, ran_ns, inputs))
+        wants_ack = self._is_v5(shard.scheduler) or None
+        latest = CheckpointSaved(*shard.lease, event.state, shard.ran_ns(now), inputs, wants_ack)
+        saved = (*shard.saved, latest)
         shard.saved = saved[-SAVED_MAX:]
         old = saved[:-SAVED_MAX]
-        sent = self._report_progress(shard, saved[-1], now)
+        sent = self._reports.progress(shard, latest, now)
         return [*(BlobUnwanted(checkpoint.state) for checkpoint in old), *sent]
-
-    def _report_progress(
-        self, shard: HeldShard, report: LogOutput | CheckpointSaved, now: Instant
-    ) -> list[Effect]:
-        """Send a report to the coordinator, or keep it here while that is out of contact."""
-        if self.renewals.gap_ends_at(shard.scheduler, now):
-            shard.withhold(report)
-            return []
-        reports = (*shard.take_withheld(), report)
-        return [self._messenger.send(shard.scheduler, each, now) for each in reports]
-
-    def _running(self, run: str) -> Lease | None:
-        """Return the lease of the running shard that workers know as `run`, or None."""
-        running = (lease for lease in self.schedule.view()[0] if self.held[lease].run == run)
-        return next(running, None)
 
     # --- time, drains and beacons ---------------------------------------------------------------
 
     def wake(self, now: Instant) -> list[Effect]:
         """Handle due timers: batched reports, renewals, job deadlines, power and reserved slots."""
-        is_due = self._report_at is not None and self._report_at <= now
-        effects = self._report(now) if is_due else []
+        report_at = self._reports.due_at
+        effects = self._reports.flush(now) if report_at is not None and report_at <= now else []
         if self.renewals.due_at is not None and self.renewals.due_at <= now:
             effects += self._renew(now)
         # Drop shards past their job's deadline: the release may be lost or unable to reach us.
-        ended = [lease for lease, shard in self.held.items() if shard.offer.ends_at <= now]
+        ended = self._job_deadlines.pop_due(now)
         for lease in ended:
             effects += self._drop(lease, now)
+        effects += self._overdue.wake(now)
         power_at = self.supply.next_deadline()
         look_at = self.schedule.look_at
         is_power_due = power_at is not None and power_at <= now
         if is_power_due:
-            effects += self._give_back(self.supply.over_budget(now), now)
+            for run in self.supply.over_budget(now):
+                effects += self._hand_back(self._runs[run].lease, self.supply.shortage, now)
         is_slot_free = look_at is not None and look_at <= now
         return effects + (self._start(now) if ended or is_power_due or is_slot_free else [])
 
     def set_draining(self, draining: bool) -> None:
         """Stop or resume accepting shards, without affecting those that the node holds."""
-        self._draining = draining
+        self.admission.is_draining = draining
 
     def drain(self, until: Instant, now: Instant) -> list[Effect]:
         """Stop accepting shards, and hand back those that are not expected to finish by `until`."""
-        self._draining = True
+        self.admission.is_draining = True
         effects: list[Effect] = []
         for lease, shard in list(self.held.items()):
             ends_at = shard.since + expected_run_ns(shard.offer)
@@ -497,18 +502,17 @@ class ShardRunner:
         if stops_at is None:
             return []
         effects: list[Effect] = []
-        for lease, shard in list(self.held.items()):
+        running, waiting = self.schedule.view()
+        for lease in (*running, *waiting):
+            shard = self.held[lease]
             run_ns = round(expected_run_ns(shard.offer) / shard.speed)
             if shard.state is RunState.RUNNING:
                 ends_at = now if shard.offer.limits.checkpoint_s else shard.since + run_ns
                 must_go = max(now, ends_at) >= stops_at
             else:
-                is_late = self._outages.obstacle(self._me, now, run_ns) is not None
-                must_go = is_late and shard.state is not RunState.DONE
+                must_go = self._outages.obstacle(self._me, now, run_ns) is not None
             if must_go:
-                decline = Decline(*lease, "outage", now + OUTAGE_RETRY_NS)
-                effects += self._drop(lease, now)
-                effects.append(self._messenger.send(shard.scheduler, decline, now))
+                effects += self._hand_back(lease, "outage", now, now + OUTAGE_RETRY_NS)
         return effects
 
     def on_outages_changed(self, now: Instant) -> list[Effect]:
@@ -534,23 +538,11 @@ class ShardRunner:
         end = self._forecast_end(now)
         return None if end is None else self.supply.forecast(now, end)
 
-    def child_refusal(self, parent: NodeId) -> str:
-        """Return the code with which this node declines to host a child job, or "" if it may.
-
-        The shards of a child count as its host's, so another operator's would evade its quota.
-        """
-        if parent == self._me:
-            return ""
-        if self._draining or not self.policy.remote:
-            return "draining" if self._draining else "remote-not-allowed"
-        is_foreign = self._trust.operator_of(parent) != self._trust.operator_of(self._me)
-        return self._trust.distrust_reason(parent) or ("foreign-share" if is_foreign else "")
-
     def current_load(self, now: Instant) -> Beacon:
         """Return the node's load. The queue wait is recomputed only if the queue or speed
         changed.
         """
-        if self._draining:
+        if self.admission.is_draining:
             return NO_WORK
         speed, power = self.supply.reported(now)
         slots = self.policy.slots
@@ -566,54 +558,14 @@ class ShardRunner:
                 slots=slots,
                 running=min(slots, schedule.running + round(self._replica_slots)),
                 queued=schedule.waiting,
-                wait_ns=schedule.free_ns(now)[0] if self.policy.slots else 0,
+                wait_ns=schedule.wait_ns(now),
                 speed=speed,
                 kinds=self._idle.kinds,
+                priorities=_priorities_of(schedule.view()[1].values()),
             )
         return replace(self._load, power=power) if power else self._load
 
-    # --- one shard ------------------------------------------------------------------------------
-
-    def policy_refusal(self, scheduler: NodeId, kind: str) -> str:
-        """Return the code with which this node declines such work whatever its load, or ""."""
-        if self._draining:
-            return "draining"
-        if not self.policy.remote and scheduler != self._me:
-            return "remote-not-allowed"
-        if kind not in self.policy.kinds:
-            return "kind-not-allowed"
-        if self.policy.slots == 0:
-            return "no-slots"
-        return self._trust.distrust_reason(scheduler)
-
-    def foreign_quota(self, scheduler: NodeId) -> int | None:
-        """Return the number of slots that a node's operator may use, or None if it has no limit."""
-        trust = self._trust
-        if trust.policy.open or trust.operator_of(scheduler) == trust.operator_of(self._me):
-            return None
-        return self._foreign_quota
-
-    def _refusal(self, scheduler: NodeId, kind: str) -> str:
-        """Return the code with which this node now declines such work, or "" if it accepts it."""
-        if code := self.policy_refusal(scheduler, kind):
-            return code
-        if self._is_share_full(scheduler):
-            return "foreign-share"
-        busy = self.schedule.running + self.schedule.waiting
-        is_full = busy >= self.policy.slots + QUEUE_MAX or len(self.held) >= HELD_MAX
-        return "queue-full" if is_full else ""
-
-    def _is_share_full(self, scheduler: NodeId) -> bool:
-        """Return whether the coordinator belongs to a foreign operator that has used up
-        its quota.
-        """
-        if (quota := self.foreign_quota(scheduler)) is None:
-            return False
-        trust = self._trust
-        operator = trust.operator_of(scheduler)
-        busy = (shard for shard in self.held.values() if shard.state is not RunState.DONE)
-        theirs = sum(trust.operator_of(shard.scheduler) == operator for shard in busy)
-        return theirs >= quota
+    # --- starting and preempting shards ---------------------------------------------------------
 
     def _start(self, now: Instant) -> list[Effect]:
         """Queue the shards whose inputs have arrived, and start as many as slots and
@@ -627,25 +579,39 @@ class ShardRunner:
         effects = self._make_way(now)
         unpowered: list[Lease] = []
         for lease in self.schedule.start(now, lambda lease: self._affords(lease, now, unpowered)):
-            shard = self.held[lease]
-            shard.state = RunState.RUNNING
-            shard.since = now
-            effects.append(shard.run_order())
-        late = self._give_back_late(unpowered, now) if unpowered else []
-        return [*effects, *late, *self._start(now)] if late else effects
+            effects += self._run(self.held[lease], now)
+        returned = self._give_back_late(unpowered, now) or self._preempt(now)
+        return [*effects, *returned, *self._start(now)] if returned else effects
+
+    def _run(self, shard: HeldShard, now: Instant) -> list[Effect]:
+        """Hand a shard that has got its slots to a worker, with a warning if it is too large."""
+        shard.state = RunState.RUNNING
+        shard.since = now
+        self._runs[shard.run] = shard
+        self._watch_run(shard, now)
+        size = declared_size(shard.offer)
+        if not self.policy.is_exceeded_by(size):
+            return [shard.run_order()]
+        text = (
+            f"[warning: the shard declares {size.memory_mb} MB of memory, but its node has "
+            f"{self.policy.memory_mb} MB, so it runs alone there; lower limits.memory_mb]\n"
+        )
+        warning = self._reports.progress(shard, LogOutput(*shard.lease, text), now)
+        return [shard.run_order(), *warning]
 
     def _give_back_late(self, leases: list[Lease], now: Instant) -> list[Effect]:
         """Decline the queued shards for which earlier runs have left no power in time."""
-        times_ns = {lease: expected_run_ns(self.held[lease].offer) for lease in leases}
-        starts = {ns: self.supply.earliest(ns, now) for ns in dict.fromkeys(times_ns.values())}
+        starts: dict[tuple[Duration, int], Instant | None] = {}
         effects: list[Effect] = []
-        for lease, expected_ns in times_ns.items():
-            shard = self.held[lease]
-            begins = starts[expected_ns]
-            if begins is not None and now < begins > shard.offer.ends_at - expected_ns:
-                decline = Decline(*lease, self.supply.shortage, begins)
-                effects += self._drop(lease, now)
-                effects.append(self._messenger.send(shard.scheduler, decline, now))
+        for lease in leases:
+            offer = self.held[lease].offer
+            expected_ns = expected_run_ns(offer)
+            slots = offer.limits.slots
+            if (expected_ns, slots) not in starts:
+                starts[expected_ns, slots] = self.supply.earliest(expected_ns, now, slots)
+            begins = starts[expected_ns, slots]
+            if begins is not None and _is_powered_too_late(offer, begins, now):
+                effects += self._hand_back(lease, self.supply.shortage, now, begins)
         return effects
 
     def _affords(self, lease: Lease, now: Instant, unpowered: list[Lease]) -> bool:
@@ -653,89 +619,66 @@ class ShardRunner:
         shard = self.held[lease]
         if shard.run in self.schedule.stopping:  # Workers could not tell the two runs apart.
             return False
-        speed = self.supply.begin(shard.run, expected_run_ns(shard.offer), now)
+        offer = shard.offer
+        speed = self.supply.begin(shard.run, expected_run_ns(offer), now, offer.limits.slots)
         shard.speed = speed or shard.speed
         if speed is None:
             unpowered.append(lease)
         return speed is not None
 
-    def _finish(self, lease: Lease, event: ShardFinished, now: Instant) -> list[Effect]:
+    def _preempt(self, now: Instant) -> list[Effect]:
+        """Hand back the running shards whose room ready shards of a higher priority need."""
+        victims = self._preemption.victims(now)
+        return [effect for lease in victims for effect in self._hand_back(lease, PREEMPTED, now)]
+
+    def _watch_run(self, shard: HeldShard, now: Instant) -> None:
+        """Have a run reported when it is overdue, if its coordinator can use such a report."""
+        if self._is_v5(shard.scheduler) and not is_piped(shard.offer):
+            slots = self.policy.slots
+            speed = shard.speed * slots / (slots + self._replica_slots)
+            self._overdue.watch(shard, round(expected_run_ns(shard.offer) / speed), now)
+
+    # --- the end of a shard ---------------------------------------------------------------------
+
+    def _finish(self, shard: HeldShard, event: ShardFinished, now: Instant) -> list[Effect]:
         """Record the end of a shard, and report it now or later with the rest of its batch."""
-        shard = self.held[lease]
+        if shard.state is RunState.RUNNING:
+            del self._runs[shard.run]
         shard.state = RunState.DONE
         shard.since = now
-        self.schedule.end(lease)
+        self.schedule.end(shard.lease)
+        self._overdue.cancel(shard.lease)
         usage = self.supply.end(shard.run, now)
-        receipt = None
-        if self._receipts is not None:
-            receipt = self._receipts.receipt(lease, event, usage, shard.byte_hops, now)
-        shard.finished = Finished(
-            *lease,
-            code=event.code,
-            message=event.message[:1024],
-            output=event.output,
-            output_bytes=event.output_bytes,
-            wall_ns=event.wall_ns,
-            sketch=event.sketch,
-            out_files=None if event.out_files is UNSET else event.out_files,
-            urgent=event.urgent or None,
-        )
-        # Delay the report only if no shard needs this output and the leader supports batches.
-        is_tiny = receipt is not None and event.wall_ns < BATCH_NS // 2
-        is_batched = is_tiny and shard.offer.sink and self._accepts_batches(shard.scheduler)
-        effects = [] if is_batched else self._report(now)
-        self._unreported.append((shard, receipt, event.data))
-        has_room = is_batched and len(self._unreported) < BATCH_SHARDS_MAX
-        if has_room and any(job == lease[0] for job, _, _ in self.schedule.view()[1]):
-            self._report_at = self._report_at or now + BATCH_NS
-            return effects
-        return effects + self._report(now)
+        has_more = any(job == shard.offer.job for job, _, _ in self.schedule.view()[1])
+        return self._reports.finish(shard, event, usage, now, has_more=has_more)
 
-    def _report(self, now: Instant) -> list[Effect]:
-        """Sign and send all pending reports, first pushing each small output to its sink."""
-        ended = self._unreported
-        self._unreported = []
-        self._report_at = None
-        receipts = [receipt for _, receipt, _ in ended if receipt is not None]
-        signed = iter(self._receipts.sign(receipts) if receipts and self._receipts else ())
-        effects: list[Effect] = []
-        for shard, receipt, data in ended:
-            assert shard.finished is not None
-            shard.finished = replace(shard.finished, receipt=receipt and next(signed))
-            logs = (each for each in shard.take_withheld() if isinstance(each, LogOutput))
-            effects += [self._messenger.send(shard.scheduler, log, now) for log in logs]
-            sent = self._messenger.send(shard.scheduler, shard.finished, now)
-            output = shard.finished.output
-            sink = shard.offer.sink
-            if output is not None and data is not None and sink not in (None, self._me):
-                rate_bps = self._rates.to_bps(sink, now) if self._rates else inf
-                if len(data) <= pushed_bytes_max(rate_bps):
-                    effects.append(self._messenger.push(sink, output, data, now))
-            effects.append(sent)
-        return effects
+    def _hand_back(self, lease: Lease, code: str, now: Instant, until: Instant = 0) -> list[Effect]:
+        """Stop and discard a shard, and decline it so that its coordinator counts no failure."""
+        decline = Decline(*lease, code, until)
+        scheduler = self.held[lease].scheduler
+        return [*self._drop(lease, now), self._messenger.send(scheduler, decline, now)]
 
-    def _give_back(self, runs: tuple[str, ...], now: Instant) -> list[Effect]:
-        """Stop the runs that exceed the power budget, and decline them so they are not failures."""
-        effects: list[Effect] = []
-        for lease, shard in [entry for entry in self.held.items() if entry[1].run in runs]:
-            decline = Decline(*lease, self.supply.shortage)
-            effects += self._drop(lease, now)
-            effects.append(self._messenger.send(shard.scheduler, decline, now))
-        return effects
+    def _cancel_timers(self, lease: Lease) -> None:
+        self._job_deadlines.set(lease, None)
+        self._overdue.cancel(lease)
 
     def _drop(self, lease: Lease, now: Instant) -> list[Effect]:
         shard = self.held.pop(lease)
         self._fetching.pop(lease, None)
-        self._unreported = [entry for entry in self._unreported if entry[0] is not shard]
-        self.schedule.end(lease)
+        self._reports.discard(shard)
+        self._cancel_timers(lease)
+        is_running = shard.state is RunState.RUNNING
+        if is_running and has_grace_period(shard.offer.kind, shard.offer.options):
+            self.schedule.stop(lease, shard.run, now)
+        else:
+            self.schedule.end(lease)
         cids = [cid for cid, _ in shard.blobs if cid not in shard.failed]
         cids += [checkpoint.state for checkpoint in shard.saved]
         effects: list[Effect] = [BlobUnwanted(cid) for cid in cids]
-        if shard.state is RunState.RUNNING:
+        if is_running:
+            del self._runs[shard.run]
             self.supply.end(shard.run, now)
             effects.append(StopShard(shard.run))
-            if has_grace_period(shard.offer.kind, shard.offer.options):
-                self.schedule.stopping[shard.run] = now + STOP_GRACE_S * SECOND
         if shard.finished is not None:
             made = (shard.finished.output, *(shard.finished.out_files or ()))
             effects += [BlobUnwanted(cid) for cid in made if cid]
@@ -743,9 +686,20 @@ class ShardRunner:
 
     def _renew(self, now: Instant) -> list[Effect]:
         """Renew all leases, and retransmit the reports of shards whose release is overdue."""
-        reports = self._report(now)
+        reports = self._reports.flush(now)
         messages = self.renewals.take(self.held, now - RELEASED_TRIPS * self._health.slack_ns, now)
         return reports + [self._messenger.send(node, message, now) for node, message in messages]
+
+
+def _is_powered_too_late(offer: Offer, begins: Instant, now: Instant) -> bool:
+    """Return whether a shard that must wait for power until `begins` would miss its deadline."""
+    return begins > max(now, offer.ends_at - expected_run_ns(offer))
+
+
+def _priorities_of(waiting: Iterable[SlotTask]) -> tuple[int, ...] | None:
+    """Return the number of waiting tasks at each priority, or None if all have the default."""
+    counts = Counter(task.priority for task in waiting)
+    return None if counts.keys() <= {DEFAULT_PRIORITY} else tuple(counts[n] for n in range(10))
 
 
 def _with_own_wheels(offer: Offer, features: Callable[[], Sequence[str]]) -> Offer:

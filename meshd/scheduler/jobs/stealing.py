@@ -18,11 +18,13 @@ from meshd.base.waits import REAL_TIME, Backoff, Pace
 from meshd.core import Effect
 from meshd.routing.outages import Outages
 from meshd.routing.tolerances import PLACEMENT
+from meshd.scheduler.jobs.held_shard import declared_size, expected_run_ns
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.shard_runner import Lease, ShardRunner
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
-from protocols.job import Steal, Yield
+from meshd.scheduler.placement.slot_plan import Size, total_size
+from protocols.job import Offer, Steal, Yield
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
 VICTIMS_MAX = 40
@@ -91,7 +93,7 @@ class WorkStealing:
         if self._runner.schedule.waiting or not self._free_slots(now):
             return []
         victim = choose_victim(self._nearest_queues(now))
-        return [] if victim is None else [self._request(victim, now)]
+        return [] if victim is None else self._requests(victim, 1, now)
 
     def review(self, now: Instant) -> list[Effect]:
         """Schedule or run a search for work if a slot is free and another node has a queue.
@@ -117,14 +119,17 @@ class WorkStealing:
     def _free_slots(self, now: Instant) -> int:
         """Return the number of slots in which another node's shard could start at once."""
         runner = self._runner
-        schedule = runner.schedule
-        free = schedule.slots - schedule.running - schedule.waiting
-        if free <= 0 or not runner.policy.remote:
+        if runner.schedule.room.slots <= runner.schedule.waiting or not runner.policy.remote:
             return 0
         load = runner.current_load(now)
         lacks_power = load.power is not None and load.power.begins_at > now
         is_out = self._outages.obstacle(self._me, now, 0) is not None
-        return 0 if not load.slots or lacks_power or is_out else free
+        return 0 if not load.slots or lacks_power or is_out else max(0, self._room().slots)
+
+    def _room(self) -> Size:
+        """Return the slots and the memory that remain once all waiting shards have started."""
+        schedule = self._runner.schedule
+        return schedule.room.minus(total_size(task.size for task in schedule.view()[1].values()))
 
     def _search(self, now: Instant) -> list[Effect]:
         """Ask the best victim that is not backed off, and schedule the next search.
@@ -142,7 +147,7 @@ class WorkStealing:
         requests: list[Effect] = []
         if victim is not None:
             count = 1 if victim in backoffs else min(self._free, queues[victim][0], REQUESTS_MAX)
-            requests = [self._request(victim, now) for _ in range(count)]
+            requests = self._requests(victim, count, now)
             self._back_off(victim, now + 4 * self._loads.trip_ns(victim, now))
         for node in sorted(due.difference(queue[0] for queue in worthwhile)):
             self._back_off(node, now)
@@ -168,9 +173,25 @@ class WorkStealing:
         queues = [*workers, *self._loads.private_queues(VICTIMS_MAX, now)]
         return [queue for queue in queues if not PLACEMENT.is_gap(queue[2])]
 
-    def _request(self, victim: NodeId, now: Instant) -> Effect:
-        steal = Steal(self._runner.policy.kinds, self._runner.schedule.speed)
-        return self._messenger.send(victim, steal, now)
+    def _requests(self, victim: NodeId, count: int, now: Instant) -> list[Effect]:
+        """Ask for up to `count` shards that this node has room and power for.
+
+        The nth request is for a shard of which n would fit, so equal shards never exceed the room.
+        """
+        runner = self._runner
+        room = self._room()
+        work_ns = runner.supply.affordable_ns(now)
+        requests: list[Effect] = []
+        for parts in range(1, count + 1):
+            steal = Steal(
+                runner.policy.kinds,
+                runner.schedule.speed,
+                slots=room.slots // parts if room.slots // parts > 1 else None,
+                memory_mb=max(0, room.memory_mb) // parts if runner.policy.memory_mb else None,
+                work_ns=None if work_ns is None else work_ns // parts,
+            )
+            requests.append(self._messenger.send(victim, steal, now))
+        return requests
 
     # --- the busy node --------------------------------------------------------------------------
 
@@ -185,7 +206,7 @@ class WorkStealing:
         schedule = self._runner.schedule
 
         def is_runnable(lease: Lease) -> bool:
-            return held[lease].offer.kind in steal.kinds
+            return _can_run(steal, held[lease].offer)
 
         lease = schedule.stealable(steal.speed, away_ns, now, is_runnable)
         if lease is None and schedule.withdraw_proposals(now - self._pace.stretch(REPROPOSE_NS)):
@@ -193,6 +214,15 @@ class WorkStealing:
         if lease is None:
             return []
         return [self._messenger.send(held[lease].scheduler, Yield(*lease, thief), now)]
+
+
+def _can_run(steal: Steal, offer: Offer) -> bool:
+    """Return whether the node that sent a request has the kind, room and power for a shard."""
+    size = declared_size(offer)
+    has_memory = steal.memory_mb is None or size.memory_mb <= steal.memory_mb
+    has_power = steal.work_ns is None or size.slots * expected_run_ns(offer) <= steal.work_ns
+    has_slots = size.slots <= (steal.slots or 1)
+    return offer.kind in steal.kinds and has_slots and has_memory and has_power
 
 
 def may_move(job: ActiveJob, number: int, thief: NodeId, now: Instant) -> bool:

@@ -1,21 +1,24 @@
-"""The local scheduler of a node's slots, each of which runs one shard at a time.
+"""The local scheduler of a node's slots and memory, which its running shards occupy.
 
-`SlotSchedule` decides which waiting task starts next, predicts when slots will be free in order to
-answer probes, and picks tasks for idle nodes to steal. The caller identifies tasks by keys of its
-own choice.
+`SlotSchedule` decides which waiting task starts next and which running tasks make way for it,
+predicts when there will be room in order to answer probes, and picks tasks for idle nodes to steal.
+The caller identifies tasks by keys of its own choice.
 """
 
 from __future__ import annotations
 
-import heapq
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterator, Mapping
+from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import chain, takewhile
-from typing import Generic, TypeVar
+from math import inf
+from operator import attrgetter
+from typing import Generic, NamedTuple, TypeVar
 
+from meshd.scheduler.placement.slot_plan import ONE_SLOT, Size, SlotPlan, total_size
 from protocols.bounds import BID_SLOTS_MAX
-from protocols.types import MINUTE, Duration, Instant
+from protocols.jobspec import STOP_GRACE_S
+from protocols.types import MINUTE, SECOND, Duration, Instant
 
 Key = TypeVar("Key", bound=Hashable)
 
@@ -32,8 +35,18 @@ LEAD = 4
 """Number of task starts by which one tenant may get ahead of another that is waiting.
 
 Within this lead, tasks start in FIFO order, which finishes jobs sooner on average. Beyond it,
-tenants take turns.
+tenants take turns. A task counts once for each of its slots. The users of one tenant take turns in
+the same way.
 """
+
+CROWDING_FACTOR = 2
+"""Factor by which one owner must have more queued tasks than another to lose a place to it.
+
+The margin is hysteresis: the loser of a place cannot win it back.
+"""
+
+STOP_NS = STOP_GRACE_S * SECOND
+"""Longest time for which a task that is being stopped keeps its slots."""
 
 KEPT_RUNS = 4
 """Time for which a slot stays reserved for a late pipeline stage, in multiples of its run time."""
@@ -65,27 +78,64 @@ class SlotTask:
     """
     is_first: bool = False
     """Whether the task is the first stage of its pipeline, so that the pipeline has not started."""
+    size: Size = ONE_SLOT
+    """The room that the task occupies while it runs, from `SlotSchedule.occupied_by`."""
+    user: str | None = None
+    """The user whose task it is. A tenant's share of the slots is divided among its users."""
+    promised_at: Instant | None = None
+    """The start that was predicted when the task first had to reserve room, or None."""
+    is_backfill: bool = False
+    """Whether the task started ahead of one that was waiting for more room."""
+
+
+class StoppingTask(NamedTuple):
+    """A task that has been removed, but whose program has not ended yet."""
+
+    ends_at: Instant
+    """Time by which the program must have ended."""
+    size: Size
+
+
+class _Hold(NamedTuple):
+    """The room that is reserved for a probe until its offer arrives."""
+
+    until: Instant
+    priority: int
+    work_ns: Duration
+    size: Size
 
 
 class SlotSchedule(Generic[Key]):
     """Queues a node's tasks and decides which of them start in its slots.
 
     Among the tasks whose inputs are ready, the highest priority starts first. Ties go to pipeline
-    stages, then to the tenant with the fewest running tasks, then to the oldest task, unless its
-    tenant is more than `LEAD` starts ahead of another waiting tenant.
+    stages, then to the tenant with the fewest slots in use, then to the oldest task, unless its
+    tenant is more than `LEAD` starts ahead of another waiting tenant. The same rule then chooses
+    among that tenant's users, so a tenant gains nothing by having many.
+
+    If the first task does not fit, it reserves its room, and others start only if they do not delay
+    it. This is EASY backfilling (Lifka, 1995).
+
+    Args:
+        memory_mb: The memory that running tasks may reserve in all, or 0 for no limit.
     """
 
-    def __init__(self, slots: int, speed: float = 1.0) -> None:
+    def __init__(self, slots: int, speed: float = 1.0, memory_mb: int = 0) -> None:
         self.slots = slots
         self.speed = speed
+        self._capacity = Size(slots, memory_mb)
+        self.room = self._capacity
+        """The slots and the memory that no running or stopping task occupies."""
         self._running: dict[Key, SlotTask] = {}
         self._waiting: dict[Key, SlotTask] = {}
-        self._holds: dict[tuple[Hashable, int], tuple[Instant, int, Duration]] = {}
-        """Slot reservations by (tenant, probe id), each as (expiry, priority, run time)."""
+        self._holds: dict[tuple[Hashable, int], _Hold] = {}
+        """Slot reservations by (tenant, probe id)."""
         self._turns: dict[Hashable, int] = {}
-        """Number of tasks started for each tenant since the queue was last empty."""
-        self.stopping: dict[Hashable, Instant] = {}
-        """The tasks that have been removed but still fill a slot, and when each must have ended."""
+        """Number of slots in which each tenant has started tasks since the queue was last empty."""
+        self._user_turns: dict[Hashable, dict[Hashable, int]] = {}
+        """The same counts for the users of each tenant."""
+        self.stopping: dict[Hashable, StoppingTask] = {}
+        """The tasks that have been removed but still occupy their room, by the caller's names."""
         self.changes = 0
         """A counter that increases whenever a task is added, started or removed."""
         self.look_at: Instant | None = None
@@ -94,7 +144,7 @@ class SlotSchedule(Generic[Key]):
     @property
     def running(self) -> int:
         """The number of slots in use, including those of tasks that are being stopped."""
-        return len(self._running) + len(self.stopping)
+        return self.slots - self.room.slots
 
     @property
     def waiting(self) -> int:
@@ -109,24 +159,35 @@ class SlotSchedule(Generic[Key]):
         """The number of slot reservations made for probes."""
         return len(self._holds)
 
+    def occupied_by(self, declared: Size) -> Size:
+        """Return the room that a task of this size takes. One that exceeds the node takes all."""
+        size = declared if self._capacity.memory_mb else Size(declared.slots)
+        return size if size.fits_in(self._capacity) else self._capacity
+
     # --- adding and removing tasks --------------------------------------------------------------
 
     def add(self, key: Key, task: SlotTask) -> None:
         """Queue an accepted task, which replaces one of its tenant's slot reservations if any."""
-        self._admit(task.tenant)
+        self._admit(task.tenant, task.user)
         self._waiting[key] = task
         self.changes += 1
         held = next((hold for hold in self._holds if hold[0] == task.tenant), None)
         if held is not None:
             del self._holds[held]
 
-    def _admit(self, tenant: Hashable) -> None:
-        """Give a new or returning tenant the highest start count, so that idling earns no
-        credit.
-        """
-        tasks = chain(self._waiting.values(), self._running.values())
-        if all(task.tenant != tenant for task in tasks):
+    def _admit(self, tenant: Hashable, user: str | None) -> None:
+        """Give a new tenant or user the highest start count, so that idling earns no credit."""
+        users = set()
+        for task in chain(self._waiting.values(), self._running.values()):
+            if task.tenant == tenant:
+                if task.user == user:
+                    return
+                users.add(task.user)
+        if not users:
             self._turns[tenant] = max(self._turns.values(), default=0)
+        before = self._user_turns.get(tenant, {})
+        turns = {other: count for other, count in before.items() if other in users}
+        self._user_turns[tenant] = turns | {user: max(before.values(), default=0)}
 
     def ready(self, key: Key, now: Instant) -> None:
         """Mark a waiting task as ready to start because all its inputs have arrived."""
@@ -145,79 +206,121 @@ class SlotSchedule(Generic[Key]):
         self._waiting[key].is_first = True
 
     def end(self, key: Key) -> None:
-        """Remove a task that has finished or is no longer wanted, and free its slot."""
+        """Remove a task that has finished or is no longer wanted, and free its room."""
         self.changes += 1
-        if self._running.pop(key, None) is None:
-            self._waiting.pop(key, None)
+        if task := self._running.pop(key, None):
+            self.room = self.room.plus(task.size)
+        self._waiting.pop(key, None)
         if not self._waiting:
             self._turns.clear()
+            self._user_turns.clear()
+
+    def stop(self, key: Key, name: Hashable, now: Instant) -> None:
+        """Remove a running task, but keep its room occupied until `mark_stopped(name)`."""
+        size = self._running[key].size
+        self.end(key)
+        self.stopping[name] = StoppingTask(now + STOP_NS, size)
+        self.room = self.room.minus(size)
 
     def mark_stopped(self, name: Hashable) -> None:
-        """Free the slot of a task in `stopping`, whose program has now ended."""
-        del self.stopping[name]
+        """Free the room of a task in `stopping`, whose program has now ended."""
+        self.room = self.room.plus(self.stopping.pop(name).size)
         self.changes += 1
 
     def rename(self, key: Key, new: Key, tenant: Hashable) -> None:
         """Give a task a new key and tenant after another coordinator has taken over its job."""
-        self._admit(tenant)
         for tasks in (self._running, self._waiting):
             if key in tasks:
+                self._admit(tenant, tasks[key].user)
                 tasks[new] = replace(tasks.pop(key), tenant=tenant)
 
     # --- starting tasks -------------------------------------------------------------------------
 
     def start(self, now: Instant, affords: Callable[[Key], bool] = lambda _: True) -> Iterator[Key]:
-        """Start ready tasks while slots are free, and yield the key of each.
+        """Start ready tasks while there is room, and yield the key of each.
 
         `affords` returns whether the node has enough power for a task. A task that it rejects stays
         queued and does not block the tasks behind it.
         """
         self.look_at = None
-        if self.running >= self.slots:
+        if not self.room.slots:
             return
         ready = [key for key, task in self._waiting.items() if task.ready]
-        while ready and self.running < self.slots:
+        head = None
+        while ready and self.room.slots:
             key = ready[0] if len(ready) == 1 else self._next(ready)
             ready.remove(key)
-            if self._blocks_pipeline(self._waiting[key], now) or not affords(key):
+            task = self._waiting[key]
+            if not task.size.fits_in(self.room):
+                head = task
+            elif self._blocks_pipeline(task, now) or not affords(key):
                 continue
-            task = self._running[key] = self._waiting.pop(key)
-            task.begun_at = now
-            self.changes += 1
-            self._turns[task.tenant] = self._turns.get(task.tenant, 0) + 1
-            yield key
+            else:
+                task.is_backfill = head is not None
+                self._begin(key, now)
+                yield key
+            if head is not None:
+                ready = self._backfill(head, ready, now)
+
+    def _begin(self, key: Key, now: Instant) -> None:
+        task = self._running[key] = self._waiting.pop(key)
+        task.begun_at = now
+        self.room = self.room.minus(task.size)
+        self.changes += 1
+        self._turns[task.tenant] = self._turns.get(task.tenant, 0) + task.size.slots
+        turns = self._user_turns.setdefault(task.tenant, {})
+        turns[task.user] = turns.get(task.user, 0) + task.size.slots
+
+    def _backfill(self, head: SlotTask, ready: list[Key], now: Instant) -> list[Key]:
+        """Reserve room for `head`, and return the ready tasks that can start without delaying it.
+
+        Such a task ends before `head` can start, or fits beside it. Once the first predicted start
+        has passed, estimates are no longer trusted, and all backfill together must fit beside it.
+        """
+        plan = self._plan(now)
+        plan.advance(head.size)
+        beside = plan.room.minus(head.size)
+        if head.promised_at is None:
+            head.promised_at = now + plan.at_ns
+        gap_ns = min(plan.at_ns, head.promised_at - now)
+        unclaimed = self._capacity.minus(head.size)
+        if gap_ns <= 0:
+            sizes = (task.size for task in self._running.values() if task.is_backfill)
+            unclaimed = unclaimed.minus(total_size(sizes))
+
+        def is_harmless(task: SlotTask) -> bool:
+            fits_beside = task.size.fits_in(beside) and task.size.fits_in(unclaimed)
+            ends_before = gap_ns > 0 and self._run_ns(task) <= gap_ns
+            return task.size.fits_in(self.room) and (fits_beside or ends_before)
+
+        return [key for key in ready if is_harmless(self._waiting[key])]
 
     def _next(self, ready: list[Key]) -> Key:
         first = self._waiting[ready[0]]
         for task in self._waiting.values():
             if (
                 task.tenant != first.tenant
+                or task.user != first.user
                 or task.priority != first.priority
                 or task.begins_at is not None
+                or task.promised_at is not None
             ):
                 break
         else:
             return ready[0]  # fast path: all tasks rank equally, as in a batch of shards
-        busy = Counter(task.tenant for task in self._running.values())
-        tenants = (self._waiting[key].tenant for key in ready)
-        turns = {tenant: self._turns.get(tenant, 0) for tenant in tenants}
-        most = min(turns.values()) + LEAD
-
-        def rank(key: Key) -> tuple[int, ...]:
-            task = self._waiting[key]
-            is_part = task.begins_at is not None
-            return (
-                -task.priority,
-                not is_part,
-                task.is_first,
-                busy[task.tenant],
-                max(0, turns[task.tenant] - most),
-            )
-
-        return min(ready, key=rank)
+        ranks = {key: _urgency(self._waiting[key]) for key in ready}
+        best = min(ranks.values())
+        tied = {key: self._waiting[key] for key, rank in ranks.items() if rank == best}
+        tenant = tied[_next_in_turn(tied, self._running.values(), _tenant_of, self._turns)].tenant
+        return _next_in_turn(
+            {key: task for key, task in tied.items() if task.tenant == tenant},
+            (task for task in self._running.values() if task.tenant == tenant),
+            _user_of,
+            self._user_turns.get(tenant, {}),
+        )
 
     def _blocks_pipeline(self, task: SlotTask, now: Instant) -> bool:
-        """Return whether starting `task` now would leave no slot for an upcoming pipeline stage.
+        """Return whether starting `task` now would leave no room for an upcoming pipeline stage.
 
         Once the task has waited for `KEPT_MAX_NS`, only stages that were queued before it can block
         it. Pipelines that have started never wait for each other, because that could deadlock.
@@ -226,7 +329,7 @@ class SlotSchedule(Generic[Key]):
             return False
         if all(other.begins_at is None for other in self._waiting.values()):
             return False
-        ends_at = now + int(task.work_ns / self.speed)
+        ends_at = now + self._run_ns(task)
         is_passed = not task.is_first and now < task.taken_at + KEPT_MAX_NS
         before = takewhile(lambda other: is_passed or other is not task, self._waiting.values())
         kept = [
@@ -236,10 +339,11 @@ class SlotSchedule(Generic[Key]):
             if other.begins_at < ends_at and now < self._lapses_at(other)
         ]
         begins = [max(now, other.begins_at or 0) for other in kept]
-        spans = [(at, other.work_ns) for at, other in zip(begins, kept, strict=True)]
-        spans += [(running.begun_at, running.work_ns) for running in self._running.values()]
-        busy = [(start, start + int(work_ns / self.speed)) for start, work_ns in spans]
-        if all(sum(start <= at < end for start, end in busy) < self.slots for at in begins):
+        spans = list(zip(begins, kept, strict=True))
+        spans += [(running.begun_at, running) for running in self._running.values()]
+        busy = [(start, start + self._run_ns(each), each.size) for start, each in spans]
+        used = (total_size(size for start, end, size in busy if start <= at < end) for at in begins)
+        if all(size.plus(task.size).fits_in(self._capacity) for size in used):
             return False
         lapse = min(self._lapses_at(other) for other in kept)
         self.look_at = lapse if self.look_at is None else min(self.look_at, lapse)
@@ -249,37 +353,86 @@ class SlotSchedule(Generic[Key]):
         """Return the time at which the slot reservation of a pipeline stage expires."""
         return (part.begins_at or 0) + min(KEPT_RUNS * part.work_ns, KEPT_MAX_NS)
 
+    # --- preemption -----------------------------------------------------------------------------
+
+    def victims(
+        self,
+        losses: Mapping[Key, Duration],
+        affords: Callable[[Key, list[Key]], bool] = lambda key, victims: True,
+    ) -> list[Key]:
+        """Return the running tasks to preempt, so that ready tasks of higher priority can start.
+
+        Call this after `start`. The lowest priorities go first, and no task goes that is not
+        needed. Room that stopping tasks are about to free counts as free.
+
+        Args:
+            losses: The tasks that may be preempted, each with the work that it would lose.
+            affords: Returns whether a waiting task would have power without the given victims.
+        """
+        running = self._running
+        left = sorted(losses, key=lambda key: (running[key].priority, losses[key]))
+        room = self.room.plus(total_size(task.size for task in self.stopping.values()))
+        ready = [key for key, task in self._waiting.items() if task.ready]
+        victims: list[Key] = []
+        for key in sorted(ready, key=lambda key: _urgency(self._waiting[key])):
+            task = self._waiting[key]
+            if task.size.fits_in(self.room):
+                continue  # It waits for something other than room.
+            lower = [other for other in left if running[other].priority < task.priority]
+            freed = room.plus(total_size(running[other].size for other in lower))
+            if not task.size.fits_in(freed):
+                break  # It would reserve whatever room a later task freed.
+            for other in reversed(lower.copy()):
+                if task.size.fits_in(freed.minus(running[other].size)):
+                    freed = freed.minus(running[other].size)
+                    lower.remove(other)
+            if not lower or affords(key, victims + lower):
+                room = freed.minus(task.size)
+                victims += lower
+                left = [other for other in left if other not in lower]
+        return victims
+
     # --- when slots are free --------------------------------------------------------------------
 
     def hold(
-        self, tenant: Hashable, ask: int, priority: int, work_ns: Duration, until: Instant
+        self,
+        tenant: Hashable,
+        ask: int,
+        priority: int,
+        work_ns: Duration,
+        until: Instant,
+        size: Size = ONE_SLOT,
     ) -> bool:
-        """Reserve a slot for probe `ask` until the tenant offers a task or `until` is reached.
+        """Reserve room for probe `ask` until the tenant offers a task or `until` is reached.
 
         Return False, and reserve nothing, if there are already `HOLDS_MAX` reservations.
         """
         if len(self._holds) >= HOLDS_MAX:
             return False
-        self._holds[tenant, ask] = (until, priority, work_ns)
+        self._holds[tenant, ask] = _Hold(until, priority, work_ns, size)
         return True
 
-    def free_ns(self, now: Instant, priority: int = 0) -> list[Duration]:
-        """Return the time until each slot is free for a new task of `priority`, soonest first.
+    def free_ns(
+        self,
+        now: Instant,
+        priority: int = 0,
+        size: Size = ONE_SLOT,
+        preemptible: Iterable[Key] = (),
+    ) -> list[Duration]:
+        """Return the time until each new task of this priority and size could start, soonest first.
 
-        Running tasks count, as do waiting tasks and reservations of at least that priority. At most
-        `BID_SLOTS_MAX` slots are listed.
+        There is one time for each such task that can run at once, up to `BID_SLOTS_MAX`. Running
+        tasks count, as do waiting tasks and reservations of at least that priority. A `preemptible`
+        task of lower priority counts for at most `STOP_NS`, so that a free slot elsewhere wins.
         """
-        times = self._busy(now)
-        if not times:
-            return []
-        ahead = [task.work_ns for task in self._waiting.values() if task.priority >= priority]
-        if self._holds:
-            for hold in [hold for hold, (until, _, _) in self._holds.items() if until <= now]:
-                del self._holds[hold]
-            ahead += [work for _, first, work in self._holds.values() if first >= priority]
-        for work_ns in ahead:
-            heapq.heapreplace(times, times[0] + int(work_ns / self.speed))
-        return sorted(times)[:BID_SLOTS_MAX]
+        victims = [key for key in preemptible if self._running[key].priority < priority]
+        return self._plan_with_queue(now, priority, victims).openings(size, BID_SLOTS_MAX)
+
+    def wait_ns(self, now: Instant) -> Duration:
+        """Return the time until a task of one slot would start behind all that are waiting."""
+        plan = self._plan_with_queue(now, 0)
+        plan.advance(ONE_SLOT)
+        return plan.at_ns
 
     def stealable(
         self,
@@ -302,10 +455,9 @@ class SlotSchedule(Generic[Key]):
         """
         best = None
         most_ns = 0
-        times = self._busy(now)
-        for key, task in self._waiting.items() if times else ():
-            ends_ns = times[0] + int(task.work_ns / self.speed)
-            heapq.heapreplace(times, ends_ns)
+        plan = self._plan(now)
+        for key, task in self._waiting.items():
+            ends_ns = plan.place(task.size, self._run_ns(task))
             run_there_ns = int(task.work_ns / speed)
             moving_ns = away_ns + task.fed_ns
             gain_ns = ends_ns - moving_ns - run_there_ns
@@ -333,17 +485,80 @@ class SlotSchedule(Generic[Key]):
             task.proposed_at = None
         return bool(tasks)
 
-    def _busy(self, now: Instant) -> list[Duration]:
-        """Return a heap of the time until each slot finishes its running task.
+    def _plan(self, now: Instant, victims: Container[Key] = ()) -> SlotPlan:
+        """Return a plan of the running and stopping tasks, in which `victims` are stopped now."""
+        busy = [(max(0, task.ends_at - now), task.size) for task in self.stopping.values()]
+        for key, task in self._running.items():
+            ends_ns = left_ns(self._run_ns(task), now - task.begun_at)
+            busy.append((min(ends_ns, STOP_NS) if key in victims else ends_ns, task.size))
+        return SlotPlan(self.room, busy)
 
-        Idle slots appear as 0, and at most `BID_SLOTS_MAX` of them are included.
-        """
-        times = [0] * min(max(0, self.slots - self.running), BID_SLOTS_MAX)
-        times += [max(0, ends_at - now) for ends_at in self.stopping.values()]
-        for task in self._running.values():
-            times.append(left_ns(int(task.work_ns / self.speed), now - task.begun_at))
-        heapq.heapify(times)
-        return times
+    def _plan_with_queue(
+        self, now: Instant, priority: int, victims: Container[Key] = ()
+    ) -> SlotPlan:
+        """Return a plan that also has the waiting tasks and reservations of at least `priority`."""
+        if self._holds:
+            self._holds = {ask: hold for ask, hold in self._holds.items() if hold.until > now}
+        plan = self._plan(now, victims)
+        ahead: list[SlotTask | _Hold] = [*self._waiting.values(), *self._holds.values()]
+        for task in ahead:
+            if task.priority >= priority:
+                plan.place(task.size, self._run_ns(task))
+        return plan
+
+    def _run_ns(self, task: SlotTask | _Hold) -> Duration:
+        return int(task.work_ns / self.speed)
+
+
+_tenant_of: Callable[[SlotTask], Hashable] = attrgetter("tenant")
+_user_of: Callable[[SlotTask], Hashable] = attrgetter("user")
+
+
+def _urgency(task: SlotTask) -> tuple[float, ...]:
+    """Return the rank of a waiting task before fairness is considered. The lowest starts first."""
+    promised_at = inf if task.promised_at is None else task.promised_at
+    return -task.priority, promised_at, task.begins_at is None, task.is_first
+
+
+def _next_in_turn(
+    ready: Mapping[Key, SlotTask],
+    running: Iterable[SlotTask],
+    owner_of: Callable[[SlotTask], Hashable],
+    turns: Mapping[Hashable, int],
+) -> Key:
+    """Return the oldest task of the owners with the fewest slots in use and no excessive lead."""
+    busy: Counter[Hashable] = Counter()
+    for task in running:
+        busy[owner_of(task)] += task.size.slots
+    owners = {key: owner_of(task) for key, task in ready.items()}
+    most = min(turns.get(owner, 0) for owner in owners.values()) + LEAD
+    return min(ready, key=lambda key: (busy[owners[key]], max(most, turns.get(owners[key], 0))))
+
+
+def displaced_by(task: SlotTask, waiting: Mapping[Key, SlotTask]) -> Key | None:
+    """Return the task that must leave a full queue for a new `task`, or None if none must.
+
+    It is the newest task of the lowest priority, from the tenant and then the user that have most
+    of those. At equal priority, that tenant must have more than `CROWDING_FACTOR` times as many as
+    the newcomer's would have. Failing that, the same rule applies among the newcomer's own users.
+    """
+    lowest = min((other.priority for other in waiting.values()), default=inf)
+    if lowest > task.priority:
+        return None
+    tied = {key: other for key, other in waiting.items() if other.priority == lowest}
+    may_displace = lowest < task.priority
+    for owner_of in (_tenant_of, _user_of):
+        counts = Counter(map(owner_of, tied.values()))
+        if not counts:
+            return None
+        heaviest = max(counts, key=counts.__getitem__)
+        may_displace |= counts[heaviest] > CROWDING_FACTOR * (counts[owner_of(task)] + 1)
+        owner = heaviest if may_displace else owner_of(task)
+        tied = {key: other for key, other in tied.items() if owner_of(other) == owner}
+    if not may_displace:
+        return None
+    # A pipeline stage goes last, because the other stages would wait for it.
+    return min(reversed(tied), key=lambda key: tied[key].begins_at is not None)
 
 
 def left_ns(expected_ns: Duration, done_ns: Duration) -> Duration:

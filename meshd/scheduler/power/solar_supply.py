@@ -8,7 +8,7 @@ allowed charge, and the spacecraft stays below its temperature limit.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from copy import copy
 from dataclasses import dataclass, replace
 from operator import add
@@ -50,6 +50,9 @@ It never changes, so it can be published once in the node's presence or in a ros
 
 USUAL_NS = 10 * SECOND
 """Run time of the hypothetical shard whose earliest start a node publishes in its power report."""
+
+AFFORDABLE_MAX_NS = 6 * HOUR
+"""Longest run time that a node which is short of power tests before it asks for work."""
 
 RESERVE_NS = 2 * SECOND
 """Safety margin that is added to the estimated run time of each shard in a power forecast."""
@@ -106,6 +109,14 @@ class PowerTotals(NamedTuple):
     temperature_k_most: float
 
 
+class _Wait(NamedTuple):
+    """A shard that was refused power. No shard that is as long and as wide is tried meanwhile."""
+
+    estimate_ns: Duration
+    slots: int
+    retry_at: Instant
+
+
 class _Stretch(NamedTuple):
     """An interval of constant load and sunlight, in which `SolarSupply.view` takes one step."""
 
@@ -159,8 +170,8 @@ class SolarSupply:
         """The power that model replicas draw. It is metered, but not subject to admission."""
         self._check_at: Instant | None = None
         """Time of the next check for runs that exceed the energy or heat budget, or None."""
-        self._waits: tuple[Duration, Instant] | None = None
-        """The run time of the shortest refused shard and the time to retry it, or None."""
+        self._waits: _Wait | None = None
+        """The latest shard that was refused, or None."""
         self._report: tuple[float, Power] | None = None
         """The cached result of `reported`, or None if it must be recomputed."""
         self._report_until: Instant = 0
@@ -263,14 +274,17 @@ class SolarSupply:
 
     # --- PowerSupply ----------------------------------------------------------------------------
 
-    def begin(self, run: str, estimate_ns: Duration, now: Instant) -> float | None:
-        if self._waits is not None and self._waits[1] > now and estimate_ns >= self._waits[0]:
+    def begin(self, run: str, estimate_ns: Duration, now: Instant, slots: int = 1) -> float | None:
+        wait = self._waits if self._waits and self._waits.retry_at > now else None
+        if wait and estimate_ns >= wait.estimate_ns and slots >= wait.slots:
             return None
-        forecast = self._forecast(self.at(now), self._loads(now), estimate_ns)
+        forecast = self._forecast(self.at(now), self._loads(now), estimate_ns, slots)
         if not forecast.admitted:
-            earliest = self.earliest(estimate_ns, now)
-            again_at = now + UNFORESEEN_NS if earliest is None else max(earliest, now + SECOND)
-            self._waits = estimate_ns, again_at
+            earliest = self.earliest(estimate_ns, now, slots)
+            retry_at = now + UNFORESEEN_NS if earliest is None else max(earliest, now + SECOND)
+            if wait and slots != wait.slots:  # The other shard may get its power first.
+                retry_at = min(retry_at, wait.retry_at)
+            self._waits = _Wait(estimate_ns, slots, retry_at)
             return None
         load = forecast.load
         self._runs[run] = PoweredRun(load.power_w, now, load.until, self._drawn)
@@ -293,14 +307,16 @@ class SolarSupply:
         self._replica_w = slots * self._slot_w
         self._loads_changed(now)
 
-    def earliest(self, estimate_ns: Duration, now: Instant) -> Instant | None:
+    def earliest(
+        self, estimate_ns: Duration, now: Instant, slots: int = 1, without: Container[str] = ()
+    ) -> Instant | None:
         craft = self.craft
         light = self.light()
         state = self.at(now)
-        loads = self._loads(now)
+        loads = self._loads(now, without)
         for _ in range(TRIES_MAX):
             on = [load for load in loads if load.until > state.at]
-            forecast = self._forecast(state, on, estimate_ns)
+            forecast = self._forecast(state, on, estimate_ns, slots)
             if forecast.admitted:
                 return state.at
             at = self._next_try(state, forecast.worst, on, light)
@@ -310,8 +326,21 @@ class SolarSupply:
                 state = flow.state
         return None
 
+    def affordable_ns(self, now: Instant) -> Duration | None:
+        if self.reported(now) == (1.0, AMPLE_POWER):
+            return None
+        trial = copy(self)  # A refusal here must not change `shortage`.
+        state = trial.at(now)
+        loads = self._loads(now)
+        found_ns = 0
+        run_ns = USUAL_NS
+        while run_ns <= AFFORDABLE_MAX_NS and trial._forecast(state, loads, run_ns, 1).admitted:
+            found_ns = run_ns
+            run_ns *= 2
+        return found_ns
+
     def over_budget(self, now: Instant) -> tuple[str, ...]:
-        if self._waits is not None and self._waits[1] <= now:
+        if self._waits is not None and self._waits.retry_at <= now:
             self._waits = None
         if self._check_at is None or self._check_at > now:
             return ()
@@ -324,7 +353,7 @@ class SolarSupply:
         return (newest,)
 
     def next_deadline(self) -> Instant | None:
-        waits = None if self._waits is None else self._waits[1]
+        waits = None if self._waits is None else self._waits.retry_at
         is_working = self._runs or self._replica_w
         save = self._saved_at + SAVE_NS if is_working and self._saved_at is not None else None
         return min((at for at in (self._check_at, waits, save) if at is not None), default=None)
@@ -402,7 +431,7 @@ class SolarSupply:
     # --- forecasts ------------------------------------------------------------------------------
 
     def _forecast(
-        self, state: PowerState, on: list[PowerLoad], estimate_ns: Duration
+        self, state: PowerState, on: list[PowerLoad], estimate_ns: Duration, slots: int
     ) -> RunForecast:
         """Forecast one more shard on top of the loads `on`, at the highest speed that
         stays cool.
@@ -412,7 +441,7 @@ class SolarSupply:
         speed = craft.speed(state.temperature_k)
         while True:
             until = state.at + round(estimate_ns / speed) + RESERVE_NS
-            load = PowerLoad(self._slot_w * speed, until)
+            load = PowerLoad(slots * self._slot_w * speed, until)
             worst = worst_case(craft, state, [*on, load], light)
             cool = worst.temperature_k <= craft.hot_k - HEAT_RESERVE_K
             if cool or speed <= craft.speed_min:
@@ -423,15 +452,16 @@ class SolarSupply:
             self.shortage = "too-hot" if charged else "low-charge"
         return RunForecast(speed, load, worst, cool and charged)
 
-    def _loads(self, now: Instant) -> list[PowerLoad]:
-        """Return the loads of the running shards until their planned ends.
+    def _loads(self, now: Instant, without: Container[str] = ()) -> list[PowerLoad]:
+        """Return the loads of the running shards, except `without`, until their planned ends.
 
         A late shard is assumed to need another quarter of the time that it has already run, and
         model replicas to stay as busy for `USUAL_NS`.
         """
         return self._replica_loads(now + USUAL_NS) + [
             PowerLoad(run.power_w, max(run.until, now + RESERVE_NS + (now - run.begun) // 4))
-            for run in self._runs.values()
+            for name, run in self._runs.items()
+            if name not in without
         ]
 
     def _next_try(

@@ -6,6 +6,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import NamedTuple, Protocol
 
 from protocols.record import Power, PowerForecast
@@ -23,10 +24,11 @@ class Usage(NamedTuple):
 class PowerSupply(Protocol):
     """Admission control and accounting for the power and cooling that running shards need."""
 
-    def begin(self, run: str, estimate_ns: Duration, now: Instant) -> float | None:
+    def begin(self, run: str, estimate_ns: Duration, now: Instant, slots: int = 1) -> float | None:
         """Try to admit the run with id `run`, which is expected to take `estimate_ns`.
 
-        Return the speed at which it may start now (1 is full speed), or None if it must wait.
+        The run draws the power of `slots` slots. Return the speed at which it may start now (1 is
+        full speed), or None if it must wait.
         """
         ...
 
@@ -38,8 +40,19 @@ class PowerSupply(Protocol):
         """Record that model replicas draw the power of `slots` slots from now on."""
         ...
 
-    def earliest(self, estimate_ns: Duration, now: Instant) -> Instant | None:
-        """Return the earliest start time for one more shard, or None if it cannot be predicted."""
+    def earliest(
+        self, estimate_ns: Duration, now: Instant, slots: int = 1, without: Container[str] = ()
+    ) -> Instant | None:
+        """Return the earliest start time for one more shard, or None if it cannot be predicted.
+
+        Args:
+            slots: The number of slots whose power the shard draws.
+            without: The ids of runs that are assumed to stop now.
+        """
+        ...
+
+    def affordable_ns(self, now: Instant) -> Duration | None:
+        """Return a run time in one slot for which there is power now, or None if it is ample."""
         ...
 
     @property
@@ -84,7 +97,7 @@ class PowerSupply(Protocol):
 class Mains:
     """A `PowerSupply` without limits or metering, for a ground station or a laptop."""
 
-    def begin(self, run: str, estimate_ns: Duration, now: Instant) -> float | None:
+    def begin(self, run: str, estimate_ns: Duration, now: Instant, slots: int = 1) -> float | None:
         return 1.0
 
     def end(self, run: str, now: Instant) -> Usage | None:
@@ -93,8 +106,13 @@ class Mains:
     def set_replica_load(self, slots: float, now: Instant) -> None:
         """Do nothing, because mains power is not metered."""
 
-    def earliest(self, estimate_ns: Duration, now: Instant) -> Instant | None:
+    def earliest(
+        self, estimate_ns: Duration, now: Instant, slots: int = 1, without: Container[str] = ()
+    ) -> Instant | None:
         return now
+
+    def affordable_ns(self, now: Instant) -> Duration | None:
+        return None
 
     @property
     def shortage(self) -> str:

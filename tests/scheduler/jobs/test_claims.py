@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from meshd.core import (
     BlobUnwanted,
+    BlobWanted,
     PayloadLost,
     PayloadOffered,
     Persist,
@@ -35,6 +36,7 @@ from protocols.types import SECOND, NodeId
 from tests.scheduler.jobs import test_coordinator as coordinator_tests
 from tests.scheduler.jobs.test_coordinator import B, C, CoordinatorHarness, D, finished, messages
 from tests.scheduler.jobs.test_shard_runner import (
+    INPUT,
     LEADER,
     MODEL,
     OTHER,
@@ -142,10 +144,20 @@ def test_the_next_leader_can_stop_a_run_that_is_no_longer_wanted(shard_runner: S
     )
 
 
-def test_a_shard_still_without_its_files_is_dropped_with_the_leader_that_has_them() -> None:
+def test_a_shard_whose_leader_is_gone_gets_its_files_from_a_guardian() -> None:
+    runner = make_runner()
+    wanted = runner.on_offer(LEADER, replicated_offer(blobs=True), T0)[0]
+    assert isinstance(wanted, BlobWanted) and SUCCESSOR in wanted.others
+    assert BlobUnwanted(MODEL) not in runner.on_verdict(LEADER, "gone", T0)
+    runner.on_blob_stored(MODEL, T0)
+    assert runs(runner.on_blob_stored(INPUT, T0)) == ["j/0/1"]
+
+
+def test_a_shard_whose_files_went_with_its_leader_is_dropped_without_a_failure() -> None:
     runner = make_runner()
     runner.on_offer(LEADER, replicated_offer(blobs=True), T0)
-    assert BlobUnwanted(MODEL) in runner.on_verdict(LEADER, "gone", T0)
+    runner.on_verdict(LEADER, "gone", T0)
+    assert runner.on_blob_failed(INPUT, "fetch-timeout", T0) == [BlobUnwanted(MODEL)]
     assert runner.view() == ()
 
 

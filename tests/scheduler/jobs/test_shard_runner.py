@@ -16,8 +16,9 @@ from meshd.core import (
     ShardFinished,
     StopShard,
 )
-from meshd.scheduler.jobs import shard_runner as limits
-from meshd.scheduler.jobs.shard_runner import NO_WORK, QUEUE_MAX, ShardRunner, WorkPolicy
+from meshd.scheduler.jobs import admission as limits
+from meshd.scheduler.jobs.shard_runner import NO_WORK, ShardRunner, WorkPolicy
+from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from protocols.cid import cid_of
 from protocols.job import (
     Accept,

@@ -1,0 +1,99 @@
+"""The sizes of shards, and the prediction of when a node has room for one more."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from protocols.types import Duration
+
+
+class Size(NamedTuple):
+    """An amount of a node's slots and memory."""
+
+    slots: int = 1
+    memory_mb: int = 0
+
+    def plus(self, other: Size) -> Size:
+        return Size(self.slots + other.slots, self.memory_mb + other.memory_mb)
+
+    def minus(self, other: Size) -> Size:
+        return Size(self.slots - other.slots, self.memory_mb - other.memory_mb)
+
+    def fits_in(self, room: Size) -> bool:
+        return self.slots <= room.slots and self.memory_mb <= room.memory_mb
+
+
+ONE_SLOT = Size()
+"""The size of a shard that declares neither cores nor memory."""
+
+
+def total_size(sizes: Iterable[Size]) -> Size:
+    """Return the sum of some sizes."""
+    total = Size(0, 0)
+    for size in sizes:
+        total = total.plus(size)
+    return total
+
+
+class SlotPlan:
+    """Predicts the starts of tasks on one node by list scheduling, in the order of `place`.
+
+    Args:
+        room: The slots and memory that are free now.
+        busy: The time until each running task ends, with the size that it then frees.
+    """
+
+    def __init__(self, room: Size, busy: Iterable[tuple[Duration, Size]]) -> None:
+        self._ends = sorted(busy)
+        self.at_ns: Duration = 0
+        """The time that the plan has reached, counted from now."""
+        # Plain integers, because a plan is made for every bid and every beacon.
+        self._slots = self._spare_slots = room.slots
+        self._memory_mb = self._spare_mb = room.memory_mb
+
+    @property
+    def room(self) -> Size:
+        """The slots and memory that are free at `at_ns`."""
+        return Size(self._slots, self._memory_mb)
+
+    def advance(self, size: Size) -> bool:
+        """Move on to the first time at which `size` fits, and return whether there is one."""
+        slots, memory_mb = size
+        ends = self._ends
+        while ends and (
+            slots > self._slots or memory_mb > self._memory_mb or ends[0][0] <= self.at_ns
+        ):
+            self.at_ns, freed = heapq.heappop(ends)
+            self._slots += freed.slots
+            self._memory_mb += freed.memory_mb
+        return slots <= self._slots and memory_mb <= self._memory_mb
+
+    def place(self, size: Size, run_ns: Duration) -> Duration:
+        """Start a task as early as it fits, and return the time until it ends."""
+        self.advance(size)
+        self._take(size)
+        heapq.heappush(self._ends, (self.at_ns + run_ns, size))
+        return self.at_ns + run_ns
+
+    def openings(self, size: Size, count_max: int) -> list[Duration]:
+        """Return when each of the further tasks of `size` that can run at once would start.
+
+        Tasks that fit in the room that the whole plan leaves unused start now, as backfill. The
+        plan cannot be used afterwards.
+        """
+        times: list[Duration] = []
+        while len(times) < count_max and self.advance(size):
+            is_spare = size.slots <= self._spare_slots and size.memory_mb <= self._spare_mb
+            times.append(0 if is_spare else self.at_ns)
+            self._spare_slots -= size.slots
+            self._spare_mb -= size.memory_mb
+            self._take(size)
+        return times
+
+    def _take(self, size: Size) -> None:
+        self._slots -= size.slots
+        self._memory_mb -= size.memory_mb
+        self._spare_slots = min(self._spare_slots, self._slots)
+        self._spare_mb = min(self._spare_mb, self._memory_mb)
