@@ -10,7 +10,7 @@ docs/reference/protocol.md.
 | packet port "job"          | Probe, Bid, Offer, InputsReady, Accept, Decline, Renew,         |
 |                            | Steal, Yield, NotLeader, Adopt, LogOutput, CheckpointSaved,     |
 |                            | Finished, Release, ResultReady, ResultStored, ResultUnavailable |
-| packet port "blob"         | Want, Chunk, Missing                                            |
+| packet port "blob"         | Want, Chunk, Missing, Referral, Pending                         |
 | packet port "guard"        | AppendRows, AppendReply, RequestVote, VoteReply, MemberRemoved, |
 |                            | CheckpointAvailable, NodeHeartbeat, NodeHeartbeatReply          |
 | packet port "letter"       | Letter, Receipt                                                 |

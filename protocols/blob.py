@@ -14,19 +14,45 @@ from protocols.bounds import (
     DEAD_LINKS_MAX,
     WANT_BYTES_MAX,
     Cid_,
+    Count,
     Node_,
 )
 
 Offset: TypeAlias = Annotated[int, Meta(ge=0, le=BLOB_BYTES_MAX)]
 """A position or size within a blob, in bytes."""
 
+REFERRALS_MAX = 3
+"""Maximum number of referrals that one fetch follows. It then insists on being served."""
+
+UPSTREAM_MAX = 8
+"""Maximum length of a chain of nodes that wait for each other's copy of a blob."""
+
+FETCH_PRIORITY_MAX = 100
+"""The highest priority of a fetch."""
+
+
+class FetchState(msgspec.Struct, frozen=True, array_like=True):
+    """What a requester tells a source about its fetch.
+
+    By sending it, the requester shows that it understands `Referral` and `Pending`.
+    """
+
+    priority: Annotated[int, Meta(ge=0, le=FETCH_PRIORITY_MAX)]
+    size: Offset | None
+    """Size of the whole blob in bytes, or None if the requester does not know it yet."""
+    shunned: Annotated[tuple[Node_, ...], Meta(max_length=REFERRALS_MAX)] | None
+    """The holders of earlier referrals, which are of no use, or None to refuse any referral."""
+
 
 class Want(LastFieldOptional, frozen=True, tag="want"):
     """A request for `length` bytes of a blob, starting at `offset`.
 
     The source replies with one `Chunk` for every `CHUNK_BYTES_MAX` bytes of the range, stopping at
-    the end of the blob, or with `Missing` if it does not have the blob.
+    the end of the blob, or with `Missing` if it does not have the blob. A request with a
+    `state` may be answered with `Referral` or `Pending` instead.
     """
+
+    optional_items = 2
 
     cid: Cid_
     offset: Offset
@@ -36,6 +62,8 @@ class Want(LastFieldOptional, frozen=True, tag="want"):
 
     The requester uses this to spread a large transfer over several paths.
     """
+    state: FetchState | None = None
+    """The requester's fetch, or None from a release before 0.5.0."""
 
 
 class Chunk(msgspec.Struct, frozen=True, array_like=True, tag="chunk"):
@@ -54,5 +82,28 @@ class Missing(msgspec.Struct, frozen=True, array_like=True, tag="missing"):
     cid: Cid_
 
 
-BlobMessage: TypeAlias = Want | Chunk | Missing
+class Referral(msgspec.Struct, frozen=True, array_like=True, tag="referral"):
+    """The reply to a `Want` that sends the requester to a node with a faster route to it."""
+
+    cid: Cid_
+    holder: Node_
+    """A node that has the blob, or is fetching it."""
+
+
+class Pending(msgspec.Struct, frozen=True, array_like=True, tag="pending"):
+    """The reply to a `Want` that will be served later. The requester repeats it as a keepalive.
+
+    The sender is still fetching the blob itself, or is sending other blobs first.
+    """
+
+    cid: Cid_
+    progress: Count
+    """A counter that changes whenever the transfer for which the sender waits advances."""
+    upstream: Annotated[tuple[Node_, ...], Meta(max_length=UPSTREAM_MAX)] = ()
+    """The sender's source, that node's source and so on: a path vector that reveals cycles."""
+    is_stalled: bool = False
+    """Whether the sender's fetch is queued, is behind a gap, or gets no answers."""
+
+
+BlobMessage: TypeAlias = Want | Chunk | Missing | Referral | Pending
 """Any message on packet port "blob"."""

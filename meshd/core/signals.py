@@ -267,6 +267,8 @@ class BlobWanted:
     """
     others: tuple[NodeId, ...] = ()
     """Further nodes that may have the blob. The one that would deliver it first is asked."""
+    fallbacks: tuple[NodeId, ...] = ()
+    """Nodes that keep backup copies. They are asked if the others fail, or are far slower."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ from itertools import pairwise
 
 from meshd.orbits.geometry import LatticeGeometry
 from meshd.routing.earliest_arrival import transmission_ns
-from meshd.routing.router import Router
+from meshd.routing.router import Prediction, Router
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import SECOND, Duration, Instant, NodeId
 
@@ -44,6 +44,22 @@ def piece_bytes_at(rate_bps: float) -> int:
     """Return the size of the pieces of a blob on a route with this rate, a power of two."""
     size_bytes = bytes_within(PIECE_NS, rate_bps, PIECE_BYTES_MIN, CHUNK_BYTES_MAX)
     return 1 << (size_bytes - 1).bit_length()
+
+
+def bottleneck_bps(router: Router, route: Prediction) -> float:
+    """Return the rate of the slowest link on a route, or infinity if no link has a known rate."""
+    plan = router.corrected_plan
+    rates_bps = [math.inf]
+    for ends, hop in zip(pairwise(route.path), route.hops, strict=True):
+        rates_bps.append(router.thin_links.get(ends, math.inf))
+        a, b = map(router.directory.site, ends)
+        if a is None or b is None:
+            continue
+        if plan is None:
+            rates_bps.append(router.geometry.rate_bps(a, b, hop.depart))
+        elif (contact := plan.open_contact(a, b, hop.depart)) is not None:
+            rates_bps.append(contact.rate_bps)
+    return min(rates_bps)
 
 
 class RouteRates:
@@ -93,7 +109,9 @@ class RouteRates:
             self._rates_bps = {}
             self._until = now + REUSE_NS
         if (source, destination) not in self._rates_bps:
-            self._rates_bps[source, destination] = self._predict_bps(source, destination, now)
+            route = self._router.predict(source, destination, now)
+            rate_bps = math.inf if route is None else bottleneck_bps(self._router, route)
+            self._rates_bps[source, destination] = rate_bps
         return self._rates_bps[source, destination]
 
     def _plans_thin_links(self) -> bool:
@@ -108,21 +126,3 @@ class RouteRates:
             is_thin = ((each > 0) & (each < THIN_BPS) for each in (plan.rate_bps, plan.back_bps))
             plan.cache["has_thin_links"] = any(each.any() for each in is_thin)
         return bool(plan.cache["has_thin_links"])
-
-    def _predict_bps(self, source: NodeId, destination: NodeId, now: Instant) -> float:
-        router = self._router
-        route = router.predict(source, destination, now)
-        if route is None:
-            return math.inf
-        plan = router.corrected_plan
-        rates_bps = [math.inf]
-        for ends, hop in zip(pairwise(route.path), route.hops, strict=True):
-            rates_bps.append(router.thin_links.get(ends, math.inf))
-            a, b = map(router.directory.site, ends)
-            if a is None or b is None:
-                continue
-            if plan is None:
-                rates_bps.append(router.geometry.rate_bps(a, b, hop.depart))
-            elif (contact := plan.open_contact(a, b, hop.depart)) is not None:
-                rates_bps.append(contact.rate_bps)
-        return min(rates_bps)

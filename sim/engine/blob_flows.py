@@ -15,9 +15,16 @@ from itertools import pairwise
 from math import ceil, inf
 
 from meshd.core import BlobRejected, BlobStored, Effect, Event, PieceWritten
-from meshd.network.blobs.blobs import MULTIPATH_BYTES_MIN, PATHS_NS, Blobs
+from meshd.network.blobs.blobs import Blobs
 from meshd.network.blobs.fetch import BlobFetch
-from meshd.network.blobs.paths import RTT_MAX_NS, WINDOW_FIRST, WINDOW_MAX, disjoint_paths
+from meshd.network.blobs.paths import (
+    MULTIPATH_BYTES_MIN,
+    PATHS_NS,
+    RTT_MAX_NS,
+    WINDOW_FIRST,
+    WINDOW_MAX,
+    disjoint_paths,
+)
 from meshd.network.forwarding.lanes import LINK_FLIGHT_BYTES_MAX
 from meshd.node.node import Node
 from meshd.routing.route_cache import DeadLinks
@@ -38,6 +45,12 @@ class FlowBlobs(Blobs):
     """Starts or continues a fetch's flow, and returns False if it has to request pieces."""
     on_scheduled: Callable[[], None]
     """Reports that fetches may have been suspended or removed."""
+    stored_size: Callable[[Cid], int | None]
+    """Returns the size of a stored blob."""
+
+    def _size_of(self, cid: Cid) -> int | None:
+        """Ask the store, because a flow sends no second request that would tell the size."""
+        return self.stored_size(cid)
 
     def _request_more(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
         has_answered = fetch.response_ns > 0
@@ -68,8 +81,7 @@ class FlowBlobs(Blobs):
     def on_flowed(self, fetch: BlobFetch, now: Instant) -> None:
         """Restart the idle timeouts of a fetch and its source, as the arrival of a piece does."""
         self._sources[fetch.source].silent_since = now
-        fetch.idle_ns = 0
-        fetch.run(now)
+        fetch.advance(now)
 
 
 class FlowNode(Node):
@@ -163,6 +175,7 @@ class BlobFlows:
         """Let the fetches of a host's new node become flows."""
         node.blobs.take_over = lambda fetch: self._take_over(host, node.blobs, fetch)
         node.blobs.on_scheduled = self._step_now
+        node.blobs.stored_size = lambda cid: host.blobs.size(cid)
 
     def settle(self) -> None:
         """Deliver what has flowed until now, before a fault is injected or links are measured."""

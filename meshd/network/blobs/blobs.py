@@ -21,7 +21,6 @@ from meshd.core import (
     PayloadAccepted,
     PayloadArrived,
     PayloadLost,
-    PayloadOffered,
     PieceWritten,
     ReleaseBlob,
     RoutesChanged,
@@ -32,28 +31,22 @@ from meshd.core import (
     WriteBlob,
 )
 from meshd.core.refusals import refusal
+from meshd.network.blobs.choice import SOURCE_FAULTS, Reach, SourceChoice, SourceCosts
 from meshd.network.blobs.disk_effects import BLOB_PORT
-from meshd.network.blobs.fetch import BlobFetch, FetchProgress, Interval
-from meshd.network.blobs.paths import (
-    WINDOW_BASE,
-    WINDOW_FIRST,
-    WINDOW_MAX,
-    FetchPath,
-    disjoint_paths,
-)
+from meshd.network.blobs.fetch import BlobFetch, FetchProgress
 from meshd.network.blobs.pins import PinSet
-from meshd.network.blobs.server import PIECE_LIFETIME_NS, BlobServer, piece_lifetime_ns
+from meshd.network.blobs.requests import PieceRequests
+from meshd.network.blobs.server import BlobServer
 from meshd.network.blobs.sources import BlobSource
+from meshd.network.blobs.waiters import Waiters
 from meshd.routing.route_rates import PIECE_BYTES_MIN, RouteRates
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PASS_TOLERANCE_NS, STEADY, TRANSFER
-from protocols.blob import Chunk, Missing, Want
+from meshd.routing.tolerances import PASS_TOLERANCE_NS, TRANSFER
+from protocols.blob import Chunk, Missing, Pending, Referral, Want
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.errors import ProtocolError
-from protocols.forward import PacketIds
-from protocols.priority import Priority
-from protocols.types import SECOND, Cid, Duration, Instant, NodeId
+from protocols.types import HOUR, SECOND, Cid, Duration, Instant, NodeId
 
 FETCHES_MAX = 65_536
 """Maximum number of blob fetches on a node, running or queued. More fail with "fetches-full"."""
@@ -77,12 +70,8 @@ STALL_NS = 10 * SECOND
 WRITE_NS = 60 * SECOND
 """Time allowed for writing a pushed blob to disk before its fetch times out."""
 
-
-MULTIPATH_BYTES_MIN = 16 << 20
-"""Size from which a blob is fetched over several paths. Smaller blobs use only the best one."""
-
-PATHS_NS = 5 * SECOND
-"""Interval at which the paths of a multipath fetch are recomputed."""
+PEER_WAIT_NS = HOUR
+"""Time after which a peer that reports progress but sends nothing is given up for another."""
 
 UNTRUSTED = ("hash-mismatch", "size-changed", "piece-length", "bad-piece")
 """Error codes that mean a fetch received bad data, so its partial blob is discarded.
@@ -102,7 +91,6 @@ class Blobs:
     def __init__(self, me: NodeId, router: Router) -> None:
         self._me = me
         self._router = router
-        self._ids = PacketIds(me, "b")
         self._server = BlobServer(me, router)
         self._rates = RouteRates(me, router)
         self.pins = PinSet()
@@ -116,7 +104,13 @@ class Blobs:
         """The sources at which the current event may have changed which fetches should run."""
         self._review_at: Instant | None = None
         """The earliest time at which the contact with any source has to be predicted anew."""
+        self._requests = PieceRequests(me, router, self._sources, self._running)
+        self._costs = SourceCosts(me, router, self._backlog_bytes)
+        self._waiters = Waiters()
         router.link_load.awaited_bytes = self._awaited_bytes
+
+    def _backlog_bytes(self, node: NodeId, priority: int) -> int:
+        return self._sources[node].awaited_bytes(priority) if node in self._sources else 0
 
     def _awaited_bytes(self, node: NodeId, priority: int, at: Instant) -> int:
         source = self._sources.get(node)
@@ -176,15 +170,14 @@ class Blobs:
             case BlobOpened() | PieceWritten() | BlobStored() | BlobRejected():
                 return self._on_disk_event(event, now)
             case BlobUnwanted(cid=cid):
-                return self._unwant(cid)
+                return self._unwant(cid, now)
             case BlobPushed(cid=cid, node=node):
                 here = cid in self.pins and node != self._me
                 return self._server.push(cid, node, now) if here else []
             case BlobKept(cid=cid, kept=kept):
                 return self.pins.keep(cid, now) if kept else self.pins.stop_keeping(cid)
-            case ShardFinished(output=output, out_files=out_files):
-                made = filter(None, (output, *(out_files or ())))
-                return [effect for cid in made for effect in self._on_output(cid, now)]
+            case ShardFinished():
+                return self._on_finished(event, now)
             case ShardCheckpointed(state=state):
                 return self._on_output(state, now)
             case Started():
@@ -212,11 +205,15 @@ class Blobs:
         patience_ns = max(wanted.lifetime_ns, pace.stretch(STALL_NS) - STALL_NS)
         if cid in self._fetches:
             return self._want_again(self._fetches[cid], wanted, patience_ns, now)
-        if wanted.source == self._me:
+        choice = SourceChoice(wanted.source, since=now)
+        choice.add(wanted, self._me)
+        ranked = self._costs.ranked(choice, wanted.priority, None, now)
+        if not ranked:
             return [BlobFailed(cid, "blob-missing")]
-        if len(self._fetches) >= FETCHES_MAX or not self._has_room_for(wanted.source):
+        source = next(filter(self._has_room_for, ranked), None)
+        if len(self._fetches) >= FETCHES_MAX or source is None:
             return [BlobFailed(cid, "fetches-full")]
-        fetch = BlobFetch(cid, wanted.source, patience_ns, wanted.priority, pace)
+        fetch = BlobFetch(cid, source, choice, patience_ns, wanted.priority, pace)
         self._router.blob_traffic.take([cid])  # An earlier copy's traffic is not this fetch's.
         # The store may still hold a released copy, which makes waiting for a contact needless.
         fetch.has_begun = self._enqueue(fetch, now).is_in_gap
@@ -230,8 +227,8 @@ class Blobs:
     ) -> list[Effect]:
         """Add a reference to an existing fetch, extend its timeout and raise its priority.
 
-        If the new request names a different source, the fetch switches to it, because the original
-        source may have died.
+        The request's sources become candidates. The fetch moves if one of them is better, or if
+        its present source has not answered, because that may have died.
         """
         fetch.wants += 1
         fetch.patience_ns = max(fetch.patience_ns, patience_ns)
@@ -239,38 +236,119 @@ class Blobs:
         fetch.idle_ns = 0
         fetch.is_extended = False
         fetch.queued_at = now
-        is_moved = wanted.source not in (fetch.source, self._me)
-        is_moved = is_moved and self._has_room_for(wanted.source)
-        if not is_moved and wanted.priority <= fetch.priority:
+        self._raise_priority(fetch, wanted.priority, now)
+        choice = fetch.choice
+        if not choice.add(wanted, self._me):
             return []
+        if fetch.cid in self._pushes:
+            fetch.source = choice.named
+            return []
+        if choice.has_answered:
+            choice.handicaps[fetch.source] = 0
+        best = self._best_source(fetch, now)
+        is_referred = fetch.source in choice.referred and choice.has_answered
+        if best is not None and best != fetch.source and not is_referred:
+            self._move(fetch, best, now)
+        return []
+
+    def _raise_priority(self, fetch: BlobFetch, priority: int, now: Instant) -> None:
+        if priority <= fetch.priority:
+            return
         is_queued = fetch.cid not in self._pushes
         if is_queued:
             self._dequeue(fetch)
-        fetch.priority = max(fetch.priority, wanted.priority)
-        if is_moved:
-            fetch.source = wanted.source
-            fetch.paths_until = now
-            fetch.carry_until(0, now)
-        if not is_queued:
-            return []
-        source = self._enqueue(fetch, now, is_first=fetch.cid in self._running)
-        offsets = sorted(fetch.asked) if is_moved and not source.is_in_gap else []
-        return [e for offset in offsets for e in self._request_again(fetch, offset, now)]
+        fetch.priority = priority
+        if is_queued:
+            self._enqueue(fetch, now, is_first=fetch.cid in self._running)
 
-    def _unwant(self, cid: Cid) -> list[Effect]:
+    def _unwant(self, cid: Cid, now: Instant) -> list[Effect]:
         fetch = self._fetches.get(cid)
         if fetch is not None:
             fetch.wants -= 1
             if fetch.wants <= 0:
                 self._remove(cid)
-                return [CloseBlob(cid, keep=True)]
+                return [CloseBlob(cid, keep=True), *self._answer_waiters(cid, now)]
         return self.pins.unpin(cid)
+
+    def _on_finished(self, finished: ShardFinished, now: Instant) -> list[Effect]:
+        if finished.output and finished.output_bytes:
+            self.pins.sizes[finished.output] = finished.output_bytes
+        made = filter(None, (finished.output, *(finished.out_files or ())))
+        return [effect for cid in made for effect in self._on_output(cid, now)]
 
     def _on_output(self, cid: Cid, now: Instant) -> list[Effect]:
         """Pin a blob that a local shard has produced, and complete any fetch of the same blob."""
         fetch = self._remove(cid)
         self.pins.put(cid, 1 + (fetch.wants if fetch else 0), now)
-        return [CloseBlob(cid, keep=False), BlobStored(cid, 0)] if fetch else []
+        if fetch is None:
+            return []
+        return [CloseBlob(cid, keep=False), *self._answer_waiters(cid, now), BlobStored(cid, 0)]
+
+    # --- changes of source ------------------------------------------------------------------------
+
+    def _best_source(self, fetch: BlobFetch, now: Instant) -> NodeId | None:
+        ranked = self._costs.ranked(fetch.choice, fetch.priority, fetch.size, now)
+        return next(filter(self._has_room_for, ranked), None)
+
+    def _move(self, fetch: BlobFetch, node: NodeId, now: Instant) -> None:
+        """Continue a fetch from another source, with the pieces and the idle time that it has."""
+        has_run = self._running.pop(fetch.cid, None) is not None
+        if has_run:
+            fetch.suspend(now)
+        self._dequeue(fetch)
+        fetch.move_to(node, now)
+        self._enqueue(fetch, now, is_first=has_run)
+
+    def _pass_over(self, fetch: BlobFetch, now: Instant) -> bool:
+        """Leave a silent or stalled source if an untried one is in contact; return whether so."""
+        choice = fetch.choice
+        choice.passed_over.add(fetch.source)
+        best = self._best_source(fetch, now)
+        if best is None or best in choice.passed_over:
+            return False
+        if self._costs.reach(best, now) != Reach.IN_CONTACT:
+            return False
+        self._move(fetch, best, now)
+        fetch.idle_ns = 0
+        return True
+
+    def _leave_if_unreachable(self, source: BlobSource, now: Instant) -> None:
+        """Move the fetches of a source that is gone or behind a gap to sources that are sooner."""
+        is_cut_off = source.is_in_gap or self._router.directory.is_gone(source.node)
+        if not is_cut_off and not source.window.wait_ns:
+            return
+        for fetch in source.fetches():
+            best = self._best_source(fetch, now)
+            if best is None or best == fetch.source or best in fetch.choice.passed_over:
+                continue
+            # A move would abandon the requests that relays are carrying.
+            if is_cut_off or self._costs.reach(best, now) == Reach.IN_CONTACT:
+                self._move(fetch, best, now)
+
+    def _give_up_source(self, fetch: BlobFetch, code: str, now: Instant) -> list[Effect]:
+        """Continue a fetch whose source has failed from the best other one, or else fail it."""
+        cid = fetch.cid
+        choice = fetch.choice
+        is_local = code not in (*SOURCE_FAULTS, *UNTRUSTED, ENCRYPTION_REQUIRED)
+        choice.failed[fetch.source] = code
+        is_final = cid in self._pushes or (is_local and fetch.source == choice.named)
+        best = None if is_final else self._best_source(fetch, now)
+        closed = CloseBlob(cid, keep=code not in UNTRUSTED and not (is_local and best))
+        if best is None:
+            self._remove(cid)
+            failure = BlobFailed(cid, choice.final_code(code))
+            return [closed, *self._answer_waiters(cid, now), failure]
+        self._move(fetch, best, now)
+        fetch.idle_ns = 0
+        fetch.is_extended = False
+        if closed.keep:
+            return []
+        self._restart(fetch, now)
+        return [closed]
+
+    def _restart(self, fetch: BlobFetch, now: Instant) -> None:
+        self._remove(fetch.cid)
+        self._enqueue(fetch.restarted(), now, is_first=True)
 
     # --- queues -----------------------------------------------------------------------------------
 
@@ -345,15 +423,17 @@ class Blobs:
         fetch.run(now)
         if not fetch.opened:
             return [OpenBlob(fetch.cid)]
-        return self._retry_late(fetch, now) + self._request_more(fetch, now)
+        return self._requests.retry_late(fetch, now) + self._request_more(fetch, now)
 
     def _review(self, now: Instant) -> None:
         """Predict anew the contact with each source whose prediction has ended."""
         self._review_at = None
-        for node, source in self._sources.items():
+        self._costs.forget_routes()
+        for node, source in list(self._sources.items()):
             if source.review_at is not None and source.review_at <= now:
                 source.review(now)
                 self._changed[node] = None
+                self._leave_if_unreachable(source, now)
             self._note_review(source)
 
     def _note_review(self, source: BlobSource) -> None:
@@ -367,8 +447,8 @@ class Blobs:
     ) -> list[Effect]:
         fetch = self._fetches.get(event.cid)
         match event:
-            case BlobStored(cid=cid):
-                return self._on_stored(cid, now)
+            case BlobStored(cid=cid, size=size):
+                return self._on_stored(cid, size, now)
             case _ if fetch is None:
                 return []  # the fetch ended while the disk was busy
             case BlobOpened():
@@ -378,15 +458,14 @@ class Blobs:
                 return self._request_more(fetch, now)
             case BlobRejected(cid=cid) if not fetch.wants:
                 self._remove(cid)
+                return self._answer_waiters(cid, now)
+            case BlobRejected() if fetch.is_restarting and not fetch.pushed:
+                return []  # the piece belonged to the discarded partial blob
+            case BlobRejected(code=code) if fetch.may_be_stale(code):
+                self._restart(fetch, now)
                 return []
-            case BlobRejected(cid=cid, code=code) if fetch.may_be_stale(code):
-                self._remove(cid)
-                again = BlobFetch(cid, fetch.source, fetch.patience_ns, fetch.priority, fetch.pace)
-                again.wants = fetch.wants
-                self._enqueue(again, now, is_first=True)
-                return []
-            case BlobRejected(cid=cid, code=code):
-                return self._fail(cid, code)
+            case BlobRejected(code=code):
+                return self._give_up_source(fetch, code, now)
 
     def _on_opened(self, fetch: BlobFetch, event: BlobOpened, now: Instant) -> list[Effect]:
         if fetch.opened:
@@ -398,74 +477,21 @@ class Blobs:
         self._changed[fetch.source] = None
         return self._request_more(fetch, now)
 
-    def _on_stored(self, cid: Cid, now: Instant) -> list[Effect]:
+    def _on_stored(self, cid: Cid, size: int, now: Instant) -> list[Effect]:
         fetch = self._remove(cid)
         self.pins.put(cid, fetch.wants if fetch else 0, now)
+        if size:
+            self.pins.sizes[cid] = size
         if fetch is not None:
             self.pins.record_byte_hops(cid, fetch.byte_hops)
-        return []
+        return self._answer_waiters(cid, now)
 
     # --- requests ---------------------------------------------------------------------------------
 
     def _request_more(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
-        """Request as many further pieces of a blob as the windows of its paths allow."""
         if fetch.cid not in self._running or fetch.pushed or not fetch.opened:
             return []
-        share = self._share(fetch)
-        is_large = (fetch.size or 0) >= MULTIPATH_BYTES_MIN
-        if is_large and now >= fetch.paths_until:
-            fetch.use_paths(disjoint_paths(self._router, fetch.source, self._me, now))
-            fetch.paths_until = now + PATHS_NS
-        piece_bytes = self._sources[fetch.source].piece_bytes
-        effects: list[Effect] = []
-        for path in sorted(fetch.paths, key=fetch.asked_on):
-            while (asked := fetch.next_request(path, share, piece_bytes)) is not None:
-                effects += self._send_request(fetch, asked, path, now)
-        for offset in fetch.stragglers():
-            effects += self._request_again(fetch, offset, now)
-        return effects
-
-    def _share(self, fetch: BlobFetch) -> int:
-        """Return the number of pieces that a fetch may have outstanding.
-
-        Running fetches share `WINDOW_BASE` equally. Those that need more to fill a long and fast
-        path get it, up to an equal share of `WINDOW_MAX`, which bounds the node's memory.
-        """
-        sharing = max(1, len(self._running))
-        fitting = min(self._sources[fetch.source].fitting_window(), WINDOW_MAX // sharing)
-        return max(WINDOW_FIRST, WINDOW_BASE // sharing, fitting)
-
-    def _request_again(
-        self, fetch: BlobFetch, offset: int, now: Instant, extra_tries: int = 0
-    ) -> list[Effect]:
-        piece = fetch.asked[offset]
-        asked = (offset, offset + piece.length)
-        return self._send_request(fetch, asked, fetch.paths[0], now, piece.tries + extra_tries)
-
-    def _send_request(
-        self, fetch: BlobFetch, asked: Interval, path: FetchPath, now: Instant, tries: int = 1
-    ) -> list[Effect]:
-        packet = self._ids.next(now)
-        source = self._sources[fetch.source]
-        wait_ns = source.carry_ns(now)
-        sending_ns = source.sending_ns(asked[1] - asked[0])
-        trip_ns = 0 if wait_ns else self._router.delays_from(self._me, now).get(fetch.source, 0)
-        if now + wait_ns > max(now, fetch.carried_until):
-            fetch.carry_until(now + wait_ns, now)
-        if tries == 1:  # on a slow link, one piece can take longer than the idle timeout
-            fetch.until = max(fetch.until, now + 2 * sending_ns)
-        trip_ns = min(trip_ns + sending_ns // 2, PIECE_LIFETIME_NS)
-        fetch.on_requested(packet, asked, path, trip_ns, now + wait_ns, tries)
-        want = protocols.BLOB.encode(
-            Want(fetch.cid, asked[0], asked[1] - asked[0], path.avoid or None)
-        )
-        lifetime_ns = piece_lifetime_ns(wait_ns, fetch.pace)
-        # Control messages can share a parcel, which spares a thin route a header for each blob.
-        may_share = fetch.size is None and source.request_ns
-        priority = Priority.CONTROL if may_share else Priority.INTERACTIVE
-        return [
-            PayloadOffered(packet, fetch.source, BLOB_PORT, want, lifetime_ns, priority=priority)
-        ]
+        return self._requests.more(fetch, now)
 
     def _wake(self, now: Instant) -> list[Effect]:
         effects = self.pins.wake(now)
@@ -475,12 +501,12 @@ class Blobs:
         for _, fetch in sorted(self._running.items()):
             if fetch.until <= now:
                 effects += self._time_out(fetch, now)
-            else:
-                effects += self._retry_late(fetch, now)
+            elif not (fetch.is_source_silent(now) and self._pass_over(fetch, now)):
+                effects += self._requests.retry_late(fetch, now)
         return effects
 
     def _time_out(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
-        """Fail a fetch, unless it is the first timeout at a source that a pass may have hidden.
+        """Give up a source, unless it is the first timeout at one that a pass may have hidden.
 
         The plan claims a missing link until its ends report it, or for as long as a clock is wrong.
         A fetch also gets more time for pieces that it requested before its route proved to be thin.
@@ -491,13 +517,61 @@ class Blobs:
             if extra_ns := max(pass_ns, self._sources[fetch.source].oversized_ns()):
                 fetch.is_extended = True
                 fetch.until = now + extra_ns
-                return self._retry_late(fetch, now)
+                return self._requests.retry_late(fetch, now)
         others = self._sources[fetch.source].hopeless(fetch, now) if is_queued else []
-        return [e for each in (fetch, *others) for e in self._fail(each.cid, "fetch-timeout")]
+        if fetch.choice.is_upstream_stalled and self._return_to_named(fetch, now):
+            return []
+        expired = (fetch, *others)
+        return [e for each in expired for e in self._give_up_source(each, "fetch-timeout", now)]
 
-    def _retry_late(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
-        offsets = [offset for offset, _ in fetch.late(now)]
-        return [e for offset in offsets for e in self._request_again(fetch, offset, now, 1)]
+    def _return_to_named(self, fetch: BlobFetch, now: Instant) -> bool:
+        """Leave a referred peer that sits in the same gap as the named source; return whether so.
+
+        The referral is refunded, so that the fetch can follow the same one in the next pass.
+        """
+        choice = fetch.choice
+        if fetch.source not in choice.referred or choice.named in choice.failed:
+            return False
+        if self._costs.reach(choice.named, now) != Reach.BEHIND_GAP:
+            return False
+        choice.referred.remove(fetch.source)
+        self._move(fetch, choice.named, now)
+        fetch.idle_ns = 0
+        return True
+
+    # --- requests of other nodes ------------------------------------------------------------------
+
+    def _size_of(self, cid: Cid) -> int | None:
+        return self.pins.sizes.get(cid)
+
+    def _on_want(self, peer: NodeId, want: Want, now: Instant) -> list[Effect]:
+        """Serve or refer a request, or hold it while this node is still fetching the blob."""
+        if want.cid in self.pins:
+            return self._server.on_want_of_stored(peer, want, self._size_of(want.cid), now)
+        fetch = self._fetches.get(want.cid)
+        if fetch is None or want.state is None:
+            return self._server.on_want(peer, want, now)
+        self._waiters.hold(peer, want)
+        self._raise_priority(fetch, want.state.priority, now)  # This avoids priority inversion.
+        effects = self._schedule(now)
+        if not fetch.has_begun:  # The store may still hold a released copy.
+            fetch.has_begun = True
+            effects.append(OpenBlob(want.cid))
+        return effects + self._report_pending(fetch, [peer], now)
+
+    def _report_pending(self, fetch: BlobFetch, peers: list[NodeId], now: Instant) -> list[Effect]:
+        pending = fetch.pending(is_running=fetch.cid in self._running)
+        return [self._server.reply(peer, pending, now) for peer in peers]
+
+    def _answer_waiters(self, cid: Cid, now: Instant) -> list[Effect]:
+        """Serve the requests that were held for a fetch that has ended, or answer `Missing`."""
+        effects: list[Effect] = []
+        for peer, wants in self._waiters.take(cid).items():
+            if cid in self.pins:
+                effects += [e for want in wants for e in self._on_want(peer, want, now)]
+            else:
+                effects.append(self._server.reply(peer, Missing(cid), now))
+        return effects
 
     # --- payloads ---------------------------------------------------------------------------------
 
@@ -506,17 +580,54 @@ class Blobs:
             message = protocols.BLOB.decode(event.payload)
         except ProtocolError as error:
             return [refusal(event.source, error)]
-        if not isinstance(message, Want) and (source := self._sources.get(event.source)):
+        if isinstance(message, Want):
+            return self._on_want(event.source, message, now)
+        if source := self._sources.get(event.source):
             source.silent_since = max(source.silent_since, now)
+        if isinstance(message, Chunk):
+            return self._on_chunk(event, message, now)
+        fetch = self._fetches.get(message.cid)
+        if fetch is None or not fetch.asked or fetch.source != event.source:
+            return []
         match message:
-            case Want():
-                return self._server.on_want(event.source, message, now)
-            case Missing(cid=cid):
-                fetch = self._fetches.get(cid)
-                asked = fetch is not None and fetch.asked and fetch.source == event.source
-                return self._fail(cid, "blob-missing") if asked else []
-            case Chunk():
-                return self._on_chunk(event, message, now)
+            case Missing():
+                self._router.blob_holders.discard(fetch.cid, fetch.source)
+                return self._give_up_source(fetch, "blob-missing", now)
+            case Referral(holder=holder):
+                self._on_referral(fetch, holder, now)
+                return []
+            case Pending():
+                return self._on_pending(fetch, message, now)
+
+    def _on_referral(self, fetch: BlobFetch, holder: NodeId, now: Instant) -> None:
+        """Follow a referral, or else ask the same source again and name the holder as shunned."""
+        choice = fetch.choice
+        if holder in choice.referred or not choice.may_be_referred:
+            return  # It answers an earlier request.
+        choice.passed_over.discard(fetch.source)
+        choice.referred.append(holder)
+        is_usable = holder != self._me and self._has_room_for(holder)
+        is_usable = is_usable and self._costs.reach(holder, now) == Reach.IN_CONTACT
+        self._move(fetch, holder if is_usable and choice.admit(holder) else fetch.source, now)
+        fetch.idle_ns = 0
+
+    def _on_pending(self, fetch: BlobFetch, pending: Pending, now: Instant) -> list[Effect]:
+        """Wait for a source that will serve later, unless that is futile or another is better."""
+        choice = fetch.choice
+        if self._me in pending.upstream:  # The source waits for this node.
+            return self._give_up_source(fetch, "blob-missing", now)
+        is_hinted = fetch.source not in (choice.named, *choice.referred)
+        is_overdue = fetch.source != choice.named and now >= choice.since + PEER_WAIT_NS
+        known = choice.upstream
+        fetch.on_pending(pending, now)
+        # Only a referral puts a node behind one that waits itself, which keeps chains short.
+        is_poor = pending.is_stalled or is_overdue or (is_hinted and len(pending.upstream) > 1)
+        if is_poor and self._pass_over(fetch, now):
+            return []
+        if not is_poor:
+            choice.passed_over.discard(fetch.source)
+        is_news = pending.upstream != known
+        return self._report_pending(fetch, self._waiters.of(fetch.cid), now) if is_news else []
 
     def _on_packet_sent(self, event: PayloadAccepted | PayloadLost, now: Instant) -> list[Effect]:
         """Handle the first-hop acknowledgement or the loss of an outgoing request or piece."""
@@ -532,25 +643,21 @@ class Blobs:
         if source is None:
             return []
         if lost.code == ENCRYPTION_REQUIRED:
-            return [e for fetch in source.fetches() for e in self._fail(fetch.cid, lost.code)]
+            fetches = source.fetches()
+            return [e for fetch in fetches for e in self._give_up_source(fetch, lost.code, now)]
         for fetch in source.opened.values():
             fetch.on_request_lost(lost.packet, now)
         return []
 
     def _on_routes_changed(self, now: Instant) -> list[Effect]:
-        """Bring forward retries of lost or long-delayed requests whose source is now reachable."""
-        for source in self._sources.values():
+        self._costs.forget_routes()
+        for source in list(self._sources.values()):
             if self._router.plan_end is not None or self._router.thin_links or source.is_thin:
                 source.on_routes_changed(now)
                 self._note_review(source)
-        for fetch in self._running.values():
-            if any(p.lost or STEADY.is_gap(p.again_at - now) for p in fetch.asked.values()):
-                trip_ns = self._router.delays_from(self._me, now).get(
-                    fetch.source, PIECE_LIFETIME_NS
-                )
-                source = self._sources[fetch.source]
-                if trip_ns < PIECE_LIFETIME_NS and not source.carry_ns(now):
-                    fetch.retry_soon(trip_ns + source.sending_ns(0) // 2, now)
+            if self._router.directory.is_gone(source.node):
+                self._leave_if_unreachable(source, now)
+        self._requests.on_routes_changed(now)
         return self._server.on_routes_changed(now)
 
     def _on_chunk(self, event: PayloadArrived, chunk: Chunk, now: Instant) -> list[Effect]:
@@ -558,17 +665,22 @@ class Blobs:
         if fetch is None or event.source != fetch.source or chunk.offset not in fetch.asked:
             return self._on_push(event, chunk, now)
         if fetch.size not in (None, chunk.size):
-            return self._fail(chunk.cid, "size-changed")
+            if not fetch.may_be_stale("size-changed"):
+                return self._give_up_source(fetch, "size-changed", now)
+            self._restart(fetch, now)
+            return [CloseBlob(chunk.cid, keep=False)]
         length = min(fetch.asked[chunk.offset].length, chunk.size - chunk.offset)
         if len(chunk.data) != length:
-            return [] if _is_whole_piece(chunk) else self._fail(chunk.cid, "piece-length")
+            return (
+                [] if _is_whole_piece(chunk) else self._give_up_source(fetch, "piece-length", now)
+            )
         source = self._sources[fetch.source]
         piece = fetch.asked[chunk.offset]
         for other in source.running.values():
             other.on_source_heard(piece.asked_at, now)
         if piece.place:
             source.delivery.on_piece(now - piece.asked_at, now)
-        fetch.on_piece(chunk.offset, length, self._share(fetch), now)
+        fetch.on_piece(chunk.offset, length, self._requests.share(fetch), now)
         fetch.byte_hops += length * (len(event.hops) - 1)
         self._router.blob_traffic.add(chunk.cid, event.hops, length)
         if fetch.size is None:
@@ -593,8 +705,9 @@ class Blobs:
             is_full = len(self._fetches) >= FETCHES_MAX // 2
             if is_full or self.pins.idle + len(self._pushes) >= UNWANTED_MAX:
                 return []
-            fetch = BlobFetch(cid, event.source, pace.stretch(WRITE_NS), pace=pace, wants=0)
-        elif fetch.opened:
+            choice = SourceChoice(event.source)
+            fetch = BlobFetch(cid, event.source, choice, pace.stretch(WRITE_NS), pace=pace, wants=0)
+        elif fetch.opened and not fetch.takes_push_from(event.source):
             return []  # a regular fetch of this blob is already running
         else:
             self._dequeue(fetch)
@@ -604,11 +717,6 @@ class Blobs:
         fetch.byte_hops += size * (len(event.hops) - 1)
         self._router.blob_traffic.add(cid, event.hops, size)
         return [WriteBlob(cid, 0, chunk.data, size)]
-
-    def _fail(self, cid: Cid, code: str) -> list[Effect]:
-        if self._remove(cid) is None:
-            return []
-        return [CloseBlob(cid, keep=code not in UNTRUSTED), BlobFailed(cid, code)]
 
 
 def _is_whole_piece(chunk: Chunk) -> bool:

@@ -1,8 +1,8 @@
 """The state of one blob download: missing ranges, outstanding requests and their timeouts.
 
-`BlobFetch` only keeps the state, and `Blobs` sends the requests. Request windows (`paths.py`) are
-counted in pieces, and are halved when a request times out. A piece has `CHUNK_BYTES_MAX` bytes, or
-fewer on a thin route.
+`BlobFetch` only keeps the state, and `PieceRequests` sends the requests. Request windows
+(`paths.py`) are counted in pieces, and are halved when a request times out. A piece has
+`CHUNK_BYTES_MAX` bytes, or fewer on a thin route.
 """
 
 from __future__ import annotations
@@ -11,8 +11,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from meshd.base.waits import REAL_TIME, Pace
+from meshd.network.blobs.choice import SourceChoice
 from meshd.network.blobs.paths import WINDOW_BASE, WINDOW_FIRST, FetchPath
 from meshd.routing.route_cache import DeadLinks
+from protocols.blob import FETCH_PRIORITY_MAX, UPSTREAM_MAX, FetchState, Pending
 from protocols.bounds import CHUNK_BYTES_MAX, WANT_BYTES_MAX
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId, PacketId
 
@@ -30,6 +32,9 @@ REQUEST_GAP_MIN_NS = 1 * SECOND
 
 TRIES_COUNTED = 5
 """Number of attempts after which the timeout of a piece request stops growing."""
+
+SILENT_TRIES = 2
+"""Number of unanswered requests for a piece, 12 s in all, after which a source is silent."""
 
 AVERAGE_SHARE = 8
 """Smoothing divisor of the moving average of response times: each sample has a weight of 1/8."""
@@ -75,7 +80,7 @@ class FetchProgress:
 
 @dataclass(slots=True)
 class BlobFetch:
-    """The state of the download of one blob from one source.
+    """The state of the download of one blob, from one source at a time.
 
     Each byte range moves from `gaps` to `asked` to `writing`, and finally to disk. Only the first
     piece is requested initially, because its response reveals the size of the blob.
@@ -83,6 +88,7 @@ class BlobFetch:
 
     cid: Cid
     source: NodeId
+    choice: SourceChoice
     patience_ns: Duration
     """Idle timeout: the fetch fails if it runs for this long in contact, and no piece arrives."""
     priority: int = 0
@@ -119,6 +125,33 @@ class BlobFetch:
     paths_until: Instant = 0
     response_ns: Duration = 0
     """Moving average of the time from requesting a piece to receiving it."""
+    progress: int = 0
+    """Number of times that the fetch has advanced, which it reports to nodes that wait for it."""
+    advanced_at: Instant = 0
+    is_restarting: bool = False
+    """Whether the partial blob has been discarded, and the store has yet to confirm a new one."""
+
+    @property
+    def state(self) -> FetchState:
+        """The description of this fetch that its requests carry."""
+        shunned = tuple(self.choice.referred) if self.choice.may_be_referred else None
+        return FetchState(max(0, min(self.priority, FETCH_PRIORITY_MAX)), self.size, shunned)
+
+    def pending(self, *, is_running: bool) -> Pending:
+        """Return the reply to a node that requests the blob before this fetch has ended."""
+        upstream = (self.source, *self.choice.upstream)
+        is_stalled = not is_running or self.choice.is_upstream_stalled
+        is_stalled |= len(upstream) > UPSTREAM_MAX or self._is_unanswered(SILENT_TRIES + 1)
+        return Pending(self.cid, self.progress, upstream[:UPSTREAM_MAX], is_stalled)
+
+    def is_source_silent(self, now: Instant) -> bool:
+        """Return whether a request has timed out repeatedly, and nothing else has arrived."""
+        is_late = any(piece.again_at <= now for piece in self.asked.values())
+        return is_late and self._is_unanswered(SILENT_TRIES)
+
+    def _is_unanswered(self, tries: int) -> bool:
+        pieces = self.asked.values()
+        return any(each.tries >= tries and each.asked_at > self.advanced_at for each in pieces)
 
     @property
     def busy(self) -> int:
@@ -128,6 +161,7 @@ class BlobFetch:
     def open(self, size: int | None, held: tuple[Interval, ...]) -> None:
         """Start the fetch, skipping the byte ranges in `held`, which are already on disk."""
         self.opened = True
+        self.is_restarting = False
         self.received_bytes = sum(high - low for low, high in held)
         if self.size is None:
             self.resumed = self.received_bytes
@@ -143,6 +177,50 @@ class BlobFetch:
         self.paths = [FetchPath()]
         self.paths_until = self.response_ns = self.carried_until = 0
 
+    def move_to(self, source: NodeId, now: Instant) -> None:
+        """Continue from another source. Outstanding pieces become missing again."""
+        self.source = source
+        self.choice.on_chosen(now)
+        if self.size is None and self.opened:
+            self.gaps = MissingRanges(CHUNK_BYTES_MAX)
+        else:
+            self.gaps.put_back((low, low + piece.length) for low, piece in self.asked.items())
+        self.asked = {}
+        self.paths = [FetchPath()]
+        self.paths_until = self.response_ns = 0
+        self.carry_until(0, now)
+
+    def restarted(self) -> BlobFetch:
+        """Return a fetch of the same blob that starts from nothing."""
+        self.choice.contributors.clear()
+        self.choice.stop_waiting()
+        again = BlobFetch(self.cid, self.source, self.choice, self.patience_ns, self.priority)
+        again.pace = self.pace
+        again.wants = self.wants
+        again.is_restarting = True
+        return again
+
+    def advance(self, now: Instant) -> None:
+        """Record that the blob has come closer, and restart the idle timeout."""
+        self.progress += 1
+        self.advanced_at = now
+        self.idle_ns = 0
+        self.is_extended = False
+        self.run(now)
+
+    def on_pending(self, pending: Pending, now: Instant) -> None:
+        """Keep waiting for a source that will serve the outstanding requests later."""
+        choice = self.choice
+        if not pending.is_stalled and pending.progress != choice.upstream_progress:
+            self.advance(now)
+        choice.has_answered = not pending.is_stalled
+        choice.upstream = pending.upstream
+        choice.upstream_progress = pending.progress
+        choice.is_upstream_stalled = pending.is_stalled
+        for piece in self.asked.values():  # The wait says nothing about the path.
+            piece.tries = piece.place = 0
+            piece.asked_at = now
+
     def run(self, now: Instant) -> None:
         """Start or continue the idle timeout."""
         self.has_begun = True
@@ -157,6 +235,11 @@ class BlobFetch:
         self.until += max(now, until) - max(now, self.carried_until)
         self.carried_until = until
 
+    def takes_push_from(self, node: NodeId) -> bool:
+        """Return whether the named source may push a blob that has been requested elsewhere."""
+        is_trusted = node == self.choice.named and node not in self.choice.failed
+        return is_trusted and node != self.source and self.size is None
+
     def on_pushed(self, size: int, until: Instant) -> None:
         """Record that the whole blob has arrived unrequested, and allow until `until` to
         write it.
@@ -164,15 +247,18 @@ class BlobFetch:
         self.pushed = self.opened = self.has_begun = True
         self.size = size
         self.gaps = MissingRanges(0)
+        self.asked = {}
         self.writing = {0: size}
         self.until = max(self.until, until)
 
     def may_be_stale(self, code: str) -> bool:
-        """Return whether the store's rejection of the blob may be due to pushed or resumed data.
+        """Return whether the store's rejection of the blob may be due to data from elsewhere.
 
-        If so, the current source may not be at fault, and the caller restarts the fetch.
+        That is data which was pushed, resumed, or sent by an earlier source. If so, the current
+        source may not be at fault, and the caller restarts the fetch.
         """
-        return self.pushed or (self.resumed > 0 and code == "hash-mismatch")
+        is_mixed = self.resumed > 0 or bool(self.choice.contributors - {self.source})
+        return self.pushed or (is_mixed and code in ("hash-mismatch", "size-changed"))
 
     def on_size(self, size: int, length: int) -> None:
         """Record the blob size that the first piece told, and mark all after its `length` as
@@ -287,9 +373,10 @@ class BlobFetch:
         """Record a received piece, and update the path's window and the average response time."""
         piece = self.asked.pop(offset)
         self.writing[offset] = length
-        self.idle_ns = 0
-        self.is_extended = False
-        self.run(now)
+        self.advance(now)
+        self.choice.contributors.add(self.source)
+        self.choice.has_answered = True
+        self.choice.stop_waiting()
         self.response_ns += (max(0, now - piece.asked_at) - self.response_ns) // AVERAGE_SHARE
         if piece.place:
             piece.path.on_piece(now - piece.asked_at, piece.place, share)
@@ -324,6 +411,10 @@ class MissingRanges:
 
     def __bool__(self) -> bool:
         return bool(self._gaps)
+
+    def put_back(self, ranges: Iterable[Interval]) -> None:
+        """Mark ranges that `take` has handed out as missing again."""
+        self._gaps = sorted([*self._gaps, *ranges], reverse=True)
 
     def take(self, bytes_max: int) -> Interval:
         """Remove and return the lowest missing range, truncated to at most `bytes_max` bytes."""

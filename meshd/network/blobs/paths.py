@@ -29,6 +29,12 @@ WINDOW_MAX = 512
 PATHS_MAX = 3
 """Maximum number of link-disjoint paths over which one blob is fetched."""
 
+MULTIPATH_BYTES_MIN = 16 << 20
+"""Size from which a blob is fetched over several paths. Smaller blobs use only the best one."""
+
+PATHS_NS = 5 * SECOND
+"""Interval at which the paths of a multipath fetch are recomputed."""
+
 QUEUE_NS = 100 * MILLISECOND
 """Fixed part of the target queueing delay of a path, added to half its minimum response time.
 

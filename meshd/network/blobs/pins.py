@@ -32,6 +32,8 @@ class PinSet:
         """Blobs that a user has asked to keep. Each gets one pin as soon as it is fully stored."""
         self._idle_until: dict[Cid, Instant] = {}
         """The time at which each blob that has not been pinned yet will be released."""
+        self.sizes: dict[Cid, int] = {}
+        """The size of each stored blob, unless it dates from before a restart."""
         self._byte_hops: dict[Cid, int] = {}
         """The transfer cost of each fetched blob, kept until it is charged to a result's
         receipt.
@@ -92,6 +94,7 @@ class PinSet:
     def forget_lost(self, cid: Cid) -> None:
         """Drop all pins of a blob that has vanished from the store, so that it can be fetched."""
         self._pins.pop(cid, None)
+        self.sizes.pop(cid, None)
         self._idle_until.pop(cid, None)
 
     def keep(self, cid: Cid, now: Instant) -> list[Effect]:
@@ -121,6 +124,7 @@ class PinSet:
 
     def _release(self, cid: Cid) -> list[Effect]:
         del self._pins[cid]
+        self.sizes.pop(cid, None)
         self._idle_until.pop(cid, None)
         self._byte_hops.pop(cid, None)
         return [ReleaseBlob(cid)]

@@ -8,15 +8,19 @@ from collections import Counter, OrderedDict, deque
 
 from msgspec import UNSET
 
+import protocols
 from meshd.base.waits import Pace
-from meshd.core import Effect, ReadBlob
+from meshd.core import Effect, PayloadOffered, ReadBlob
+from meshd.network.blobs.disk_effects import BLOB_PORT
+from meshd.network.blobs.referrals import Referrals
 from meshd.routing.route_cache import DeadLinks
 from meshd.routing.route_rates import THIN_BPS, RouteRates, bytes_within
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, TRANSFER
-from protocols.blob import Want
+from protocols.blob import Missing, Pending, Referral, Want
 from protocols.bounds import CHUNK_BYTES_MAX, PUSHED_BYTES_MAX
 from protocols.forward import PacketIds
+from protocols.priority import Priority
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId, PacketId
 
 PIECE_LIFETIME_NS: Duration = 120 * SECOND
@@ -82,6 +86,7 @@ class BlobServer:
         self._router = router
         self._rates = RouteRates(me, router)
         self._ids = PacketIds(me, "d")
+        self._referrals = Referrals(me, router)
         self._queues: dict[NodeId, dict[PieceRequest, Duration]] = {}
         """The queued piece requests of each peer, each with the lifetime of its response.
 
@@ -105,6 +110,31 @@ class BlobServer:
         any peer.
         """
         return len(self._sending), max(map(len, self._queues.values()), default=0)
+
+    def on_want_of_stored(
+        self, peer: NodeId, want: Want, size: int | None, now: Instant
+    ) -> list[Effect]:
+        """Record who fetches a stored blob, and either serve the request or refer it to a holder.
+
+        Args:
+            size: The size of the blob, or None if this node does not know it.
+        """
+        self._router.blob_holders.add(want.cid, peer)
+        if want.state is not None:
+            size = size or want.state.size
+            holder = self._referrals.holder_for(peer, want.cid, size, want.state, now)
+            if holder is not None:
+                return [self.reply(peer, Referral(want.cid, holder), now)]
+        return self.on_want(peer, want, now)
+
+    def reply(self, peer: NodeId, message: Missing | Pending | Referral, now: Instant) -> Effect:
+        """Return the effect that sends a reply without data, which overtakes queued pieces."""
+        payload = protocols.BLOB.encode(message)
+        lifetime_ns = piece_lifetime_ns(self._gap_ns(peer, now), self._router.pace)
+        packet = self._ids.next(now)
+        return PayloadOffered(
+            packet, peer, BLOB_PORT, payload, lifetime_ns, priority=Priority.CONTROL
+        )
 
     def on_want(self, peer: NodeId, want: Want, now: Instant) -> list[Effect]:
         """Queue the pieces that a peer has requested, and start sending as many as the limits

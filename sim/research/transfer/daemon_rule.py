@@ -12,8 +12,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meshd.network.blobs.blobs import MULTIPATH_BYTES_MIN
-from meshd.network.blobs.paths import WINDOW_MAX, choose_paths
+from meshd.network.blobs.paths import MULTIPATH_BYTES_MIN, WINDOW_MAX, choose_paths
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
 from meshd.routing.route_cache import DeadLinks
 from meshd.routing.router import PredictedHop, Prediction

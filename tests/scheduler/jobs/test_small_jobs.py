@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.network.blobs.blobs import Blobs
+from meshd.network.blobs.requests import PieceRequests
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import END_KEY
@@ -33,13 +33,13 @@ def run(world: World, *inputs: bytes, sink: str = "a") -> JobId:
 def requested_blobs(monkeypatch: pytest.MonkeyPatch) -> list[Cid]:
     """Return a list that records every blob that any node requests from another."""
     cids: list[Cid] = []
-    send_request = Blobs._send_request
+    send_request = PieceRequests._send
 
     def record_request(self, fetch, *rest):  # type: ignore[no-untyped-def]
         cids.append(fetch.cid)
         return send_request(self, fetch, *rest)
 
-    monkeypatch.setattr(Blobs, "_send_request", record_request)
+    monkeypatch.setattr(PieceRequests, "_send", record_request)
     return cids
 
 

@@ -1,0 +1,122 @@
+"""The requests for the pieces of running fetches: how many are sent, and when they are retried."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import protocols
+from meshd.core import Effect, PayloadOffered
+from meshd.network.blobs.disk_effects import BLOB_PORT
+from meshd.network.blobs.fetch import BlobFetch, Interval
+from meshd.network.blobs.paths import (
+    MULTIPATH_BYTES_MIN,
+    PATHS_NS,
+    WINDOW_BASE,
+    WINDOW_FIRST,
+    WINDOW_MAX,
+    FetchPath,
+    disjoint_paths,
+)
+from meshd.network.blobs.server import PIECE_LIFETIME_NS, piece_lifetime_ns
+from meshd.network.blobs.sources import BlobSource
+from meshd.routing.router import Router
+from meshd.routing.tolerances import STEADY
+from protocols.blob import Want
+from protocols.forward import PacketIds
+from protocols.priority import Priority
+from protocols.types import Cid, Instant, NodeId
+
+
+class PieceRequests:
+    """Sends the requests of a node's fetches.
+
+    Args:
+        sources: A live view of the nodes from which blobs are fetched.
+        running: A live view of the fetches that run.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        router: Router,
+        sources: Mapping[NodeId, BlobSource],
+        running: Mapping[Cid, BlobFetch],
+    ) -> None:
+        self._me = me
+        self._router = router
+        self._sources = sources
+        self._running = running
+        self._ids = PacketIds(me, "b")
+
+    def more(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
+        """Request as many further pieces of a blob as the windows of its paths allow."""
+        share = self.share(fetch)
+        is_large = (fetch.size or 0) >= MULTIPATH_BYTES_MIN
+        if is_large and now >= fetch.paths_until:
+            fetch.use_paths(disjoint_paths(self._router, fetch.source, self._me, now))
+            fetch.paths_until = now + PATHS_NS
+        piece_bytes = self._sources[fetch.source].piece_bytes
+        effects: list[Effect] = []
+        for path in sorted(fetch.paths, key=fetch.asked_on):
+            while (asked := fetch.next_request(path, share, piece_bytes)) is not None:
+                effects += self._send(fetch, asked, path, now)
+        for offset in fetch.stragglers():
+            effects += self._again(fetch, offset, now)
+        return effects
+
+    def share(self, fetch: BlobFetch) -> int:
+        """Return the number of pieces that a fetch may have outstanding.
+
+        Running fetches share `WINDOW_BASE` equally. Those that need more to fill a long and fast
+        path get it, up to an equal share of `WINDOW_MAX`, which bounds the node's memory.
+        """
+        sharing = max(1, len(self._running))
+        fitting = min(self._sources[fetch.source].fitting_window(), WINDOW_MAX // sharing)
+        return max(WINDOW_FIRST, WINDOW_BASE // sharing, fitting)
+
+    def retry_late(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
+        offsets = [offset for offset, _ in fetch.late(now)]
+        return [e for offset in offsets for e in self._again(fetch, offset, now, 1)]
+
+    def on_routes_changed(self, now: Instant) -> None:
+        """Bring forward retries of lost or long-delayed requests whose source is now reachable."""
+        for fetch in self._running.values():
+            if any(p.lost or STEADY.is_gap(p.again_at - now) for p in fetch.asked.values()):
+                trip_ns = self._router.delays_from(self._me, now).get(
+                    fetch.source, PIECE_LIFETIME_NS
+                )
+                source = self._sources[fetch.source]
+                if trip_ns < PIECE_LIFETIME_NS and not source.carry_ns(now):
+                    fetch.retry_soon(trip_ns + source.sending_ns(0) // 2, now)
+
+    def _again(
+        self, fetch: BlobFetch, offset: int, now: Instant, extra_tries: int = 0
+    ) -> list[Effect]:
+        piece = fetch.asked[offset]
+        asked = (offset, offset + piece.length)
+        return self._send(fetch, asked, fetch.paths[0], now, piece.tries + extra_tries)
+
+    def _send(
+        self, fetch: BlobFetch, asked: Interval, path: FetchPath, now: Instant, tries: int = 1
+    ) -> list[Effect]:
+        packet = self._ids.next(now)
+        source = self._sources[fetch.source]
+        wait_ns = source.carry_ns(now)
+        sending_ns = source.sending_ns(asked[1] - asked[0])
+        trip_ns = 0 if wait_ns else self._router.delays_from(self._me, now).get(fetch.source, 0)
+        if now + wait_ns > max(now, fetch.carried_until):
+            fetch.carry_until(now + wait_ns, now)
+        is_new = tries == 1 and fetch.choice.upstream_progress is None
+        if is_new:  # on a slow link, one piece can take longer than the idle timeout
+            fetch.until = max(fetch.until, now + 2 * sending_ns)
+        trip_ns = min(trip_ns + sending_ns // 2, PIECE_LIFETIME_NS)
+        fetch.on_requested(packet, asked, path, trip_ns, now + wait_ns, tries)
+        want = Want(fetch.cid, asked[0], asked[1] - asked[0], path.avoid or None, fetch.state)
+        payload = protocols.BLOB.encode(want)
+        lifetime_ns = piece_lifetime_ns(wait_ns, fetch.pace)
+        # Control messages can share a parcel, which spares a thin route a header for each blob.
+        may_share = fetch.size is None and source.request_ns
+        priority = Priority.CONTROL if may_share else Priority.INTERACTIVE
+        return [
+            PayloadOffered(packet, fetch.source, BLOB_PORT, payload, lifetime_ns, priority=priority)
+        ]
