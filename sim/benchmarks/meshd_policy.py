@@ -15,6 +15,7 @@ from meshd.base.waits import REAL_TIME
 from meshd.core import PayloadOffered
 from meshd.core.roster import Member
 from meshd.orbits.contacts.plan import Contact
+from meshd.routing.blob_holders import BlobHolders
 from meshd.routing.link_load import LinkLoad
 from meshd.routing.node_index import NodeIndex
 from meshd.routing.outages import Outages
@@ -41,9 +42,6 @@ from sim.engine.random_streams import random_stream
 
 KIND: Kind = "onnx"
 """Job kind that every benchmark shard has and every satellite supports."""
-
-INPUT = Cid("input")
-"""Stands for the input of every shard. Placement asks only for its size."""
 
 CONTACT = Contact(0, 0, NEVER_NS, RATE_BPS)
 """A permanent contact at the benchmark's link rate, reported to `LinkLoad` for any neighbour."""
@@ -74,6 +72,7 @@ class RouterStub:
         """The stub also answers the questions that placement asks of the directory."""
         self.members: dict[NodeId, Member] = {}
         self.link_load = LinkLoad(lambda node, now: CONTACT)
+        self.blob_holders = BlobHolders()
         self.outages = Outages(names[home])
         self._delays: dict[NodeId, Delays] = {}
 
@@ -124,7 +123,6 @@ class SubmitterBroker(ResourceBroker):
         self._names = names = [NodeId(str(node)) for node in range(len(run.hosts))]
         self.loads = LoadTable(names[home], router, (KIND,))
         costs = TransferCosts(names[home], router)
-        costs.set_size(INPUT, run.world.input_bytes)
         rng = random_stream(run.seed, "judge", "auctions", home)
         constraints = PlacementConstraints(router)
         estimates = run.estimates[home]
@@ -225,7 +223,13 @@ class MeshdPolicy(PlacementPolicy):
         job = shards[0].job
         name = _id_of(job)
         self._jobs[name] = job
-        own = tuple(ShardSpec(INPUT, weight=shard.estimate_ns / SECOND) for shard in job.shards)
+        own = tuple(
+            ShardSpec(Cid(f"{name}/{number}"), weight=shard.estimate_ns / SECOND)
+            for number, shard in enumerate(job.shards)
+        )
+        for shard in own:
+            assert shard.input is not None
+            self._submitters[job.home].transfer_costs.set_size(shard.input, world.input_bytes)
         spec = JobSpec(
             world.name,
             KIND,

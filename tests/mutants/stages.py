@@ -44,8 +44,9 @@ def output_released_too_early(original):
 
 @mutant("a lost output that other shards need is not computed again", stages, "rows_to_place")
 def lost_output_not_recomputed(original):
-    def due(job):
-        return [i for i in original(job) if not (job.consumers[i] and job.shards[i].replaced)]
+    def due(job, *count):
+        rows = original(job, *count)
+        return [i for i in rows if not (job.consumers[i] and job.shards[i].replaced)]
 
     return due
 

@@ -15,9 +15,10 @@ from itertools import islice
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.placement.candidates import Candidate
-from meshd.scheduler.placement.constraints import PlacementConstraints, missing_features
+from meshd.scheduler.placement.constraints import PlacementConstraints, memory_of, missing_features
+from meshd.scheduler.placement.holders import record_offer
 from meshd.scheduler.placement.node_loads import LoadTable
-from meshd.scheduler.placement.request import PlacementRequest
+from meshd.scheduler.placement.request import Lot, PlacementRequest, shards_at_once
 from meshd.scheduler.placement.transfer_cost import TransferCosts
 from protocols.features import SHARD_BATCHES
 from protocols.receipt import BATCH_SHARDS_MAX
@@ -76,15 +77,20 @@ class ShardBatcher:
 
         Each call at most doubles the number of nodes that have been given batches.
         """
+        spec = job.row.spec
+        lot = Lot(job.run_ns, blobs=tuple(costs.platform_blobs(spec, spec)))
         left_ns = len(job.waiting) * job.run_ns // max(1, len(job.batch_sizes))
         idle = [
             each
             for each in self.loads.candidates(job.row.spec.kind, job.sink, now)
             if each.node not in job.batch_sizes and not job.unfinished[each.node]
             if not each.wait_ns and 3 * each.to_ns + each.back_ns < left_ns
-            if costs.layers_ns(each.node, job.row.spec.image or {}, now) < left_ns
+            if costs.sending_ns(lot, each.node, now) < left_ns
         ]
-        return self._batches(job, idle[: len(job.batch_sizes)], now)
+        for node, shards in self._batches(job, idle[: len(job.batch_sizes)], now):
+            if shards:
+                record_offer(self.router, costs.me, lot, node, now)
+            yield node, shards
 
     def _batches(
         self, job: ActiveJob, candidates: list[Candidate], now: Instant
@@ -112,6 +118,9 @@ class ShardBatcher:
 
         Batches shrink towards the end of the job, so that the remaining shards are spread out.
         """
-        lasts_ns = candidate.slots * (BATCH_NS + 2 * candidate.to_ns)
+        limits = job.row.spec.limits
+        memory_mb = memory_of(self.router, candidate.node) if limits.reservation_mb else 0
+        at_once = shards_at_once(limits, candidate.slots, memory_mb)
+        lasts_ns = at_once * (BATCH_NS + 2 * candidate.to_ns)
         share = len(job.waiting) // (1 + len(job.batch_sizes))
         return max(1, min(lasts_ns // job.run_ns, max(share, 4), BATCH_SHARDS_MAX))

@@ -163,7 +163,7 @@ class ShardDispatcher:
             return stages.rows_to_place(job)
         outstanding = job.count[Phase.OFFERED] - self._ahead(job)
         room = max(0, OFFERS_MAX - len(job.being_placed) - outstanding)
-        rows = stages.rows_to_place(job) if room else []
+        rows = stages.rows_to_place(job, room + 1) if room else []
         if not room or len(rows) > room:
             job.place_by(now + NEXT_OFFERS_NS)
         return rows[:room]

@@ -10,6 +10,7 @@ placed again.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import pairwise
 
 from protocols.jobspec import JobSpec
 
@@ -25,13 +26,13 @@ def gangs_of(spec: JobSpec) -> dict[int, tuple[int, ...]]:
 
     The result is empty if the job verifies its results, if its placement depends on time or on
     other shards (`region`, `sunlit`, `spread`), if it exceeds `PARTS_MAX`, or if it has container
-    images, whose stages may suit different nodes. Each stage is then placed separately once it can
-    start.
+    images or stages of different sizes, which may suit different nodes. Each stage is then placed
+    separately once it can start. So are shards on parallel branches, which need not wait in turn.
     """
     placement = spec.placement
     if spec.verify != "none" or placement.region or placement.sunlit or placement.spread:
         return {}
-    if spec.image or any(stage.image for stage in spec.stages):
+    if any(work.image or work.limits.size != spec.limits.size for work in spec.works):
         return {}
     groups: dict[int, list[int]] = {}
     for index, first in enumerate(_connected(spec)):
@@ -40,7 +41,8 @@ def gangs_of(spec: JobSpec) -> dict[int, tuple[int, ...]]:
     for group in groups.values():
         stages = {spec.shards[i].stage for i in group}
         kinds = {spec.work(spec.shards[i]).kind for i in group}
-        if len(stages) == len(group) > 1 == len(kinds):
+        is_chain = all(first in spec.shards[second].takes for first, second in pairwise(group))
+        if is_chain and len(stages) == len(group) > 1 == len(kinds):
             gangs |= dict.fromkeys(group, tuple(group))
     return gangs if len(gangs) <= PARTS_MAX else {}
 

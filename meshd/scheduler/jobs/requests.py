@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from meshd.scheduler.jobs import stages
 from meshd.scheduler.jobs.job import ActiveJob
-from meshd.scheduler.placement.request import PlacementRequest
+from meshd.scheduler.placement.request import Blob, Dependencies, PlacementRequest, expected_bytes
 from protocols.jobspec import JobSpec, StageSpec
 
 
@@ -39,4 +39,25 @@ def request_for(
         deadline=job.deadline,
         is_in_contact=is_in_contact,
         is_owed=is_owed,
+        user=job.row.user,
+        dependencies={i: _dependencies(job, i) for i in shards} if job.staged else {},
+    )
+
+
+def _dependencies(job: ActiveJob, number: int) -> Dependencies:
+    """Describe the outputs that a row takes, with their expected sizes, and what follows it."""
+    spec = job.row.spec
+    taken = []
+    for producer in dict.fromkeys(job.spec_of(number).takes):
+        row = job.result_of(producer)
+        if row is not None and row.output and row.holder:
+            own = spec.shards[producer]
+            taken.append(Blob(row.output, expected_bytes(spec.work(own), own), row.holder))
+            taken += [Blob(archive, 0, row.holder) for archive in row.out_files or ()]
+    consumers = job.consumers[job.shard_of(number)]
+    return Dependencies(
+        taken=tuple(taken),
+        is_intermediate=bool(consumers),
+        is_merged=any(len(spec.shards[consumer].takes) > 1 for consumer in consumers),
+        tail_ns=max(map(job.ready.rank_ns, consumers), default=0),
     )

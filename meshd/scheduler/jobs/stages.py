@@ -9,12 +9,13 @@ their inputs exist, and start when the inputs do.
 from __future__ import annotations
 
 from collections.abc import Container
+from functools import partial
 from itertools import pairwise
 
 from meshd.scheduler.jobs.gangs import grouped
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.states import IDLE, UNPLACED, Phase
-from protocols.bounds import WORK_NS_MAX
+from protocols.features import V4_WORK_S_MAX
 from protocols.jobspec import JobSpec, StageSpec
 from protocols.types import SECOND, Duration, Instant, NodeId
 
@@ -30,34 +31,37 @@ INPUT_ERRORS = (
 # --- placing --------------------------------------------------------------------------------------
 
 
-def rows_to_place(job: ActiveJob) -> list[int]:
-    """Return the waiting rows for which the broker should find nodes now.
+def rows_to_place(job: ActiveJob, count: int | None = None) -> list[int]:
+    """Return the waiting rows for which the broker should find nodes now, by upward rank.
 
     A row qualifies if its inputs exist or it is part of a pipeline, its output is still needed, and
     it is not already being placed. Only one row per shard is returned at a time, so that
     verification copies go to different nodes. A lost intermediate output is not recomputed while
     all of its consumers are already running.
+
+    Args:
+        count: The maximum number of rows to return, or None for all.
     """
-    waiting = [number for number in sorted(job.waiting) if _is_open(job, number)]
-    if job.staged:
-        needed: set[int] = set()
-        for shard in sorted({job.shard_of(number) for number in waiting}, reverse=True):
-            consumers = job.consumers[shard]  # Consumers have higher numbers, so were seen first.
-            if not consumers or any(c in needed or _lacks_input(job, c) for c in consumers):
-                needed.add(shard)
-        ready = {shard for shard in needed if shard in job.gangs or has_inputs(job, shard)}
-        waiting = [number for number in waiting if job.shard_of(number) in ready]
-    if not job.row.copies:
-        return waiting
-    first = {job.shard_of(number): number for number in reversed(waiting)}
-    return [n for s, n in sorted(first.items()) if job.being_placed.isdisjoint(job.copies[s])]
+    unneeded: set[int] = set()
+
+    def is_due(number: int) -> bool:
+        shard = job.shard_of(number)
+        is_free = _is_open(job, number) and job.being_placed.isdisjoint(job.copies[shard])
+        return is_free and _is_needed(job, shard, unneeded)
+
+    count = len(job.waiting) if count is None else count
+    return job.ready.first(count, partial(may_start, job), is_due)
 
 
 def by_work(job: ActiveJob, numbers: list[int]) -> list[tuple[JobSpec | StageSpec, list[int]]]:
-    """Group rows for placement as `gangs.grouped` does, and pair each group with its program."""
+    """Group rows for placement as `gangs.grouped` does, and pair each group with its program.
+
+    The group with the highest upward rank comes first.
+    """
     spec = job.row.spec
     runs = {number: job.shard_of(number) for number in numbers}
     groups = grouped(spec, job.gangs, runs)
+    groups.sort(key=lambda group: -max(job.ready.rank_ns(runs[number]) for number in group))
     return [(spec.work(spec.shards[runs[group[0]]]), group) for group in groups]
 
 
@@ -101,6 +105,31 @@ def _is_open(job: ActiveJob, number: int) -> bool:
     return not is_taken and job.shard_of(number) not in job.outputs
 
 
+def _is_needed(job: ActiveJob, shard: int, unneeded: set[int]) -> bool:
+    """Return whether a shard's output is a result, or leads to a shard that has yet to run.
+
+    Args:
+        unneeded: The shards that are known not to be needed. Further ones are added.
+    """
+    is_first_run = not job.shards[shard].epoch and job.row.retry_of is None
+    if is_first_run and not job.failed:
+        return True
+    seen = {shard}
+    stack = [shard]
+    while stack:
+        consumers = job.consumers[stack.pop()]
+        if not consumers or any(_lacks_input(job, consumer) for consumer in consumers):
+            return True
+        for consumer in consumers:
+            rows = (number for number in job.copies[consumer] if number in job.waiting)
+            is_new = consumer not in seen and consumer not in unneeded
+            if is_new and any(_is_open(job, number) for number in rows):
+                seen.add(consumer)
+                stack.append(consumer)
+    unneeded |= seen
+    return False
+
+
 def _lacks_input(job: ActiveJob, shard: int) -> bool:
     """Return whether a shard is being placed, or is waiting on its node for its inputs."""
     return job.watches[shard].awaiting_input or shard in job.being_placed
@@ -110,8 +139,8 @@ def _lacks_input(job: ActiveJob, shard: int) -> bool:
 
 
 def wait_ns(job: ActiveJob, number: int, now: Instant) -> Duration:
-    """Return how much longer a pipeline shard is expected to wait for its inputs."""
-    return min(max(0, job.watches[number].begins_at - now), WORK_NS_MAX)
+    """Return how much longer a pipeline shard is expected to wait for its inputs, up to a day."""
+    return min(max(0, job.watches[number].begins_at - now), V4_WORK_S_MAX * SECOND)
 
 
 def is_gang_placed(job: ActiveJob, number: int) -> bool:

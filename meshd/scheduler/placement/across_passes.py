@@ -7,7 +7,6 @@ and chooses again until the best has been checked. A connected mesh thus costs o
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping, Sequence
 
 import numpy as np
@@ -22,7 +21,7 @@ from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.types import SECOND, Duration, NodeId
 
 ELSEWHERE_MAX = 8
-"""Number of nodes, besides the coordinator and the sink, to which a published file may move."""
+"""Number of the best nodes that are checked for a shard that reads blobs of other nodes."""
 
 TIE_NS = SECOND // 2
 """Difference below which two results that wait for a pass count as arriving together."""
@@ -46,14 +45,14 @@ class AcrossPasses(EarliestFinish):
     ) -> None:
         assert table.forecast is not None
         self._forecast = forecast = table.forecast
-        self._nodes = table.nodes
-        self._now = forecast.now + since_ns
+        self._widths = table.widths
         known = known or away_slots(table)
         super().__init__(table, wait_ns, free, speed, begin_ns, since_ns, known)
+        self._now = forecast.now + since_ns
         self._booked: dict[NodeId, Sequence[Booking]] = dict(forecast.bookings)
-        self._moved_bytes: Counter[NodeId | None] = Counter()
-        """The bytes of published files that the shards placed so far fetch from each holder."""
         self._lot = Lot(0)
+        self._origins: set[NodeId] = set()
+        """The nodes that have published or produced blobs of the current lot."""
         self._checked: dict[int, Booking] = {}
         """The predicted times of the current lot on each row that has been checked."""
         self._corrected: set[int] = set()
@@ -62,10 +61,12 @@ class AcrossPasses(EarliestFinish):
     def ends_of(self, lot: Lot, refused: Sequence[int] = (), *, is_exact: bool = False) -> Longs:
         ends = super().ends_of(lot, refused).copy()
         self._lot = lot
+        self._origins = {blob.origin for blob in lot.blobs if blob.origin}
         self._checked = {}
         self._corrected = set()
-        if lot.held_by is not None:  # Each other node would cost searches of its own.
-            usual = (lot.held_by, self._forecast.me, self._forecast.sink)
+        if self._origins:  # Each other node would cost searches of its own.
+            largest = sorted(lot.blobs, key=lambda blob: -blob.size_bytes)[:ELSEWHERE_MAX]
+            usual = {self._forecast.me, self._forecast.sink, *(blob.origin for blob in largest)}
             others = np.argsort(ends, kind="stable")[ELSEWHERE_MAX:].tolist()
             ends[[row for row in others if self._nodes[row] not in usual]] = NEVER_NS
         for row in np.flatnonzero(ends < NEVER_NS).tolist() if is_exact else ():
@@ -85,8 +86,8 @@ class AcrossPasses(EarliestFinish):
             if row in self._checked:
                 is_late = row in self._corrected and ends_ns[row] > self._patience_ns()
                 return None if is_late else self._without_queueing(row, ends_ns)
-            is_plain = self._lot.held_by is None
-            if is_plain and self._forecast.is_connected(self._nodes[row], int(ends_ns[row])):
+            nodes = (self._nodes[row], *sorted(self._origins))
+            if all(self._forecast.is_connected(node, int(ends_ns[row])) for node in nodes):
                 return row
             self._correct(row, ends_ns)
         return None
@@ -98,7 +99,7 @@ class AcrossPasses(EarliestFinish):
         idle nodes would steal from it, without regard to their batteries.
         """
         is_queued = self._now + int(self._begin[row]) > self._checked[row].ready_at
-        if not is_queued or row not in self._corrected or self._lot.held_by is not None:
+        if not is_queued or row not in self._corrected or self._origins:
             return row
         tied = [each for each in sorted(self._corrected) if ends_ns[each] <= ends_ns[row] + TIE_NS]
         return min(tied, key=lambda each: self._checked[each].ends_at + int(self._cost_ns[each]))
@@ -109,15 +110,18 @@ class AcrossPasses(EarliestFinish):
         lot = self._lot
         forecast = self._forecast
         booked = self._booked.get(node, ())
-        moved_bytes = self._moved_bytes[lot.held_by]
+        sent_bytes = self.sent_bytes(row, lot.size_bytes)
+        transfers = (
+            self._fetches.transfers(self.fetch, node) if self._fetches and self.fetch else []
+        )
         backlog_ns = int(self._queue[row])
-        ready_at = forecast.ready_at(node, lot, booked, self._now, moved_bytes, backlog_ns)
+        ready_at = forecast.ready_at(node, sent_bytes, transfers, booked, self._now, backlog_ns)
         starts_at = max(ready_at, self._now + int(self._begin[row]))
         ends_at = starts_at + round(lot.work_ns / float(self.speed[row]))
         booking = Booking(ready_at, ends_at, forecast.arrives_at(node, lot, booked, ends_at))
         safe_at = forecast.safe_arrival(node, lot, booked, booking)
         arrives_ns = safe_at - self._now + int(self._cost_ns[row])
-        tolerance_ns = 0 if lot.held_by or node in forecast.slot_times else PLACEMENT.limit_ns
+        tolerance_ns = 0 if self._origins or node in forecast.slot_times else PLACEMENT.limit_ns
         self._checked[row] = booking
         if arrives_ns > ends_ns[row] + tolerance_ns:
             ends_ns[row] = arrives_ns
@@ -156,17 +160,24 @@ class AcrossPasses(EarliestFinish):
             back_ns = int(self.after_ns[row]) - int(self._cost_ns[row])
             ready_at = booking.ready_at if booking else self._now + int(self._ready[row])
             booking = Booking(ready_at, starts_at + run_ns, starts_at + run_ns + back_ns)
+        brought = tuple(blob.cid for blob in lot.blobs)
+        if self.fetch is not None:
+            brought = self.fetch.brought(row)
+            ready_at = max(booking.ready_at, self._now + int(self.inputs_ns()[row]))
+            booking = booking._replace(ready_at=ready_at)
         self._begin[row] = booking.ends_at - run_ns - self._now
         booked = self._booked.get(node, ())
-        is_large = lot.size_bytes > PUSHED_BYTES_MAX and row in self._checked
+        sent_bytes = self.sent_bytes(row, lot.size_bytes)
+        is_large = max(sent_bytes, lot.size_bytes) > PUSHED_BYTES_MAX and row in self._checked
         self.booking = booking._replace(
             offer_at=self._forecast.offer_at(node, booked, booking.ready_at) if is_large else 0,
-            input_bytes=lot.size_bytes - lot.shared_bytes,
-            output_bytes=lot.output_bytes,
+            input_bytes=sent_bytes if self.fetch else lot.size_bytes - lot.shared_bytes,
+            output_bytes=lot.delivered_bytes,
             priority=self._forecast.priority,
+            brought=brought,
+            slots=1 if self._widths is None else int(self._widths[row]),
         )
         self._booked[node] = (*booked, self.booking)
-        self._moved_bytes[lot.held_by] += lot.held_bytes if node != lot.held_by else 0
         return super().reserve(row, work_ns, size_bytes)
 
 
@@ -177,7 +188,12 @@ def schedule_of(table: CandidateTable, wanted: int, begin_ns: Duration = 0) -> E
 
 
 def away_slots(table: CandidateTable) -> dict[int, list[int]]:
-    """Return the time until each slot is free, for the rows whose nodes are out of contact."""
+    """Return the time until each further shard can start, for the rows out of contact."""
     times = table.forecast.slot_times if table.forecast else {}
     rows = range(table.in_contact, len(table.nodes)) if times else ()
-    return {row: list(times[table.nodes[row]]) for row in rows}
+    slots = {row: list(times[table.nodes[row]]) for row in rows}
+    if table.widths is not None:
+        for row, free_ns in slots.items():
+            width = min(int(table.widths[row]), len(free_ns))
+            slots[row] = free_ns[width - 1 :: width]
+    return slots

@@ -127,7 +127,8 @@ class Auction:
     left: Sequence[int] = ()
     """Indices of the lots that were unassigned before the latest round, in assignment order.
 
-    The longest lot comes first, or the shortest if this node's links are congested.
+    The lot that begins the longest chain of work comes first. Of lots that no others follow, the
+    shortest comes first if this node's links are congested.
     """
     assigned: dict[int, int | None] = field(default_factory=dict)
     """The row chosen for each lot in the latest round, or None if no node can take the lot."""
@@ -190,12 +191,13 @@ class Auction:
             is_exact = index == explained or self.choose is not None
             ends = places.ends_of(lot, refused(index), is_exact=is_exact)
             if self.choose is None:
-                row = places.assign(lot.work_ns, ends, lot.size_bytes, last_ns - self.links_ns)
+                due_ns = last_ns - lot.tail_ns - self.links_ns
+                row = places.assign(lot.work_ns, ends, lot.size_bytes, due_ns)
             else:  # An explanation repeats the rounds, but must not run the user's code again.
                 is_decided = index in self.assigned
                 row = self.assigned[index] if is_decided else self.choose(index, places, ends)
                 row = None if row is None else places.reserve(row, lot.work_ns, lot.size_bytes)
-            last_ns = last_ns if row is None else max(last_ns, int(ends[row]))
+            last_ns = last_ns if row is None else max(last_ns, int(ends[row]) + lot.tail_ns)
             yield index, ends, row
 
     def schedule(self) -> EarliestFinish:
@@ -319,9 +321,9 @@ class Auctioneer:
                 worthwhile; the lots are then assigned at once and appear in `take_results`.
         """
         auction = Auction(subject, lots, table, asked_at=now, decided_at=now)
-        auction.left = sorted(range(len(lots)), key=lambda i: -lots[i].work_ns)
+        auction.left = sorted(range(len(lots)), key=lambda i: -lots[i].work_ns - lots[i].tail_ns)
         auction.links_ns = table.busy_ns
-        if auction.links_ns > CROWDED_NS:
+        if auction.links_ns > CROWDED_NS and not any(lot.tail_ns for lot in lots):
             auction.left.reverse()  # shortest first, so that more lots avoid the congested links
         if table.between_ns is not None:
             auction.left = range(len(lots))  # pipelines are placed in stage order
@@ -346,7 +348,7 @@ class Auctioneer:
     ) -> None:
         """Assign lots at once by a user's rule, longest first, without probing any node."""
         auction = Auction(subject, lots, table, asked_at=now, decided_at=now, choose=choose)
-        auction.left = sorted(range(len(lots)), key=lambda i: -lots[i].work_ns)
+        auction.left = sorted(range(len(lots)), key=lambda i: -lots[i].work_ns - lots[i].tail_ns)
         self._assign(auction)
 
     def on_bid(self, source: NodeId, bid: Bid, now: Instant) -> None:
@@ -402,6 +404,7 @@ class Auctioneer:
             [row for row, node in enumerate(table.nodes) if node in excluded] if excluded else []
         )
         places = from_beacons(table, 1)
+        places.consider(max(lots, key=lambda lot: lot.work_ns))
         ends = places.ends_ns(largest_ns, refused, size_bytes)
         reach_ns = max(round(REACH * largest_ns), _farthest_ns(table, lots))
         near = min(int(np.searchsorted(table.to_ns, reach_ns, "right")), table.in_contact)
@@ -437,6 +440,7 @@ class Auctioneer:
             return auction  # a pipeline is placed as a whole, so it waits for every bid
         queue = table.queue_ns
         room = table.room.copy()
+        fetches = table.fetches and table.fetches.copy()
         expected = None
         last_at = auction.last_at
         places = auction.schedule()
@@ -452,10 +456,13 @@ class Auctioneer:
             booking = auction.bookings[index] = places.booking
             ends_at = booking.ends_at if booking else arrives_at - int(table.after_ns[row])
             auction.ends_at[index] = ends_at
-            earlier.append((row, auction.ends_at[index]))
-            last_at = max(last_at, arrives_at)
+            earlier.append((row, ends_at))
+            lot = auction.lots[index]
+            last_at = max(last_at, arrives_at + lot.tail_ns)
             room[row] -= 1
-            haul_ns = round(auction.lots[index].size_bytes * float(table.ns_a_byte[row]))
+            if fetches and places.fetch and booking:
+                fetches.add(places.fetch, table.nodes[row], booking.ready_at)
+            haul_ns = round(places.sent_bytes(row, lot.size_bytes) * float(table.ns_a_byte[row]))
             if haul_ns:
                 behind = np.maximum(queue, now - auction.asked_at) + haul_ns
                 queue = np.where(table.over == table.over[row], behind, queue)
@@ -463,7 +470,8 @@ class Auctioneer:
         if not auction.assigned:
             return auction
         self._decided.append(auction)
-        return auction.rest(table._replace(queue_ns=queue, room=room), earlier, last_at)
+        table = table._replace(queue_ns=queue, room=room, fetches=fetches)
+        return auction.rest(table, earlier, last_at)
 
 
 def worth_asking(table: CandidateTable, lots: Sequence[Lot]) -> bool:
@@ -471,9 +479,15 @@ def worth_asking(table: CandidateTable, lots: Sequence[Lot]) -> bool:
     if table.in_contact < 2:
         return False
     mean_ns = sum(lot.work_ns for lot in lots) / len(lots)
-    if table.layers_spread_ns > mean_ns:  # A late bid would rule out the node that has the layers.
+    if RISK * math.sqrt(table.busy) * mean_ns <= 2 * _farthest_ns(table, lots):
         return False
-    return RISK * math.sqrt(table.busy) * mean_ns > 2 * _farthest_ns(table, lots)
+    if table.fetches is None:
+        return True
+    places = from_beacons(table, 1)
+    places.consider(lots[0])
+    inputs_ns = np.sort(places.inputs_ns()[: table.in_contact])
+    # If few nodes have the blobs, a late bid must not rule them out.
+    return int(inputs_ns[len(inputs_ns) // 2] - inputs_ns[0]) <= mean_ns
 
 
 def _first_rows(ends: Longs, noise: Longs, count: int) -> list[int]:

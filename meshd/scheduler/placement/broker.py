@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Mapping
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from random import Random
+
+import msgspec
+import numpy as np
 
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import Effect
@@ -17,23 +19,42 @@ from meshd.scheduler.placement.candidates import (
     Candidate,
     CandidateCache,
     CandidateTable,
+    Longs,
+    table_of,
     with_energy_cost,
     with_forecast,
+    with_sizes,
 )
-from meshd.scheduler.placement.constraints import PlacementConstraints
-from meshd.scheduler.placement.estimates import RuntimeEstimates, claimed_ns
+from meshd.scheduler.placement.constraints import (
+    PlacementConstraints,
+    advertised_by,
+    is_unconstrained,
+    memory_of,
+)
+from meshd.scheduler.placement.earliest_finish import from_beacons
+from meshd.scheduler.placement.estimates import RuntimeEstimates, claimed_ns, sort_of
 from meshd.scheduler.placement.explain import RankedCandidate, rank_candidates
-from meshd.scheduler.placement.forecast import Booking
+from meshd.scheduler.placement.forecast import Booking, Forecast
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
-from meshd.scheduler.placement.request import USUAL, Lot, PlacementRequest
-from meshd.scheduler.placement.transfer_cost import TransferCosts
-from protocols.features import features_of
-from protocols.job import Bid
-from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec, StageSpec
-from protocols.types import SECOND, Duration, Instant, JobId, NodeId
+from meshd.scheduler.placement.request import (
+    INDEPENDENT,
+    USUAL,
+    Blob,
+    Dependencies,
+    Lot,
+    PlacementRequest,
+    expected_bytes,
+    shards_at_once,
+)
+from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES, TransferCosts
+from protocols.bounds import PUSHED_BYTES_MAX
+from protocols.features import V4_WORK_S_MAX, V5
+from protocols.job import Bid, Probe
+from protocols.jobspec import JobSpec, Limits, ShardSpec, StageSpec
+from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
 
 NODES_MAX = 1 << 20
 """Candidate limit for jobs with constraints or required features.
@@ -138,15 +159,17 @@ class ResourceBroker:
         effects: list[Effect] = []
         for shards, eligible in [*groups, *([(nowhere, [])] if nowhere else [])]:
             part = request if shards == request.shards else replace(request, shards=shards)
-            lots = self.lots(part)
+            lots = self.lots(
+                part, {each.node for each in eligible if each.is_away} if part.dependencies else ()
+            )
             table = with_energy_cost(self._candidates.table_of(eligible), work_ns, now)
-            has_inputs = any(lot.size_bytes for lot in lots)
+            has_inputs = any(lot.size_bytes or lot.blobs for lot in lots)
             if has_inputs:
                 table = self.transfer_costs.with_link_costs(table, now)
             if request.gangs:
-                table = table._replace(between_ns=self._loads.delay_between(table, now))
+                table = self.for_pipelines(table, part, now)
             else:
-                table = self.in_contact_time(table, part, eligible, now, self._loads.gaps)
+                table = self.in_contact_time(table, part, eligible, now, self._loads.gaps, lots)
             if self.rule is not None and not request.gangs:
                 choose = self.rule.chooser(part, lots, eligible, table, now)
                 self._auctioneer.assign_by(choose, part, lots, table, now)
@@ -155,21 +178,56 @@ class ResourceBroker:
             priority = request.spec.priority
             for node, probe in self._auctioneer.open(part, lots, table, now, kind, priority):
                 haul_bytes = 0 if has_inputs else None
-                effects.append(self._messenger.send(node, probe, now, haul_bytes))
+                effects.append(
+                    self._messenger.send(
+                        node, self._probe_for(node, probe, request), now, haul_bytes
+                    )
+                )
         return effects
+
+    def _probe_for(self, node: NodeId, probe: Probe, request: PlacementRequest) -> Probe:
+        """Return a probe with the size of the requested shards, as a node's release can read it."""
+        limits = request.work.limits
+        if _is_wide(limits) or request.user:
+            probe = msgspec.structs.replace(
+                probe,
+                slots=limits.slots if limits.slots > 1 else None,
+                memory_mb=limits.reservation_mb or None,
+                user=request.user,
+            )
+        day_ns = V4_WORK_S_MAX * SECOND
+        is_short = max(probe.work_ns, probe.hold_ns) <= day_ns
+        if is_short or V5 in advertised_by(self.transfer_costs.router, node):
+            return probe
+        return msgspec.structs.replace(
+            probe, work_ns=min(probe.work_ns, day_ns), hold_ns=min(probe.hold_ns, day_ns)
+        )
+
+    def _sized(self, table: CandidateTable, request: PlacementRequest) -> CandidateTable:
+        """Return the table with as many places on each node as its slots and memory allow."""
+        limits = request.work.limits
+        if not _is_wide(limits):
+            return table
+        router = self.transfer_costs.router
+        at_once = [
+            shards_at_once(limits, slots, memory_of(router, node))
+            for node, slots in zip(table.nodes, table.slots.tolist(), strict=True)
+        ]
+        work_ns = self.expect(request.work, request.heaviest)
+        return with_sizes(table, np.array(at_once, np.int64), work_ns)
 
     def _eligible_groups(
         self, request: PlacementRequest, now: Instant
     ) -> list[tuple[tuple[int, ...], list[Candidate]]]:
         """Group the requested shards that some node may run by the candidates for them."""
-        is_free = request.spec.placement == PlacementSpec() and not features_of(request.spec)
-        count = None if is_free else NODES_MAX
+        count = None if is_unconstrained(request.spec) else NODES_MAX
         if named := frozenset(request.spec.placement.nodes):
             candidates = self._loads.named_candidates(named, request.work.kind, request.sink, now)
         else:
             candidates = self._loads.candidates(request.work.kind, request.sink, now, count)
         if request.is_in_contact:
             candidates = [each for each in candidates if not each.is_away]
+        candidates = self._loads.with_room_for(request, candidates, now)
         return self._constraints.eligible_groups(request, candidates, now)
 
     def sooner_elsewhere(
@@ -211,16 +269,43 @@ class ResourceBroker:
         candidates: list[Candidate],
         now: Instant,
         gaps: Gaps | None = None,
+        lots: Sequence[Lot] = (),
     ) -> CandidateTable:
-        """Return the table with a forecast for the request. Without `gaps`, no state changes."""
+        """Return the table with a forecast for the request. Without `gaps`, no state changes.
+
+        Args:
+            lots: The request's lots, if the caller has them already.
+        """
         forecast = self._loads.forecast(request, candidates, now)
         forecast.gaps = gaps
         forecast.deadline = request.deadline
         forecast.backlog_ns = request.waiting * self.expect(request.work, request.heaviest)
-        if image := request.work.image:
-            forecast.layer_bytes = partial(self.transfer_costs.lacking_bytes, image=image)
-            table = self.transfer_costs.with_layers(table, image, now)
-        return with_forecast(table, forecast)
+        costs = self.transfer_costs
+        lots = lots or self.lots(request)
+        if costs.has_locality(lots):
+            table = table._replace(
+                fetches=costs.fetch_schedule(table, lots, forecast.bookings, now)
+            )
+        return with_forecast(self._sized(table, request), forecast)
+
+    def for_pipelines(
+        self, table: CandidateTable, request: PlacementRequest, now: Instant
+    ) -> CandidateTable:
+        """Return the table with the holders of the pipelines' blobs, and the delays of outputs."""
+        costs = self.transfer_costs
+        lots = self.lots(request)
+        signalled_ns = self._loads.delay_between(table, now)
+        table = self._sized(table, request)._replace(between_ns=signalled_ns)
+        if not costs.has_locality(lots) and all(lot.output_bytes <= LIGHT_BYTES for lot in lots):
+            return table
+        bookings = self._loads.forecast(request, (), now).bookings
+        fetches = costs.fetch_schedule(table, lots, bookings, now)
+
+        def between_ns(row: int, size_bytes: int) -> Longs:
+            haul = np.rint(size_bytes * fetches.reach(table.nodes[row]).ns_a_byte).astype(np.int64)
+            return signalled_ns(row, 0) + haul
+
+        return table._replace(between_ns=between_ns, fetches=fetches)
 
     def move(
         self, request: PlacementRequest, holder: NodeId, thief: NodeId, now: Instant
@@ -230,29 +315,52 @@ class ResourceBroker:
         The holder has found that the move pays, but knows nothing of gaps or of what must move.
         """
         shard = request.shards[0]
-        lot = self.lot(request.work, request.own[shard])
+        (lot,) = self.lots(request)
         forecast = self._loads.forecast(request, (), now)
         there = self._loads.candidate(thief, request.work.kind, request.sink, now)
         here = self._loads.candidate(holder, request.work.kind, request.sink, now)
         assert there is not None
-        if image := request.work.image:
-            costs = self.transfer_costs
-            forecast.layer_bytes = partial(costs.lacking_bytes, image=image)
-            stay_ns = max(
-                here.wait_ns if here else 0, lot.work_ns, costs.layers_ns(holder, image, now)
-            )
-            if costs.layers_ns(thief, image, now) > stay_ns:
-                return None
-        ready_at = forecast.ready_at(thief, lot, forecast.bookings.get(thief, ()), now)
+        stay_ns = max(here.wait_ns if here else 0, lot.work_ns)
+        ready_at = self._ready_after_move(lot, there, forecast, stay_ns)
+        if ready_at is None:
+            return None
         run_ns = round(lot.work_ns / there.speed)
         arrives_at = forecast.arrives_at(thief, lot, (), ready_at + run_ns)
         booking = Booking(ready_at, ready_at + run_ns, arrives_at, priority=forecast.priority)
         safe_at = forecast.safe_arrival(thief, lot, (), booking)
         if PLACEMENT.is_gap(safe_at - now - run_ns):
-            stays_until = now + max(here.wait_ns if here else 0, lot.work_ns)
-            if PLACEMENT.is_gap(safe_at - forecast.arrives_at(holder, lot, (), stays_until)):
+            stays_at = forecast.arrives_at(holder, lot, (), now + stay_ns)
+            if PLACEMENT.is_gap(safe_at - stays_at):
                 return None
         return ShardPlacement(request.job, shard, lot, thief, now, booking)
+
+    def _ready_after_move(
+        self, lot: Lot, thief: Candidate, forecast: Forecast, stay_ns: Duration
+    ) -> Instant | None:
+        """Return when a thief has a shard's blobs, or None if they had better stay where they are.
+
+        They stay if fetching them takes longer than `stay_ns`, or if more of them would have to
+        come down from orbit than the shard's result does.
+        """
+        costs = self.transfer_costs
+        node = thief.node
+        now = forecast.now
+        booked = forecast.bookings.get(node, ())
+        if not costs.has_locality([lot]):
+            return forecast.ready_at(node, lot.size_bytes, (), booked, now)
+        table = costs.with_link_costs(table_of([thief._replace(room=1)]), now)
+        fetches = costs.fetch_schedule(table, [lot], forecast.bookings, now)
+        places = from_beacons(table._replace(fetches=fetches), 1)
+        places.consider(lot)
+        assert places.fetch is not None
+        transfers = fetches.transfers(places.fetch, node)
+        moves = (move.transfer for move in places.fetch.moves if move.rows[0])
+        down_bytes = sum(each.size_bytes for each in moves if fetches.is_in_orbit(each.source))
+        if not fetches.is_in_orbit(node) and down_bytes > max(lot.delivered_bytes, LIGHT_BYTES):
+            return None
+        ready_at = forecast.ready_at(node, places.sent_bytes(0, 0), transfers, booked, now)
+        ready_at = max(ready_at, now + int(places.inputs_ns()[0]))
+        return None if ready_at - forecast.arrival(forecast.me, node, now) > stay_ns else ready_at
 
     def on_bid(self, source: NodeId, bid: Bid, now: Instant) -> None:
         self._loads.on_bid(source, bid, now)
@@ -312,20 +420,59 @@ class ResourceBroker:
 
     # --- run times and sizes of shards ----------------------------------------------------------
 
-    def lots(self, request: PlacementRequest) -> list[Lot]:
+    def lots(self, request: PlacementRequest, away: Container[NodeId] = ()) -> list[Lot]:
         """Return an auction lot for each requested shard.
 
         All shards run the request's work, except pipeline stages, which each have their own model.
+
+        Args:
+            away: The nodes that are out of contact, so that even their small outputs matter.
         """
+        spec = request.spec
         lots = []
         for shard in request.shards:
             gang = request.gangs.get(shard)
-            spec = request.spec
             work = request.work if gang is None else spec.work(spec.shards[shard])
             own = request.own.get(shard, USUAL)
-            refused = request.declined.get(shard, ())
-            lots.append(self.lot(work, own, refused, gang))
+            lot = self.lot(work, own, request.declined.get(shard, ()), gang)
+            dependencies = request.dependencies.get(shard, INDEPENDENT)
+            blobs = self._blobs(spec, work, own, lot.size_bytes)
+            if blobs or spec.publish or dependencies is not INDEPENDENT:
+                lot = self._located(lot, blobs, dependencies, away, is_published=bool(spec.publish))
+            lots.append(lot)
         return lots
+
+    def _blobs(
+        self, spec: JobSpec, work: JobSpec | StageSpec, own: ShardSpec, size_bytes: int
+    ) -> list[Blob]:
+        """Return the blobs whose location matters, for a shard with `size_bytes` from this node."""
+        costs = self.transfer_costs
+        blobs = costs.platform_blobs(spec, work) if work.image or spec.environments else []
+        if size_bytes > LIGHT_BYTES:
+            cids = (work.model, *(file.cid for file in work.files), *_own_inputs(own))
+            blobs += costs.large_blobs(cids, spec)
+        if own.input and own.held_by:
+            blobs.append(Blob(own.input, own.input_bytes or 0, own.held_by))
+        return blobs
+
+    def _located(
+        self,
+        lot: Lot,
+        blobs: list[Blob],
+        dependencies: Dependencies,
+        away: Container[NodeId],
+        *,
+        is_published: bool,
+    ) -> Lot:
+        """Return a lot with its blobs, the outputs that it takes, and the fate of its own."""
+        costs = self.transfer_costs
+        for blob in dependencies.taken:
+            size_bytes = costs.size_bytes([blob.cid]) or blob.size_bytes
+            if size_bytes > PUSHED_BYTES_MAX or blob.origin in away:
+                blobs.append(blob._replace(size_bytes=size_bytes))
+        comes_down = dependencies.is_merged and not costs.router.has_lasers
+        stays = not comes_down if dependencies.is_intermediate else is_published
+        return replace(lot, blobs=tuple(blobs), output_stays=stays, tail_ns=dependencies.tail_ns)
 
     def lot(
         self,
@@ -334,7 +481,7 @@ class ResourceBroker:
         refused: tuple[NodeId, ...] = (),
         gang: int | None = None,
     ) -> Lot:
-        """Describe a shard for an auction: its expected run time and its input and output sizes.
+        """Describe a shard by its run time and its sizes, as if all blobs came from this node.
 
         Args:
             work: The job or stage that the shard runs.
@@ -343,33 +490,32 @@ class ResourceBroker:
             gang: The first shard of the shard's pipeline, or None if it is not in a pipeline.
         """
         shared_bytes = self.transfer_costs.size_bytes((work.model, *(f.cid for f in work.files)))
-        own_bytes = 0 if own.held_by else self.transfer_costs.size_bytes([own.input])
         return Lot(
             work_ns=self.expect(work, own),
             refused=refused,
-            size_bytes=shared_bytes + own_bytes,
+            size_bytes=shared_bytes + self.transfer_costs.size_bytes(_own_inputs(own)),
             gang=gang,
-            output_bytes=work.output_bytes,
+            output_bytes=expected_bytes(work, own),
             shared_bytes=shared_bytes,
-            held_by=own.held_by or None,
-            held_bytes=own.input_bytes or 0,
-            overrun=self._estimates.overrun(_sort(work)),
+            overrun=self._estimates.overrun(sort_of(work)),
         )
 
     def expect(self, work: JobSpec | StageSpec, own: ShardSpec) -> Duration:
         """Return the expected run time of shard `own` of `work` on a node of speed 1."""
-        return self._estimates.expect(_sort(work), claimed_ns(work, own))
+        return self._estimates.expect(sort_of(work), claimed_ns(work, own))
 
     def learn(self, spec: JobSpec, own: ShardSpec, took_ns: Duration) -> None:
         """Update the run time estimates with a finished shard's time, normalized to speed 1."""
         work = spec.work(own)
         longest_ns = round(work.limits.wall_s * SECOND)
-        self._estimates.learn(_sort(work), claimed_ns(work, own), min(took_ns, longest_ns))
+        self._estimates.learn(sort_of(work), claimed_ns(work, own), min(took_ns, longest_ns))
 
 
-def _sort(work: JobSpec | StageSpec) -> tuple[str, str]:
-    """Return the key under which run times are learned: the kind and the model.
+def _is_wide(limits: Limits) -> bool:
+    """Return whether a shard with these limits may take the place of several ordinary ones."""
+    return limits.slots > 1 or limits.reservation_mb > 0
 
-    Commands have no model, so the name of the job or stage is used instead.
-    """
-    return work.kind, work.model or work.name
+
+def _own_inputs(own: ShardSpec) -> tuple[Cid | None, ...]:
+    """Return the inputs of a shard that originate from the job's coordinator."""
+    return (None if own.held_by else own.input, *(own.more_inputs or ()))

@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, SunlightProfile, SunlightProfiles
 from meshd.routing.tolerances import PLACEMENT
+from meshd.scheduler.placement.fetches import FetchSchedule
 from meshd.scheduler.placement.forecast import Forecast
 from meshd.scheduler.power.run_cost import soft_costs_ns
 from protocols.record import Power
@@ -107,6 +108,7 @@ class CandidateTable(NamedTuple):
     """Transmission time per byte on the local link towards each node, or 0 if it is unknown."""
     cost_ns: Longs
     """Penalty for the battery drain and heat that a run causes on each node, expressed as time."""
+    slots: Longs
     powers: CandidatePower | None = None
     """The power state from which `with_energy_cost` computes `cost_ns`.
 
@@ -116,8 +118,13 @@ class CandidateTable(NamedTuple):
     """The delay between consecutive stages when a pipeline is being placed, otherwise None."""
     forecast: Forecast | None = None
     """The predictions across gaps in contact, or None to take the present delays as lasting."""
-    layers_spread_ns: Duration = 0
-    """Largest difference between two nodes in the time to fetch the image layers that they lack."""
+    fetches: FetchSchedule | None = None
+    """The holders of the shards' blobs, or None if each shard gets its own from the coordinator."""
+    widths: Longs | None = None
+    """The number of slots that one shard occupies on each node, or None if that is always one.
+
+    Where it is more, `free` counts the shards that fit instead of the slots.
+    """
 
     @property
     def in_contact(self) -> int:
@@ -144,6 +151,18 @@ def with_energy_cost(table: CandidateTable, work_ns: Duration, now: Instant) -> 
     finish = begin + np.rint(work_ns / table.speed).astype(np.int64)
     cost = soft_costs_ns(*table.powers, begin, finish, table.speed)
     return table._replace(after_ns=table.after_ns + cost, cost_ns=cost, powers=None)
+
+
+def with_sizes(table: CandidateTable, at_once: Longs, work_ns: Duration) -> CandidateTable:
+    """Return the table for shards of which each node runs only `at_once` at a time.
+
+    A beacon tells only when the first slots are free. If these are too few for a shard, the others
+    are expected after one more run of `work_ns`.
+    """
+    free = table.free * at_once // table.slots
+    wait_ns = np.where(free > 0, table.wait_ns, table.wait_ns + work_ns)
+    widths = -(-table.slots // at_once)
+    return table._replace(wait_ns=wait_ns, free=np.maximum(free, 1), widths=widths)
 
 
 def with_forecast(table: CandidateTable, forecast: Forecast) -> CandidateTable:
@@ -252,6 +271,7 @@ class CandidateCache:
             queue_ns=none,
             ns_a_byte=none.astype(np.float64),
             cost_ns=none,
+            slots=slots,
             powers=powers,
         )
 

@@ -22,9 +22,11 @@ from meshd.scheduler.placement.candidates import (
     Floats,
     Longs,
 )
+from meshd.scheduler.placement.fetches import Fetch, Reach
 from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.request import Lot
-from protocols.types import Duration
+from protocols.bounds import PUSHED_BYTES_MAX
+from protocols.types import MILLISECOND, Duration
 
 SLACK_MIN = 0.1
 """Minimum safety margin for putting a shard on a slower node, as a fraction of its run time.
@@ -42,6 +44,9 @@ The penalty is `SPEED_WEIGHT * work * speed`, added to the shard's finish time.
 
 ENERGY_WEIGHT = 3
 """Additional weight of the battery and heat penalty for a shard that is off the critical path."""
+
+OVERTAKING_NS = 50 * MILLISECOND
+"""Transmission time up to which the blobs that travel with an offer ignore a link's backlog."""
 
 
 class EarliestFinish:
@@ -85,11 +90,28 @@ class EarliestFinish:
         self._slack = max(SLACK_MIN, 1 - table.busy)
         self._asked: tuple[Duration, int] | None = None
         self._begin = self._ends = self._first
+        self._nodes = table.nodes
+        self._fetches = table.fetches and table.fetches.copy()
+        self._now = since_ns + (table.fetches.now if table.fetches else 0)
+        self.fetch: Fetch | None = None
+        """The transfers that the current lot needs, if the table knows the holders of blobs."""
         self.booking: Booking | None = None
         """The predicted times of the shard that was placed last, if the table has a forecast."""
 
+    def consider(self, lot: Lot) -> None:
+        """Make a lot the current one, whose blobs all following calls take as given."""
+        if self._fetches is not None:
+            home = Reach(self._ready + self._queue, self._ns_a_byte)
+            self.fetch = self._fetches.plan(lot, home, self._now)
+            self._asked = None
+
+    def sent_bytes(self, row: int, size_bytes: int) -> int:
+        """Return how much the current lot, with inputs of `size_bytes`, fetches from this node."""
+        return size_bytes if self.fetch is None else int(self.fetch.sent_bytes[row])
+
     def ends_of(self, lot: Lot, refused: Sequence[int] = (), *, is_exact: bool = False) -> Longs:
         """Return `ends_ns` for a lot. Without `is_exact`, entries may be lower bounds."""
+        self.consider(lot)
         return self.ends_ns(lot.work_ns, refused, lot.size_bytes)
 
     def ends_ns(self, work_ns: Duration, refused: Sequence[int] = (), size_bytes: int = 0) -> Longs:
@@ -119,11 +141,20 @@ class EarliestFinish:
 
         The entry is `NEVER_NS` for a candidate that is full.
         """
-        ready = self._ready
-        if size_bytes:
-            ready = ready + self._queue + np.rint(size_bytes * self._ns_a_byte).astype(np.int64)
-        starts: Longs = np.maximum(ready, self._first)
+        starts: Longs = np.maximum(self.inputs_ns(size_bytes), self._first)
         return starts
+
+    def inputs_ns(self, size_bytes: int = 0) -> Longs:
+        """Return, for each candidate, the time until it has a shard's offer and all its blobs."""
+        if self.fetch is None and not size_bytes:
+            return self._ready
+        sent = size_bytes if self.fetch is None else self.fetch.sent_bytes
+        haul = np.rint(sent * self._ns_a_byte).astype(np.int64)
+        queue = self._queue
+        if self.fetch is not None or size_bytes <= PUSHED_BYTES_MAX:
+            queue = np.where((sent > PUSHED_BYTES_MAX) | (haul > OVERTAKING_NS), queue, 0)
+        ready: Longs = self._ready + queue + haul
+        return ready if self.fetch is None else np.maximum(ready, self.fetch.ready_ns)
 
     def assign(
         self, work_ns: Duration, ends_ns: Longs, size_bytes: int = 0, last_ns: Duration = 0
@@ -182,7 +213,12 @@ class EarliestFinish:
         return costs
 
     def occupy(self, row: int, ends_ns: Duration, size_bytes: int = 0) -> None:
-        """Reserve the first free slot of `row` until `ends_ns`, and queue the input on its link."""
+        """Reserve the first free slot of `row` until `ends_ns`, and queue the lot's transfers."""
+        if self._fetches is not None and self.fetch is not None:
+            ready_at = self._now + int(self.inputs_ns()[row])
+            ready_at = self.booking.ready_at if self.booking else ready_at
+            self._fetches.add(self.fetch, self._nodes[row], ready_at)
+        size_bytes = self.sent_bytes(row, size_bytes)
         if row not in self._known:
             self._known[row] = [int(self._wait[row])] * int(self._free[row])
         times = self._known[row]
@@ -259,6 +295,7 @@ def place_pipelines(
         for index, (ends, row) in zip(parts, steps, strict=True):
             if row is not None:
                 ends_ns = int(ends[row]) - int(places.after_ns[row])
+                places.consider(lots[index])
                 places.occupy(row, ends_ns, lots[index].size_bytes)
             yield index, ends, row
 
@@ -276,6 +313,7 @@ def _place_pipeline(
     """
     prefixes = [PipelinePrefix(0, (), ())]
     for number, (lot, refused_rows) in enumerate(zip(lots, refused, strict=True)):
+        places.consider(lot)
         starts = places.starts_ns(lot.size_bytes)
         run = np.rint(lot.work_ns / places.speed).astype(np.int64)
         best: dict[int, PipelinePrefix] = {}

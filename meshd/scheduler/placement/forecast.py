@@ -17,10 +17,13 @@ from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.record import BookedRun
-from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
+from protocols.types import HOUR, MINUTE, Cid, Duration, Instant, NodeId
 
-ASSUMED_RATE_BPS = 1e9
-"""Rate at which a published input or a layer is taken to cross links without a known rate."""
+ASSUMED_NS_A_BYTE = 8.0
+"""Time in which a byte is taken to cross links without a known rate, which is 1 Gbit/s."""
+
+TRANSFERS_MAX = 8
+"""Number of a shard's largest transfers from other nodes that are followed through the contacts."""
 
 UNPLANNED_NS = 24 * HOUR
 """Wait that is assumed after the end of the contact plan, if the plan has no further contact."""
@@ -39,6 +42,19 @@ class Booking(NamedTuple):
     priority: int = 5
     offer_at: Instant = 0
     """Time before which the offer must not be sent, or 0 if it may be sent at once."""
+    brought: tuple[Cid, ...] = ()
+    """The large blobs that the node has to fetch for the shard."""
+    slots: int = 1
+    """Number of the node's slots that the shard occupies."""
+
+
+class Transfer(NamedTuple):
+    """The bytes that a shard's node fetches from one other node."""
+
+    source: NodeId
+    size_bytes: int
+    available_at: Instant
+    """Time from which the source has the bytes itself."""
 
 
 @dataclass(slots=True)
@@ -63,8 +79,6 @@ class Forecast:
     deadline: Instant | None = None
     gaps: Gaps | None = None
     """The node's own predictions, which spare the searches for short shards. Queries give None."""
-    layer_bytes: Callable[[NodeId], int] = lambda node: 0
-    """Returns the size of the layers of the shards' container image that a node lacks."""
     _is_near: dict[NodeId, bool] = field(default_factory=dict)
     _routes: dict[tuple[NodeId, NodeId], Prediction] = field(default_factory=dict)
     _arrivals: dict[tuple[NodeId, NodeId, Instant, int], Instant] = field(default_factory=dict)
@@ -81,30 +95,29 @@ class Forecast:
     def ready_at(
         self,
         node: NodeId,
-        lot: Lot,
+        sent_bytes: int,
+        transfers: Sequence[Transfer],
         booked: Sequence[Booking],
         at: Instant,
-        queued_bytes: int = 0,
         backlog_ns: Duration = 0,
     ) -> Instant:
         """Return when a node has all that it needs to run a shard that is offered at `at`.
 
         Args:
+            sent_bytes: The bytes that the node fetches from this one.
+            transfers: The node's fetches from other nodes, largest first.
             booked: The node's other shards. The inputs of those of at least this priority go first.
-            queued_bytes: The bytes that other shards fetch first from the holder of the input.
             backlog_ns: The time that the links to the node need for transfers that are under way.
         """
         offered_at = ready_at = self.arrival(self.me, node, at)
-        sent_bytes = lot.size_bytes + self.layer_bytes(node)
         if sent_bytes > PUSHED_BYTES_MAX:
             turn_at, ahead_bytes = self._uplink(node, booked, max(offered_at, at + backlog_ns))
             ready_at = self._fetched_at(node, self.me, turn_at, sent_bytes + ahead_bytes)
-        if lot.held_by is not None:
-            size_bytes = lot.held_bytes + queued_bytes
-            fetched_at = self._fetched_at(node, lot.held_by, offered_at, size_bytes)
-            has_rate = fetched_at > self._fetched_at(node, lot.held_by, offered_at, 0)
-            if node != lot.held_by and not has_rate:
-                fetched_at += round(8 * size_bytes * SECOND / ASSUMED_RATE_BPS)
+        for source, size_bytes, available_at in transfers[:TRANSFERS_MAX]:
+            asked_at = max(offered_at, available_at)
+            fetched_at = self._fetched_at(node, source, asked_at, size_bytes)
+            if fetched_at == self._fetched_at(node, source, asked_at, 0):
+                fetched_at += round(size_bytes * ASSUMED_NS_A_BYTE)
             ready_at = max(ready_at, fetched_at)
         return ready_at
 
@@ -137,20 +150,24 @@ class Forecast:
     def arrives_at(
         self, node: NodeId, lot: Lot, booked: Sequence[Booking], ends_at: Instant
     ) -> Instant:
-        """Return when the sink has the result of a shard that ends on a node at `ends_at`."""
+        """Return when the sink has the result of a shard that ends on a node at `ends_at`.
+
+        An output that stays on its node counts as a result of no size. Its report must still come
+        down, so a node that will have no contact gets no shard that others wait for.
+        """
         reported_at = self.arrival(node, self.me, ends_at)
         is_late = reported_at > ends_at + MESSAGE_LIFETIME_NS
         if is_late and self.router.directory.runs_earlier_release(node):
             return reported_at + UNPLANNED_NS  # Its report is lost, and repeated ever more rarely.
         announced_at = self.arrival(self.me, self.sink, reported_at)
-        if lot.output_bytes <= PUSHED_BYTES_MAX:
+        if lot.delivered_bytes <= PUSHED_BYTES_MAX:
             return max(announced_at, self.arrival(node, self.sink, ends_at))
         waiting = (b for b in booked if b.ends_at <= ends_at and b.arrives_at > announced_at)
         ahead_bytes = sum(b.output_bytes for b in waiting if b.priority >= self.priority)
         if self.sink == self.me:  # Its fetches include the results of other coordinators' jobs.
             awaited_bytes = self.router.link_load.awaited_bytes(node, self.priority, announced_at)
             ahead_bytes = max(ahead_bytes, awaited_bytes)
-        return self._fetched_at(self.sink, node, announced_at, lot.output_bytes + ahead_bytes)
+        return self._fetched_at(self.sink, node, announced_at, lot.delivered_bytes + ahead_bytes)
 
     def safe_arrival(
         self, node: NodeId, lot: Lot, booked: Sequence[Booking], booking: Booking

@@ -10,9 +10,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import cache, partial
-from itertools import pairwise, takewhile
+from itertools import takewhile
 
 from meshd.routing.blob_holders import BlobHolders
+from meshd.routing.blob_traffic import is_in_orbit, total_traffic, traffic_along
 from meshd.routing.route_cache import Delays
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PLACEMENT
@@ -47,23 +48,30 @@ def sources_for(router: Router, me: NodeId, lot: Lot, node: NodeId, now: Instant
 
 
 def record_offer(router: Router, me: NodeId, lot: Lot, node: NodeId, now: Instant) -> int:
-    """Record that a node is about to fetch a shard's blobs.
+    """Record that a node is about to fetch a shard's blobs, and return `sent_bytes` for it.
 
-    Returns:
-        The number of bytes that the node is expected to fetch from the coordinator `me`.
+    A node that is out of contact is not recorded, because its offer may yet be withdrawn.
     """
-    sent_bytes = lot.small_bytes
+    size_bytes = sent_bytes(router, me, lot, node, now)
+    if not lot.blobs or PLACEMENT.is_gap(router.delays_from(me, now).get(node, 0)):
+        return size_bytes
     for blob in needed_blobs(router, lot, node):
-        origin = blob.origin or me
-        known = router.blob_holders.of(blob.cid)
-        if origin == me and node not in known:
-            holders = [me, *usable_peers(router, known, me, node)]
-            if len(holders) > 1:
-                holders = _best_first(router, holders, node, router.delays_from(node, now))
-            sent_bytes += blob.size_bytes if holders[:1] == [me] else 0
-        if node != origin and blob.size_bytes > PUSHED_BYTES_MAX:
+        if node != (blob.origin or me) and blob.size_bytes > PUSHED_BYTES_MAX:
             router.blob_holders.add(blob.cid, node)
-    return sent_bytes
+    return size_bytes
+
+
+def sent_bytes(router: Router, me: NodeId, lot: Lot, node: NodeId, now: Instant) -> int:
+    """Return the number of bytes that a node will fetch from the coordinator `me` for a shard."""
+    size_bytes = lot.small_bytes
+    for blob in needed_blobs(router, lot, node):
+        known = router.blob_holders.of(blob.cid)
+        if (blob.origin or me) == me and node not in known:
+            sources = [me, *usable_peers(router, known, me, node)]
+            if len(sources) > 1:
+                sources = _best_first(router, sources, node, router.delays_from(node, now))
+            size_bytes += blob.size_bytes if sources[:1] == [me] else 0
+    return size_bytes
 
 
 def predicted_traffic(
@@ -90,13 +98,13 @@ def predicted_traffic(
                 best = _best_first(router, holders, node, delays_from(node)) or [origin]
                 moved[best[0], node] += blob.size_bytes
                 brought.add(blob.cid, node)
-    by_link: Counter[tuple[bool, bool]] = Counter()
+    parts = []
     for (source, target), size_bytes in moved.items():
-        route = router.predict(source, target, now) if size_bytes and source != target else None
-        for sender, receiver in pairwise(route.path if route else (source, target)):
-            if sender != receiver:
-                by_link[is_in_orbit(router, sender), is_in_orbit(router, receiver)] += size_bytes
-    return Traffic(by_link[False, True], by_link[True, False], by_link[True, True])
+        if size_bytes and source != target:
+            route = router.predict(source, target, now)
+            path = route.path if route else (source, target)
+            parts.append(traffic_along(router.directory, path, size_bytes))
+    return total_traffic(parts)
 
 
 def needed_blobs(router: Router, lot: Lot, node: NodeId) -> Sequence[Blob]:
@@ -130,12 +138,6 @@ def usable_peers(
     return [holder for holder in earlier if holder != origin and holder not in suspects]
 
 
-def is_in_orbit(router: Router, node: NodeId) -> bool:
-    """Return whether a node is a satellite, so that other satellites need no ground link to it."""
-    site = router.directory.site(node)
-    return site is not None and router.geometry.is_satellite(site)
-
-
 def _best_first(
     router: Router, holders: Sequence[NodeId], node: NodeId, delays: Delays
 ) -> list[NodeId]:
@@ -145,11 +147,11 @@ def _best_first(
     earliest of the best kind is always among the first two, because the others may still be
     fetching the blob themselves.
     """
-    side = is_in_orbit(router, node)
+    side = is_in_orbit(router.directory, node)
 
     def rank(holder: NodeId) -> tuple[bool, bool, Duration]:
         delay_ns = delays[holder]
-        return PLACEMENT.is_gap(delay_ns), is_in_orbit(router, holder) != side, delay_ns
+        return PLACEMENT.is_gap(delay_ns), is_in_orbit(router.directory, holder) != side, delay_ns
 
     ranks = {holder: rank(holder) for holder in holders if holder in delays}
     best = sorted(ranks, key=ranks.__getitem__)

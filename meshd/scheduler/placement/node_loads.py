@@ -449,7 +449,11 @@ class LoadTable:
         is_shared = beacon.running + beacon.queued > own
         first_at = max(now, issued_at + beacon.wait_ns if is_shared else now)
         slots = min(beacon.slots, QUEUE_MAX)
-        ends = sorted([*(booking.ends_at for booking in booked), *[first_at] * slots])
+        widths = [run.slots if isinstance(run, Booking) else 1 for run in booked]
+        taken = [
+            run.ends_at for run, width in zip(booked, widths, strict=True) for _ in range(width)
+        ]
+        ends = sorted([*taken, *[first_at] * slots])
         return [at - now for at in ends[-slots:]]
 
     # --- candidates -----------------------------------------------------------------------------
@@ -745,6 +749,8 @@ class LoadTable:
     def _sent_since(self, since: Instant, node: NodeId, now: Instant) -> list[Duration]:
         """Return the estimated run times of the shards that reached `node` after `since`.
 
+        A shard is listed once for each slot that it occupies.
+
         If the node has a known idle load it may never send another beacon, so these shards stop
         counting after `BEACON_AGE_MAX_NS`.
         """
@@ -752,8 +758,13 @@ class LoadTable:
         if load is None or not load.sent:
             return []
         lasts_ns = BEACON_AGE_MAX_NS if self._idle(node) else now
-        sent = load.sent.values()
-        return [estimate for at, estimate in sent if at > since and now - at <= lasts_ns]
+        booked = self._bookings.get(node, {})
+        return [
+            estimate
+            for shard, (at, estimate) in load.sent.items()
+            if at > since and now - at <= lasts_ns
+            for _ in range(booked[shard].slots if shard in booked else 1)
+        ]
 
 
 def _utilization(candidates: Sequence[Candidate]) -> float:

@@ -5,8 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from msgspec import UNSET
+
 from meshd.scheduler.placement.estimates import claimed_ns
-from protocols.jobspec import JobSpec, ShardSpec, StageSpec
+from protocols.jobspec import JobSpec, Limits, ShardSpec, StageSpec
 from protocols.types import Cid, Duration, Instant, JobId, NodeId
 
 USUAL = ShardSpec()
@@ -74,6 +76,8 @@ class PlacementRequest:
     """Time after which a job without a `deadline` counts as late. Only a user's rule sees it."""
     is_owed: bool = False
     """Whether the job's user has had so much less than another that full nodes may make room."""
+    user: str | None = None
+    """The user whose job it is, or None for the owner of the coordinator's node."""
     dependencies: dict[int, Dependencies] = field(default_factory=dict)
     """The dependencies of each shard. A shard without an entry is `INDEPENDENT`."""
 
@@ -97,23 +101,21 @@ class Lot:
     refused: tuple[NodeId, ...] = ()
     """Nodes that must not be assigned this shard."""
     size_bytes: int = 0
-    """Total size of the model, files and input that the chosen node must fetch from this node."""
+    """Total size of the model, files and inputs that originate from this node."""
     gang: int | None = None
     """Identifies the shard's pipeline, or is None. The lots of a pipeline are listed in order."""
     output_bytes: int = 0
     """Expected size of the shard's output, which the sink or the next stage must fetch."""
     shared_bytes: int = 0
     """The part of `size_bytes` that a node fetches only once for all shards of the job."""
-    held_by: NodeId | None = None
-    """The node at which the shard's input was published, or None if this node has the input."""
-    held_bytes: int = 0
-    """Size of the input that `held_by` has."""
     overrun: float = 0.0
     """Fraction of `work_ns` by which the run may well take longer, judging by earlier shards."""
     blobs: tuple[Blob, ...] = ()
     """The blobs whose location matters: all but the small ones that travel with the offer."""
     output_stays: bool = False
     """Whether the output stays on its node, for later shards or as a published file."""
+    tail_ns: Duration = 0
+    """The estimated run time of the longest chain of shards that must follow this one."""
 
     @property
     def small_bytes(self) -> int:
@@ -125,3 +127,18 @@ class Lot:
     def delivered_bytes(self) -> int:
         """The expected number of bytes that the sink fetches from the shard's node."""
         return 0 if self.output_stays else self.output_bytes
+
+
+def expected_bytes(work: JobSpec | StageSpec, own: ShardSpec) -> int:
+    """Return the expected size of the output of shard `own` of `work`, or 0 if it is unknown."""
+    return work.output_bytes if own.expected_bytes is UNSET else own.expected_bytes
+
+
+def shards_at_once(limits: Limits, slots: int, memory_mb: int) -> int:
+    """Return how many shards with these limits a node runs at a time, which is at least one.
+
+    Args:
+        memory_mb: The node's memory, or 0 if it is unknown.
+    """
+    fitting = memory_mb // limits.reservation_mb if memory_mb and limits.reservation_mb else slots
+    return max(1, min(slots // limits.slots, fitting))

@@ -1,46 +1,51 @@
-"""The cost of transferring shard inputs: their sizes and the backlog of the outgoing links."""
+"""The cost of transferring shard inputs: their sizes, their holders and the links between."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
+from functools import cache, partial
 
 import numpy as np
 
+from meshd.routing.blob_traffic import is_in_orbit
 from meshd.routing.route_cache import NOWHERE
 from meshd.routing.router import Router
+from meshd.routing.tolerances import PLACEMENT
+from meshd.scheduler.placement import holders
 from meshd.scheduler.placement.candidates import CandidateTable
 from meshd.scheduler.placement.constraints import advertised_by
-from meshd.scheduler.placement.forecast import ASSUMED_RATE_BPS
-from protocols.jobspec import Image, image_cids
-from protocols.platforms import image_for
-from protocols.types import SECOND, Cid, Duration, Instant, NodeId
+from meshd.scheduler.placement.fetches import FetchSchedule, Holders, Mask, Reach
+from meshd.scheduler.placement.forecast import ASSUMED_NS_A_BYTE, UNPLANNED_NS, Booking
+from meshd.scheduler.placement.request import Blob, Lot
+from protocols.bounds import PUSHED_BYTES_MAX
+from protocols.features import V5
+from protocols.jobspec import JobSpec, StageSpec
+from protocols.types import Cid, Duration, Instant, NodeId
 
 SIZES_MAX = 65_536
 """Maximum number of blob sizes remembered. The oldest is evicted, and then counts as size 0."""
 
-HELD_LAYERS_MAX = 16_384
-"""Maximum number of pairs of a node and an image layer that it is known to have."""
+LIGHT_BYTES = 1 << 20
+"""Size up to which a shard's files are considered to reach another node in negligible time."""
 
 
 class TransferCosts:
-    """Estimates how long it takes to send a shard's inputs from this node to each candidate.
+    """Estimates how long it takes to bring a shard's inputs to each candidate.
 
-    Each link sends its transfers one after another. This class covers only the first hop. The
-    backlog of remote links is learned from the bids of probed nodes.
+    Each link sends its transfers one after another. Of the links from this node, this class covers
+    only the first hop. The backlog of remote links is learned from the bids of probed nodes.
     """
 
     def __init__(self, me: NodeId, router: Router) -> None:
-        self._me = me
-        self._router = router
+        self.me = me
+        self.router = router
         self._sizes: dict[Cid, int] = {}
-        self._held_layers: dict[tuple[NodeId, Cid], None] = {}
-        """The image layers that nodes have used for this node's shards, least recent first."""
         self._delays = NOWHERE
         self._first_hops: dict[NodeId, NodeId | None] = {}
         """Cache of the next hop towards each node, valid until the router's delay table changes."""
 
     def set_size(self, cid: Cid, size_bytes: int) -> None:
-        """Record the size of a blob that is stored on this node. A size of 0 is ignored."""
+        """Record the size of a stored blob or of a shard's output. A size of 0 is ignored."""
         if size_bytes:
             self._sizes.pop(cid, None)
             self._sizes[cid] = size_bytes
@@ -51,48 +56,122 @@ class TransferCosts:
         """Return the total size of the given blobs. None and unknown blobs count as 0."""
         return sum(self._sizes.get(cid, 0) for cid in cids if cid is not None)
 
-    def learn_layers(self, node: NodeId, image: Image) -> None:
-        """Record that a node has run an image, and so has the layers for its platform."""
-        for cid in image_cids(image_for(image, advertised_by(self._router, node))):
-            self._held_layers.pop((node, cid), None)
-            self._held_layers[node, cid] = None
-            if len(self._held_layers) > HELD_LAYERS_MAX:
-                del self._held_layers[next(iter(self._held_layers))]
+    def large_blobs(
+        self, cids: Iterable[Cid | None], spec: JobSpec, platform: str = ""
+    ) -> list[Blob]:
+        """Describe those of a job's blobs that are too large to travel with an offer."""
+        parts = spec.parts or {}
+        return [
+            Blob(cid, size_bytes, None, platform, parts.get(cid, ()))
+            for cid in dict.fromkeys(cids)
+            if cid is not None and (size_bytes := self._sizes.get(cid, 0)) > PUSHED_BYTES_MAX
+        ]
 
-    def lacking_bytes(self, node: NodeId, image: Image) -> int:
-        """Return the size of the layers that a node must fetch from this one to run an image."""
-        if node == self._me or not image:
-            return 0
-        cids = dict.fromkeys(image_cids(image_for(image, advertised_by(self._router, node))))
-        return self.size_bytes(cid for cid in cids if (node, cid) not in self._held_layers)
+    def platform_blobs(self, spec: JobSpec, work: JobSpec | StageSpec) -> list[Blob]:
+        """Describe the large layers and wheels that some work has for each platform."""
+        layers = [(platform, image.cids) for platform, image in (work.image or {}).items()]
+        return [
+            blob
+            for platform, cids in (*layers, *(spec.environments or {}).items())
+            for blob in self.large_blobs(cids, spec, platform)
+        ]
 
-    def layers_ns(self, node: NodeId, image: Image, now: Instant) -> Duration:
-        """Return the time that the first hop needs to send the layers that a node lacks."""
-        size_bytes = self.lacking_bytes(node, image)
-        link = self._router.first_hop_to(node, now) if size_bytes else None
-        ns_a_byte = 0.0 if link is None else self._router.link_load.byte_time_ns(link, now)
-        return round(size_bytes * (ns_a_byte or 8 * SECOND / ASSUMED_RATE_BPS))
+    def sending_ns(self, lot: Lot, node: NodeId, now: Instant) -> Duration:
+        """Return the time that the first hop needs for what a node must fetch from this one."""
+        size_bytes = holders.sent_bytes(self.router, self.me, lot, node, now)
+        link = self.router.first_hop_to(node, now) if size_bytes else None
+        ns_a_byte = 0.0 if link is None else self.router.link_load.byte_time_ns(link, now)
+        return round(size_bytes * (ns_a_byte or ASSUMED_NS_A_BYTE))
 
-    def with_layers(self, table: CandidateTable, image: Image, now: Instant) -> CandidateTable:
-        """Return the table with each candidate's start delayed by the layers that it lacks.
+    def has_locality(self, lots: Sequence[Lot]) -> bool:
+        """Return whether some lot has a blob that may not have to come from this node."""
+        blobs = [blob for lot in lots for blob in lot.blobs]
+        known = self.router.blob_holders
+        is_shared = len({blob.cid for blob in blobs}) < len(blobs)
+        return is_shared or any(b.origin or b.platform or known.of(b.cid) for b in blobs)
 
-        A node fetches a layer once, so the delay does not grow with the number of its shards.
+    def fetch_schedule(
+        self,
+        table: CandidateTable,
+        lots: Sequence[Lot],
+        bookings: Mapping[NodeId, Sequence[Booking]],
+        now: Instant,
+    ) -> FetchSchedule:
+        """Return an empty schedule of the lots' transfers to the candidates. No state changes.
+
+        Args:
+            bookings: The shards that are on their way to each node, which tell when it has a blob.
         """
-        delays = np.array([self.layers_ns(node, image, now) for node in table.nodes], np.int64)
-        spread_ns = int(np.ptp(delays)) if len(delays) else 0
-        return table._replace(ready_ns=table.ready_ns + delays, layers_spread_ns=spread_ns)
+        router = self.router
+        nodes = table.nodes
+        side_of = cache(partial(is_in_orbit, router.directory))
+        in_orbit = np.array([side_of(node) for node in nodes], np.bool_)
+        offered = {blob.platform for lot in lots for blob in lot.blobs if blob.platform}
+        own = [holders.platforms_of(router, offered, node) if offered else () for node in nodes]
+
+        @cache
+        def needs(platform: str) -> Mask:
+            return np.array([not platform or platform in each for each in own], np.bool_)
+
+        return FetchSchedule(
+            me=self.me,
+            now=now,
+            rows={node: row for row, node in enumerate(nodes)},
+            reach=cache(partial(self._reach, table, in_orbit, now)),
+            is_in_orbit=side_of,
+            needs=needs,
+            in_orbit=in_orbit,
+            asks_peers=np.array([V5 in advertised_by(router, node) for node in nodes], np.bool_),
+            holders=self._holders(lots, bookings, now),
+        )
+
+    def _holders(
+        self, lots: Sequence[Lot], bookings: Mapping[NodeId, Sequence[Booking]], now: Instant
+    ) -> dict[Cid, Holders]:
+        """Return the live holders of the lots' blobs, each with the time from which it has one."""
+        cids = dict.fromkeys(blob.cid for lot in lots for blob in lot.blobs)
+        known = {cid: dict.fromkeys(self.router.blob_holders.of(cid), now) for cid in cids}
+        for node, booked in bookings.items():
+            for booking in booked:
+                for cid in booking.brought if booking.ready_at > now else ():
+                    if cid in known:
+                        known[cid][node] = booking.ready_at
+        suspects = self.router.directory.suspects
+        return {
+            cid: tuple(holder for holder in times.items() if holder[0] not in suspects)
+            for cid, times in known.items()
+        }
+
+    def _reach(self, table: CandidateTable, in_orbit: Mask, now: Instant, source: NodeId) -> Reach:
+        """Estimate the routes from a holder to all candidates.
+
+        Rates are looked up only for the nearest candidate in orbit and the nearest on the ground.
+        """
+        router = self.router
+        delays = router.peek_delays_from(source, now)
+        trips = np.array([delays.get(node, UNPLANNED_NS) for node in table.nodes], np.int64)
+        is_late = PLACEMENT.are_gaps(trips) | PLACEMENT.are_gaps(table.to_ns)
+        begin_ns = np.where(is_late, np.maximum(trips, table.to_ns), table.to_ns + 2 * trips)
+        ns_a_byte = np.zeros(len(trips))
+        for side in (in_orbit & (trips > 0), ~in_orbit & (trips > 0)):
+            if side.any():
+                nearest = table.nodes[int(np.flatnonzero(side)[trips[side].argmin()])]
+                first_at = router.transfer_arrival(source, nearest, now, 1) or 0
+                last_at = router.transfer_arrival(source, nearest, now, 1 + PUSHED_BYTES_MAX) or 0
+                ns_a_byte[side] = max(0, last_at - first_at) / PUSHED_BYTES_MAX
+        return Reach(begin_ns, ns_a_byte)
 
     def with_link_costs(self, table: CandidateTable, now: Instant) -> CandidateTable:
         """Return the table with each candidate's outgoing link and its backlog and rate added."""
         first_hops = self._current_first_hops(now)
         for node in table.nodes:
             if node not in first_hops:
-                first_hops[node] = self._router.first_hop_to(node, now)
+                first_hops[node] = self.router.first_hop_to(node, now)
         exits = [first_hops[node] for node in table.nodes]
         links = sorted({link for link in exits if link is not None})
         number: dict[NodeId | None, int] = {None: -1, **{link: i for i, link in enumerate(links)}}
         over = np.array([number[link] for link in exits], np.int64)
-        load = self._router.link_load
+        load = self.router.link_load
         queues = [load.queue_ns(link, now) for link in links]
         byte_times = [load.byte_time_ns(link, now) for link in links]
         # Nodes that need no link have index -1, which selects the appended zero.
@@ -103,7 +182,7 @@ class TransferCosts:
         )
 
     def _current_first_hops(self, now: Instant) -> dict[NodeId, NodeId | None]:
-        delays = self._router.delays_from(self._me, now)
+        delays = self.router.delays_from(self.me, now)
         if delays is not self._delays:  # the router creates a new table every second
             self._delays = delays
             self._first_hops = {}

@@ -9,7 +9,6 @@ import pytest
 
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
-from meshd.scheduler.placement import transfer_cost
 from protocols.cid import cid_of
 from protocols.features import IMAGE, NODE_FEATURES, V4
 from protocols.jobspec import Image, JobSpec, PlacementSpec, PlatformImage, ShardSpec, StageSpec
@@ -148,16 +147,3 @@ def test_guardians_supply_the_layers_after_a_loss_and_an_earlier_release_gets_no
     world.destroy(first)
     assert nodes_of(world, job) == [{"amd": "arm", "arm": "amd"}[first]]
     assert not has(world, "old", b"amd")
-
-
-def test_the_memory_of_who_has_which_layer_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transfer_cost, "HELD_LAYERS_MAX", 2)
-    world = mesh(a=AMD)
-    costs = world.node("ground").scheduler.coordinator.broker.transfer_costs
-    first, second = (stored(world, {AMD: [layer]}) for layer in (b"one", b"other"))
-    world.run_for(SECOND)
-    node = world.host("a").id
-    costs.learn_layers(node, first)
-    assert costs.lacking_bytes(node, first) == 0
-    costs.learn_layers(node, second)
-    assert costs.lacking_bytes(node, first) == len(b"one")

@@ -71,7 +71,7 @@ def place_shards(costs: TransferCosts, shards: int) -> list[NodeId]:
 
 def announce(costs: TransferCosts, size_bytes: int) -> TransferHint:
     """Announce that a packet leaves for B and that `size_bytes` will be fetched after it."""
-    return costs._router.link_load.announce(TransferHint(size_bytes), LEFT, T0)
+    return costs.router.link_load.announce(TransferHint(size_bytes), LEFT, T0)
 
 
 def test_inputs_of_one_job_leave_by_all_links() -> None:
