@@ -2,16 +2,20 @@
 
 A follower asks for the changes since its last request, so the traffic is proportional to the number
 of changes, not to the number of files. The publisher keeps no state about its followers.
+
+The same port carries the messages by which the outputs of jobs are published. They go only to nodes
+with the feature "v5".
 """
 
 from __future__ import annotations
 
-from typing import Annotated, TypeAlias
+from typing import Annotated, Literal, TypeAlias
 
 import msgspec
 from msgspec import Meta
 
-from protocols.bounds import Cid_, Count, Nanoseconds
+from protocols.appended import LastFieldOptional
+from protocols.bounds import Cid_, Code, Count, Epoch, Job_, Nanoseconds, Node_, ShardIndex
 from protocols.jobspec import FILE_PATH
 
 FILE_PORT = "file.list"
@@ -23,11 +27,23 @@ FILE_NAME_MAX = 255
 CHANGES_MAX = 128
 """Maximum number of files and removals in one `FileChanges`, which then always fits in a packet."""
 
+OUTPUT_FILES_MAX = 10_000
+"""Maximum number of files that one shard publishes. More fail with "out-files-limit"."""
+
+ASKED_MAX = 16
+"""Maximum number of nodes that are named as able to say whose run of a shard was delivered."""
+
+FIRST_COPY: Literal[1] = 1
+"""The `copy` of a job's output on the node that made it."""
+
+SECOND_COPY: Literal[2] = 2
+"""The `copy` of a job's output on another node. Nodes without "v5" are not told of such files."""
+
 FileName: TypeAlias = Annotated[str, Meta(max_length=FILE_NAME_MAX, pattern=FILE_PATH)]
 """The name of a published file, or a pattern of such names: a relative path."""
 
 
-class PublishedFile(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class PublishedFile(LastFieldOptional, frozen=True, gc=False):
     """A blob that a node keeps under a name, so that jobs can use it as an input."""
 
     name: FileName
@@ -35,6 +51,11 @@ class PublishedFile(msgspec.Struct, frozen=True, array_like=True, gc=False):
     size: Count
     published_at: Nanoseconds
     """Mission time of the publication, which increases strictly from file to file on one node."""
+    copy: Literal[1, 2] | None = None
+    """Which copy of a job's output this is, or None for another file. The checksum leaves it out.
+
+    Outputs that have the same name are the same file, whichever nodes hold them.
+    """
 
 
 class ListFiles(msgspec.Struct, frozen=True, array_like=True, tag="list-files"):
@@ -56,5 +77,85 @@ class FileChanges(msgspec.Struct, frozen=True, array_like=True, tag="file-change
     """The checksum of all of the publisher's files, or None if further changes follow."""
 
 
-FileMessage: TypeAlias = ListFiles | FileChanges
+class OutputFile(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A file that a run has made, with the name under which it is to be published."""
+
+    name: FileName
+    cid: Cid_
+    size: Count
+
+
+class ShardOutputs(msgspec.Struct, frozen=True, array_like=True):
+    """The identity of the files that one node has made for one shard."""
+
+    job: Job_
+    shard: ShardIndex
+    maker: Node_
+
+
+class PublishOutputs(msgspec.Struct, frozen=True, array_like=True, tag="publish"):
+    """A coordinator's request that a holder publish an accepted run's files.
+
+    The reply is `protocols.job.OutputsPublished`.
+    """
+
+    job: Job_
+    shard: ShardIndex
+    epoch: Epoch
+    result: ShardIndex
+    """The shard that the files belong to. It equals `shard`, unless that is a copy's number."""
+    copies: Literal[1, 2]
+
+
+class CopyOutputs(msgspec.Struct, frozen=True, array_like=True, tag="copy-outputs"):
+    """A maker's request that a node fetch a page of its outputs, and publish a second copy."""
+
+    outputs: ShardOutputs
+    page: Count
+    guardians: Annotated[tuple[Node_, ...], Meta(min_length=1, max_length=ASKED_MAX)]
+    """The nodes to which `AskDelivered` goes, beginning with the job's coordinator."""
+    made_at: Nanoseconds
+    """Time at which the run ended. A file that was published later is not replaced."""
+    kept_at: Nanoseconds
+    """Time at which the files are kept for good if no guardian has answered."""
+    files: Annotated[tuple[OutputFile, ...], Meta(min_length=1, max_length=CHANGES_MAX)]
+
+
+class OutputsCopied(msgspec.Struct, frozen=True, array_like=True, tag="outputs-copied"):
+    """The reply to `CopyOutputs`, which is sent once the files are on disk."""
+
+    outputs: ShardOutputs
+    page: Count
+    code: Code
+    """The code "ok", or the reason why the node keeps no copy."""
+
+
+class AskDelivered(msgspec.Struct, frozen=True, array_like=True, tag="ask-delivered"):
+    """A question to a job's guardian whether published files are those of the delivered run.
+
+    There is no reply while the shard may still be delivered.
+    """
+
+    outputs: ShardOutputs
+    page: Count
+
+
+class OutputsSettled(msgspec.Struct, frozen=True, array_like=True, tag="outputs-settled"):
+    """The reply to `AskDelivered`."""
+
+    outputs: ShardOutputs
+    page: Count
+    is_kept: bool
+    """True if the maker's run was delivered, or False if the files must be withdrawn."""
+
+
+FileMessage: TypeAlias = (
+    ListFiles
+    | FileChanges
+    | PublishOutputs
+    | CopyOutputs
+    | OutputsCopied
+    | AskDelivered
+    | OutputsSettled
+)
 """Any message on packet port "file.list"."""

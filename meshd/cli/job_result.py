@@ -5,8 +5,11 @@ The arrays from a model are concatenated and converted. All other outputs are co
 
 from __future__ import annotations
 
+import glob
 import sys
-from collections.abc import Iterable, Iterator
+from base64 import b64decode
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from itertools import groupby
 from pathlib import Path
@@ -15,9 +18,19 @@ from typing import Annotated, Any
 import typer
 
 from meshd.cli.job import JobName
-from meshd.cli.output import Home, Json, check_room, format_count, write_file
+from meshd.cli.output import (
+    Home,
+    Json,
+    check_room,
+    format_bytes,
+    format_count,
+    print_table,
+    write_file,
+)
 from meshd.client.connection import Client
 from meshd.client.out_files import save_out_files, unreported_error
+from meshd.client.published import list_files
+from meshd.core.files import LISTING_HEAD
 from meshd.host.adapters.atomic_file import unwritable_error
 from meshd.host.adapters.terminal import (
     print_bytes,
@@ -69,6 +82,7 @@ def result(
     Run this on the job's sink, the node that stores its results. The output arrays of a model are
     concatenated and written as .csv, .json or .npz, depending on the file's extension. The output
     of programs is written unchanged. Their other files in out/ are downloaded with --out-files.
+    For a job that has published its outputs, the files are listed with their holders.
 
     Example: meshd job result 3f2a -o labels.csv
     """
@@ -86,6 +100,8 @@ def result(
         print_json(_without_data(answer))
     elif not rows:
         raise MeshError("not-finished", f"no shard of {job} has a result")
+    elif output is None and (published := _published(client, rows)) is not None:
+        print_table(("NAME", "SIZE", "HOLDERS"), published, "the job has published no files")
     elif output is None:
         _print(_joined(client, rows, ""))
     else:
@@ -113,6 +129,25 @@ def _write_out_files(client: Client, rows: list[dict[str, Any]], folder: Path) -
     print_status(f"{format_count(len(paths), 'file')} from out/ in {folder}")
     if error := unreported_error(rows):
         raise error
+
+
+def _published(client: Client, rows: list[dict[str, Any]]) -> list[Sequence[str]] | None:
+    """Return the name, size and present holders of each file that a job has published, or None."""
+    if not b64decode(rows[0].get("data", "")).startswith(LISTING_HEAD):
+        return None
+    listings = (client.output(row).removeprefix(LISTING_HEAD).decode() for row in rows)
+    files = [line.split("\t") for listing in listings for line in listing.split("\n")[:-1]]
+    if not all(len(file) == 3 and file[1].isdecimal() for file in files):
+        return None
+    holders = defaultdict(list)
+    if files:
+        folder = glob.escape(files[0][0].partition("/")[0])
+        for file in list_files(client, folder, ())["files"]:
+            holders[file["name"]].append(file["node_name"])
+    return [
+        (name, format_bytes(int(size)), ", ".join(holders[name]) or "unknown")
+        for name, size, _ in files
+    ]
 
 
 def _ranges(numbers: list[int]) -> str:

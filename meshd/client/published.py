@@ -64,8 +64,9 @@ def held_file_finder(client: Client, warn: Callable[[str], None]) -> HeldFileFin
             message = "a node in a lattice knows only its neighbourhood, so name the nodes that"
             raise InputError("bad-job", f"{message} hold the files: published_on or --published-on")
         gone = {node["node"] for node in found["nodes"] if node["gone"]}
-        files = [file for file in found["files"] if file["node"] not in gone]
-        if lost := sorted({file["node_name"] for file in found["files"] if file["node"] in gone}):
+        matched = _once_each(found["files"], gone)
+        files = [file for file in matched if file["node"] not in gone]
+        if lost := sorted({file["node_name"] for file in matched if file["node"] in gone}):
             message = f"files that match {pattern!r} are on nodes that are gone: {', '.join(lost)}"
             if nodes or not files:
                 raise MeshError("holder-gone", message)
@@ -83,6 +84,23 @@ def held_file_finder(client: Client, warn: Callable[[str], None]) -> HeldFileFin
         ]
 
     return find
+
+
+def _once_each(files: list[dict[str, Any]], gone: set[str]) -> list[dict[str, Any]]:
+    """Return files with only one copy of each output of a job: its maker's latest, if possible.
+
+    Raises:
+        MeshError: "holder-gone" if an output is only on nodes that are gone.
+    """
+    outputs = [file for file in files if file.get("copy")]
+    outputs.sort(key=lambda file: (file["node"] not in gone, -file["copy"], file["published_at"]))
+    best = {file["name"]: file for file in outputs}
+    for name, file in best.items():
+        if file["node"] in gone:
+            message = f"the output {name} is only on {file['node_name']}, which is gone"
+            advice = "start that node, run the job that made it again, or use published_on"
+            raise MeshError("holder-gone", f"{message}; {advice}")
+    return [file for file in files if not file.get("copy") or best[file["name"]] is file]
 
 
 def _list_when_settled(client: Client, pattern: str, nodes: Sequence[str]) -> dict[str, Any]:

@@ -201,6 +201,7 @@ Effect: TypeAlias = (
     | LetterArrived
     | FileAdded
     | FileRemoved
+    | FilesWanted
     | JobSubmitted
     | JobCancelled
     | JobForgotten

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec import UNSET, UnsetType
 
 from meshd.core.roster import Roster
+from protocols.files import OutputFile
 from protocols.record import Record
 from protocols.sketch import Sketch
 from protocols.types import Cid, Duration, Instant, JobId, LinkId, NodeId, PacketId
@@ -353,6 +354,8 @@ class ShardFinished:
     """The blob that archives a program's other files in `out/`, or () if it left none."""
     urgent: bool | UnsetType = UNSET
     """True if the program has marked its result as urgent, otherwise UNSET."""
+    to_publish: tuple[OutputFile, ...] | UnsetType = UNSET
+    """The stored files that `output` lists, or UNSET if the run is not to publish any."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
-from protocols.files import PublishedFile
+from meshd.core.effects import RunShard
+from protocols.files import OutputFile, PublishedFile
 from protocols.types import Cid, NodeId
+
+LISTING_HEAD = b"# published files: name, bytes, CID\n"
+"""The first line of the result of a shard that has published its outputs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,3 +50,14 @@ class FilesWanted:
     """The nodes to ask, or () for all that are known to have files."""
     follow: bool = True
     """Whether the node goes on asking all of them, at every contact, for as long as it runs."""
+
+
+def output_name(shard: RunShard) -> str:
+    """Return the name under which the output of a run is published, beside its other files."""
+    return f"{shard.options.publish}.{'npz' if shard.kind == 'onnx' else 'out'}"
+
+
+def listing_of(files: Iterable[OutputFile]) -> bytes:
+    """Return the result of a run that publishes these files: a line with tabs for each."""
+    lines = (f"{file.name}\t{file.size}\t{file.cid}\n" for file in files)
+    return LISTING_HEAD + "".join(lines).encode()

@@ -62,6 +62,7 @@ from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
+from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.services import Services
@@ -238,16 +239,21 @@ class Node:
         self.scheduler: Scheduler = Scheduler(
             self.router, config.work, self.trust, receipts, rng, zones, config.placement
         )
-        self.services = Services(me, self.router, self.scheduler, self.trust)
-        self.standing = StandingOrigin(me, self.router, self.trust)
-        self.standing_member = StandingMember(
-            me, self.router, self.scheduler, self.trust, self.files
-        )
+        self._add_users_of_jobs(me)
         self._machines = self._all_machines()
         self._earliest: Instant | None = None
         self._use_only(_PARTS[: len(self._machines)])
         self._commits = False
         """Whether the event being handled has produced a `Persist` effect so far."""
+
+    def _add_users_of_jobs(self, me: NodeId) -> None:
+        """Create the machines that build on the scheduler."""
+        self.services = Services(me, self.router, self.scheduler, self.trust)
+        self.standing = StandingOrigin(me, self.router, self.trust)
+        self.standing_member = StandingMember(
+            me, self.router, self.scheduler, self.trust, self.files
+        )
+        self.publications = Publications(me, self.router, self.scheduler, self.files)
 
     def _use_only(self, parts: tuple[Part, ...]) -> None:
         """Choose the machines that receive events and have timers, before the first event."""
@@ -287,6 +293,7 @@ class Node:
             self.standing,
             self.standing_member,
             self.sky,
+            self.publications,
             *([self.roll_calls] if self.roll_calls else []),
         )
 
@@ -340,9 +347,11 @@ class Node:
             effects = self._deliver(event, now)
         if type(event) in _CHANGE_PRESENCE:
             effects += self._publish_presence(cast(_PresenceChange, event), now)
+        elif self._commits and not self._has_had_files and self.files.count:
+            effects += self._publish_presence(None, now)  # A job has published the first file.
         return worker_orders_first(effects) if self._commits else effects
 
-    def _publish_presence(self, event: _PresenceChange, now: Instant) -> list[Effect]:
+    def _publish_presence(self, event: _PresenceChange | None, now: Instant) -> list[Effect]:
         if isinstance(event, SkyRulesChanged):
             self.config = replace(self.config, features=event.features)
         elif isinstance(event, ModelsChanged):
@@ -351,7 +360,7 @@ class Node:
             if event.drained == self.is_drained:
                 return []
             self.is_drained = event.drained
-        elif isinstance(event, FilePublished):
+        elif event is None or isinstance(event, FilePublished):
             if self._has_had_files or FILES in self.config.features or not self.files.count:
                 return []
         else:

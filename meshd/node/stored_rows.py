@@ -32,6 +32,7 @@ from meshd.network.letters.outbox import COUNT_ROW, LETTER_ROW, PostedLetter
 from meshd.network.sky.manifests import ADOPTED_ROW, adopted_rows
 from meshd.routing.node_sites import SITE_ROW
 from meshd.scheduler.jobs.departed import DEPARTED_ROW
+from meshd.scheduler.jobs.publications import PUBLICATION_ROW, publication_rows
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, RecordCheck
 from meshd.scheduler.jobs.replicator import GUARD_ROW
 from meshd.scheduler.jobs.scheduler import CRAFT_ROW
@@ -63,6 +64,7 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     JOB_ROW: read_job_row,
     SHARD_ROW: read_shard_row,
     RESULT_ROW: result_rows.decode,
+    PUBLICATION_ROW: publication_rows.decode,
     SERVICE_ROW: service_rows.decode,
     member.ORDER_ROW: partial(_decode, type=member.OrderRow),
     member.TASK_ROW: partial(_decode, type=member.TaskRow),

@@ -110,7 +110,8 @@ class Part(IntEnum):
     STANDING = 15
     STANDING_MEMBER = 16
     SKY = 17
-    ROLL_CALLS = 18
+    PUBLICATIONS = 18
+    ROLL_CALLS = 19
     """This machine comes last, because only some nodes have it."""
 
 
@@ -140,6 +141,8 @@ def subscribers_among(parts: tuple[Part, ...]) -> Mapping[type, tuple[int, ...]]
         table[kind] = (*table.get(kind, ()), Part.ROLL_CALLS)
     for kind in (Started, SkyStatementAccepted, SkyBlobLost, BlobStored, BlobFailed, LinkReady):
         table[kind] = (*table.get(kind, ()), Part.SKY)
+    for kind in (Started, PayloadArrived, BlobStored, BlobFailed, BlobUnwanted):
+        table[kind] = (*table[kind], Part.PUBLICATIONS)
     for kind, machines in _standing_subscribers().items():
         table[kind] = (*table.get(kind, ()), *machines)
     return {
@@ -267,7 +270,8 @@ def _work_subscribers() -> _Subscribers:
         JobRetried: (Part.SCHEDULER,),
         **dict.fromkeys((ServiceWanted, ServiceRequested, ServiceEnded), (Part.SERVICES,)),
         ReportJob: (Part.SERVICES,),
-        **dict.fromkeys((ShardFinished, ShardCheckpointed), (Part.BLOBS, Part.SCHEDULER)),
+        ShardFinished: (Part.BLOBS, Part.PUBLICATIONS, Part.SCHEDULER),
+        ShardCheckpointed: (Part.BLOBS, Part.SCHEDULER),
         **dict.fromkeys((ShardLogged, ReplicaLoadChanged), (Part.SCHEDULER,)),
     }
 

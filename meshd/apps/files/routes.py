@@ -191,7 +191,8 @@ def _matching(
 
 
 def _info(node: str, node_name: str, file: PublishedFile) -> FileInfo:
-    return FileInfo(file.name, file.cid, file.size, format_time(file.published_at), node, node_name)
+    published_at = format_time(file.published_at)
+    return FileInfo(file.name, file.cid, file.size, published_at, node, node_name, file.copy)
 
 
 def _warnings(holders: list[FileHolder], fresh_s: float) -> list[str]:

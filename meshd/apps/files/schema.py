@@ -25,6 +25,8 @@ class FileInfo(msgspec.Struct):
     """Id of the node that holds the file."""
     node_name: str
     """Name of the node that holds the file."""
+    copy: int | None = None
+    """1 for a job's output on the node that made it, 2 for its second copy; otherwise null."""
 
 
 class FileHolder(msgspec.Struct):

@@ -42,6 +42,7 @@ from meshd.host.workers.host_network import HostNetwork, NetworkUser
 from meshd.host.workers.image_options import with_image_options
 from meshd.host.workers.interpreters import own_interpreter
 from meshd.host.workers.node_images import unpacked_image
+from meshd.host.workers.output_files import store_outputs
 from meshd.host.workers.pipe import LISTENING, UNLOADABLE, Assignment
 from meshd.host.workers.process import WorkerProcess
 from meshd.host.workers.pythons import NodePythons
@@ -311,7 +312,8 @@ class WorkerPool:
                     if is_own_memory or finished.code == "crashed":
                         # A failed allocation can leave native libraries in an inconsistent state.
                         await worker.kill()
-                    if finished.data is not None and run.archive is None:
+                    is_plain = run.archive is None and not run.shard.options.publish
+                    if finished.data is not None and is_plain:
                         run.finish(run.hold_output(finished, finished.data))
                         continue
                     await self._ending.acquire()
@@ -577,6 +579,12 @@ class _Run:
         """Hash the output file and move it into the blob store; return the run's final result."""
         if finished.code != "ok" or self.output is None:
             return finished
+        if self.shard.options.publish:
+            if self.inject_upset is not None:
+                finished = await trio.to_thread.run_sync(self.inject_upset, self.output, finished)
+            return await trio.to_thread.run_sync(
+                store_outputs, self.shard, finished, self.output, self.archive, self.blobs
+            )
         try:
             if self.archive is not None:
                 files, _ = await trio.to_thread.run_sync(self._adopt, self.archive, BLOB_BYTES_MAX)

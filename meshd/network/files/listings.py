@@ -10,8 +10,10 @@ the publisher has lost its disk, the follower asks for the whole list.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+
+from msgspec.structs import replace
 
 from meshd.core import (
     Effect,
@@ -33,10 +35,11 @@ from meshd.network.files.published import PUBLISHED_MAX, PublishedFiles
 from meshd.network.files.table import FileTable
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, PLACEMENT
+from protocols.appended import shortened
 from protocols.codecs import FILE
 from protocols.errors import ProtocolError
-from protocols.features import FILES, V4
-from protocols.files import FILE_PORT, FileChanges, FileMessage, ListFiles
+from protocols.features import FILES, V4, V5
+from protocols.files import FILE_PORT, FileChanges, FileMessage, ListFiles, PublishedFile
 from protocols.forward import PacketIds
 from protocols.record import Presence
 from protocols.types import HOUR, SECOND, Duration, Instant, NodeId
@@ -130,6 +133,7 @@ class FileListings:
                 listing.as_of = listing.cursor = int(value)
         for node, values in files.items():
             self._listing(node).table.restore(values)
+            self._note_outputs(node, self._listing(node).table.files.values())
 
     # --- the nodes that have files ----------------------------------------------------------------
 
@@ -212,16 +216,33 @@ class FileListings:
             return [refusal(node, error)]
         if isinstance(message, ListFiles):
             path = self._router.predict(self._me, node, now)
-            changes = self._own.changes(message.after, now)
+            changes = self._changes_for(node, message.after, now)
             return [self._send(node, changes, path.arrive if path else now, now)]
         listing = self._listings.get(node)
-        if listing is None or message.after != listing.cursor:
+        if listing is None or not isinstance(message, FileChanges):
+            return []
+        # The reply to a request that overtook an earlier reply repeats some changes, harmlessly.
+        is_later = message.checksum is not None and message.after < listing.cursor < message.until
+        if message.after != listing.cursor and not is_later:
             return []
         listing.ask_at = min(listing.ask_at, now + self._poll_ns)  # Its pass may have come early.
         if not self._has_room(listing, message):
             listing.is_awaited = False
             return [Note("listings-full", {"node": node, "max": LISTED_MAX})]
         return self._on_changes(node, message, now)
+
+    def _changes_for(self, node: NodeId, after: Instant, now: Instant) -> FileChanges:
+        changes = self._own.changes(after, now)
+        member = self._router.directory.members.get(node)
+        if member is not None and V5 not in member.presence.features:
+            changes = self._own.without_copies(changes)
+        return replace(changes, added=tuple(map(shortened, changes.added)))
+
+    def _note_outputs(self, node: NodeId, files: Iterable[PublishedFile]) -> None:
+        """Tell placement who holds the outputs of jobs, so that one copy can stand for another."""
+        for file in files:
+            if file.copy is not None:
+                self._router.blob_holders.add(file.cid, node)
 
     def _has_room(self, listing: FileListing, changes: FileChanges) -> bool:
         files = listing.table.files
@@ -235,6 +256,7 @@ class FileListings:
         listing = self._listings[node]
         table = listing.table
         listing.cursor = changes.until
+        self._note_outputs(node, changes.added)
         listing.unconfirmed -= {file.name for file in changes.added}
         removed = [*changes.removed]
         if changes.checksum is not None:

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import takewhile
+from typing import Literal
+
+from msgspec.structs import replace
 
 from meshd.core import (
     BlobUnwanted,
@@ -18,7 +22,7 @@ from meshd.core import (
 from meshd.network.blobs.pins import PinSet
 from meshd.network.files.names import name_fault
 from meshd.network.files.table import FileTable
-from protocols.files import CHANGES_MAX, FileChanges, PublishedFile
+from protocols.files import CHANGES_MAX, SECOND_COPY, FileChanges, OutputFile, PublishedFile
 from protocols.types import Instant, NodeId
 
 FILE_ROW = "file/"
@@ -87,6 +91,15 @@ class PublishedFiles:
             checksum=self._table.checksum if is_complete else None,
         )
 
+    def without_copies(self, changes: FileChanges) -> FileChanges:
+        """Return changes for a follower of release 0.4.0, which would take a copy for a file."""
+        checksum = changes.checksum
+        return replace(
+            changes,
+            added=tuple(file for file in changes.added if file.copy != SECOND_COPY),
+            checksum=None if checksum is None else checksum ^ self._table.copies_checksum,
+        )
+
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
             case FilePublished():
@@ -120,12 +133,23 @@ class PublishedFiles:
         if code := self._refusal(event):
             return [Note("file-refused", {"name": ascii(event.name), "code": code})]
         file = PublishedFile(event.name, event.cid, event.size, self._next_stamp(now))
+        return [*self._put(file), FileAdded(file)]
+
+    def has_room(self, files: Iterable[OutputFile]) -> bool:
+        """Return whether these files can be added within the limit on the number of files."""
+        return self.count + sum(self.get(file.name) is None for file in files) <= PUBLISHED_MAX
+
+    def put_output(self, file: OutputFile, copy: Literal[1, 2], now: Instant) -> list[Effect]:
+        """Publish a stored output of a job. The caller signals `FileAdded` once it is final."""
+        return self._put(PublishedFile(file.name, file.cid, file.size, self._next_stamp(now), copy))
+
+    def _put(self, file: PublishedFile) -> list[Effect]:
+        earlier = self.get(file.name)
         self._removals.pop(file.name, None)
         return [
             BlobWanted(file.cid, self._me, 0),
             self._table.put(file),
             *([] if earlier is None else [BlobUnwanted(earlier.cid)]),
-            FileAdded(file),
         ]
 
     def _refusal(self, event: FilePublished) -> str:

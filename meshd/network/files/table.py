@@ -8,7 +8,8 @@ from hashlib import sha256
 import msgspec
 
 from meshd.core import Persist
-from protocols.files import PublishedFile
+from protocols.appended import shortened
+from protocols.files import SECOND_COPY, PublishedFile
 
 file_rows = msgspec.msgpack.Decoder(PublishedFile)
 """The decoder of a file's stored row."""
@@ -27,6 +28,8 @@ class FileTable:
         """The files by name, in the order in which they were put."""
         self.checksum = 0
         """The XOR of the hashes of all files, which does not depend on their order."""
+        self.copies_checksum = 0
+        """The part of `checksum` that comes from second copies of the outputs of jobs."""
         self.size_bytes = 0
 
     def restore(self, values: Iterable[bytes]) -> None:
@@ -37,17 +40,22 @@ class FileTable:
     def put(self, file: PublishedFile) -> Persist:
         """Add a file, which replaces any other of its name."""
         self.remove(file.name)
-        value = msgspec.msgpack.encode(file)
         self.files[file.name] = file
-        self.checksum ^= _hash(value)
+        self._toggle(file)
         self.size_bytes += file.size
-        return Persist(self._prefix + file.name, value)
+        return Persist(self._prefix + file.name, msgspec.msgpack.encode(shortened(file)))
 
     def remove(self, name: str) -> Persist:
         if (file := self.files.pop(name, None)) is not None:
-            self.checksum ^= _hash(msgspec.msgpack.encode(file))
+            self._toggle(file)
             self.size_bytes -= file.size
         return Persist(self._prefix + name, None)
+
+    def _toggle(self, file: PublishedFile) -> None:
+        """Add a file to the checksums or take it out, by the fields that all releases know."""
+        part = _hash(msgspec.msgpack.encode((file.name, file.cid, file.size, file.published_at)))
+        self.checksum ^= part
+        self.copies_checksum ^= part if file.copy == SECOND_COPY else 0
 
 
 def _hash(value: bytes) -> int:

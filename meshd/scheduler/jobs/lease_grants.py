@@ -18,6 +18,7 @@ from meshd.core import Effect, Note, PayloadLost, ReportJob
 from meshd.routing.router import Router
 from meshd.scheduler.jobs import offers, stages
 from meshd.scheduler.jobs.checkpoints import Checkpoints
+from meshd.scheduler.jobs.held_inputs import HeldInputs
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.lease_deadline import (
     LEASE_NS,
@@ -28,6 +29,7 @@ from meshd.scheduler.jobs.lease_deadline import (
     lease_length_ns,
 )
 from meshd.scheduler.jobs.lifecycle import JobEvent
+from meshd.scheduler.jobs.publishing import Publishing
 from meshd.scheduler.jobs.replicated_rows import TERM_BITS
 from meshd.scheduler.jobs.replicator import JobReplicator
 from meshd.scheduler.jobs.states import Phase
@@ -98,6 +100,8 @@ class LeaseGrants:
         self._deadlines = LeaseDeadlines(me, router, loads)
         self.checkpoints = Checkpoints(me, store, replicator)
         self._messenger = JobMessenger(me, "j", router.pace)
+        self._held_inputs = HeldInputs(router)
+        self._publishing = Publishing(me, router.pace)
         self._redirected: tuple[Instant, NodeId, JobId] | None = None
         """The (time, node, job) of the last `NotLeader` redirect, used to suppress duplicates."""
 
@@ -114,12 +118,16 @@ class LeaseGrants:
     ) -> list[Effect]:
         """Offer a waiting shard to a node under a new epoch.
 
-        The shard goes on waiting instead if it needs a newer node than this one.
+        The shard goes on waiting instead if it needs a newer node than this one, or if no node
+        has its published input.
 
         Args:
             lot: The shard's expected run time and the size of the data that it needs.
             booking: The shard's predicted times, if placement has computed them.
         """
+        if self._held_inputs.is_lost(job, shard):
+            self._held_inputs.hold_back(job, shard, now)
+            return []
         if self._waits_for_newer_node(job, shard, node, now):
             job.place_by(now)
             return []
@@ -142,10 +150,11 @@ class LeaseGrants:
     ) -> Offer:
         """Build the offer of a shard that has just been leased to `node`."""
         features = advertised_by(self._router, node)
+        name = offers.published_name(job, shard)
         offer = replace(
             offers.offer_of(job, shard, self._me, lease_ns, self._leaders(job.name), now),
             expected_ns=lot.work_ns,
-            options=offers.options_of(job.row.spec, job.spec_of(shard), features),
+            options=offers.options_of(job.row.spec, job.spec_of(shard), features, name),
             sources=holders.sources_for(self._router, self._me, lot, node, now),
         )
         if self._router.geometry.is_lattice and (regions := regions_of(job.row.spec.placement)):
@@ -153,6 +162,9 @@ class LeaseGrants:
             site = self._router.directory.site(node)
             leaves_at = self._router.geometry.stays_until(site, regions, now, job.deadline)
             offer = replace(offer, ends_at=leaves_at)
+        if holder := job.spec_of(shard).held_by:
+            held = replace(offer.inputs[0], node=self._held_inputs.source(job, shard) or holder)
+            offer = replace(offer, inputs=(held, *offer.inputs[1:]))
         return offers.fitted(offer, features)
 
     def _waits_for_newer_node(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> bool:
@@ -473,6 +485,7 @@ class LeaseGrants:
     def release(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
         """Send a `Release` that tells a shard's holder, if any, that its lease has ended."""
         row = job.shards[shard]
+        self._publishing.forget(job, shard)
         if row.holder is None or job.split is not None:  # A child job is ended as a whole.
             return []
         self._loads.on_ended(row.holder, (job.name, shard))

@@ -11,9 +11,10 @@ from typing import assert_never
 
 from msgspec.structs import replace
 
-from meshd.core import Effect, ReportJob
+from meshd.core import Effect, FilesWanted, ReportJob
 from meshd.routing.blob_traffic import total_traffic
 from meshd.scheduler.jobs import stages, verification
+from meshd.scheduler.jobs.held_inputs import HOLDER_GONE
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.lease_grants import LeaseGrants
 from meshd.scheduler.jobs.replicated_rows import failed_rows
@@ -79,7 +80,7 @@ class Leases(LeaseGrants):
                 told = self._tell_rule(job, shard, message.code, now, message.wall_ns)
                 return [*told, *self._on_finished(job, message, now)]
             case OutputsPublished():
-                return []
+                return self._on_published(job, source, message, now)
             case ResultStored() | ResultUnavailable():
                 return self._on_sink_message(job, message, now)
             case _:
@@ -168,6 +169,38 @@ class Leases(LeaseGrants):
             return [*(self._store.keep_shard(job, i) for i in rows), *effects, *started]
         return effects
 
+    def _on_published(
+        self, job: ActiveJob, holder: NodeId, reply: OutputsPublished, now: Instant
+    ) -> list[Effect]:
+        """Deliver the listing of a run's published files, or count the run as failed."""
+        number = reply.shard
+        is_accepted = job.producer_of(job.shard_of(number)) == number
+        if not is_accepted or not self._publishing.is_due(job, number):
+            return []
+        if reply.code != "ok":
+            return self._on_failed(job, number, reply.code, reply.message, now)
+        self._publishing.on_published(job, number)
+        # A job that is submitted here next finds the files without waiting for gossip.
+        listed = FilesWanted((holder, reply.second) if reply.second else (holder,), follow=False)
+        return [listed, *self.announce_result(job, number, now)]
+
+    def review_inputs(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """Fail the first waiting shards if their published inputs are lost with their holders."""
+        effects: list[Effect] = []
+        while not job.failure_code and (number := next(iter(job.waiting), None)) is not None:
+            if job.is_backup(number) or not self._held_inputs.is_lost(job, number):
+                break
+            if self._held_inputs.hold_back(job, number, now):
+                break
+            message = self._held_inputs.describe_loss(job, number)
+            if job.row.spec.keep_going:
+                effects += self.give_up(job, job.shard_of(number), HOLDER_GONE, message, now)
+            else:
+                job.put(number, job.shards[number].failed(HOLDER_GONE, message))
+                job.fail(HOLDER_GONE)
+                effects.append(self._store.keep_shard(job, number))
+        return effects
+
     def _add_copy(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
         """Schedule a tie-breaking copy of a shard if all copies have finished without agreeing.
 
@@ -199,6 +232,9 @@ class Leases(LeaseGrants):
         dropped = self.checkpoints.drop(job, shard) if is_stuck else []
         if code in stages.INPUT_ERRORS and job.spec_of(shard).takes:
             return [*dropped, *self._on_missing_input(job, shard, code, now)]
+        if code in stages.INPUT_ERRORS and self._held_inputs.on_unfetched(job, shard):
+            code = HOLDER_GONE
+            message = self._held_inputs.describe_loss(job, shard)
         row = job.shards[shard].failed(code, message)
         job.put(shard, row)
         if row.failures < job.row.spec.failures_max:
@@ -279,6 +315,8 @@ class Leases(LeaseGrants):
         is_announced = watch.is_announced(trip_ns, DELIVERY_NS, now)
         if job.consumers[shard] or job.producer_of(shard) != number or is_announced:
             return []
+        if self._publishing.is_due(job, number):
+            return self._publishing.request(job, number, now)
         may_be_far = self._router.gossip_hops is not None and job.sink != self._me
         is_silent = may_be_far and job.sink_heard_at <= watch.announced_at
         if watch.deliveries >= DELIVERIES_MAX and not is_silent:
@@ -295,7 +333,8 @@ class Leases(LeaseGrants):
             output=row.output,
             holder=row.holder,
             home=None if job.row.home == self._me else job.row.home,
-            kind=job.row.spec.work(job.spec_of(number)).kind,
+            # A listing of published files is text, even if a model has made the files.
+            kind="command" if job.row.spec.publish else job.row.spec.work(job.spec_of(number)).kind,
             out_files=row.out_files,
             confirmed=self._confirmed_results(job),
             priority=None if priority == DEFAULT_PRIORITY else priority,
@@ -332,9 +371,13 @@ class Leases(LeaseGrants):
             _credit_backup(job, number)
         # The sink keeps the first result that it receives, which may be from an earlier epoch.
         own = job.shards[shard]
+        copies = job.copies[shard]
         # The lease may end before the commit does.
-        if own.receipt is None and len(job.copies[shard]) == 1:
+        if own.receipt is None and len(copies) == 1:
             own = replace(own, receipt=result.receipt, traffic=own.traffic or result.traffic)
+        # The row of the delivered run says whose published files are kept.
+        if job.row.spec.publish and all(job.shards[i].holder != result.holder for i in copies):
+            own = replace(own, holder=result.holder)
         job.put(shard, replace(own, output=result.output, byte_hops=result.byte_hops))
         persisted = [self._store.keep_shard(job, number) for number in rows]
         return [*persisted, ReportJob(job.name, "delivered", shard, maker.holder), *effects]

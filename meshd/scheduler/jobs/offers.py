@@ -89,7 +89,20 @@ def decodable_ns(time_ns: Duration, features: Sequence[str]) -> Duration:
     return time_ns if V5 in features else min(time_ns, V4_WORK_S_MAX * SECOND)
 
 
-def options_of(spec: JobSpec, shard: ShardSpec, features: Sequence[str]) -> RunOptions | None:
+def published_name(job: ActiveJob, number: int) -> str:
+    """Return the name under which a row's outputs are published, or "" if they are not.
+
+    It has the identity of the job's first attempt, so the names of two jobs never collide.
+    """
+    shard = job.shard_of(number)
+    if not job.row.spec.publish or job.consumers[shard]:
+        return ""
+    return f"{job.row.spec.publish}/{job.row.retry_of or job.name}/shard-{shard:04d}"
+
+
+def options_of(
+    spec: JobSpec, shard: ShardSpec, features: Sequence[str], publish: str = ""
+) -> RunOptions | None:
     """Return the options of a shard's offer to a node with these features, or None if it has none.
 
     The offer names the image for that node's platform only. If the node has meanwhile stopped
@@ -114,6 +127,7 @@ def options_of(spec: JobSpec, shard: ShardSpec, features: Sequence[str]) -> RunO
         network=work.network or "host",
         live_output=bool(spec.live_output),
         archives=tuple(file.path for file in work.files if file.archive),
+        publish=publish,
     )
     return None if options == NO_OPTIONS else options
 

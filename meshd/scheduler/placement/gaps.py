@@ -9,6 +9,7 @@ from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, PLACEMENT
 from meshd.scheduler.placement.messenger import JOB_PORT
+from protocols.files import FILE_PORT
 from protocols.types import SECOND, Instant, NodeId
 
 LOOKAHEAD_NS = 20 * SECOND
@@ -16,6 +17,9 @@ LOOKAHEAD_NS = 20 * SECOND
 
 REUSE_NS = 15 * SECOND
 """Time for which such a prediction is reused. The rest of `LOOKAHEAD_NS` is left for retries."""
+
+_PORTS = (JOB_PORT, BLOB_PORT, FILE_PORT)
+"""The ports of the packets that jobs send."""
 
 
 class Gaps:
@@ -82,7 +86,7 @@ class Gaps:
         Its own lifetime then begins when that contact is as late as is tolerated. It is lost if the
         pass is.
         """
-        if not isinstance(effect, PayloadOffered) or effect.port not in (JOB_PORT, BLOB_PORT):
+        if not isinstance(effect, PayloadOffered) or effect.port not in _PORTS:
             return effect
         arrives_at = self.latest_arrival(effect.destination, now)
         if arrives_at is None:

@@ -1,0 +1,451 @@
+"""The state machine that publishes the outputs of jobs on the nodes that made them.
+
+A run with `publish` leaves one blob for each of its files, and their listing as its output. The
+coordinator asks only the run that it has accepted to publish them, and delivers the listing to the
+sink once they are on disk. If the job asks for a second copy, another node publishes that first.
+
+A lease can still end between the publication and the delivery, and the shard then runs again. A
+publication is therefore *in doubt*, as in two-phase commit, until a guardian of the job says whose
+run was delivered. Files of any other run are withdrawn. Standing jobs get a file only then.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+import msgspec
+
+from meshd.base.waits import Backoff
+from meshd.core import (
+    BlobFailed,
+    BlobStored,
+    BlobUnwanted,
+    BlobWanted,
+    Effect,
+    Event,
+    FileAdded,
+    FileRemoved,
+    Note,
+    PayloadArrived,
+    Persist,
+    ShardFinished,
+    Started,
+    TimerFired,
+)
+from meshd.network.files.published import PUBLISHED_MAX, PublishedFiles
+from meshd.routing.router import Router
+from meshd.scheduler.jobs.held_shard import Lease
+from meshd.scheduler.jobs.scheduler import Scheduler
+from meshd.scheduler.jobs.states import JobStatus, Phase
+from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS, JobMessenger, Messenger
+from protocols.codecs import FILE
+from protocols.errors import ProtocolError
+from protocols.features import V5
+from protocols.files import (
+    CHANGES_MAX,
+    FILE_PORT,
+    FIRST_COPY,
+    SECOND_COPY,
+    AskDelivered,
+    CopyOutputs,
+    FileMessage,
+    OutputFile,
+    OutputsCopied,
+    OutputsSettled,
+    PublishedFile,
+    PublishOutputs,
+    ShardOutputs,
+)
+from protocols.job import OutputsPublished
+from protocols.types import HOUR, MINUTE, SECOND, Cid, Instant, NodeId
+
+PUBLICATION_ROW = "publication/"
+"""Key prefix of the stored rows of the publications that are in doubt."""
+
+DOUBT_NS = 24 * HOUR
+"""Time after a job's deadline at which files are kept, if no guardian has said whose they are."""
+
+ASKING = Backoff(SECOND, 10 * MINUTE)
+"""The delay between two questions about a publication that is in doubt."""
+
+COPY_FETCH_NS = 60 * SECOND
+"""Timeout for fetching the second copy of a file."""
+
+COPIES_MAX = 1_024
+"""Maximum number of pages of files that a node copies at a time. More get "fetches-full"."""
+
+_Page = tuple[ShardOutputs, int]
+"""The outputs of a run, and the number of a page of them. The maker has them all on page 0."""
+
+
+class Publication(msgspec.Struct, frozen=True, array_like=True):
+    """The stored record of files that this node has published, and may have to withdraw."""
+
+    outputs: ShardOutputs
+    page: int
+    guardians: tuple[NodeId, ...]
+    """The nodes that can say whose run was delivered, beginning with the coordinator."""
+    kept_at: Instant
+    """Time at which the doubt ends without an answer."""
+    files: tuple[PublishedFile, ...]
+
+
+publication_rows = msgspec.msgpack.Decoder(Publication)
+"""The decoder of a publication's stored row."""
+
+
+@dataclass(slots=True)
+class _Doubt:
+    """A publication that is in doubt, and the timer of the questions about it."""
+
+    publication: Publication
+    ask_at: Instant
+    asked_count: int = 0
+
+
+@dataclass(slots=True)
+class _Made:
+    """The files of a finished run, which stay pinned for as long as this node holds the run."""
+
+    listing: Cid
+    files: tuple[OutputFile, ...]
+    made_at: Instant
+    outputs: ShardOutputs | None = None
+    """The name by which other nodes know the files, or None until the run has been accepted."""
+    lease: Lease | None = None
+    second: NodeId | None = None
+    """The node that is asked for the second copy."""
+    copied_pages: int = 0
+    refusals: dict[NodeId, str] = field(default_factory=dict)
+    """The nodes that keep no second copy, each with the reason."""
+    is_published: bool = False
+
+
+@dataclass(slots=True)
+class _Copy:
+    """A page of another node's outputs that this node is fetching."""
+
+    request: CopyOutputs
+    lacking: set[Cid]
+    fetched: list[Cid] = field(default_factory=list)
+    code: str = ""
+    """The reason why a blob could not be fetched, or "" if none has failed."""
+
+
+class Publications:
+    """Publishes the outputs of accepted runs, copies those of others, and settles both."""
+
+    def __init__(
+        self, me: NodeId, router: Router, scheduler: Scheduler, files: PublishedFiles
+    ) -> None:
+        self._me = me
+        self._router = router
+        self._scheduler = scheduler
+        self._files = files
+        lifetime_ns = router.pace.stretch(MESSAGE_LIFETIME_NS)
+        self._messenger: Messenger[FileMessage] = Messenger(me, "pf", FILE_PORT, FILE, lifetime_ns)
+        self._job_messenger = JobMessenger(me, "pj", router.pace)
+        self._made: dict[str, _Made] = {}
+        """The files of each finished run that this node holds, by the id of the run."""
+        self._copies: dict[_Page, _Copy] = {}
+        self._doubts: dict[_Page, _Doubt] = {}
+        self._ask_at: Instant | None = None
+
+    def view(self) -> tuple[Publication, ...]:
+        """Return the publications that are in doubt."""
+        return tuple(doubt.publication for doubt in self._doubts.values())
+
+    def next_deadline(self) -> Instant | None:
+        return self._ask_at
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        match event:
+            case PayloadArrived(port=port):
+                return self._on_payload(event, now) if port == FILE_PORT else []
+            case BlobUnwanted(cid=cid):
+                return self._on_unwanted(cid, now) if self._made else []
+            case BlobStored() | BlobFailed():
+                return self._on_fetched(event, now) if self._copies else []
+            case ShardFinished():
+                return self._on_finished(event, now)
+            case Started(rows=rows):
+                self._restore(rows, now)
+                return []
+            case _:
+                assert isinstance(event, TimerFired)
+                return self._ask(now)
+
+    def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> None:
+        for key, value in rows:
+            if key.startswith(PUBLICATION_ROW):
+                self._doubt(publication_rows.decode(value), now + ASKING.first_ns)
+        for file in self._files.view():
+            if file.copy is not None:
+                self._router.blob_holders.add(file.cid, self._me)
+
+    def _on_payload(self, event: PayloadArrived, now: Instant) -> list[Effect]:
+        source = event.source
+        message = None
+        with suppress(ProtocolError):  # `FileListings` reports it.
+            message = FILE.decode(event.payload)
+        match message:
+            case PublishOutputs():
+                return self._on_accepted(source, message, now)
+            case CopyOutputs() if source == message.outputs.maker:
+                return self._copy(message, now)
+            case OutputsCopied():
+                return self._on_copied(source, message, now)
+            case AskDelivered(outputs=outputs) if (kept := self._was_kept(outputs)) is not None:
+                return [self._send(source, OutputsSettled(outputs, message.page, kept), now)]
+            case OutputsSettled(outputs=outputs, page=page) if (outputs, page) in self._doubts:
+                if source in self._doubts[outputs, page].publication.guardians:
+                    return self._settle((outputs, page), is_kept=message.is_kept)
+        return []
+
+    def _send(self, node: NodeId, message: FileMessage, now: Instant) -> Effect:
+        return self._scheduler.gaps.outlast(self._messenger.send(node, message, now), now)
+
+    # --- the node that made the files -----------------------------------------------------------
+
+    def _on_finished(self, finished: ShardFinished, now: Instant) -> list[Effect]:
+        """Pin the files of a run, or release those that a failed run has stored."""
+        if finished.to_publish is msgspec.UNSET:
+            return []
+        files = finished.to_publish
+        effects: list[Effect] = []
+        for file in files:
+            effects += [BlobStored(file.cid, file.size), BlobWanted(file.cid, self._me, 0)]
+        if finished.output is None:
+            return [*effects, *(BlobUnwanted(file.cid) for file in files)]
+        self._made[finished.run] = _Made(finished.output, files, now)
+        return effects
+
+    def _on_unwanted(self, cid: Cid, now: Instant) -> list[Effect]:
+        """Release the files of a run whose lease has ended, and ask what became of its result."""
+        runs = [run for run, made in self._made.items() if made.listing == cid]
+        held = {shard.run for shard in self._scheduler.runner.held.values()} if runs else set()
+        effects: list[Effect] = []
+        for made in [self._made.pop(run) for run in runs if run not in held]:
+            effects += [BlobUnwanted(file.cid) for file in made.files]
+            if made.outputs is not None and (doubt := self._doubts.get((made.outputs, 0))):
+                self._doubt(doubt.publication, now)
+        return effects
+
+    def _on_accepted(self, source: NodeId, request: PublishOutputs, now: Instant) -> list[Effect]:
+        """Publish a run's files. The coordinator repeats its request until it has the reply."""
+        lease = (request.job, request.shard, request.epoch)
+        shard = self._scheduler.runner.held.get(lease)
+        if shard is None or shard.scheduler != source or shard.finished is None:
+            return []
+        made = self._made.get(shard.run)
+        if made is None:
+            refusal = OutputsPublished(*lease, "blob-missing", "its worker left nothing to publish")
+            return [self._reply(source, refusal, now)]
+        made.outputs = ShardOutputs(request.job, request.result, self._me)
+        made.lease = lease
+        return self._proceed(made, request.copies, now)
+
+    def _proceed(self, made: _Made, copies: int, now: Instant) -> list[Effect]:
+        """Have the next page of a run's files copied or, after the last, publish them here."""
+        assert made.lease is not None and made.outputs is not None
+        shard = self._scheduler.runner.held.get(made.lease)
+        if shard is None:  # It has been adopted, and the new leader will ask again.
+            return []
+        guardians = tuple(dict.fromkeys((shard.scheduler, *shard.offer.guardians)))
+        kept_at = shard.offer.ends_at + DOUBT_NS
+        if made.second is not None and self._router.directory.is_gone(made.second):
+            self._give_up_on_second(made, "holder-gone")
+        effects: list[Effect] = []
+        code = "ok"
+        message = ""
+        if not made.is_published and not self._files.has_room(made.files):
+            code = "files-full"
+            message = f"its node may publish {PUBLISHED_MAX:,} files; remove some (meshd file rm)"
+        elif copies > 1 and (page := made.files[made.copied_pages * CHANGES_MAX :][:CHANGES_MAX]):
+            made.second = made.second or self._second_holder(made, now)
+            if made.second is not None:
+                request = CopyOutputs(
+                    made.outputs, made.copied_pages, guardians, made.made_at, kept_at, page
+                )
+                return [self._send(made.second, request, now)]
+            code = "no-second-holder"
+            reasons = ", ".join(sorted({*made.refusals.values()})) or "none of 0.5.0 is in reach"
+            message = f"no other node keeps a second copy of its outputs: {reasons}"
+        elif not made.is_published:
+            made.is_published = True
+            publication = Publication(made.outputs, 0, guardians, kept_at, ())
+            effects = self._publish(publication, made.files, now)
+        reply = OutputsPublished(*made.lease, code, message, made.second)
+        return [*effects, self._reply(shard.scheduler, reply, now)]
+
+    def _reply(self, node: NodeId, reply: OutputsPublished, now: Instant) -> Effect:
+        return self._scheduler.gaps.outlast(self._job_messenger.send(node, reply, now), now)
+
+    def _second_holder(self, made: _Made, now: Instant) -> NodeId | None:
+        """Return the node for a second copy: the nearest that runs work, in orbit if this one is.
+
+        The order keeps the copy off the ground link for as long as there is a choice.
+        """
+        router = self._router
+        directory = router.directory
+
+        def is_in_orbit(node: NodeId) -> bool:
+            return router.geometry.is_satellite(directory.site(node))
+
+        ranks = []
+        for node, member in directory.members.items():
+            is_out = node == self._me or node in made.refusals or directory.is_gone(node)
+            if is_out or V5 not in member.presence.features:
+                continue
+            if path := router.predict(self._me, node, now):
+                is_idle = member.presence.idle is not None and not member.presence.idle.slots
+                is_across = is_in_orbit(node) != is_in_orbit(self._me)
+                ranks.append((is_across, is_idle, path.arrive, node))
+        return min(ranks)[-1] if ranks else None
+
+    def _on_copied(self, source: NodeId, copied: OutputsCopied, now: Instant) -> list[Effect]:
+        answered = (copied.outputs, source, copied.page)
+        for made in self._made.values():
+            if (made.outputs, made.second, made.copied_pages) == answered:
+                made.copied_pages += 1
+                if copied.code != "ok":
+                    self._give_up_on_second(made, copied.code)
+                return self._proceed(made, 2, now)
+        return []
+
+    def _give_up_on_second(self, made: _Made, code: str) -> None:
+        assert made.second is not None
+        made.refusals[made.second] = code
+        made.second = None
+        made.copied_pages = 0
+
+    # --- the node of the second copy ------------------------------------------------------------
+
+    def _copy(self, request: CopyOutputs, now: Instant) -> list[Effect]:
+        """Fetch a page of another node's outputs, unless they are here or on their way."""
+        key = (request.outputs, request.page)
+        maker = request.outputs.maker
+        if key in self._copies:
+            return []
+        code = self._scheduler.runner.child_refusal(maker)
+        if code or len(self._copies) >= COPIES_MAX:
+            return [self._send(maker, OutputsCopied(*key, code or "fetches-full"), now)]
+        cids = sorted({file.cid for file in request.files})
+        self._copies[key] = _Copy(request, set(cids))
+        return [BlobWanted(cid, maker, COPY_FETCH_NS) for cid in cids]
+
+    def _on_fetched(self, event: BlobStored | BlobFailed, now: Instant) -> list[Effect]:
+        effects: list[Effect] = []
+        for key, copy in list(self._copies.items()):
+            if event.cid not in copy.lacking:
+                continue
+            copy.lacking.remove(event.cid)
+            if isinstance(event, BlobFailed):
+                copy.code = event.code
+            else:
+                copy.fetched.append(event.cid)
+            if not copy.lacking:
+                effects += self._end_copy(self._copies.pop(key), now)
+        return effects
+
+    def _end_copy(self, copy: _Copy, now: Instant) -> list[Effect]:
+        """Publish a page whose fetches have all ended, and tell its maker the outcome."""
+        request = copy.request
+        maker = request.outputs.maker
+        effects: list[Effect] = []
+        if not (code := copy.code or self._copy_refusal(request)):
+            kept_at = self._router.clocks.local_time(maker, request.kept_at)
+            publication = Publication(request.outputs, request.page, request.guardians, kept_at, ())
+            effects = self._publish(publication, request.files, now)
+        reply = OutputsCopied(request.outputs, request.page, code or "ok")
+        return [*effects, *map(BlobUnwanted, copy.fetched), self._send(maker, reply, now)]
+
+    def _copy_refusal(self, request: CopyOutputs) -> str:
+        """Return why a page that has been fetched cannot be published, or "" if it can.
+
+        A late request of an earlier run must not replace the files of the run that followed it.
+        """
+        doubt = self._doubts.get((request.outputs, request.page))
+        repeated = doubt.publication.files if doubt else ()
+        made_at = self._router.clocks.local_time(request.outputs.maker, request.made_at)
+        for file in filter(None, (self._files.get(each.name) for each in request.files)):
+            if file.published_at > made_at and file not in repeated:
+                return "name-taken"
+        return "" if self._files.has_room(request.files) else "files-full"
+
+    # --- publications in doubt ------------------------------------------------------------------
+
+    def _publish(
+        self, publication: Publication, files: tuple[OutputFile, ...], now: Instant
+    ) -> list[Effect]:
+        """Publish files, in place of those of an earlier run of the shard that are in doubt."""
+        key = (publication.outputs, publication.page)
+        is_maker = publication.outputs.maker == self._me
+        names = {file.name for file in files}
+        effects: list[Effect] = []
+        if key in self._doubts:
+            stale = self._unchanged(self._doubts[key].publication)
+            effects += [FileRemoved(file.name) for file in stale if file.name not in names]
+        for file in files:
+            effects += self._files.put_output(file, FIRST_COPY if is_maker else SECOND_COPY, now)
+            self._router.blob_holders.add(file.cid, self._me)
+        published = tuple(filter(None, (self._files.get(file.name) for file in files)))
+        publication = msgspec.structs.replace(publication, files=published)
+        # The maker asks when its lease ends. The other node does not learn of that.
+        self._doubt(publication, publication.kept_at if is_maker else now + ASKING.first_ns)
+        return [Persist(_row_key(key), msgspec.msgpack.encode(publication)), *effects]
+
+    def _unchanged(self, publication: Publication) -> list[PublishedFile]:
+        """Return the files of a publication that have not been removed or replaced since."""
+        return [file for file in publication.files if self._files.get(file.name) == file]
+
+    def _doubt(self, publication: Publication, ask_at: Instant) -> None:
+        self._doubts[publication.outputs, publication.page] = _Doubt(publication, ask_at)
+        self._ask_at = ask_at if self._ask_at is None else min(self._ask_at, ask_at)
+
+    def _ask(self, now: Instant) -> list[Effect]:
+        """Ask about the publications that are due: the coordinator first, then all guardians."""
+        effects: list[Effect] = []
+        for key, doubt in [entry for entry in self._doubts.items() if entry[1].ask_at <= now]:
+            guardians = doubt.publication.guardians
+            if doubt.publication.kept_at <= now and doubt.asked_count:
+                effects += self._settle(key, is_kept=True)
+                continue
+            asked = guardians if doubt.asked_count else guardians[:1]
+            effects += [self._send(node, AskDelivered(*key), now) for node in asked]
+            arrives_at = min(self._scheduler.gaps.arrival(node, now) or now for node in asked)
+            delay_ns = self._router.pace.stretch(ASKING.delay_ns(doubt.asked_count))
+            doubt.ask_at = max(now, arrives_at) + delay_ns
+            doubt.asked_count += 1
+        self._ask_at = min((doubt.ask_at for doubt in self._doubts.values()), default=None)
+        return effects
+
+    def _was_kept(self, outputs: ShardOutputs) -> bool | None:
+        """Return whether the delivered run of a shard is this maker's, or None if that is open."""
+        if job := self._scheduler.coordinator.store.jobs.get(outputs.job):
+            status = job.row.status
+            numbers = job.copies[outputs.shard] if outputs.shard < len(job.copies) else []
+            rows = [job.shards[number] for number in numbers]
+        elif view := self._scheduler.find(outputs.job):
+            status = view.row.status
+            rows = [each.row for each in view.shards if each.shard == outputs.shard]
+        else:
+            return None
+        if delivered := [row for row in rows if row.phase is Phase.DELIVERED]:
+            return any(row.holder == outputs.maker for row in delivered)
+        return False if status in (JobStatus.FAILED, JobStatus.CANCELLED) else None
+
+    def _settle(self, key: _Page, *, is_kept: bool) -> list[Effect]:
+        """End the doubt about a publication: give its files to standing jobs, or withdraw them."""
+        files = self._unchanged(self._doubts.pop(key).publication)
+        settled = Persist(_row_key(key), None)
+        if is_kept:
+            return [settled, *(FileAdded(file) for file in files if file.copy == FIRST_COPY)]
+        note = Note("outputs-withdrawn", {"job": key[0].job, "shard": key[0].shard})
+        return [settled, *(FileRemoved(file.name) for file in files), note]
+
+
+def _row_key(key: _Page) -> str:
+    outputs, page = key
+    return f"{PUBLICATION_ROW}{outputs.job}/{outputs.shard}/{outputs.maker}/{page}"
