@@ -93,7 +93,7 @@ PowerForecast: TypeAlias = Annotated[
 class Beacon(LastFieldOptional, frozen=True, tag="beacon"):
     """A gossip statement of a node's current load, which coordinators use to place shards."""
 
-    optional_items = 2
+    optional_items = 3
 
     slots: Slots
     """Number of shards that the node can run at the same time."""
@@ -113,6 +113,8 @@ class Beacon(LastFieldOptional, frozen=True, tag="beacon"):
     """The future power of an idle node, which sends no further beacon before the last step."""
     priorities: Annotated[tuple[Slots, ...], Meta(min_length=10, max_length=10)] | None = None
     """Number of queued shards at each priority from 0 to 9, or None if all have the default."""
+    preemptible: Annotated[int, Meta(ge=0, le=9)] | None = None
+    """The lowest priority of a running shard that has a checkpoint, or None if none has."""
 
 
 class Presence(msgspec.Struct, frozen=True, array_like=True, tag="presence"):

@@ -53,6 +53,12 @@ class Preemption:
 
         return self._schedule.victims(losses, affords)
 
+    def lowest_priority(self) -> int | None:
+        """Return the lowest priority of a running shard whose coordinator has a checkpoint."""
+        shards = (self._held[lease] for lease in self._schedule.view()[0])
+        secured = (shard.offer.priority for shard in shards if shard.secured_ns is not None)
+        return min(secured, default=None)
+
     def losses(self, now: Instant) -> dict[Lease, Duration]:
         """Return the running shards that may be preempted, each with the work that it would lose.
 

@@ -90,6 +90,9 @@ OUTAGE_RETRY_NS = 5 * SECOND
 """Time for which a shard that was declined for an outage stays away, as that may be cancelled."""
 
 
+STALE_LOAD = (-1, 0.0)
+"""The cache key that makes a node compute its load again, because no schedule has it."""
+
 NO_WORK = Beacon(0, 0, 0, 0, 1.0, ())
 """The load beacon of a draining node. It advertises no slots, so that no work is offered."""
 
@@ -307,6 +310,8 @@ class ShardRunner:
         shard = self.held.get((stored.job, stored.shard, stored.epoch))
         if shard is None or shard.scheduler != scheduler:
             return []
+        if shard.secured_ns is None:  # The beacon now invites work that would preempt the shard.
+            self._load_of = STALE_LOAD
         shard.secured_ns = max(stored.ran_ns, shard.secured_ns or 0)
         return self._start(now) if self.schedule.waiting else []
 
@@ -523,7 +528,7 @@ class ShardRunner:
         """Count the computing of model replicas in the node's load and power. It blocks no slot."""
         self.supply.set_replica_load(min(slots, self.policy.slots), now)
         self._replica_slots = round(slots, 1)
-        self._load_of = (-1, 0.0)
+        self._load_of = STALE_LOAD
         self.schedule.speed = self.supply.reported(now)[0]
         return self._start(now)
 
@@ -562,6 +567,7 @@ class ShardRunner:
                 speed=speed,
                 kinds=self._idle.kinds,
                 priorities=_priorities_of(schedule.view()[1].values()),
+                preemptible=self._preemption.lowest_priority(),
             )
         return replace(self._load, power=power) if power else self._load
 
