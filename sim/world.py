@@ -17,15 +17,13 @@ that runs the nodes is in `sim.engine.simulator`.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import ClassVar, Literal
+from typing import ClassVar
 
 import msgspec
 from msgspec import UNSET
 
-from meshd.base.intake.functions import UserFunction
 from meshd.core import (
     BlobStored,
     CloseLink,
@@ -52,12 +50,11 @@ from meshd.core import (
 from meshd.core.roster import Roster, roster_of
 from meshd.network.forwarding.custody import Custody
 from meshd.node.node import Node, NodeConfig
-from meshd.orbits.contacts.access_profile import AccessLink, AccessProfile
+from meshd.orbits.contacts.access_profile import AccessLink
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.geometry import Geometry, LatticeGeometry, PlanGeometry
 from meshd.orbits.lattice import PathFinder
 from meshd.orbits.sky import parse_duration
-from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.path_cache import search_path
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from meshd.scheduler.jobs.identity import identity_of
@@ -83,7 +80,6 @@ from sim.engine.event_queue import EventQueue
 from sim.engine.host import Host, SkewedClock, prelaunch_records
 from sim.engine.identity import (
     CertificateAuthorities,
-    SignatureScheme,
     authenticator_of,
     cipher_of,
     node_id,
@@ -114,7 +110,8 @@ from sim.outcomes.recorder import (
     predicted_arrival,
 )
 from sim.scenario.actions import Submit
-from sim.scenario.workload import stored_job
+from sim.scenario.workload import published_shards, stored_job
+from sim.world_options import WorldOptions as WorldOptions
 
 PACKET_LIFETIME_NS = 60 * SECOND
 """Default time for which a packet sent with `World.send` may travel before it expires."""
@@ -124,59 +121,6 @@ APPLICATION_IDS = "a"
 
 SEARCH_NS = 5 * MILLISECOND
 """Simulated time that a search of a lattice takes, which is about the median of a real one."""
-
-
-@dataclass(frozen=True, slots=True)
-class WorldOptions:
-    """Settings of a simulated `World`, other than its contact plan and seed."""
-
-    loss: float = 0.0
-    """Probability that a frame is lost on a link."""
-    commit_ns: Duration = 0
-    """Time that a node's database commit takes to reach the disk."""
-    roster: Literal["neighbours", "all", "none"] = "neighbours"
-    """The other nodes that each node already knows when it starts.
-
-    With `neighbours`, a node knows only the identity of the nodes that it has contacts with. With
-    `all`, the nodes share one signed roster of the whole mesh, which needs no gossip.
-    """
-    heartbeat_ns: Duration = 0
-    """Idle time after which a node sends a heartbeat on a link.
-
-    With 0, no heartbeats are sent, and `sim.engine.links` computes their effect instead.
-    """
-    keeps_released_blobs: bool = False
-    """Whether a node's store keeps the blobs that the node no longer needs."""
-    signatures: SignatureScheme = "modelled"
-    operators: int = 0
-    """Number of operators that certify the nodes, round-robin; 0 for an open mesh."""
-    upsets_per_h: float = 0.0
-    """Rate at which radiation corrupts results, per hour of computing in a quiet low orbit."""
-    predict_arrivals: bool = True
-    """Whether to record, for every packet, the arrival time that its source's router predicts."""
-    check_invariants: bool = True
-    trace_lines_max: int = 0
-    """Number of the most recent trace lines that are kept as readable text."""
-    drops_lost_frames: bool = False
-    """Whether lost frames stay lost. Otherwise the link retransmits them; later frames wait."""
-    dishes: Mapping[str, AccessProfile] = field(default_factory=dict)
-    """The access profile of each node that is a user terminal, by node name."""
-    lattice: LatticeSpec | None = None
-    """The lattice by which nodes route, or None if they are given the world's contact plan."""
-    placement: UserFunction | None = field(default=None, kw_only=True)
-    """The user's placement rule that all nodes follow, or None for the built-in one."""
-    parameters: Mapping[str, float] = field(default_factory=dict)
-    """The scenario's `parameters`, which only its script reads."""
-    has_files: bool = False
-    """Whether nodes say from the start that they publish files, and not with their first file."""
-    has_flows: bool = False
-    """Whether blobs move as flows where they can (`sim.engine.blob_flows`), and not as packets."""
-    bounds: TimeBounds | None = None
-    """The checks on a script that advances the world itself. They hold for worlds of their plan."""
-    truth: ContactPlan | None = None
-    """The contacts that links follow, if they are not those of the plan that nodes are given."""
-    clock_errors_ns: Mapping[str, Duration] = field(default_factory=dict)
-    """The time by which each node's clock is ahead of the true time, by node name."""
 
 
 class World(Simulator):
@@ -257,6 +201,7 @@ class World(Simulator):
 
     def _run_shard(self, host: Host, shard: RunShard) -> None:
         self.shard_runs[shard.run.rpartition("/")[0]] += 1
+        self.recorder.runs.on_started(host, shard, self.now)
         self._executors[host.index].run(shard)
 
     def stop_run(self, host: Host, run: str) -> None:
@@ -350,7 +295,8 @@ class World(Simulator):
             self.injector.waive_clocks()
         elif self.injector.has_intolerable_clocks:
             host.waived.add("clock")
-        self._executors.append(HostWorkers(self, host, self.geometry, self.options.upsets_per_h))
+        radiation = self.geometry, self.options.upsets_per_h
+        self._executors.append(HostWorkers(self, host, *radiation, self.recorder.runs.on_reported))
         self._packet_ids[name] = PacketIds(me, APPLICATION_IDS)
         if site and self.plan is not None:
             self.medium.set_site(index, self.plan.index_of(site))
@@ -454,6 +400,7 @@ class World(Simulator):
             return
         self.recorder.lives.append((self.now, "kill", host.name))
         self.power.on_node_ended(host.node, self.now)
+        self.recorder.runs.on_killed(host, self.now)
         custody = packets_held_by(host.node)
         for held in host.node.forwarder.view():
             self.recorder.on_custody_changed(name, held, None, self.now)
@@ -789,7 +736,8 @@ def submit_job(world: World, asked: Submit, guardians: int = 0) -> JobId:
     """
     store = partial(world.store, asked.source)
     number = len(world.recorder.jobs)
-    spec = stored_job(world.seed, asked, number, store, lambda name: world.host(name).id)
+    files = published_shards(world.hosts.values(), asked.published) if asked.published else ()
+    spec = stored_job(world.seed, asked, number, store, lambda name: world.host(name).id, files)
     spec = msgspec.structs.replace(spec, guardians=guardians or asked.guardians)
     strict_ns = parse_duration(asked.strict) if asked.strict else 0
     return world.submit(asked.source, spec, (), asked.id, strict_ns, asked.user or "")

@@ -21,6 +21,7 @@ from protocols.errors import MeshError
 from sim.cli.options import FirstSeed, Processes
 from sim.cli.output import EXIT_INTERRUPTED, EXIT_UNMET, fail, print_verdict
 from sim.fuzz.campaign import CampaignResult, run_campaign
+from sim.fuzz.cluster import CLUSTER_FIRST_SEED
 from sim.fuzz.generator import RECOVERY_S, generate_scenario, select_seeds
 from sim.fuzz.pairs import all_pairs, never_met
 from sim.fuzz.seed_run import run_scenario
@@ -51,6 +52,14 @@ OnlyVersions = Annotated[
     bool,
     typer.Option("--versions", help="Run only seeds whose sky changes during the run."),
 ]
+Cluster = Annotated[
+    bool,
+    typer.Option(
+        "--cluster",
+        help=f"Add {CLUSTER_FIRST_SEED:,} to each seed. Those seeds also have users, priorities, "
+        "wide shards, unequal nodes and published outputs.",
+    ),
+]
 FailingScenario = Annotated[
     Path | None,
     typer.Argument(
@@ -76,6 +85,7 @@ def swarm(
     truth: OnlyTruth = False,
     overload: OnlyOverload = False,
     versions: OnlyVersions = False,
+    cluster: Cluster = False,
 ) -> None:
     """Fuzz random networks with random faults and check invariants.
 
@@ -87,6 +97,7 @@ def swarm(
 
     Example: meshsim swarm --first-seed 17 --seeds 1
     """
+    first += CLUSTER_FIRST_SEED if cluster else 0
     chosen = select_seeds(
         first, seeds, passes=passes, truth=truth, overload=overload, versions=versions
     )

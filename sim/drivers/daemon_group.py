@@ -24,7 +24,7 @@ from meshd.daemon.daemon import Daemon
 from meshd.daemon.driver import Notification
 from meshd.daemon.planner import PlanSource
 from meshd.demo.fleet import DaemonFleet
-from meshd.host.config import Config
+from meshd.host.config import MEMORY_MB_MAX, Config
 from meshd.scheduler.jobs.states import JobView
 from meshd.scheduler.power.solar_supply import PowerTotals
 from protocols.letter import INBOX
@@ -153,6 +153,7 @@ class LocalDaemonGroup:
             satellite=site if satellite else "",
             city="" if satellite else site,
             slots=computer.slots,
+            memory=computer.memory_mb or MEMORY_MB_MAX,  # No run depends on this machine's size.
             craft="none" if craft is None else craft.name,
         )
         if isinstance(self._environment, RealEnvironment):

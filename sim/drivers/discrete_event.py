@@ -233,6 +233,7 @@ class NodeMesh:
             broken=recorder.failures,
             trace_hash=world.trace.hash if self.mode in WHOLE_MODES else _hash_of(packets),
             mode=self.mode,
+            runs=tuple(recorder.runs),
             history=tuple(self.history.entries),
         )
         if not isinstance(world, LazyWorld):
@@ -459,6 +460,8 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
     asleep = set(select_nodes(known, node.asleep, "node.asleep")) if node.asleep else set()
     if setting.is_lazy and _has_applications(scenario, setting):
         raise ScenarioError(f"streams and served models need {ALL_WHOLE}", "node.whole")
+    if setting.is_lazy and scenario.hardware:
+        raise ScenarioError(f"unequal nodes need {ALL_WHOLE}", "hardware[0]")
     if setting.is_lazy:
         flying = default_computer(node, "satellite").work_policy(craft_of(scenario, setting.folder))
         grounded = default_computer(node, "ground").work_policy()

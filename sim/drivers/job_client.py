@@ -14,6 +14,7 @@ from meshd.base.names import did_you_mean
 from meshd.core import JobCancelled, JobRetried
 from meshd.scheduler.jobs.attempts import RETRYABLE, next_attempt_id
 from meshd.scheduler.jobs.states import JobStatus, JobView
+from protocols.errors import NotFound
 from protocols.types import JobId, NodeId
 from sim.engine.host import Host
 from sim.outcomes.recorder import JobLog
@@ -38,8 +39,15 @@ class JobClient:
         """The handler of each action type that the client can perform."""
 
     def _submit(self, action: Submit) -> str:
-        number = len(self._world.recorder.jobs)
-        key = submit_job(self._world, action)
+        world = self._world
+        number = len(world.recorder.jobs)
+        try:
+            key = submit_job(world, action)
+        except NotFound as error:  # No published file matches, so the client gives up.
+            key = JobId(f"job-{number + 1}")
+            log = JobLog(key, world.host(action.source).id, world.now, 0, action.name)
+            log.refusal = (world.now, error.code)
+            world.recorder.jobs[key] = log
         self._submitted.setdefault(key, (action, number))
         return key
 

@@ -21,7 +21,7 @@ from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import JobSpec
-from protocols.types import Cid, Duration, JobId
+from protocols.types import Cid, Duration, Instant, JobId
 from sim.engine.host import Host, MemoryBlobStore
 from sim.engine.random_streams import random_fraction
 from sim.engine.repeated_bytes import (
@@ -207,22 +207,33 @@ class HostWorkers(ModelledWorkers):
     """The workers of a simulated host, which are subject to faults.
 
     The host may be slowed down, have a full disk, falsify its results or suffer radiation upsets.
+    `observe` is called with each event that the workers report, before the node gets it.
     """
 
     def __init__(
-        self, simulator: Simulator, host: Host, geometry: Geometry, upsets_per_h: float
+        self,
+        simulator: Simulator,
+        host: Host,
+        geometry: Geometry,
+        upsets_per_h: float,
+        observe: Callable[[Host, Event, Instant], None],
     ) -> None:
         super().__init__(
             simulator.call_after,
             host.blobs,
-            post=partial(simulator.post, host),
-            deliver=partial(simulator.deliver, host),
+            post=partial(self._report, simulator.post),
+            deliver=partial(self._report, simulator.deliver),
         )
         self.runs = host.runs
         self.host = host
         self._simulator = simulator
         self._geometry = geometry
+        self._observe = observe
         self._upsets_per_h = upsets_per_h
+
+    def _report(self, send: Callable[[Host, Event], None], event: Event) -> None:
+        self._observe(self.host, event, self._simulator.now)
+        send(self.host, event)
 
     def replace_store(self) -> None:
         """Give the host an empty blob store, as after the loss of its disk."""

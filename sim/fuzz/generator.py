@@ -27,6 +27,7 @@ from sim.faults.registry import (
     format_seconds,
 )
 from sim.fuzz.applications import application_actions
+from sim.fuzz.cluster import CLUSTER_FIRST_SEED, with_cluster
 from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
 from sim.fuzz.overload import with_overload, with_thin_links
 from sim.fuzz.pass_errors import draw_truth
@@ -184,10 +185,16 @@ def _generate_mesh_scenario(seed: int) -> GeneratedScenario:
 
 
 def _loaded(seed: int, scenario: Scenario, mesh: RandomTopology, faults: Counter[str]) -> Scenario:
-    """Add overload and thin links to the scenarios of some seeds; count them in `faults`."""
+    """Add overload and thin links to the scenarios of some seeds; count them in `faults`.
+
+    The other seeds from `CLUSTER_FIRST_SEED` on become shared clusters instead.
+    """
     rng = random_stream(seed, "overload")
     if rng.random() >= OVERLOAD_SHARE:
-        return scenario
+        if seed < CLUSTER_FIRST_SEED:
+            return scenario
+        rng = random_stream(seed, "cluster")
+        return with_cluster(rng, scenario, mesh.members, (FAULTS_BEGIN_S, FAULTS_END_S))
     scenario = with_overload(rng, scenario, mesh.members, (FAULTS_BEGIN_S, FAULTS_END_S), faults)
     if rng.random() < THIN_SHARE:
         scenario = with_thin_links(rng, scenario, FAULTS_END_S, faults)

@@ -189,6 +189,7 @@ def without_member(scenario: Scenario, name: str) -> Scenario:
         letters=_flows_without(scenario.letters, name),
         timeline=tuple(timeline),
         truth=truth,
+        hardware=tuple(each for each in scenario.hardware or () if each.nodes != name) or UNSET,
         node=msgspec.structs.replace(
             scenario.node, asleep=tuple(n for n in as_names(scenario.node.asleep) if n != name)
         ),

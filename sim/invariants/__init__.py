@@ -34,6 +34,7 @@ from sim.invariants.replication import ReplicationSafety
 from sim.invariants.revoked_jobs import RevokedJobs
 from sim.invariants.services import ServiceContinuity
 from sim.invariants.sky import SkyAgreement
+from sim.invariants.slots import MakingWay, SlotUse
 from sim.invariants.standing import StandingResults
 
 INVARIANTS: tuple[type[Invariant], ...] = (
@@ -62,6 +63,8 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     RevokedJobs,
     JobDurability,
     FailureIsolation,
+    SlotUse,
+    MakingWay,
     IdleSlots,
     BootstrapDials,
     EnergyConservation,

@@ -98,7 +98,8 @@ class EnergyConservation(Invariant):
             battery.replica_w = craft.work_w * min(1.0, step.event.slots / host.config.work.slots)
         for effect in step.effects:
             if isinstance(effect, RunShard):
-                battery.runs[effect.run] = craft.work_w / host.config.work.slots * effect.speed
+                slot_w = craft.work_w / host.config.work.slots
+                battery.runs[effect.run] = slot_w * (effect.cores or 1) * effect.speed
                 self.reached["a hot node was throttled"] += effect.speed < 1
                 self.reached["a shard ran in the dark"] += not supply.light().share(step.local_time)
             elif isinstance(effect, StopShard):

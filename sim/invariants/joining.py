@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import inf
+
 from meshd.core import BootstrapAddressChanged, OpenLink, Started
 from meshd.network.forwarding import bootstrap
 from meshd.network.forwarding.standing_links import ADDRESSES_MAX
@@ -140,6 +142,8 @@ def _may_move(
         and task is not None
         and task.fed_ns < SECOND
         and task.begins_at is None
+        and offer.limits.slots <= thief.config.work.slots
+        and (offer.limits.reserved_mb or 0) <= (thief.config.work.memory_mb or inf)
         and offer.kind in thief.config.work.kinds
         and job.shards[offer.shard].phase is Phase.HELD
         and me not in job.watches[offer.shard].declined

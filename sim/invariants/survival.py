@@ -142,7 +142,7 @@ class JobSurvival:
         first = view.row.retry_of or view.job
         results = {} if sink.node is None else sink.node.scheduler.sink.results_of(first)
         kept = results.get(shard)
-        is_whole = kept is not None and sink.blobs.get(kept.output) is not None
+        is_whole = kept is not None and sink.blobs.size(kept.output) is not None
         if not is_whole and waive(self._reached, Waiver.LOST_RESULTS, self._has_lost(sink, first)):
             return
         require(kept is not None, "every result is at its sink", view.job, shard)
@@ -178,7 +178,8 @@ def _has_files(host: Host, job: JobId) -> bool:
 def _unchecked(view: JobView) -> set[int]:
     """Return the shards whose results were not verified by a copy, and all that depend on them."""
     found: set[int] = set()
+    verified = () if view.row.spec.verify == "none" else view.row.copies  # Backups do not vote.
     for index, shard in enumerate(view.row.spec.shards):
-        if index not in view.row.copies or found.intersection(shard.takes):
+        if index not in verified or found.intersection(shard.takes):
             found.add(index)
     return found

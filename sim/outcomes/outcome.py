@@ -191,17 +191,35 @@ class JobOutcome(msgspec.Struct, frozen=True):
     """Number of times that one of the job's shards was placed again."""
     steps: tuple[JobEvent, ...] = ()
     copies: int = 0
-    """Number of entries at the end of `shards` that only verify the result of another."""
+    """Number of entries at the end of `shards` that verify or back up another."""
+    stages: tuple[str, ...] = ()
+    """The name of each shard's stage, if the job has several."""
 
     @property
     def size(self) -> int:
-        """The number of the job's shards in all stages, without verification copies."""
+        """The number of the job's shards in all stages, without copies."""
         return len(self.shards) - self.copies
 
     @property
     def delivered(self) -> int:
         """The number of those shards whose work has reached the sink."""
         return sum(shard.phase == "delivered" for shard in self.shards[: self.size])
+
+
+class ShardRun(msgspec.Struct, frozen=True, array_like=True):
+    """One run of a shard on a node, with the times at which the node prepared it."""
+
+    node: str
+    job: str
+    shard: int
+    accepted_at: Instant
+    ready_at: Instant
+    """The time at which the shard's inputs had arrived."""
+    started_at: Instant
+    ended_at: Instant | None = None
+    code: str = ""
+    """The outcome of the run: "ok", an error code, or "" if it has not ended."""
+    slots: int = 1
 
 
 class WorkflowOutcome(msgspec.Struct, frozen=True):
@@ -336,3 +354,5 @@ class Outcome(msgspec.Struct, frozen=True):
     """The predicted and the actual contacts, if the scenario has `[truth]`."""
     workflows: tuple[WorkflowOutcome, ...] = ()
     """The baselines of the jobs that replay workflows."""
+    runs: tuple[ShardRun, ...] = ()
+    """The runs of shards in the order of their start. Only the heap driver records them."""

@@ -45,6 +45,7 @@ from sim.outcomes.outcome import (
     PacketOutcome,
     ShardOutcome,
 )
+from sim.outcomes.shard_runs import ShardRunLog
 
 STEPS_MAX = 100_000
 """Maximum number of progress reports that are recorded for one job."""
@@ -86,6 +87,7 @@ class OutcomeRecorder:
         """Letters that their senders have stored on disk, and which must now arrive or expire."""
         self.lives: list[tuple[Instant, str, str]] = []
         """The log of crashes and restarts, as (time, "kill" or "restart", node name)."""
+        self.runs = ShardRunLog()
         self.notes: Counter[str] = Counter()
         self.swallowed: set[PacketId] = set()
         """Packets that a black-hole node accepted and dropped."""
@@ -394,7 +396,20 @@ def with_job_view(outcome: JobOutcome, view: JobView, name_of: NameOf) -> JobOut
         shards=shards,
         replaced=view.replaced,
         copies=len(shards) - view.size,
+        stages=_stages(view),
     )
+
+
+def _stages(view: JobView) -> tuple[str, ...]:
+    """Return a name for the stage of each of a job's rows, or none if the job has one stage."""
+    spec = view.row.spec
+    if not spec.stages:
+        return ()
+    names = [spec.stage, *(stage.name for stage in spec.stages)]
+    if not all(names) or len(set(names)) < len(names):
+        names = [f"stage {number}" for number in range(1, len(names) + 1)]
+    shards = (*range(len(spec.shards)), *view.row.copies)
+    return tuple(names[spec.shards[shard].stage] for shard in shards)
 
 
 def _energy(signed: SignedReceipt | None) -> tuple[float | None, float | None]:

@@ -190,7 +190,7 @@ def _shards(job: JobOutcome, outcome: Outcome, clock: TimeAxis) -> Plot:
     caption = sentences(
         f"Submitted at {job.node}; {job.status}{code}. Times show when the job's coordinator "
         "learned of each step, so they include the propagation delay. A row is empty while its "
-        "shard is not placed. Copies for verification have rows of their own.",
+        "shard is not placed. Backup copies and copies for verification have rows of their own.",
         "Each bar is labelled with the node that held the shard." * (len(shown) <= NAMED_MAX),
     )
     note = sentences(cap_note(SHARDS_MAX, len(shards), "shards"), _record_note(job))

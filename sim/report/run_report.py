@@ -21,6 +21,7 @@ from sim.outcomes.load import Congestion
 from sim.outcomes.metrics import METRICS, RANKS
 from sim.outcomes.outcome import WHOLE_PEAK_COUNTER, JobOutcome, Outcome
 from sim.outcomes.result import flow_share, measurement_table, whole_share
+from sim.outcomes.workflows import workflow_rows
 from sim.report import html
 from sim.report.contact_report import contact_plots, contacts_html
 from sim.report.distribution_plots import distribution_plots
@@ -31,6 +32,7 @@ from sim.report.job_plots import job_label, job_plots
 from sim.report.load_plots import congestion_html, has_load, load_plots
 from sim.report.map_data import MapData
 from sim.report.map_plot import map_plot
+from sim.report.node_timeline import node_timeline
 from sim.report.packet_plots import packet_plots
 from sim.report.plotting import Plot, TimeAxis, cap_note
 from sim.report.run_folder import RunRecord, SavedRun
@@ -83,6 +85,9 @@ KEY_METRICS = {
     "jobs_unfinished": "Jobs unfinished",
     "job_s_p50": "Job time, median",
     "job_s_worst": "Job time, worst",
+    "workflow_heft_s": "Workflow time of HEFT",
+    "workflow_bound_s": "Lower bound of that time",
+    "workflow_ground_mb": "Ground traffic",
     "shards_replaced": "Shards replaced",
     "shards_rerun": "Shards run again",
     "known_s": "Time until all nodes knew each other",
@@ -146,6 +151,7 @@ def report_of(run: SavedRun) -> str:
         html.section("Expectations", expectations_html(record)),
         html.section("Corrected figures", corrections_html(run.record, record)),
         html.section("Measurements", html.table(*measurement_table(outcome.measured))),
+        html.section("Workflows", html.table(("", "result"), workflow_rows(outcome))),
         html.section("Programs", programs_html(outcome)),
         html.section("The run", _player(run)),
         html.section("Figures", marks, html.figures(run_plots(outcome, run.chart))),
@@ -174,6 +180,7 @@ def run_plots(outcome: Outcome, chart: MapData) -> list[Plot]:
         *distribution_plots(outcome),
         *mesh_plots(outcome, series, clock),
         *metric_plots(outcome, series, clock),
+        *node_timeline(outcome, clock),
         *job_plots(outcome, clock),
     ]
 

@@ -17,6 +17,7 @@ from meshd.orbits.contacts.plan import WHOLE, ContactPlan, plan_with_rows
 from meshd.queries.scene.schema import SceneLink, SceneNode, SceneState, ShardBar
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.outcomes.outcome import Outcome, TimelineEvent
+from sim.scenario.hardware import computers_of
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
@@ -126,7 +127,7 @@ def states_of(
     step = max(2 * SECOND, (outcome.finish - outcome.start) // STEPS_MAX)
     figures = _figures(outcome, step)
     traffic = _traffic(outcome, step)
-    slots = {"satellite": scenario.node.slots, "ground": scenario.node.ground_slots}
+    computers = computers_of(scenario, topology)
     cables = {tuple(sorted((a, b))): 2 * light / MILLISECOND for a, b, light in topology.cables}
     nodes = dict[str, SceneNode]()
     links = dict[tuple[str, ...], SceneLink]()
@@ -144,8 +145,9 @@ def states_of(
         while changes and changes[-1][0] <= at / SECOND:
             _, holder, change = changes.pop()
             held[holder] += change
-        for name, kind in zip(topology.names, topology.kinds, strict=True):
-            node = SceneNode(name, broken.state(name), slots=slots[kind], side=broken.side(name))
+        for name in topology.names:
+            slots = computers[name].slots
+            node = SceneNode(name, broken.state(name), slots=slots, side=broken.side(name))
             node.allocated = held[name]
             node.charge = known.get(("charge_share", name))
             node.temperature_c = known.get(("temperature_c", name))

@@ -16,6 +16,7 @@ _UNITS = {
     "ns": "ns",
     "s": "s",
     "bytes": "B",
+    "mb": "MB",
     "bps": "bit/s",
     "mbps": "Mb/s",
     "hz": "Hz",

@@ -28,6 +28,8 @@ PayloadSize: TypeAlias = Annotated[int, Meta(ge=0, le=196_608)]
 LetterSize: TypeAlias = Annotated[int, Meta(ge=0, le=LETTER_BYTES_MAX)]
 FileSize: TypeAlias = Annotated[int, Meta(ge=1, le=FILE_BYTES_MAX)]
 BlobSize: TypeAlias = Annotated[int, Meta(ge=1, le=BLOB_BYTES_MAX)]
+RandomDataSize: TypeAlias = Annotated[int, Meta(ge=1, le=1 << 26)]
+"""The size of a stream or a served model, whose every byte is generated and kept in memory."""
 MemorySize: TypeAlias = Annotated[int, Meta(ge=16, le=1_048_576)]
 Positive: TypeAlias = Annotated[float, Meta(gt=0)]
 Arrivals: TypeAlias = Literal["periodic", "poisson"]
@@ -115,7 +117,7 @@ class Submit(_Action, frozen=True, kw_only=True, tag="submit"):
     shard takes all outputs of the last stage. With `workflow`, the job replays a recorded workflow.
     """
 
-    shards: Annotated[int, Meta(ge=1, le=10_000)] = 0
+    shards: Annotated[int, Meta(ge=0, le=10_000)] = 0
     """Number of shards in each stage. Only a job with `workflow` or `published` leaves it out."""
     source: str = msgspec.field(name="from")
     sink: str = msgspec.field(name="to")
@@ -237,7 +239,7 @@ class OpenStream(_Action, frozen=True, kw_only=True, tag="stream"):
 
     source: str = msgspec.field(name="from")
     destination: str = msgspec.field(name="to")
-    size_bytes: Annotated[int, Meta(ge=1, le=1 << 26)] = 100_000
+    size_bytes: RandomDataSize = 100_000
     writes: Annotated[int, Meta(ge=1, le=1_000_000)] = 1
     """Number of equal pieces in which the bytes are written, at `rate_hz`."""
     rate_hz: Positive = 10.0
@@ -261,7 +263,7 @@ class ServeModel(_Action, frozen=True, kw_only=True, tag="serve-model"):
     """Time that one frame, or one step of a stage, takes on a node of speed 1."""
     stages: Annotated[int, Meta(ge=0, le=16)] = 0
     """Number of pipeline stages of a language model, or 0 for a model that takes frames."""
-    model_bytes: BlobSize = 100_000
+    model_bytes: RandomDataSize = 100_000
 
 
 class StopModel(_Action, frozen=True, kw_only=True, tag="stop-model"):

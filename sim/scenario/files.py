@@ -25,6 +25,7 @@ from meshd.base.names import did_you_mean
 from meshd.host.adapters.craft_files import read_craft_file
 from meshd.host.adapters.user_files import expand_station_files, read_user_settings, read_user_text
 from meshd.host.jobfiles.parser import toml_key_lines
+from meshd.network.files.names import name_fault
 from meshd.orbits.sky import parse_duration, parse_time
 from meshd.scheduler.power.spacecraft import is_craft_file, spacecraft_named
 from meshd.scheduler.power.spacecraft_table import SpacecraftTable
@@ -286,6 +287,13 @@ def check_scenario(scenario: Scenario) -> None:
     if scenario.truth:
         _check_truth(scenario.truth, scenario)
     _check_packets(scenario)
+    _check_hardware(scenario)
+
+
+def _check_hardware(scenario: Scenario) -> None:
+    for index, table in enumerate(scenario.hardware or ()):
+        if table == Hardware(table.nodes):
+            raise ScenarioError("give slots, memory_mb or speed", f"hardware[{index}]")
 
 
 def _check_truth(truth: Truth, scenario: Scenario) -> None:
@@ -370,7 +378,7 @@ def _check_action(action: Action, prefix: str) -> None:
             raise ScenarioError(f"give `{key}`, or a region in `over`", prefix + key)
 
 
-_NO_SHARDS = "missing required field `shards`: give it, or a `workflow` or `published` files"
+_NO_SHARDS = "missing required field `shards`: give a number >= 1, `workflow` or `published`"
 """The error message for a job that does not say what its shards are."""
 
 _DETERMINED_KEYS = {
@@ -398,6 +406,8 @@ def _check_job(job: Submit, prefix: str) -> None:
     for key, is_wrong, message in mistakes:
         if is_wrong:
             raise ScenarioError(message, prefix + key)
+    if job.published and (fault := name_fault(job.published)):
+        raise ScenarioError(f"not a pattern of files: {fault}", f"{prefix}published")
     plain = Submit(source=job.source, sink=job.sink)
     for origin, keys in _DETERMINED_KEYS.items():
         for key in keys.split() if getattr(job, origin) else ():

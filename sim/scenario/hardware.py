@@ -9,8 +9,6 @@ from msgspec import UNSET
 from meshd.orbits.sky.sky import Kind
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.power.spacecraft import Spacecraft
-from sim.scenario.errors import ScenarioError
-from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.schema import NodeRules, Scenario
 from sim.scenario.topology import Topology
@@ -42,13 +40,11 @@ def computers_of(scenario: Scenario, topology: Topology) -> dict[str, Computer]:
     """Return the computer of each node of a topology, by name. A later table overrides an earlier.
 
     Raises:
-        ScenarioError: If a table names no node, or the nodes of a lattice are created on demand.
+        ScenarioError: If a table names no node.
     """
     kinds = zip(topology.names, topology.kinds, strict=True)
     computers = {name: default_computer(scenario.node, kind) for name, kind in kinds}
     for index, table in enumerate(scenario.hardware or ()):
-        if topology.is_lazy:
-            raise ScenarioError(f"unequal nodes need {ALL_WHOLE}", f"hardware[{index}]")
         for name in select_nodes(topology.names, table.nodes, f"hardware[{index}].nodes"):
             before = computers[name]
             computers[name] = Computer(

@@ -71,7 +71,7 @@ RULES = (
     Rule(
         "invariants link.lost_frames node.slots node.ground_slots node.speed node.craft node.commit"
         " node.crypto node.beats node.blobs node.roster node.operators node.upsets_per_h node.whole"
-        " node.placement node.start_charge node.start_temperature_k",
+        " node.placement node.memory_mb hardware node.start_charge node.start_temperature_k",
         lambda use: use.driver == "emulator",
         "the emulator runs no daemons",
     ),
@@ -179,7 +179,7 @@ RULES = (
     ),
     Rule(
         "node.slots node.ground_slots node.speed node.blobs node.upsets_per_h node.placement"
-        " slow.speed",
+        " node.memory_mb hardware slow.speed",
         lambda use: (
             use.mode not in WHOLE_MODES
             or not use.may_do(Submit, Serve, ServeModel, Standing, MapCalls)

@@ -1,0 +1,73 @@
+"""Random users, priorities, sizes, slow nodes and published outputs, for a shared cluster."""
+
+from __future__ import annotations
+
+from random import Random
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from sim.faults.registry import format_seconds
+from sim.scenario.actions import Submit
+from sim.scenario.schema import Hardware, Scenario
+
+CLUSTER_FIRST_SEED = 1_000_000
+"""The first seed whose mesh is a shared cluster. Earlier seeds keep the scenarios that they had."""
+
+MEMORY_MB = 4_000
+"""The memory of every node that has no more, which is the most that a shard reserves."""
+
+
+def with_cluster(
+    rng: Random, scenario: Scenario, names: tuple[str, ...], span_s: tuple[int, int]
+) -> Scenario:
+    """Return a scenario with unequal nodes, and with jobs of several users that compete for them.
+
+    Every shard fits every satellite, so that no fault can take away the only node for a job.
+
+    Args:
+        names: The nodes that may be larger or slower, and at which jobs are submitted.
+        span_s: The period of the submissions, in seconds after the start.
+    """
+    slots = max(scenario.node.slots, rng.choice((1, 2, 4)))
+    cores_max = slots if scenario.node.operators <= 1 else 1  # Operators share a node's slots.
+    hardware = tuple(
+        Hardware(name, slots * rng.choice((1, 2)), 2 * MEMORY_MB, rng.choice((0.2, 0.5, 2.0)))
+        for name in rng.sample(names, rng.randint(0, min(2, len(names))))
+    )
+    begin_s = rng.uniform(span_s[0], span_s[1] - 20)
+    busy = rng.choice(names)
+    jobs = [
+        _job(rng, number, (busy, rng.choice(names)), begin_s + rng.uniform(0, 10), cores_max)
+        for number in range(rng.randint(2, 5))
+    ]
+    return replace(
+        scenario,
+        node=replace(scenario.node, slots=slots, memory_mb=MEMORY_MB),
+        hardware=hardware if hardware and scenario.members else UNSET,
+        jobs=(*scenario.jobs, *jobs),
+    )
+
+
+def _job(rng: Random, number: int, ends: tuple[str, str], at_s: float, cores_max: int) -> Submit:
+    is_published = rng.random() < 0.25
+    return Submit(
+        source=rng.choice(ends),
+        sink=rng.choice(ends),
+        name=f"shared {number}",
+        at=format_seconds(at_s),
+        shards=rng.choice((1, 3, 8)),
+        stages=rng.choice((1, 1, 2)),
+        estimate_s=round(rng.uniform(0.5, 6.0), 2),
+        deadline_s=3_600.0,
+        model_bytes=rng.choice((1_000, 1_000, 3_000_000)),
+        input_bytes=100,
+        checkpoint_s=rng.choice((0.0, 0.5)),
+        user=rng.choice(("ann", "bob", "eve")),
+        priority=rng.choice((1, 5, 9)),
+        cores=rng.choice((1, 1, cores_max)),
+        memory_mb=rng.choice((UNSET, UNSET, MEMORY_MB // 4, MEMORY_MB * 3 // 4)),
+        speculate=rng.choice((UNSET, UNSET, False)),
+        publish=f"shared-{number}" if is_published else UNSET,
+        publish_copies=2 if is_published and rng.random() < 0.5 else UNSET,
+    )
