@@ -1,0 +1,128 @@
+"""Tests of backup copies for stragglers, and of learning which nodes are slow."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from meshd.scheduler.jobs.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.states import JobStatus
+from meshd.scheduler.placement.speeds import FADE_NS, NodeSpeeds
+from protocols.jobspec import JobSpec, Limits, ShardSpec
+from protocols.types import MILLISECOND, SECOND
+from sim.world import World
+
+NAMES = "abcde"
+
+
+def star_with_a_slow_node():
+    """Return five nodes with one slot each around a, of which e runs at a tenth of its speed."""
+    world = World(1, start=1_000 * SECOND)
+    for name in NAMES:
+        world.add(name, work=WorkPolicy(1, ("onnx", "command")))
+    world.start()
+    for name in NAMES[1:]:
+        world.connect("a", name, 5 * MILLISECOND)
+    world.run_for(3 * SECOND)
+    world.host("e").speed_factor = 0.1
+    return world
+
+
+def submit(world, kind="onnx", shards=None, **changes):
+    word = str(world.now)
+    shards = shards or tuple(ShardSpec(command=(word, name)) for name in NAMES)
+    options = {"estimate_s": 10.0, "limits": Limits(900.0), **changes}
+    return world.submit("a", JobSpec("work", kind, shards, **options))
+
+
+def finish(world, job):
+    """Run until a job has completed, and return its time in seconds and its view."""
+    scheduler = world.node("a").scheduler
+    world.run_for(SECOND)
+    while (view := scheduler.find(job)).row.status is JobStatus.RUNNING:
+        world.run_for(SECOND)
+    assert view.row.status is JobStatus.COMPLETED
+    return round((view.row.ended_at - view.row.submitted_at) / SECOND), view
+
+
+@pytest.mark.parametrize(
+    ("kind", "changes", "seconds", "copies"),
+    [
+        ("onnx", {}, 30, 1),
+        ("onnx", {"speculate": False}, 100, 0),
+        ("command", {}, 100, 0),
+        ("command", {"speculate": True}, 30, 1),
+    ],
+)
+def test_a_straggler_gets_one_backup_after_twice_the_usual_time(kind, changes, seconds, copies):
+    world = star_with_a_slow_node()
+    took, view = finish(world, submit(world, kind, **changes))
+    assert (took, len(view.row.copies)) == (seconds, copies)
+
+
+def test_a_slow_node_is_avoided_and_is_used_again_after_it_has_recovered():
+    world = star_with_a_slow_node()
+    finish(world, submit(world))
+    assert finish(world, submit(world))[0] == 20  # The four others need two rounds.
+    world.host("e").speed_factor = 1.0
+    world.run_for(FADE_NS * 2 // 3)
+    assert finish(world, submit(world))[0] == 10
+    assert world.node("a").scheduler.loads.speeds.slowness(world.host("e").id, world.now) == 1
+
+
+def test_a_later_stage_takes_the_output_of_the_backup_and_the_straggler_is_stopped():
+    world = star_with_a_slow_node()
+    first = tuple(ShardSpec(command=(name,)) for name in NAMES)
+    job = submit(world, shards=(*first, ShardSpec(command=("all",), takes=tuple(range(5)))))
+    world.run_for(32 * SECOND)
+    assert not world.node("e").scheduler.runner.held
+    assert finish(world, job)[0] == 40
+    assert not world.node("a").scheduler.loads.reputation.count(world.host("e").id)
+
+
+def test_a_job_survives_the_loss_of_its_backup():
+    world = star_with_a_slow_node()
+    job = submit(world, guardians=1)
+    world.run_for(22 * SECOND)
+    view = world.node("a").scheduler.find(job)
+    holder = world.name_of(view.rows[-1].holder)
+    world.crash(holder)
+    if holder == "a":
+        world.restart("a")
+        for name in NAMES[1:]:
+            world.connect("a", name, 5 * MILLISECOND)
+        world.run_for(SECOND)
+    took, view = finish(world, job)
+    assert (took, len(view.row.copies)) == (100, 1)
+
+
+def test_shards_that_all_exceed_their_estimate_get_no_backups():
+    world = star_with_a_slow_node()
+    for name in NAMES:
+        world.host(name).speed_factor = 0.2
+    took, view = finish(world, submit(world, shards=tuple(ShardSpec(command=(n,)) for n in "xyz")))
+    assert (took, view.row.copies) == (50, ())
+
+
+@pytest.mark.parametrize("sigma", [0.0, 0.3, 1.0])
+def test_run_times_that_vary_with_the_input_rarely_make_a_node_slow(sigma):
+    rng = Random(7)
+    speeds = NodeSpeeds()
+    convicted = 0
+    for run in range(2_000):
+        node = f"n{rng.randrange(8)}"
+        took_ns = round(10 * SECOND * rng.lognormvariate(0, sigma))
+        speeds.on_finished("work", 10 * SECOND, node, took_ns, run * SECOND)
+        convicted += speeds.slowness(node, run * SECOND) > 1
+    assert convicted <= 4
+
+
+def test_two_slow_runs_make_a_node_slow_and_the_finding_fades():
+    speeds = NodeSpeeds()
+    for node in "abc":
+        speeds.on_finished("work", SECOND, node, 10 * SECOND, 0)
+    speeds.on_finished("work", SECOND, "e", 90 * SECOND, 0)
+    assert speeds.slowness("e", 0) == 1
+    speeds.on_finished("work", SECOND, "e", 50 * SECOND, 0)
+    assert [speeds.slowness("e", at) for at in (0, FADE_NS // 2, FADE_NS)] == [5, 3, 1]
