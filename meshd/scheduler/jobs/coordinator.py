@@ -628,6 +628,9 @@ class JobCoordinator:
         if job.search_at is None or job.search_at > now:
             return effects
         self._leases.review_absent(job, now)
+        effects += self._leases.review_inputs(job, now)
+        if job.failure_code or job.is_exhausted:
+            return persist_first([*effects, *self._settle(job, now)])
         if self._splitter and self._splitter.takes(job):
             self.queue.remove(job, now)
             self._sink_failover.on_result_waiting(job, now)
@@ -663,8 +666,11 @@ class JobCoordinator:
         return self._is_revoked(job.row.home or self._me)
 
     def _pin(self, job: ActiveJob) -> list[Effect]:
+        """Keep a job's blobs, and fetch from its guardians any that this node has lost."""
         lifetime_ns = round(job.row.spec.deadline_s * SECOND)
-        return [BlobWanted(cid, self._me, lifetime_ns) for cid in job.blobs]
+        guardians = self._replicator.members_of(job.name) if self._replicator else ()
+        source, *others = [node for node in guardians if node != self._me] or [self._me]
+        return [BlobWanted(cid, source, lifetime_ns, others=tuple(others)) for cid in job.blobs]
 
     def _end(
         self,

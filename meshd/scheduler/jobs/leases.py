@@ -19,7 +19,7 @@ from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.lease_grants import LeaseGrants
 from meshd.scheduler.jobs.replicated_rows import failed_rows
 from meshd.scheduler.jobs.states import IDLE, Phase, ShardRow
-from protocols.bounds import SHARDS_MAX
+from protocols.bounds import EPOCH_LIMIT, SHARDS_MAX
 from protocols.features import WORKERS_2
 from protocols.job import (
     STILL_FETCHING,
@@ -392,6 +392,7 @@ def _credit_backup(job: ActiveJob, number: int) -> None:
     won = job.shards[number]
     own = replace(
         job.shards[shard],
+        epoch=min(job.shards[shard].epoch + 1, EPOCH_LIMIT),  # One epoch has one holder.
         holder=won.holder,
         output=won.output,
         wall_ns=won.wall_ns,

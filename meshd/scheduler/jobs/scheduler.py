@@ -56,7 +56,6 @@ from meshd.scheduler.jobs.child_host import ChildHost
 from meshd.scheduler.jobs.coordinator import JobCoordinator
 from meshd.scheduler.jobs.identity import (
     JOB_EXISTS,
-    identities_among,
     identity_of,
     is_void,
     meant_by_id,
@@ -160,7 +159,7 @@ class Scheduler:
             self._trust.is_revoked,
         )
         self.runner = self._new_runner(policy)
-        self.sink = Sink(me, receipts.take_byte_hops, router.pace, self._has_ended)
+        self.sink = Sink(me, receipts.take_result_hops, router.pace, self._has_ended)
         self.stealing = WorkStealing(me, self.loads, self.runner, router.pace, router.outages)
         self.host = zones and ChildHost(
             me, self.coordinator, self.sink, self.runner.child_refusal, router.pace
@@ -266,13 +265,13 @@ class Scheduler:
 
     def _identities(self, job: JobId) -> list[JobId]:
         """Return an id, and each of its identities of which this node has any record."""
-        names = (*self.coordinator.names(), *self.replicator.replicas)
-        return [job, *identities_among(job, names)]
+        indexes = (self.coordinator.store.identities, self.replicator.identities)
+        return [job, *sorted({name for index in indexes for name in index.of(job)})]
 
     def has_departed(self, job: JobId) -> bool:
         """Return whether a job with this id was submitted here, and has moved to other nodes."""
         departed = self.replicator.departed.jobs
-        names = (job, *identities_among(job, departed))
+        names = (job, *self.replicator.departed.identities.of(job))
         return any(name in departed and self.find(name) is None for name in names)
 
     def _is_taken(self, job: JobId) -> bool:

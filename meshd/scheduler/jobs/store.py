@@ -6,6 +6,7 @@ import msgspec
 
 from meshd.base.timers import Timers
 from meshd.core import Effect, Persist
+from meshd.scheduler.jobs.identity import IdentityIndex
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.lifecycle import JobEvent
 from meshd.scheduler.jobs.states import (
@@ -39,6 +40,7 @@ class JobStore:
         """The jobs for which `ActiveJob.running` holds."""
         self._ended: tuple[dict[JobId, None], dict[JobId, None]] = ({}, {})
         """The ended jobs of executors' workers and all other ended jobs, each oldest first."""
+        self.identities = IdentityIndex()
         self._timers: Timers[JobId] = Timers()
         self._stirred: dict[JobId, None] = {}
         """The jobs whose entries in `_timers` may be out of date."""
@@ -56,6 +58,7 @@ class JobStore:
         fresh = [ShardRow()] * (len(row.spec.shards) + len(row.copies))
         job = ActiveJob.of(name, row, self._me, fresh if shards is None else shards, strict_ns)
         self.jobs[name] = job
+        self.identities.add(name)
         job.on_stored(self._stirred)
         if job.running:
             self.running[name] = job
@@ -77,6 +80,7 @@ class JobStore:
         """Remove a job from memory, and return the effects that delete its stored rows."""
         job.apply(JobEvent.DROPPED)
         del self.jobs[job.name]
+        self.identities.discard(job.name)
         self._ended_like(job).pop(job.name, None)
         self.running.pop(job.name, None)
         keys = [shard_key(job.name, index) for index in range(len(job.shards))]

@@ -7,8 +7,7 @@ each node until something changes.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from itertools import islice, takewhile
 from typing import NamedTuple, TypeAlias
@@ -37,11 +36,12 @@ from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.load_beacon import FORECAST_GRID_NS, FORECAST_SPAN_NS, predicted
 from meshd.scheduler.placement.queue_room import OWED_ROOM, REFILL_MIN, ranked
 from meshd.scheduler.placement.queue_room import QUEUE_MAX as QUEUE_MAX
+from meshd.scheduler.placement.reported_load import NodeLoad, with_bid
 from meshd.scheduler.placement.reputation import Reputation
 from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.placement.shared_bookings import SharedBookings
 from meshd.scheduler.placement.speeds import NodeSpeeds
-from protocols.bounds import BID_SLOTS_MAX, SPEED_MIN
+from protocols.bounds import SPEED_MIN
 from protocols.features import V5
 from protocols.job import Bid
 from protocols.record import Beacon, BookedRun
@@ -91,21 +91,6 @@ IdleLoad: TypeAlias = tuple[Beacon, Instant]
 
 NOT_ASSESSED: Assessment = ("", 0)
 """An already expired assessment, used as the default for a node that is not in the cache."""
-
-
-@dataclass(slots=True)
-class NodeLoad:
-    """A node's latest load beacon and the shards sent to the node that the beacon does
-    not include.
-    """
-
-    beacon: Beacon
-    issued_at: Instant
-    sent: dict[Hashable, tuple[Instant, Duration]] = field(default_factory=dict)
-    """The arrival time and estimated run time of each shard that was sent to the node from here.
-
-    Only unfinished shards that arrived after the beacon was issued are listed.
-    """
 
 
 class SchedulerDelays(NamedTuple):
@@ -360,6 +345,14 @@ class LoadTable:
             return 0
         trip_ns: Duration = self._router.delays_from(self._me, now).get(node, 0)
         return trip_ns
+
+    def booked_on(self, node: NodeId) -> Mapping[Hashable, Booking]:
+        """Return this node's unfinished shards on a node, in the order of their placement."""
+        return self._bookings.get(node, {})
+
+    def beacon_of(self, node: NodeId, now: Instant) -> Beacon | None:
+        """Return the best known load of a node, or None if it is unknown."""
+        return self._current(node, now)[0]
 
     def advertised_speed(self, node: NodeId, now: Instant) -> float:
         """Return the speed that a node has last reported, or 1 if it is unknown."""
@@ -722,7 +715,7 @@ class LoadTable:
         if beacon is None or entry is None or entry[0] <= max(since, now - BID_AGE_MAX_NS):
             return beacon, since
         made_at, bid = entry
-        return _with_bid(beacon, bid), made_at
+        return with_bid(beacon, bid), made_at
 
     def _fresh(self, node: NodeId, load: NodeLoad, now: Instant) -> Beacon | None:
         """Return the load that a node's latest beacon gives for `now`, or None if it is stale.
@@ -770,21 +763,3 @@ class LoadTable:
 def _utilization(candidates: Sequence[Candidate]) -> float:
     idle = sum(c.slots if c.free is None else c.free for c in candidates if not c.wait_ns)
     return utilization(sum(c.slots for c in candidates), idle)
-
-
-def _with_bid(beacon: Beacon, bid: Bid) -> Beacon:
-    """Return a copy of a node's beacon, updated with the load shown by its more recent bid."""
-    idle = bid.free_ns.count(0)
-    running = max(0, beacon.slots - idle)  # the node may have restarted with more slots
-    if idle == BID_SLOTS_MAX:  # the bid's list is truncated, so more slots may be idle
-        running = min(beacon.running, running)
-    return Beacon(
-        slots=beacon.slots,
-        running=running,
-        queued=0 if idle else beacon.queued,
-        wait_ns=bid.free_ns[0],
-        speed=bid.speed,
-        kinds=beacon.kinds,
-        power=beacon.power,
-        priorities=None if idle else beacon.priorities,
-    )

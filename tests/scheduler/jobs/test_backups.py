@@ -87,7 +87,7 @@ def test_a_job_survives_the_loss_of_its_backup():
     world.run_for(22 * SECOND)
     view = world.node("a").scheduler.find(job)
     holder = world.name_of(view.rows[-1].holder)
-    world.crash(holder)
+    world.crash(world.host(holder))
     if holder == "a":
         world.restart("a")
         for name in NAMES[1:]:

@@ -1,0 +1,44 @@
+"""The load that one node has reported, in its beacon or in a more recent bid."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from dataclasses import dataclass, field
+
+from protocols.bounds import BID_SLOTS_MAX
+from protocols.job import Bid
+from protocols.record import Beacon
+from protocols.types import Duration, Instant
+
+
+@dataclass(slots=True)
+class NodeLoad:
+    """A node's latest load beacon and the shards sent to the node that the beacon does
+    not include.
+    """
+
+    beacon: Beacon
+    issued_at: Instant
+    sent: dict[Hashable, tuple[Instant, Duration]] = field(default_factory=dict)
+    """The arrival time and estimated run time of each shard that was sent to the node from here.
+
+    Only unfinished shards that arrived after the beacon was issued are listed.
+    """
+
+
+def with_bid(beacon: Beacon, bid: Bid) -> Beacon:
+    """Return a copy of a node's beacon, updated with the load shown by its more recent bid."""
+    idle = bid.free_ns.count(0)
+    running = max(0, beacon.slots - idle)  # the node may have restarted with more slots
+    if idle == BID_SLOTS_MAX:  # the bid's list is truncated, so more slots may be idle
+        running = min(beacon.running, running)
+    return Beacon(
+        slots=beacon.slots,
+        running=running,
+        queued=0 if idle else beacon.queued,
+        wait_ns=bid.free_ns[0],
+        speed=bid.speed,
+        kinds=beacon.kinds,
+        power=beacon.power,
+        priorities=None if idle else beacon.priorities,
+    )
