@@ -2,13 +2,14 @@
 
 Nodes still decide what to fetch, from where, in which order and over which paths. Once a piece of a
 fetch has arrived in a packet, the rest moves as a flow at a max-min fair rate, and is copied from
-the source's store without events. A fetch goes back to requesting pieces whenever its best path is
-not up, or has a fault that only packets can show.
+the source's store without events. Large flows take turns on their source's slow link, as their
+pieces would. A fetch goes back to requesting pieces whenever its best path is not up, or has a
+fault that only packets can show.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -25,17 +26,21 @@ from meshd.network.blobs.paths import (
     WINDOW_MAX,
     disjoint_paths,
 )
+from meshd.network.blobs.turns import Rank, shared_link
 from meshd.network.forwarding.lanes import LINK_FLIGHT_BYTES_MAX
 from meshd.node.node import Node
 from meshd.routing.route_cache import DeadLinks
 from protocols.bounds import CHUNK_BYTES_MAX
-from protocols.types import SECOND, Cid, Duration, Instant, LinkId
+from protocols.types import SECOND, Cid, Duration, Instant, LinkId, NodeId
 from sim.engine.host import Host
 from sim.engine.medium import Link, Medium
 from sim.engine.simulator import Simulator
 
 STEP_NS = SECOND
 """Longest time for which flows keep their rates, and their paths go unchecked."""
+
+FULL_SHARE = 1e-9
+"""The part of an arc's capacity below which what is left of it is a rounding error."""
 
 
 class FlowBlobs(Blobs):
@@ -61,6 +66,10 @@ class FlowBlobs(Blobs):
     def _schedule(self, now: Instant) -> list[Effect]:
         self.on_scheduled()
         return super()._schedule(now)
+
+    def arrival_of(self, peer: NodeId, cid: Cid) -> int | None:
+        """Return the order in which a peer's transfer arrived at this node's server, if known."""
+        return self._server.turns.arrival_of(peer, cid)
 
     def is_open(self, fetch: BlobFetch) -> bool:
         """Return whether a fetch still takes pieces, as a suspended one does until a gap."""
@@ -136,6 +145,12 @@ class BlobFlow:
     window: int = 0
     """The request window in pieces, which grows once per round trip as in slow start."""
     grows_at: Instant = 0
+    arrival: int | None = None
+    """The order of arrival at the source, or None unless the flow takes turns on its first link."""
+
+    @property
+    def rank(self) -> Rank:
+        return -self.fetch.priority, self.arrival or 0
 
     @property
     def left_bytes(self) -> int:
@@ -240,13 +255,22 @@ class BlobFlows:
                 flow.grows_at = now + flow.subflows[0].rtt_ns
             for subflow in flow.subflows:
                 subflow.limit = flow.window * CHUNK_BYTES_MAX / len(flow.subflows) / subflow.rtt_ns
+                subflow.rate = 0.0
             subflows += flow.subflows
         arcs = dict.fromkeys(arc for subflow in subflows for arc in subflow.arcs)
         self._arcs = {(arc.link.id, arc.side): arc for arc in arcs}
         self._capacities = {arc: _capacity(arc, now) for arc in arcs}
         for arc in arcs:
             arc.sent_bytes = arc.link.sent_bytes(arc.side, now)
-        share_fairly(subflows, self._capacities)
+        left = self._capacities
+        for tier in _tiers(self._flows.values()):
+            served = [flow for flow in tier if self._has_room(flow, left)]
+            if served:
+                left = share_fairly((each for flow in served for each in flow.subflows), left)
+
+    def _has_room(self, flow: BlobFlow, left: dict[Arc, float]) -> bool:
+        first = flow.subflows[0].arcs[0]
+        return left[first] > FULL_SHARE * self._capacities[first]
 
     def _next_change(self, now: Instant) -> Instant:
         """Return when a flow completes, a window grows, a contact ends or a gap may begin."""
@@ -257,7 +281,8 @@ class BlobFlows:
             # A flow that waits behind frames would otherwise take many tiny steps.
             begin = max(now, *(arc.link.transmitters[arc.side].free_at for arc in best.arcs))
             rate = sum(subflow.rate for subflow in flow.subflows)
-            times.append(begin + max(1, ceil((flow.left_bytes - flow.credit_bytes) / rate)))
+            if rate > 0:
+                times.append(begin + max(1, ceil((flow.left_bytes - flow.credit_bytes) / rate)))
             times.append((flow.blobs.review_at(flow.fetch) or 0) - 1)
             is_limited = any(subflow.rate >= subflow.limit for subflow in flow.subflows)
             if is_limited and flow.window < flow.blobs.window_max:
@@ -319,7 +344,8 @@ class BlobFlows:
         code = "partial"
         # The extra byte absorbs the rounding of rates and times.
         while fetch.gaps and flow.credit_bytes + 1 >= min(CHUNK_BYTES_MAX, left_bytes):
-            low, high = fetch.gaps.take(CHUNK_BYTES_MAX)
+            pieces = max(1, int(flow.credit_bytes + 1) // CHUNK_BYTES_MAX)
+            low, high = fetch.gaps.take(pieces * CHUNK_BYTES_MAX)
             data = flow.source.blobs.piece(fetch.cid, low, high - low)
             code = flow.host.blobs.write(fetch.cid, low, data, size)
             if code not in ("partial", "stored"):
@@ -327,7 +353,7 @@ class BlobFlows:
                 return
             left_bytes -= high - low
             flow.credit_bytes -= high - low
-            flow.pieces += 1
+            flow.pieces += ceil((high - low) / CHUNK_BYTES_MAX)
             fetch.received_bytes += high - low
             self.moved_bytes += high - low
         if code == "stored":
@@ -345,6 +371,7 @@ class BlobFlows:
             return False
         flow.subflows = [best]
         flow.routed_until = now + PATHS_NS
+        flow.arrival = _arrival_of(flow, now)
         if (flow.fetch.size or 0) >= MULTIPATH_BYTES_MIN:
             avoided = disjoint_paths(flow.host.running.router, flow.source.id, flow.host.id, now)
             flow.subflows += filter(None, (self._subflow(flow, avoid) for avoid in avoided[1:]))
@@ -393,6 +420,29 @@ class BlobFlows:
         return link.channel.open_at(at) and medium.is_connected(*link.ends)
 
 
+def _arrival_of(flow: BlobFlow, now: Instant) -> int | None:
+    """Return a flow's order of arrival at its source, or None if it does not take turns there."""
+    node = flow.source.running
+    link = shared_link(node.router, flow.source.id, flow.host.id, flow.fetch.size or 0, now)
+    if link is None or not isinstance(node.blobs, FlowBlobs):
+        return None
+    return node.blobs.arrival_of(flow.host.id, flow.fetch.cid)
+
+
+def _tiers(flows: Iterable[BlobFlow]) -> list[list[BlobFlow]]:
+    """Group flows so that each group gets the capacity that the earlier groups leave unused.
+
+    The first group has the best-ranked flow of each link, and all flows that take no turns.
+    """
+    tiers: defaultdict[int, list[BlobFlow]] = defaultdict(list)
+    ahead: Counter[Arc] = Counter()
+    for flow in sorted(flows, key=lambda flow: flow.rank):
+        first = flow.subflows[0].arcs[0]
+        tiers[0 if flow.arrival is None else ahead[first]].append(flow)
+        ahead[first] += flow.arrival is not None
+    return [tiers[place] for place in sorted(tiers)]
+
+
 def _link_rate(arc: Arc, now: Instant) -> float:
     """Return the rate of an arc's link, in bytes per nanosecond."""
     return arc.link.channel.rate_at(now, arc.side) / (8 * SECOND)
@@ -403,8 +453,8 @@ def _capacity(arc: Arc, now: Instant) -> float:
     return min(_link_rate(arc, now), LINK_FLIGHT_BYTES_MAX / max(1, 2 * arc.light_ns))
 
 
-def share_fairly(subflows: Iterable[Subflow], capacities: dict[Arc, float]) -> None:
-    """Set the max-min fair rate of each subflow, by progressive filling.
+def share_fairly(subflows: Iterable[Subflow], capacities: dict[Arc, float]) -> dict[Arc, float]:
+    """Set the max-min fair rate of each subflow, by progressive filling, and return what is left.
 
     All rates rise together, and a subflow stops rising at its own limit or when one of its arcs is
     full (Bertsekas and Gallager, Data Networks, 6.5.2).
@@ -417,7 +467,7 @@ def share_fairly(subflows: Iterable[Subflow], capacities: dict[Arc, float]) -> N
             users[arc][subflow] = None
     while rising:
         tightest = min(users, key=lambda arc: left[arc] / len(users[arc]))
-        level = left[tightest] / len(users[tightest])
+        level = max(0.0, left[tightest]) / len(users[tightest])
         limited = [subflow for subflow in rising if subflow.limit <= level]
         for subflow in limited or list(users[tightest]):
             subflow.rate = min(level, subflow.limit)
@@ -427,3 +477,4 @@ def share_fairly(subflows: Iterable[Subflow], capacities: dict[Arc, float]) -> N
                 del users[arc][subflow]
                 if not users[arc]:
                     del users[arc]
+    return left

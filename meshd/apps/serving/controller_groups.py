@@ -261,7 +261,7 @@ class ControllerGroups:
                 pinned.append(cid)
                 source = sources[self._failures % len(sources)]
                 patience_ns = context.node.router.pace.stretch(PATIENCE_NS)
-                context.driver.post(BlobWanted(cid, source, patience_ns))
+                context.driver.post(BlobWanted(cid, source, patience_ns, fallbacks=tuple(sources)))
 
 
 @dataclass(frozen=True, slots=True)

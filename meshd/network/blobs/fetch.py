@@ -218,6 +218,8 @@ class BlobFetch:
         choice.upstream_progress = pending.progress
         choice.is_upstream_stalled = pending.is_stalled
         for piece in self.asked.values():  # The wait says nothing about the path.
+            backoff_ns = self._margin_ns(max(1, piece.tries)) - self._margin_ns(1)
+            piece.again_at = max(piece.again_at - backoff_ns, now + self._margin_ns(1))
             piece.tries = piece.place = 0
             piece.asked_at = now
 

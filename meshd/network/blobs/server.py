@@ -1,5 +1,7 @@
-"""The sending side of blob transfer, which serves requested pieces to peers in
-round-robin order.
+"""The sending side of blob transfer, which serves requested pieces to peers in round-robin order.
+
+Before that, a request for a large blob behind a slow link may be referred to another holder
+(`referrals.py`), or wait for its turn (`turns.py`).
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from meshd.base.waits import Pace
 from meshd.core import Effect, PayloadOffered, ReadBlob
 from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.network.blobs.referrals import Referrals
+from meshd.network.blobs.turns import Turns
 from meshd.routing.route_cache import DeadLinks
 from meshd.routing.route_rates import THIN_BPS, RouteRates, bytes_within
 from meshd.routing.router import Router
@@ -87,6 +90,7 @@ class BlobServer:
         self._rates = RouteRates(me, router)
         self._ids = PacketIds(me, "d")
         self._referrals = Referrals(me, router)
+        self.turns = Turns(me, router)
         self._queues: dict[NodeId, dict[PieceRequest, Duration]] = {}
         """The queued piece requests of each peer, each with the lifetime of its response.
 
@@ -125,6 +129,12 @@ class BlobServer:
             holder = self._referrals.holder_for(peer, want.cid, size, want.state, now)
             if holder is not None:
                 return [self.reply(peer, Referral(want.cid, holder), now)]
+            is_repeated = self.turns.is_next(peer, want)
+            if self.turns.hold(peer, want, size or 0, now):
+                keepalive = Pending(want.cid, self.turns.progress)
+                return self._serve(now) + (
+                    [self.reply(peer, keepalive, now)] if is_repeated else []
+                )
         return self.on_want(peer, want, now)
 
     def reply(self, peer: NodeId, message: Missing | Pending | Referral, now: Instant) -> Effect:
@@ -140,8 +150,12 @@ class BlobServer:
         """Queue the pieces that a peer has requested, and start sending as many as the limits
         allow.
         """
+        self._queue(peer, want, now)
+        return self._serve(now)
+
+    def _queue(self, peer: NodeId, want: Want, now: Instant) -> None:
         if peer not in self._queues and len(self._queues) >= PEERS_MAX:
-            return []
+            return
         queue = self._queues.setdefault(peer, {})
         lifetime_ns = piece_lifetime_ns(self._gap_ns(peer, now), self._router.pace)
         for offset in range(want.offset, want.offset + want.length, CHUNK_BYTES_MAX):
@@ -152,9 +166,9 @@ class BlobServer:
                 pieces = len(queue) + self._sending_to[peer] + 1
                 sending_ns = self._rates.sending_ns(peer, pieces * length, now, pieces)
                 queue[request] = lifetime_ns + sending_ns
+                self.turns.on_queued(peer, want.cid)
         if not queue:
             del self._queues[peer]
-        return self._serve(now)
 
     def push(self, cid: Cid, node: NodeId, now: Instant) -> list[Effect]:
         """Send a small blob, unrequested, to a node that will soon need it.
@@ -213,7 +227,8 @@ class BlobServer:
         """
         if packet not in self._sending:
             return []
-        peer, _ = self._sending.pop(packet)
+        peer, (cid, *_) = self._sending.pop(packet)
+        self.turns.on_sent(peer, cid)
         self._slow.pop(packet, None)
         self._sending_to[peer] -= 1
         if not self._sending_to[peer]:
@@ -221,6 +236,8 @@ class BlobServer:
         return self._serve(now)
 
     def _serve(self, now: Instant) -> list[Effect]:
+        while (released := self.turns.release()) is not None:
+            self._queue(*released, now)
         effects: list[Effect] = []
         while len(self._sending) < SENDING_MAX:
             free = (node for node in self._queues if self._sending_to[node] < SENDING_TO_PEER_MAX)
