@@ -15,9 +15,11 @@ from typing import NamedTuple, TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
+from meshd.network.blobs.paths import WINDOW_FIRST
 from meshd.scheduler.placement.forecast import ASSUMED_NS_A_BYTE, Transfer
 from meshd.scheduler.placement.request import Lot
-from protocols.types import Cid, Instant, NodeId
+from protocols.bounds import CHUNK_BYTES_MAX
+from protocols.types import Cid, Duration, Instant, NodeId
 
 Mask: TypeAlias = NDArray[np.bool_]
 """One truth value for each candidate."""
@@ -38,6 +40,8 @@ class Reach(NamedTuple):
     begin_ns: NDArray[np.int64]
     """Time until the first byte of a blob can arrive."""
     ns_a_byte: NDArray[np.float64]
+    round_trip_ns: NDArray[np.int64] | Duration = 0
+    """The time that each doubling of the request window takes."""
 
 
 class Move(NamedTuple):
@@ -138,15 +142,19 @@ class FetchSchedule:
     ) -> None:
         """Let each candidate that lacks some blobs take them from the quickest of `sources`."""
         size_bytes = sum(sizes.values())
+        # Slow start: one piece tells the size, and the window then doubles with each round trip.
+        pieces = (max(sizes.values()) - 1) // CHUNK_BYTES_MAX
+        rounds = (-(-pieces // WINDOW_FIRST)).bit_length()
         begins = []
         hauls = []
         for source, at in sources:
-            begin_ns, ns_a_byte = home if source == self.me else self.reach(source)
+            begin_ns, ns_a_byte, round_trip_ns = home if source == self.me else self.reach(source)
             ns_a_byte = np.where(ns_a_byte > 0, ns_a_byte, ASSUMED_NS_A_BYTE)
             ahead = np.where(
                 self.in_orbit, self._sending[source, True], self._sending[source, False]
             )
             begin_ns = np.maximum(begin_ns, at - now) + (ahead * ns_a_byte).astype(np.int64)
+            begin_ns += rounds * round_trip_ns
             begins.append(np.where(self.asks_peers, begin_ns, UNUSABLE_NS) if begins else begin_ns)
             hauls.append((size_bytes * ns_a_byte).astype(np.int64))
         best = np.add(begins, hauls).argmin(axis=0)

@@ -159,7 +159,7 @@ class TransferCosts:
                 first_at = router.transfer_arrival(source, nearest, now, 1) or 0
                 last_at = router.transfer_arrival(source, nearest, now, 1 + PUSHED_BYTES_MAX) or 0
                 ns_a_byte[side] = max(0, last_at - first_at) / PUSHED_BYTES_MAX
-        return Reach(begin_ns, ns_a_byte)
+        return Reach(begin_ns, ns_a_byte, np.where(is_late, 0, 2 * trips))
 
     def with_link_costs(self, table: CandidateTable, now: Instant) -> CandidateTable:
         """Return the table with each candidate's outgoing link and its backlog and rate added."""
