@@ -7,9 +7,9 @@ from random import Random
 import pytest
 
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
-from meshd.scheduler.jobs.states import JobStatus
+from meshd.scheduler.jobs.states import JobStatus, Phase
 from meshd.scheduler.placement.speeds import FADE_NS, NodeSpeeds
-from protocols.jobspec import JobSpec, Limits, ShardSpec
+from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.types import MILLISECOND, SECOND
 from sim.world import World
 
@@ -81,20 +81,29 @@ def test_a_later_stage_takes_the_output_of_the_backup_and_the_straggler_is_stopp
     assert not world.node("a").scheduler.loads.reputation.count(world.host("e").id)
 
 
-def test_a_job_survives_the_loss_of_its_backup():
+def test_a_straggler_finishes_by_itself_if_its_backup_is_lost():
+    world = star_with_a_slow_node()
+    leaves = PlacementSpec(nodes=tuple(world.host(name).id for name in "bcde"))
+    shards = tuple(ShardSpec(command=(name,)) for name in "bcde")
+    job = submit(world, shards=shards, guardians=1, placement=leaves)
+    world.run_for(22 * SECOND)
+    view = world.node("a").scheduler.find(job)
+    world.crash(world.host(world.name_of(view.rows[-1].holder)))
+    took, view = finish(world, job)
+    assert (took, len(view.row.copies)) == (100, 1)
+
+
+def test_a_job_with_a_backup_completes_after_its_coordinator_restarts():
     world = star_with_a_slow_node()
     job = submit(world, guardians=1)
     world.run_for(22 * SECOND)
-    view = world.node("a").scheduler.find(job)
-    holder = world.name_of(view.rows[-1].holder)
-    world.crash(world.host(holder))
-    if holder == "a":
-        world.restart("a")
-        for name in NAMES[1:]:
-            world.connect("a", name, 5 * MILLISECOND)
-        world.run_for(SECOND)
-    took, view = finish(world, job)
-    assert (took, len(view.row.copies)) == (100, 1)
+    world.crash(world.host("a"))
+    world.restart("a")
+    world.run_for(SECOND)
+    for name in NAMES[1:]:
+        world.connect("a", name, 5 * MILLISECOND)
+    _, view = finish(world, job)
+    assert (view.count(Phase.DELIVERED), len(view.row.copies)) == (len(NAMES), 1)
 
 
 def test_shards_that_all_exceed_their_estimate_get_no_backups():

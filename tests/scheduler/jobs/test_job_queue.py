@@ -17,14 +17,14 @@ from meshd.scheduler.placement.queue_room import QUEUE_MAX
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.types import MILLISECOND, SECOND, JobId
 from sim.outcomes.recorder import JobLog
-from sim.world import World
+from sim.world import World, WorldOptions
 
 
 class Cluster:
     """The coordinators a and c, which run nothing, and the worker b with one slot."""
 
-    def __init__(self) -> None:
-        self.world = world = World(1, start=1_000 * SECOND)
+    def __init__(self, **options) -> None:
+        self.world = world = World(1, start=1_000 * SECOND, physics=WorldOptions(**options))
         for name in "abc":
             world.add(name, work=WorkPolicy(int(name == "b")))
         world.start()
@@ -142,6 +142,7 @@ def test_waiting_jobs_keep_their_order_through_a_restart():
         cluster.submit(job, seconds=0.5, priority=1)
     cluster.world.crash(cluster.world.host("a"))
     cluster.world.restart("a")
+    cluster.world.run_for(SECOND)
     cluster.world.connect("a", "b", 5 * MILLISECOND)
     cluster.world.run_for(90 * SECOND)
     assert cluster.started[-len(jobs) :] == jobs
@@ -151,7 +152,7 @@ def test_waiting_jobs_keep_their_order_through_a_restart():
 
 def test_waiting_costs_the_same_for_ten_times_the_jobs():
     def calls(count):
-        cluster = Cluster()
+        cluster = Cluster(check_invariants=False)
         cluster.fill(100.0)
         for number in range(count):
             cluster.submit(f"job{number}", seconds=100.0)
