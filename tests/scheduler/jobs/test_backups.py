@@ -88,7 +88,7 @@ def test_a_straggler_finishes_by_itself_if_its_backup_is_lost():
     job = submit(world, shards=shards, guardians=1, placement=leaves)
     world.run_for(22 * SECOND)
     view = world.node("a").scheduler.find(job)
-    world.crash(world.host(world.name_of(view.rows[-1].holder)))
+    world.kill(world.name_of(view.rows[-1].holder))
     took, view = finish(world, job)
     assert (took, len(view.row.copies)) == (100, 1)
 
@@ -97,7 +97,7 @@ def test_a_job_with_a_backup_completes_after_its_coordinator_restarts():
     world = star_with_a_slow_node()
     job = submit(world, guardians=1)
     world.run_for(22 * SECOND)
-    world.crash(world.host("a"))
+    world.kill("a")
     world.restart("a")
     world.run_for(SECOND)
     for name in NAMES[1:]:

@@ -140,7 +140,7 @@ def test_waiting_jobs_keep_their_order_through_a_restart():
     jobs = [f"job{number}" for number in range(8)]
     for job in jobs:
         cluster.submit(job, seconds=0.5, priority=1)
-    cluster.world.crash(cluster.world.host("a"))
+    cluster.world.kill("a")
     cluster.world.restart("a")
     cluster.world.run_for(SECOND)
     cluster.world.connect("a", "b", 5 * MILLISECOND)
