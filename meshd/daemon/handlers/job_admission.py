@@ -101,7 +101,8 @@ def _size_faults(context: DaemonContext, spec: JobSpec) -> list[str]:
         return [f"{limit} in a lattice, such as --constellation spacex-odc; submit several jobs"]
     if not is_divisible(spec):
         settings = (
-            "stages, verify, live output, published inputs, placement.nodes or placement.spread"
+            "stages, verify, live output, publish, published inputs, placement.nodes or "
+            "placement.spread"
         )
         return [f"{limit} without {settings}; submit several jobs"]
     if (size := len(msgspec.msgpack.encode(spec))) > SPLIT_BYTES_MAX:
@@ -283,7 +284,7 @@ def common_accelerator(context: DaemonContext, spec: JobSpec, nodes: list[NodeId
 
 def release_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
     """Return warnings about nodes that cannot honour a job's keys: its memory, or newer ones."""
-    is_sized = any(work.limits.reservation_mb for work in spec.works)
+    is_sized = any(work.limits.size != (1, 0) for work in spec.works)
     sizes = size_warnings(context, spec, _usable_beacons(context, spec)) if is_sized else []
     return _guardian_warnings(context, spec) + sizes
 

@@ -71,6 +71,11 @@ def size_warnings(
     """Return a warning for each stage that will run on nodes that may lack its memory."""
     warnings = []
     for subject, limits, nodes in _sized_stages(context, spec, beacons):
+        if context.node.roll_calls and not nodes:  # In a lattice, only near nodes are known.
+            warnings.append(
+                f"{subject} needs {_describe(*limits.size)}, and the sizes of far nodes are "
+                "unknown here: if none is that large, the job waits until its deadline"
+            )
         able = [node for node in nodes if node.may_run(limits)]
         unsure = [node for node in able if node.memory.size_mb < limits.reservation_mb]
         if not unsure or len(able) - len(unsure) >= spec.voters:

@@ -85,7 +85,7 @@ class NodesApi:
         clock = context.clock
         now = context.clock.now()
         runs = [run.state for _, run in node.scheduler.runner.view()]
-        jobs = [view.row.status for view in node.scheduler.coordinator.view()]
+        jobs = [job.row.status for job in node.scheduler.coordinator.store.jobs.values()]
         ahead_ns = [neighbour.ahead_ns for neighbour in node.neighbours.view() if neighbour.ready]
         return DaemonStatus(
             **asdict(self.identity()),

@@ -163,7 +163,13 @@ class StandingApi:
             case [dict() as shard] if shard.get("input") is None:
                 file = {"input": cid_of(b""), "held_by": self._context.me, "input_bytes": 0}
                 spec = admit(self._context, raw | {"shards": [shard | file]})
-                return replace(spec, shards=(ShardSpec(command=spec.shards[0].command),))
+                given = spec.shards[0]
+                own = ShardSpec(
+                    command=given.command,
+                    more_inputs=given.more_inputs,  # `_fault` refuses these two.
+                    expected_bytes=given.expected_bytes,
+                )
+                return replace(spec, shards=(own,))
         return admit(self._context, raw)
 
     def _nodes(self, text: str) -> list[NodeId]:
@@ -193,7 +199,7 @@ class StandingApi:
         warnings = []
         members = self._context.node.router.directory.members
         for node in nodes if spec.limits.size != (1, 0) else ():
-            if (idle := members[node].presence.idle) is not None:
+            if (idle := members[node].presence.idle) is not None and idle.slots:
                 # A node runs its own standing jobs even if it advertises no kinds of work.
                 beacons = {node: replace(idle, kinds=(spec.kind,))}
                 check_sizes(self._context, spec, beacons)
