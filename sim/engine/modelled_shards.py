@@ -13,13 +13,16 @@ from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished
+from meshd.core.files import listing_of, output_name
 from meshd.orbits.geometry import Geometry
 from meshd.scheduler.power.radiation import upset_probability, upset_rate_factor
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.errors import InputError, MeshError
+from protocols.files import OutputFile
 from protocols.jobspec import JobSpec
 from protocols.types import Cid, Duration, Instant, JobId
 from sim.engine.host import Host, MemoryBlobStore
@@ -35,6 +38,9 @@ from sim.engine.simulator import Simulator
 
 CHECKPOINT_BYTES_MAX = 1_024
 """Maximum number of bytes read from a modelled checkpoint, which is always much smaller."""
+
+OUTPUT_BYTES = 64
+"""Size of a modelled output whose command sets none, which is that of a BLAKE2b hash."""
 
 VARYING = ("varying",)
 """The command of a modelled shard whose output is different in every run."""
@@ -136,6 +142,10 @@ class ModelledWorkers:
         """Return the output of a shard that has finished after running for `took_ns`."""
         return modelled_output(shard)
 
+    def listing(self, file: OutputFile) -> bytes:
+        """Return the result of a run whose output is to be published as this file."""
+        return listing_of([file])
+
     def store(self, data: bytes | RepeatedBytes) -> Cid:
         """Store an output or checkpoint and return its CID. Raise `MeshError` if the
         store is full.
@@ -187,14 +197,29 @@ class ModelledWorkers:
             )
         is_urgent = self._is_urgent(shard)
         output = _sized(self.output_of(shard, took_ns), shard.command, is_urgent)
+        files: tuple[OutputFile, ...] | UnsetType = UNSET
         try:
             cid = self.store(output)
+            if shard.options.publish:
+                files = (OutputFile(output_name(shard), cid, len(output)),)
+                output = self.listing(files[0])
+                cid = self.store(output)
         except MeshError as error:
-            return ShardFinished(shard.run, error.code, error.message, wall_ns=took_ns)
+            return ShardFinished(
+                shard.run, error.code, error.message, wall_ns=took_ns, to_publish=files
+            )
         data = output[:] if len(output) <= PUSHED_BYTES_MAX else None
-        urgent = is_urgent or msgspec.UNSET
+        urgent = is_urgent or UNSET
         return ShardFinished(
-            shard.run, "ok", "", cid, len(output), took_ns, data=data, urgent=urgent
+            shard.run,
+            "ok",
+            "",
+            cid,
+            len(output),
+            took_ns,
+            data=data,
+            urgent=urgent,
+            to_publish=files,
         )
 
     def _is_urgent(self, shard: RunShard) -> bool:
@@ -257,6 +282,14 @@ class HostWorkers(ModelledWorkers):
         self._simulator.sometimes("a shard put out a wrong result")
         self._simulator.recorder.falsified.add(JobId(shard.run.partition("/")[0]))
         return hashlib.blake2b(output + mark.encode()).digest()
+
+    def listing(self, file: OutputFile) -> bytes:
+        listing = super().listing(file)
+        equivalents = self._simulator.recorder.equivalents
+        if expected := equivalents.get(file.cid):
+            usual = OutputFile(file.name, expected, OUTPUT_BYTES)
+            equivalents[cid_of(listing)] = cid_of(listing_of([usual]))
+        return listing
 
     def _varied(self, shard: RunShard, output: bytes) -> bytes:
         """Return a correct run's output, and record which expected output it is equivalent to."""
@@ -334,14 +367,23 @@ def _sized(output: bytes, command: tuple[str, ...], urgent: bool = False) -> byt
     return modelled_bytes(output[:PATTERN_BYTES], int(command[2 if urgent else 1]), hashed_max)
 
 
-def expected_outputs(spec: JobSpec) -> list[Cid]:
-    """Return the CID of the correct modelled output of each shard of a job, in shard order."""
+def expected_outputs(spec: JobSpec, job: str = "") -> list[Cid]:
+    """Return the CID of the correct modelled output of each shard of a job, in shard order.
+
+    Args:
+        job: The identity of the job's first attempt. The results of a job with `publish` list
+            their files by names that contain it.
+    """
     outputs: list[Cid] = []
-    for shard in spec.shards:
+    taken_shards = {taken for shard in spec.shards for taken in shard.takes}
+    for index, shard in enumerate(spec.shards):
         work = spec.work(shard)
         own = () if shard.input is None else (shard.input,)
         inputs = (*own, *(shard.more_inputs or ()), *(outputs[taken] for taken in shard.takes))
         given = ShardInputs(work.kind, work.model, inputs, shard.command)
-        output = modelled_output(given)
-        outputs.append(cid_of_compacted(_sized(output, shard.command)))
+        output = _sized(modelled_output(given), shard.command)
+        if spec.publish and index not in taken_shards:
+            name = f"{spec.publish}/{job}/shard-{index:04d}.npz"
+            output = listing_of([OutputFile(name, cid_of_compacted(output), len(output))])
+        outputs.append(cid_of_compacted(output))
     return outputs

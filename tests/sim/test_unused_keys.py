@@ -37,7 +37,9 @@ ALWAYS_USED = {
     "ping": "size_bytes lifetime",
     "post": "size_bytes stream lifetime",
     "submit": "shards name estimate_s deadline_s model_bytes input_bytes stages gather verify"
-    " checkpoint_s id guardians strict varying priority output_bytes on count rate_hz arrivals",
+    " checkpoint_s id guardians strict varying priority output_bytes on count rate_hz arrivals"
+    " workflow published user cores memory_mb speculate publish publish_copies",
+    "hardware": "nodes slots memory_mb speed",
     "cancel": "job",
     "retry": "job",
     "serve": "name turns every estimate_s program_bytes",
@@ -95,6 +97,7 @@ UNUSED: list[tuple[dict[str, Any], str, Any, str]] = [
     (CONTACTS | {"truth": {}}, "truth.interruption", "1s", "truth.interrupted is 0"),
     (CONTACTS | {"truth": {}}, "truth.nodes", "a", "no error that applies"),
     (CABLED, "node.speed", 2.0, "runs no jobs"),
+    (CABLED, "hardware", [{"nodes": "a", "speed": 2.0}], "runs no jobs"),
 ]
 """A scenario, a key that it ignores, a value of that key, and a part of the reason."""
 
