@@ -17,7 +17,7 @@ from meshd.network.forwarding.neighbours import HANDSHAKE_NS
 from meshd.node.node import Node
 from meshd.orbits.contacts.plan import Contact
 from meshd.scheduler.jobs.states import JobStatus, JobView
-from protocols.features import MODEL
+from protocols.features import FILES, MODEL
 from protocols.record import Beacon, LinkState, Presence, Statement, kind_of
 from protocols.types import MICROSECOND, SECOND, Duration, Instant, NodeId, PacketId
 from sim.engine.host import Host
@@ -245,7 +245,10 @@ def _members(hosts: list[Host], lately: Instant) -> None:
             listed = (own if own.issued_at < lately else known).presence.features
             models = tuple(feature for feature in listed if feature.startswith(MODEL))
             features = other.presence.features + models
-            same = known.presence == replace(other.presence, features=features)
+            if FILES in listed:  # A node adds this feature when it first publishes a file.
+                features += (FILES,)
+            same = set(known.presence.features) == set(features)
+            same &= known.presence == replace(other.presence, features=known.presence.features)
             require(
                 same, "every node's presence is up to date", host.name, other.name, known.presence
             )
