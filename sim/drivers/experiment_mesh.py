@@ -575,7 +575,8 @@ def _action(entry: dict[str, Any], *, is_bounded: bool) -> Action:
         is_bounded: If false, a job may be larger than in a file and have 0 or 1 as a flag, as
             `submit` has always allowed.
     """
-    sizes = () if is_bounded else ("shards", "stages", "model_bytes", "input_bytes")
+    has_sizes = not (is_bounded or entry.get("workflow") or entry.get("published"))
+    sizes = ("shards", "stages", "model_bytes", "input_bytes") if has_sizes else ()
     large = {key: entry[key] for key in sizes if type(entry.get(key)) is int and entry[key] > 1}
     flags = () if is_bounded else ("gather", "varying")
     entry = entry | {key: bool(entry[key]) for key in flags if entry.get(key) in (0, 1)}

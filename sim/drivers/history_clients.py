@@ -327,7 +327,7 @@ def _survivors(world: World) -> Iterator[tuple[Host, Node]]:
 
 def _submission(job: JobId, spec: JobSpec, attempt: int = 1) -> StartJob:
     taken = {taken for shard in spec.shards for taken in shard.takes}
-    outputs = enumerate(expected_outputs(spec, job.partition("~")[0]))
+    outputs = enumerate(expected_outputs(spec, job))
     expected = {shard: str(output) for shard, output in outputs if shard not in taken}
     return StartJob(job, _content(spec), expected, attempt)
 

@@ -52,7 +52,7 @@ TASK = "task"
 """The first word of the command of a workflow's task; see `task_command`."""
 
 TASK_HASHED_BYTES_MAX = 1 << 18
-"""Maximum size of a workflow's file whose CID is the hash of its content."""
+"""Maximum size of a workflow's file, or of a part of a file, whose CID is its content's hash."""
 
 URGENT_MARK = b"!"
 """The first byte of a published file in which a modelled filter finds something urgent."""

@@ -9,6 +9,7 @@ from protocols.bounds import BLOB_BYTES_MAX, FILE_PART_BYTES
 from protocols.jobspec import Parts
 from protocols.manifest import FilePart, encode_manifest
 from protocols.types import Cid
+from sim.engine.modelled_shards import TASK_HASHED_BYTES_MAX
 from sim.engine.random_streams import random_stream
 from sim.engine.repeated_bytes import HASHED_BYTES_MAX, PATTERN_BYTES, RepeatedBytes, modelled_bytes
 
@@ -31,7 +32,11 @@ class ModelledFiles:
         if size <= BLOB_BYTES_MAX:
             return self._store(modelled_bytes(pattern_of(self._seed, *key), size, self._hashed_max))
         sizes = [min(FILE_PART_BYTES, size - low) for low in range(0, size, FILE_PART_BYTES)]
-        parts = [FilePart(self.add(each, *key, index), each) for index, each in enumerate(sizes)]
+        blobs = (
+            modelled_bytes(pattern_of(self._seed, *key, index), each, TASK_HASHED_BYTES_MAX)
+            for index, each in enumerate(sizes)
+        )
+        parts = [FilePart(self._store(blob), len(blob)) for blob in blobs]
         manifest = self._store(encode_manifest(parts))
         self.parts[manifest] = tuple(part.cid for part in parts)
         return manifest

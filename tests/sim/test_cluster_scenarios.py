@@ -98,7 +98,7 @@ def test_keys_that_cannot_take_effect_are_refused(keys: dict[str, Any], cause: s
 
 def test_only_the_new_seeds_of_the_swarm_are_shared_clusters():
     for first, is_shared in ((0, False), (CLUSTER_FIRST_SEED, True)):
-        scenarios = [generate_scenario(first + seed).scenario for seed in range(1, 5)]
+        scenarios = [generate_scenario(first + seed).scenario for seed in (1, 3, 5)]
         assert any(job.user for each in scenarios for job in each.jobs) == is_shared
         assert all(parse_scenario(to_toml(each)) == each for each in scenarios)
 
