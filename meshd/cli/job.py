@@ -20,6 +20,14 @@ import msgspec
 import typer
 
 from meshd.cli.completion import complete_job, complete_node
+from meshd.cli.job_words import (
+    REASSIGNMENTS,
+    describe_pass,
+    describe_traffic,
+    describe_trouble,
+    describe_wait,
+    shard_name,
+)
 from meshd.cli.output import (
     JOB_FAILED,
     TIMED_OUT,
@@ -271,13 +279,19 @@ def plan(
     """Predict where a job would run, without submitting it.
 
     This dry run shows the node, start and end time, and energy use of each shard (parallel task) if
-    the job were submitted now.
+    the job were submitted now, and the bytes that would go up, go down and cross lasers.
 
     Example: meshd job plan digits.job.toml
     """
     client = Client(home)
-    spec = JobOverrides(sink, shards, split, deadline).job(file, client).spec
-    answer = client.post("/v1/jobs/plan", spec=spec, id=None)
+    job = JobOverrides(sink, shards, split, deadline).job(file, client)
+    sizes = {cid: content.size for cid, content in job.blobs.blobs.items()}
+    try:
+        answer = client.post("/v1/jobs/plan", spec=job.spec, id=None, sizes=sizes)
+    except MeshError as error:
+        if error.code != "bad-request":  # A daemon of release 0.4.0 does not accept sizes.
+            raise
+        answer = client.post("/v1/jobs/plan", spec=job.spec, id=None)
     if json:
         print_json(answer)
     else:
@@ -288,13 +302,13 @@ def plan(
 def _print_plan(answer: dict[str, Any]) -> None:
     rows = answer["shards"]
     columns: Columns = {
-        "SHARD": _shard_name,
+        "SHARD": shard_name,
         "STAGE": lambda row: row["stage"] or None,
         "NODE": "name",
         "STARTS": lambda row: _from_now(row["starts_ms"]),
         "ENDS": lambda row: _from_now(row["ends_ms"]),
         "RESULT AFTER": lambda row: _from_now(row["arrives_ms"]),
-        **({"WAITS FOR": _next_pass} if any(map(_next_pass, rows)) else {}),
+        **({"WAITS FOR": describe_pass} if any(map(describe_pass, rows)) else {}),
         "ENERGY": lambda row: format_energy(row["energy_j"]),
         "WHY": "why",
     }
@@ -307,18 +321,14 @@ def _print_plan(answer: dict[str, Any]) -> None:
             energy += f", without {unknown} of {len(rows)} runs, whose nodes do not report it"
     print_line("")
     start = ("expected start", answer.get("expected_start"))
-    print_fields([start, ("done after", _from_now(answer["took_ms"])), ("energy", energy)])
+    done = ("done after", _from_now(answer["took_ms"]))
+    print_fields([start, done, ("energy", energy), *_traffic_field(answer)])
     for remark in answer["remarks"]:
         print_status(remark)
 
 
-def _next_pass(shard: dict[str, Any]) -> str | None:
-    """Describe the pass that a shard waits for, or return None if it waits for none."""
-    awaited = shard.get("next_pass")
-    if awaited is None:
-        return None
-    link = f"{awaited['source_name']} -> {awaited['target_name']}"
-    return f"{awaited['carries']}: {link} at {awaited['begins_at'][:19]}Z"
+def _traffic_field(answer: dict[str, Any]) -> list[tuple[str, str]]:
+    return [("traffic", describe_traffic(answer["traffic"]))] if answer.get("traffic") else []
 
 
 def _from_now(milliseconds: float | None) -> str:
@@ -357,6 +367,12 @@ def ls(home: Home = None, json: Json = False) -> None:
         "SUBMITTED": "submitted_at",
         "RESULTS AT": "sink_name",
     }
+    if any(row.get("user") for row in rows):
+        columns["USER"] = "user"
+    if any(row.get("wait") for row in rows):
+        columns["WAITS FOR"] = lambda row: (
+            row["wait"] and row["wait"]["message"].removeprefix("waits for ")
+        )
     print_records(rows, columns, "no jobs; submit one with: meshd job submit FILE", json=json)
 
 
@@ -373,29 +389,34 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
 
     Example: meshd job show 3f2a
     """
-    answer = Client(home).get(job_path(job))
+    client = Client(home)
+    answer = client.get(job_path(job))
     if json:
         print_json(answer)
         return
     took = answer["took_ms"]
+    wait = describe_wait(client, answer)
     print_fields(
         [
             ("job", f"{answer['job']}  {answer['name']} ({answer['kind']})"),
             ("status", f"{_status(answer)}{': ' + answer['message'] if answer['message'] else ''}"),
             *([("shards", _counts(answer))] if answer["status"] == "running" else []),
+            *([("waits for", wait.removeprefix("waits for "))] if wait else []),
+            *([("user", answer["user"])] if answer.get("user") else []),
             *([("attempt", answer["attempt"])] if answer.get("attempt", 1) > 1 else []),
             ("submitted", f"{answer['submitted_at']}, deadline {answer['deadline']}"),
             ("took", "not ended yet" if took is None else format_duration(took / 1e3)),
             *([("expected", answer["expected_at"])] if answer.get("expected_at") else []),
             ("guardians", ", ".join(answer["guardians"])),
             ("results at", f"{answer['sink_name']} ({answer['sink']})"),
+            *_traffic_field(answer),
         ]
     )
     ended = answer["status"] != "running"  # Unfinished shards of an ended job have stopped.
     shards = answer["shard_list"]
-    passes: Columns = {"WAITS FOR": _next_pass, "RESULT EXPECTED": "expected_at"}
+    passes: Columns = {"WAITS FOR": describe_pass, "RESULT EXPECTED": "expected_at"}
     columns: Columns = {
-        "SHARD": _shard_name,
+        "SHARD": shard_name,
         "STAGE": lambda row: row["stage"] or None,
         "PHASE": lambda row: _phase(row, ended),
         "NODE": "holder_name",
@@ -403,8 +424,8 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
         "REASSIGNED": _reassignments,
         "FAILED": "failures",
         **({"INPUT": "input"} if any(row.get("input") for row in shards) else {}),
-        **(passes if any(map(_next_pass, shards)) else {}),
-        "WHY": lambda row: f"{row['message']} [{row['code']}]" if row["code"] else None,
+        **(passes if any(map(describe_pass, shards)) else {}),
+        "WHY": describe_trouble,
     }
     print_line("")
     print_records(shards, columns, "no shards")
@@ -415,11 +436,6 @@ def _phase(shard: dict[str, Any], ended: bool) -> str:
     if shard.get("failed"):
         return "failed"
     return "stopped" if ended and shard["phase"] not in PHASES_WITH_RESULT else str(shard["phase"])
-
-
-def _shard_name(row: dict[str, Any]) -> str:
-    """Return a shard's index, marked "(copy)" for a duplicate run that verifies its result."""
-    return f"{row['shard']}{' (copy)' if row['copy'] else ''}"
 
 
 def _reassignments(shard: dict[str, Any]) -> str:
@@ -464,9 +480,11 @@ def wait_for_job(client: Client, job: str, json: bool, *, quiet: bool) -> None:
     reported: set[str] = set()
     try:
         with _job_progress(silent=json) as show_progress:
-            for state in client.lines(job_path(job, "/events")):
+            for index, state in enumerate(client.lines(job_path(job, "/events"))):
                 show_progress(state)
                 _report_stall(state, reported)
+                if index and not json:
+                    _report_wait(state, reported)
                 if json and not quiet:
                     print_json(state)
     except KeyboardInterrupt:
@@ -516,6 +534,17 @@ def _report_stall(job: dict[str, Any], reported: set[str]) -> None:
     if stalled and reason and reason not in reported:
         reported.add(reason)
         print_status(*_indented(f"{job['job']} is stalled: {job['message']}"))
+
+
+def _report_wait(job: dict[str, Any], reported: set[str]) -> None:
+    """Print what a job that makes no progress waits for, once per reason in `reported`."""
+    wait = job.get("wait")
+    if not wait or job["event"] != "now" or (wait["reason"] == "node" and job["message"]):
+        return
+    reason = f"waits for {wait['reason']}, {wait['after_deadline']}"
+    if reason not in reported:
+        reported.add(reason)
+        print_status(f"{job['job']} {wait['message']}")
 
 
 def job_failure(job: dict[str, Any]) -> MeshError:
@@ -574,9 +603,13 @@ def _progress_text(state: dict[str, Any] | None, elapsed_s: float) -> str:
 
 def _activity(state: dict[str, Any]) -> str:
     """Describe what a job is doing, based on its most recent event."""
+    if state.get("wait") and not state["message"]:
+        return str(state["wait"]["message"])
     match state["event"]:
-        case "starved":
-            return _counts(state) if state["counts"]["held"] else f"waiting: {state['message']}"
+        case "starved" if state["message"] and not state["counts"]["held"]:
+            return f"waiting: {state['message']}"
+        case "replaced" if state["event_code"] in REASSIGNMENTS:
+            return f"shard {state['shard']} {REASSIGNMENTS[state['event_code']]}"
         case "replaced":
             return f"shard {state['shard']} reassigned: {state['event_code']}"
     return _counts(state)
@@ -622,7 +655,7 @@ def logs(
             print_json(row)
             continue
         for line in row["text"].expandtabs().splitlines():
-            print_line(f"{row['at']} {row['node_name']} shard {_shard_name(row)}: {line}")
+            print_line(f"{row['at']} {row['node_name']} shard {shard_name(row)}: {line}")
 
 
 CANDIDATES_SHOWN = 12
@@ -681,7 +714,7 @@ def receipt(job: JobName, home: Home = None, json: Json = False) -> None:
         return
     rows = answer["receipts"]
     columns: Columns = {
-        "SHARD": _shard_name,
+        "SHARD": shard_name,
         "NODE": lambda row: (
             row["node_name"] + (f" ({row['accelerator']})" if row.get("accelerator") else "")
         ),

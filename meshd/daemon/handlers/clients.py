@@ -16,7 +16,7 @@ from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.daemon.handlers.jobs import JobsApi
 from meshd.daemon.security import read_capability
 from meshd.host.adapters.libp2p.client_requests import ClientIdentity
-from meshd.scheduler.jobs.identity import given_id
+from meshd.scheduler.jobs.attempts import first_id
 from meshd.scheduler.jobs.ledger import Submitter
 from meshd.scheduler.jobs.states import JobStatus, Phase
 from protocols import cid as cids
@@ -54,7 +54,7 @@ class ClientsApi:
             case Submit(job=job, spec=spec):
                 return await self._submit(job, spec, caller)
             case Status(job=job):
-                return _state(self._jobs.get(self._check_full_id(job)))
+                return _state(self._jobs.summary(self._check_full_id(job)))
             case Result(job=job, first=first):
                 return self._outputs(self._check_full_id(job), first)
 
@@ -127,12 +127,17 @@ class ClientsApi:
         """Count the undelivered shards of the running jobs under a capability, except for `job`."""
         scheduler = self._context.node.scheduler
         count = 0
-        for name in list(self._granted):
-            view = scheduler.find(name)
-            if view is None or view.row.status is not JobStatus.RUNNING:
+        own = set(map(first_id, scheduler.named(job))) if job else set()
+        for name, granted in list(self._granted.items()):
+            if led := scheduler.coordinator.store.running.get(name):
+                left = len(led.shards) - led.count[Phase.DELIVERED]
+            elif (view := scheduler.find(name)) and view.row.status is JobStatus.RUNNING:
+                left = len(view.rows) - view.count(Phase.DELIVERED)
+            else:
                 del self._granted[name]
-            elif self._granted[name] == capability and given_id(view) != job:
-                count += len(view.rows) - view.count(Phase.DELIVERED)
+                continue
+            if granted == capability and name not in own:
+                count += left
         return count
 
     def _check_full_id(self, job: JobId) -> str:

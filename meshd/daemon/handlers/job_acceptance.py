@@ -14,6 +14,7 @@ from meshd.scheduler.jobs.identity import JOB_EXISTS, WITHDRAWN, given_id, is_vo
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
+from protocols.reservations import without_reservations
 from protocols.types import JobId
 
 ANSWER_S = 10.0
@@ -101,7 +102,9 @@ async def earlier_submission(
     known = [view for view in scheduler.named(job) if not is_void(view)]
     for view in known:
         chosen = view.row.spec.accelerator if needs_one_accelerator(spec) else spec.accelerator
-        if view.row.spec == replace(spec, accelerator=chosen):
+        again = replace(spec, accelerator=chosen)
+        # Release 0.4.0 stored the same job without its reservations.
+        if without_reservations(view.row.spec) == without_reservations(again):
             return view
     if known:
         raise MeshError(JOB_EXISTS, f"a different job has the id {job}; choose another id")

@@ -2,20 +2,33 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
+from protocols.job import DISPLACED, PREEMPTED
+from protocols.types import NodeId
+
+_HAND_BACKS = {
+    DISPLACED: "gave its place in the queue of {} to more urgent work",
+    PREEMPTED: "was stopped on {} for more urgent work, and keeps its checkpoint",
+}
+"""The words for each code with which a node hands back a shard that has done nothing wrong."""
 
 
-def diagnose_job(view: JobView, sink: str = "", *, is_gone: bool = False) -> str:
+def diagnose_job(
+    view: JobView, sink: str = "", *, is_gone: bool = False, is_queued: bool = False
+) -> str:
     """Return a message that explains why a job failed or is stalled, or "" if there is none.
 
     Args:
         view: The job's current state.
         sink: The name of the job's sink.
         is_gone: Whether that node is suspected or declared dead.
+        is_queued: Whether the job's unplaced shards only wait for their turn, which is no stall.
     """
     if view.row.status in (JobStatus.COMPLETED, JobStatus.CANCELLED):
         return ""
@@ -30,11 +43,13 @@ def diagnose_job(view: JobView, sink: str = "", *, is_gone: bool = False) -> str
         fallback = f"unless it returns{by}, they will go to the job's coordinator"
         return f"{sink}, which should receive the results, {trouble}; {fallback}"
     waiting = [index for index, row in enumerate(view.rows) if row.phase is Phase.WAITING]
-    waiting = [index for index in waiting if not view.has_failed(index)]
+    waiting = [index for index in waiting if not (view.has_failed(index) or view.is_backup(index))]
     if not waiting or not (view.unplaceable or view.row.code == "deadline"):
         return ""
     if failed := [index for index in waiting if view.rows[index].message]:
         return view.rows[failed[0]].message
+    if is_queued:
+        return ""
     shards = "1 shard" if len(waiting) == 1 else f"{len(waiting)} shards"
     if view.row.status is JobStatus.RUNNING:
         first = min(waiting[0], view.size - 1)
@@ -51,16 +66,24 @@ def diagnose_inputs(view: JobView, directory: Directory) -> str:
     for index, (shard, row) in enumerate(zip(view.row.spec.shards, view.rows, strict=False)):
         if not shard.held_by or row.phase in (Phase.FINISHED, Phase.DELIVERED):
             continue
-        if view.row.code not in ("", "deadline", row.code):
+        if view.row.code not in ("", "deadline", "holder-gone", row.code):
             continue
         node = directory.name_of(shard.held_by)
         file = f"the input of shard {index} ({names[index] if names else shard.input})"
         if row.code == "blob-missing" and shard.input and shard.input in row.message:
             return f"{file} is no longer on {node}: it was removed or replaced"
-        if directory.is_gone(shard.held_by) and row.code in ("", *INPUT_ERRORS):
+        if directory.is_gone(shard.held_by) and row.code in ("", "holder-gone", *INPUT_ERRORS):
             return f"{file} is only on {node}, which is gone"
         if row.code in INPUT_ERRORS and shard.input and shard.input in row.message:
             return f"{file} could not be fetched from {node}"
+    return ""
+
+
+def describe_hand_back(reasons: Mapping[NodeId, str], directory: Directory) -> str:
+    """Say where a shard made way for more urgent work, given why each node returned it, or ""."""
+    for node, reason in reversed(list(reasons.items())):
+        if words := _HAND_BACKS.get(reason.rpartition(" ")[2]):
+            return words.format(directory.name_of(node))
     return ""
 
 
@@ -70,7 +93,7 @@ def _differing(view: JobView) -> tuple[int, int] | None:
     Identical outputs from the same node count once. Three different outputs are needed, or two if
     no further node is available to break the tie. Returns None if there is no such shard.
     """
-    if not view.row.copies or view.row.spec.tolerance:
+    if not view.row.copies or view.is_backup(view.size) or view.row.spec.tolerance:
         return None
     least = 2 if view.unplaceable else 3
     outputs: dict[int, dict[tuple[str | None, str], str]] = {}

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from copy import copy
+from dataclasses import dataclass, replace
 from random import Random
 
 from meshd.daemon.api.schema.jobs import (
@@ -12,7 +13,9 @@ from meshd.daemon.api.schema.jobs import (
     ExcludedNode,
     ExplainRequest,
     JobPlan,
+    JobTraffic,
     PlacementExplanation,
+    PlanJobRequest,
     PlannedShard,
     SubmitJobRequest,
 )
@@ -20,13 +23,16 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import read_spec
 from meshd.daemon.handlers.job_lookup import find_job, visible_id
 from meshd.daemon.handlers.job_passes import PassOutlook
+from meshd.daemon.handlers.job_waits import counted
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.gangs import gangs_of, grouped
 from meshd.scheduler.jobs.identity import given_id
+from meshd.scheduler.jobs.ready_rows import ReadyRows
 from meshd.scheduler.jobs.verification import sample_copies
 from meshd.scheduler.placement.across_passes import schedule_of
+from meshd.scheduler.placement.broker import ResourceBroker
 from meshd.scheduler.placement.candidates import NEVER_NS, Candidate, CandidateTable, table_of
-from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.constraints import PlacementConstraints, is_unconstrained
 from meshd.scheduler.placement.earliest_finish import (
     EarliestFinish,
     PlacementRound,
@@ -34,12 +40,14 @@ from meshd.scheduler.placement.earliest_finish import (
     place_pipelines,
 )
 from meshd.scheduler.placement.explain import IN_TIME, span_of
+from meshd.scheduler.placement.holders import predicted_traffic
 from meshd.scheduler.placement.node_loads import NEAREST_MAX, SchedulerDelays
-from meshd.scheduler.placement.request import Lot, PlacementRequest
+from meshd.scheduler.placement.request import Blob, Dependencies, PlacementRequest, expected_bytes
+from meshd.scheduler.placement.transfer_cost import TransferCosts
+from protocols.cid import cid_of
 from protocols.errors import NotFound
-from protocols.features import features_of
-from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec, StageSpec
-from protocols.types import MILLISECOND, SECOND, Duration, Instant, JobId, NodeId
+from protocols.jobspec import JobSpec, ShardSpec, StageSpec
+from protocols.types import MILLISECOND, SECOND, Cid, Duration, Instant, JobId, NodeId
 
 SUSPECTED = "its neighbours suspect that it has failed"
 """Reason shown for a node that is not a placement candidate because it is suspected of failure."""
@@ -109,7 +117,12 @@ class PlacementApi:
             InputError: If the job is invalid.
             NotFound: If the job names an unknown node or operator.
         """
-        return JobPlanner(self._context, read_spec(self._context, request.spec)).plan()
+        context = self._context
+        spec = read_spec(context, request.spec)
+        given = request.sizes if isinstance(request, PlanJobRequest) else {}
+        given = given | {cid_of(data): len(data) for data in request.blobs}
+        sizes = {cid: given.get(cid, context.blobs.size(cid)) for cid in spec.cids}
+        return JobPlanner(context, spec, sizes).plan()
 
 
 def excluded(
@@ -175,9 +188,16 @@ class JobPlanner:
 
     A row is one run of a shard. The first rows are the job's shards, and the rest are the copies
     that verify their results.
+
+    Args:
+        sizes: The size of each of the job's blobs, or None where it is unknown.
     """
 
-    def __init__(self, context: DaemonContext, spec: JobSpec) -> None:
+    def __init__(
+        self, context: DaemonContext, spec: JobSpec, sizes: Mapping[Cid, int | None] | None = None
+    ) -> None:
+        self._sizes = sizes or dict.fromkeys(spec.cids)
+        self._broker = _broker_with_sizes(context, spec, self._sizes)
         self._context = context
         self._spec = spec
         self._now = context.clock.now()
@@ -192,13 +212,20 @@ class JobPlanner:
         self._shards: list[int] = [*range(count), *copies]
         """The index of the shard that each row runs."""
         self._gangs = gangs_of(spec)
+        self._consumers: list[list[int]] = [[] for _ in spec.shards]
+        for index, shard in enumerate(spec.shards):
+            for producer in dict.fromkeys(shard.takes):
+                self._consumers[producer].append(index)
+        self._ranks = ReadyRows()
+        self._ranks.rank(spec, self._consumers)
         self._runs: dict[int, PlannedRun] = {}
         """The predicted run of each row, omitting rows that no node can take."""
 
     def plan(self) -> JobPlan:
         """Place every run of the job and return the predicted schedule."""
         spec = self._spec
-        for rows in grouped(spec, self._gangs, dict(enumerate(self._shards))):
+        groups = grouped(spec, self._gangs, dict(enumerate(self._shards)))
+        for rows in groups:
             self._place(rows)
         rows = sorted(range(len(self._shards)), key=lambda row: (self._shards[row], row))
         planned = [self._planned(row) for row in rows]
@@ -215,6 +242,7 @@ class JobPlanner:
             remarks=list(self._remarks()),
             shards=planned,
             others=excluded(self._context, self._request([0]), used),
+            traffic=self._traffic(groups),
         )
 
     # --- nodes ----------------------------------------------------------------------------------
@@ -228,17 +256,16 @@ class JobPlanner:
         request = self._request(rows)
         nodes = assess_nodes(self._context, request, self._now)
         able = [standing for _, standing in nodes if isinstance(standing, Candidate)]
-        if self._spec.placement == PlacementSpec() and not features_of(self._spec):
+        if is_unconstrained(self._spec):
             able = able[:NEAREST_MAX]
         table = table_of(able)
         known = {candidate.node: candidate for candidate in able}
         if rows[0] in self._gangs:
+            table = self._broker.for_pipelines(table, request, self._now)
             places = from_beacons(table, len(rows))
-            rounds = self._place_gangs(rows, table, places)
+            rounds = self._place_gangs(request, table, places)
         else:
-            table = self._scheduler.coordinator.broker.in_contact_time(
-                table, request, able, self._now
-            )
+            table = self._broker.in_contact_time(table, request, able, self._now)
             places = schedule_of(table, len(rows), self._inputs_ns(rows))
             rounds = self._place_each(rows, table, able, places)
         for row, arrivals, at in rounds:
@@ -263,7 +290,7 @@ class JobPlanner:
             )
 
     def _place_gangs(
-        self, rows: list[int], table: CandidateTable, places: EarliestFinish
+        self, request: PlacementRequest, table: CandidateTable, places: EarliestFinish
     ) -> Iterator[PlacementRound]:
         """Place whole pipelines, whose shards must get their nodes together (gang scheduling).
 
@@ -271,17 +298,11 @@ class JobPlanner:
             Each row, the time at which its result would arrive from each candidate, and the index
                 of the chosen candidate or None.
         """
-        lots = [
-            Lot(
-                self._work_ns(row),
-                gang=self._gangs[row][0],
-                output_bytes=self._work(row).output_bytes,
-            )
-            for row in rows
-        ]
-        apart = self._scheduler.loads.delay_between(table, self._now)
+        lots = self._broker.lots(request)
+        apart = table.between_ns
+        assert apart is not None
         for lot, ends, at in place_pipelines(places, lots, range(len(lots)), lambda _: [], apart):
-            yield rows[lot], ends, at
+            yield request.shards[lot], ends, at
 
     def _place_each(
         self, rows: list[int], table: CandidateTable, able: list[Candidate], places: EarliestFinish
@@ -290,22 +311,23 @@ class JobPlanner:
 
         Copies of one shard are placed in successive rounds, so that each gets a different node.
         """
-        broker = self._scheduler.coordinator.broker
+        away = {candidate.node for candidate in able if candidate.is_away}
         constraints = PlacementConstraints(self._context.node.router)
         index_of = {node: index for index, node in enumerate(table.nodes)}
         last_ns = 0
         while rows:
             first = {self._shards[row]: row for row in reversed(rows)}
             request = self._request(sorted(first.values()))
-            rows = [row for row in rows if row not in request.shards]
+            lots = dict(zip(request.shards, self._broker.lots(request, away), strict=True))
+            rows = [row for row in rows if row not in lots]
             for group, allowed in constraints.eligible_groups(request, able, self._now):
                 ineligible = index_of.keys() - {candidate.node for candidate in allowed}
                 for row in sorted(group, key=lambda row: -self._work_ns(row)):
                     declined = ineligible.union(request.declined[row]) & index_of.keys()
-                    lot = broker.lot(self._work(row), self._shard(row))
+                    lot = lots[row]
                     ends = places.ends_of(lot, [index_of[node] for node in declined])
-                    at = places.assign(lot.work_ns, ends, lot.size_bytes, last_ns)
-                    last_ns = last_ns if at is None else max(last_ns, int(ends[at]))
+                    at = places.assign(lot.work_ns, ends, lot.size_bytes, last_ns - lot.tail_ns)
+                    last_ns = last_ns if at is None else max(last_ns, int(ends[at]) + lot.tail_ns)
                     yield row, ends, at
 
     def _request(self, rows: list[int]) -> PlacementRequest:
@@ -313,6 +335,7 @@ class JobPlanner:
 
         Each row excludes the nodes that already have a run of the same shard.
         """
+        is_staged = any(self._consumers)
         nodes_of: dict[int, list[NodeId]] = {}
         for row, run in self._runs.items():
             nodes_of.setdefault(self._shards[row], []).append(run.node)
@@ -325,7 +348,25 @@ class JobPlanner:
             {row: tuple(nodes_of.get(self._shards[row], ())) for row in rows},
             tuple(run.node for run in self._runs.values()),
             {row: self._shard(row) for row in rows},
+            gangs={row: self._gangs[row][0] for row in rows if row in self._gangs},
             waiting=len(rows),
+            dependencies={row: self._dependencies(row) for row in rows} if is_staged else {},
+        )
+
+    def _dependencies(self, row: int) -> Dependencies:
+        """Describe the outputs that a row takes from the shards placed so far, and what follows."""
+        spec = self._spec
+        consumers = self._consumers[self._shards[row]]
+        taken = (
+            Blob(Cid(f"planned-{i}"), expected_bytes(self._work(i), self._shard(i)), run.node)
+            for i in dict.fromkeys(self._shard(row).takes)
+            if (run := self._runs.get(i))
+        )
+        return Dependencies(
+            taken=tuple(taken),
+            is_intermediate=bool(consumers),
+            is_merged=any(len(spec.shards[consumer].takes) > 1 for consumer in consumers),
+            tail_ns=max(map(self._ranks.rank_ns, consumers), default=0),
         )
 
     def _shard(self, row: int) -> ShardSpec:
@@ -336,7 +377,7 @@ class JobPlanner:
 
     def _work_ns(self, row: int) -> Duration:
         """Estimate a row's run time from the measured run times of similar shards."""
-        return self._scheduler.coordinator.broker.expect(self._work(row), self._shard(row))
+        return self._broker.expect(self._work(row), self._shard(row))
 
     def _inputs_ns(self, rows: list[int]) -> Duration:
         """Return the time until all shards whose outputs these rows consume have finished."""
@@ -346,16 +387,40 @@ class JobPlanner:
 
     # --- answers --------------------------------------------------------------------------------
 
+    def _traffic(self, groups: list[list[int]]) -> JobTraffic:
+        """Predict the traffic of the placed runs. The sink fetches no output of a copy."""
+        router = self._context.node.router
+        if not router.geometry.names:
+            return JobTraffic(None, None, None, None, [])
+        runs = [
+            (lot if row == self._shards[row] else replace(lot, output_stays=True), run.node)
+            for rows in groups
+            for row, lot in zip(rows, self._broker.lots(self._request(rows)), strict=True)
+            if (run := self._runs.get(row))
+        ]
+        traffic = predicted_traffic(router, self._context.me, self._sink, runs, self._now)
+        unsized = sum(size is None for size in self._sizes.values())
+        unplaced = len(self._shards) - len(self._runs)
+        unstated = sum(not (lot.output_bytes or lot.output_stays) for lot, _ in runs)
+        lacking = {
+            f"the sizes of {counted(unsized, 'file')}": unsized,
+            f"{counted(unplaced, 'run')} without a node": unplaced,
+            f"{counted(unstated, 'result')} without output_bytes": unstated,
+            "the guardians' copies": self._sizes and self._spec.guardians != 1,
+        }
+        unknown = [words for words, applies in lacking.items() if applies]
+        return JobTraffic(traffic.up_bytes, traffic.down_bytes, traffic.laser_bytes, None, unknown)
+
     def _planned(self, row: int) -> PlannedShard:
         shard = self._shards[row]
         run = self._runs.get(row)
-        copy = row != shard
+        is_copy = row != shard
         stage = self._spec.stage_name(self._spec.shards[shard])
         if run is None:
-            return PlannedShard(shard=shard, copy=copy, stage=stage, why="no node takes it now")
+            return PlannedShard(shard=shard, copy=is_copy, stage=stage, why="no node takes it now")
         return PlannedShard(
             shard=shard,
-            copy=copy,
+            copy=is_copy,
             stage=stage,
             node=run.node,
             name=self._names.name_of(run.node),
@@ -387,7 +452,7 @@ class JobPlanner:
         checks.
         """
         spec = self._spec
-        if rule := self._scheduler.coordinator.broker.rule:
+        if rule := self._broker.rule:
             yield f"this is the built-in placement's plan, but {rule.function} will place the job"
         missing = len(self._shards) - len(self._runs)
         if missing:
@@ -412,6 +477,22 @@ class JobPlanner:
         if self._has_spot_checks:
             share = float(spec.verify.partition(":")[2])
             yield f"{share:.0%} of the shards, chosen at random, would also run on another node"
+
+
+def _broker_with_sizes(
+    context: DaemonContext, spec: JobSpec, sizes: Mapping[Cid, int | None]
+) -> ResourceBroker:
+    """Return a view of the node's broker that knows the sizes of blobs which are not uploaded.
+
+    The node's own table must not change outside an event, or a replay would diverge.
+    """
+    broker = copy(context.node.scheduler.coordinator.broker)
+    costs = broker.transfer_costs = TransferCosts(context.me, context.node.router)
+    for cid, size in sizes.items():
+        costs.set_size(cid, size or 0)
+    for manifest, parts in (spec.parts or {}).items():
+        costs.set_size(manifest, costs.size_bytes(parts))
+    return broker
 
 
 def _waits_for(candidate: Candidate, now: Instant) -> str:

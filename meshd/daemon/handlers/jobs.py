@@ -30,6 +30,7 @@ from meshd.daemon.api.schema.jobs import (
     ShardStatus,
     SubmitJobRequest,
     SubmittedJob,
+    WaitStatus,
     WatchRequest,
 )
 from meshd.daemon.context import DaemonContext
@@ -51,10 +52,12 @@ from meshd.daemon.handlers.job_admission import (
     release_warnings,
     retirement_warnings,
 )
-from meshd.daemon.handlers.job_diagnosis import diagnose_inputs, diagnose_job
+from meshd.daemon.handlers.job_diagnosis import describe_hand_back, diagnose_inputs, diagnose_job
 from meshd.daemon.handlers.job_lookup import find_job, find_results
 from meshd.daemon.handlers.job_passes import PassOutlook
 from meshd.daemon.handlers.job_start import check_retry_start, check_start
+from meshd.daemon.handlers.job_traffic import measured_traffic
+from meshd.daemon.handlers.job_waits import JobWaits
 from meshd.daemon.handlers.power import receipt_of
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.attempts import (
@@ -65,8 +68,17 @@ from meshd.scheduler.jobs.attempts import (
     next_attempt_id,
 )
 from meshd.scheduler.jobs.identity import given_id, is_void
+from meshd.scheduler.jobs.job_log import LogLine
 from meshd.scheduler.jobs.shard_runner import RunState
-from meshd.scheduler.jobs.states import JobStatus, JobView, Phase, ResultRow, ShardView
+from meshd.scheduler.jobs.states import (
+    JobRow,
+    JobStatus,
+    JobView,
+    Phase,
+    ResultRow,
+    ShardView,
+    WaitReason,
+)
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec
 from protocols.types import MILLISECOND, SECOND, JobId, NodeId
@@ -76,6 +88,9 @@ INLINE_OUTPUT_BYTES_MAX = 2_048
 
 POLL_S = 1.0
 """Interval at which a watched job is polled when no notification about it arrives."""
+
+WAIT_NOTICE_S = 5.0
+"""Time without progress after which a job's followers are told what it waits for."""
 
 GATHER_S_PER_SHARD = 1e-5
 """Time per shard of a job for which its progress events are batched before they are streamed.
@@ -104,16 +119,31 @@ class JobsApi:
             first_id(view): view for view in sorted(self._scheduler.jobs(), key=attempt_number)
         }
         newest = sorted(latest.values(), key=lambda view: (-view.row.submitted_at, view.job))
-        return [self._summary(view) for view in newest]
+        waits = JobWaits(self._context)
+        return [self._summary(view, waits) for view in newest]
 
     def get(self, job: str) -> JobDetail:
         """Return a job's summary together with the status of each shard."""
         view = self._find(job)
         outlook = PassOutlook(self._context, view.sink)
         shards = [self._shard(view, shard, outlook) for shard in view.shards]
-        times = [each.expected_at or "" for each in shards if each.phase != Phase.DELIVERED]
+        awaited = (each for each in shards if each.phase != Phase.DELIVERED and not each.backup)
+        times = [each.expected_at or "" for each in awaited]
         last = max(times) if times and all(times) else None
-        return JobDetail(**asdict(self._summary(view)), shard_list=shards, expected_at=last)
+        replica = self._scheduler.replicator.replicas.get(view.job)
+        traffic = measured_traffic(
+            self._context.node.router,
+            view,
+            self._guardians(view),
+            replica.traffic if replica else {},
+            self._context.blobs.size,
+        )
+        summary = asdict(self._summary(view))
+        return JobDetail(**summary, shard_list=shards, expected_at=last, traffic=traffic)
+
+    def summary(self, job: str) -> JobSummary:
+        """Return a job's status without that of each shard."""
+        return self._summary(self._find(job))
 
     def receipt(self, job: str) -> JobReceipt:
         """Return the time, energy and traffic that a job's results have cost so far.
@@ -201,8 +231,11 @@ class JobsApi:
 
     def _submitted(self, view: JobView, warnings: list[str], *, existing: bool) -> SubmittedJob:
         durability = self._scheduler.replicator.durability(view.job, view.row.spec)
+        summary = self._summary(view)
+        if summary.wait and summary.wait.after_deadline:
+            warnings = [*warnings, f"the job {summary.wait.message}"]
         return SubmittedJob(
-            **asdict(self._summary(view)),
+            **asdict(summary),
             existing=existing,
             warnings=warnings + durability_warnings(view, durability),
             disks=durability.disks,
@@ -264,7 +297,7 @@ class JobsApi:
             raise MeshError("not-leading", f"{leader} leads {name} now; cancel it there")
         await self._driver.submit(JobCancelled(view.job))
         await self._driver.wait_until(
-            lambda: self._find(view.job).row.status is not JobStatus.RUNNING, ANSWER_S
+            lambda: self._row(view.job).status is not JobStatus.RUNNING, ANSWER_S
         )
         return self._summary(self._find(view.job))
 
@@ -340,6 +373,8 @@ class JobsApi:
             view = self._latest(job)
             summary = asdict(self._summary(view))
             yield {"event": "now", **summary}
+            sent_at = trio.current_time()
+            has_waited = summary["wait"] is not None
             while view.row.status is JobStatus.RUNNING:
                 reports: list[Notification] = []
                 with trio.move_on_after(POLL_S):
@@ -348,9 +383,15 @@ class JobsApi:
                 failover_at = view.sink_failover_at
                 view = self._latest(job)
                 summary = asdict(self._summary(view))
-                if view.sink_failover_at not in (None, failover_at):
+                reports += subscription.drain()
+                is_quiet = not reports and trio.current_time() - sent_at >= WAIT_NOTICE_S
+                is_due = is_quiet and steps and (has_waited or summary["wait"] is not None)
+                if is_due or reports:
+                    sent_at = trio.current_time()
+                    has_waited = summary["wait"] is not None
+                if is_due or view.sink_failover_at not in (None, failover_at):
                     yield {"event": "now", **summary}
-                for report in (*reports, *subscription.drain()):
+                for report in reports:
                     assert isinstance(report, ReportJob)
                     yield self._report(view, report) | summary
             yield {"event": "ended", **summary}
@@ -384,32 +425,57 @@ class JobsApi:
 
     async def _logs(self, job: JobId, request: LogsRequest) -> AsyncIterator[JobLogLine]:
         def concerned(notification: Notification) -> bool:
-            return isinstance(notification, ReportJob) and notification.job == job
+            if not isinstance(notification, ReportJob) or notification.job != job:
+                return False
+            return notification.shard is None or notification.what == "said"
 
         with self._driver.subscribe(concerned, job) as subscription:
             number = 0
+            told = ""
+            review_at = trio.current_time() + WAIT_NOTICE_S if request.waits == "yes" else math.inf
             while True:
-                view = self._find(job)
-                over = view.row.status is not JobStatus.RUNNING
+                row = self._row(job)
                 for line in self._scheduler.coordinator.log(job).since(number):
                     number = line.number + 1
-                    if line.stdout_offset is not None and request.stdout == "no":
-                        continue
-                    shard, copy = _run(view, line.shard)
-                    yield JobLogLine(
-                        number=line.number,
-                        at=format_time(line.at),
-                        shard=shard,
-                        copy=copy,
-                        node=line.node,
-                        node_name=self._name(line.node),
-                        text=line.text,
-                        stdout_offset=line.stdout_offset,
-                    )
-                if over or request.follow == "no":
+                    if line.stdout_offset is None or request.stdout == "yes":
+                        yield self._log_line(row, line)
+                if row.status is not JobStatus.RUNNING or request.follow == "no":
                     return
+                if trio.current_time() >= review_at:
+                    review_at = trio.current_time() + WAIT_NOTICE_S
+                    wait = JobWaits(self._context).of(job)
+                    if wait and (news := f"{wait.reason} {wait.after_deadline}") != told:
+                        told = news
+                        yield self._wait_line(wait, number)
                 with trio.move_on_after(POLL_S):
                     await subscription.next()
+                list(subscription.drain())
+
+    def _log_line(self, row: JobRow, line: LogLine) -> JobLogLine:
+        shard, copy = _run(row, line.shard)
+        return JobLogLine(
+            number=line.number,
+            at=format_time(line.at),
+            shard=shard,
+            copy=copy,
+            node=line.node,
+            node_name=self._name(line.node),
+            text=line.text,
+            stdout_offset=line.stdout_offset,
+            backup=copy and row.spec.verify == "none",
+        )
+
+    def _wait_line(self, wait: WaitStatus, number: int) -> JobLogLine:
+        return JobLogLine(
+            number=number,
+            at=format_time(self._context.clock.now()),
+            shard=None,
+            copy=False,
+            node=None,
+            node_name=None,
+            text=f"meshd: the job {wait.message}\n",
+            stdout_offset=None,
+        )
 
     # --- answers --------------------------------------------------------------------------------
 
@@ -420,16 +486,35 @@ class JobsApi:
         """Return the latest attempt at a known job, without `_find`'s search through all jobs."""
         return self._scheduler.latest_attempt(identity) or self._find(identity)
 
-    def _summary(self, view: JobView) -> JobSummary:
+    def _row(self, attempt: JobId) -> JobRow:
+        """Return the row of an attempt at a job, without a copy of its shards if it is led here."""
+        job = self._scheduler.coordinator.store.jobs.get(attempt)
+        return job.row if job else self._latest(attempt).row
+
+    def _guardians(self, view: JobView) -> tuple[NodeId, ...]:
+        """Return a job's guardians, leader first. Without replication, that is this node."""
+        return self._scheduler.replicator.members_of(view.job) or (self._context.me,)
+
+    def _diagnosis(self, view: JobView, sink: str) -> str:
+        directory = self._context.node.router.directory
+        now = self._context.clock.now()
+        queued = self._scheduler.coordinator.wait_of(view.job, now) if view.unplaceable else None
+        return diagnose_inputs(view, directory) or diagnose_job(
+            view,
+            sink,
+            is_gone=view.sink in directory.suspects,
+            is_queued=queued is not None and queued.reason is WaitReason.TURN,
+        )
+
+    def _summary(self, view: JobView, waits: JobWaits | None = None) -> JobSummary:
         row = view.row
         name = self._names.name_of
         ends_at = row.submitted_at + round(row.spec.deadline_s * SECOND)
         sink = name(view.sink)
-        directory = self._context.node.router.directory
-        is_gone = view.sink in directory.suspects
         failover_at = view.sink_failover_at
-        # A job that is not replicated has this daemon as its only guardian.
-        guardians = self._scheduler.replicator.members_of(view.job) or (self._context.me,)
+        is_running = row.status is JobStatus.RUNNING
+        wait = (waits or JobWaits(self._context)).of(view.job) if is_running else None
+        phases = Counter(each.phase for each in view.rows[: view.size])
         return JobSummary(
             job=given_id(view),
             identity=first_id(view),
@@ -437,7 +522,7 @@ class JobsApi:
             kind=row.spec.kind,
             status=row.status.value,
             code=row.code,
-            message=diagnose_inputs(view, directory) or diagnose_job(view, sink, is_gone=is_gone),
+            message=self._diagnosis(view, sink),
             submitted_at=format_time(row.submitted_at),
             deadline=format_time(ends_at),
             ended_at=format_time(row.ended_at) if row.ended_at else None,
@@ -445,15 +530,16 @@ class JobsApi:
             sink=view.sink,
             sink_name=sink,
             shards=view.size,
-            counts={phase.value: view.count(phase) for phase in Phase},
-            running=self._running(view),
+            counts={phase.value: phases[phase] for phase in Phase},
+            running=self._running(view) if is_running and phases[Phase.HELD] and not wait else 0,
             replaced=view.replaced,
-            guardians=list(map(name, guardians)),
+            guardians=list(map(name, self._guardians(view))),
             holders=len({row.holder for row in view.rows if row.holder is not None}),
-            failed=sum(map(view.has_failed, range(view.size))),
+            failed=sum(view.has_failed(i) for i in range(view.size) if view.rows[i].failures),
             attempt=attempt_number(view),
             sink_failover_at=None if failover_at is None else format_time(failover_at),
             user=row.user,
+            wait=wait,
         )
 
     def _running(self, view: JobView) -> int:
@@ -462,8 +548,6 @@ class JobsApi:
         The count is exact for this node. Other nodes do not report when a shard starts, so each is
         assumed to run as many of its shards as it has slots.
         """
-        if view.row.status is not JobStatus.RUNNING:
-            return 0
         held = Counter(row.holder for row in view.rows[: view.size] if row.phase is Phase.HELD)
         running = sum(
             job == view.job and number < view.size and shard.state is RunState.RUNNING
@@ -480,6 +564,8 @@ class JobsApi:
         spec = view.row.spec
         names = view.row.input_names or ()
         row = shard.row
+        job = self._scheduler.coordinator.store.jobs.get(view.job)
+        reasons = job.watches[shard.index].reasons if job else {}
         return ShardStatus(
             shard=shard.shard,
             copy=shard.index != shard.shard,
@@ -500,16 +586,19 @@ class JobsApi:
             failed=view.has_failed(shard.index),
             next_pass=next_pass,
             expected_at=None if expected_at is None else format_time(expected_at),
+            backup=view.is_backup(shard.index),
+            note=describe_hand_back(reasons, self._context.node.router.directory),
         )
 
     def _report(self, view: JobView, report: ReportJob) -> JsonObject:
-        shard, copy = _run(view, report.shard)
+        shard, copy = _run(view.row, report.shard)
         row = view.rows[report.shard] if report.shard is not None else None
         return {
             "event_message": row.message if row and row.code == report.code else "",
             "event": report.what,
             "shard": shard,
             "copy": copy,
+            "backup": view.is_backup(report.shard or 0),
             "node": report.node,
             "node_name": self._name(report.node),
             "event_code": report.code,
@@ -519,11 +608,12 @@ class JobsApi:
         return None if node is None else self._names.name_of(node)
 
 
-def _run(view: JobView, number: int | None) -> tuple[int | None, bool]:
-    """Map a job's row number to its shard index and whether the row is a verification copy."""
-    if number is None or number < view.size:
+def _run(row: JobRow, number: int | None) -> tuple[int | None, bool]:
+    """Map a job's row number to its shard index and whether the row is a copy of that shard."""
+    size = len(row.spec.shards)
+    if number is None or number < size:
         return number, False
-    return view.row.copies[number - view.size], True
+    return row.copies[number - size], True
 
 
 def _ended(view: JobView) -> str:

@@ -68,7 +68,8 @@ def reserve_of(beacon: tuple[Beacon, Instant] | None, now: Instant) -> PowerRese
 
 def receipt_of(view: JobView, names: NodeNames) -> JobReceipt:
     """Return the signed receipts of a job's results so far, with total time, energy and traffic."""
-    receipts = [_receipt(shard, names) for shard in view.shards if shard.row.receipt is not None]
+    signed = (shard for shard in view.shards if shard.row.receipt is not None)
+    receipts = [_receipt(shard, view.is_backup(shard.index), names) for shard in signed]
     joules = [receipt.energy_j for receipt in receipts if receipt.energy_j is not None]
     watt_hours = [receipt.battery_wh for receipt in receipts if receipt.battery_wh is not None]
     return JobReceipt(
@@ -85,7 +86,7 @@ def receipt_of(view: JobView, names: NodeNames) -> JobReceipt:
     )
 
 
-def _receipt(shard: ShardView, names: NodeNames) -> ShardReceipt:
+def _receipt(shard: ShardView, is_backup: bool, names: NodeNames) -> ShardReceipt:
     signed = shard.row.receipt
     assert signed is not None
     receipt = read_receipt(signed)
@@ -105,4 +106,5 @@ def _receipt(shard: ShardView, names: NodeNames) -> ShardReceipt:
         result_byte_hops=shard.row.byte_hops,
         receipt=signed.receipt.hex(),
         signature=signed.signature.hex(),
+        backup=is_backup,
     )

@@ -11,7 +11,7 @@ import msgspec
 import trio
 
 from meshd.daemon.api.schema.base import Request
-from meshd.daemon.api.schema.jobs import JobPlan, SubmitJobRequest
+from meshd.daemon.api.schema.jobs import JobPlan, PlanJobRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import read_spec
 from meshd.daemon.handlers.job_lookup import find_job
@@ -91,7 +91,7 @@ class RegionsApi:
             fleet = await self._predictions.fleet(source.sky)
             return await trio.to_thread.run_sync(partial(work, fleet, context.clock.now()))
 
-    async def plan(self, request: SubmitJobRequest) -> JobPlan:
+    async def plan(self, request: PlanJobRequest) -> JobPlan:
         """Predict the start of a job, and the node, timing and energy of each of its runs.
 
         Raises:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field
+from itertools import takewhile
 
 from protocols.types import Instant, NodeId
 
@@ -63,4 +64,4 @@ class JobLog:
 
     def since(self, number: int) -> tuple[LogLine, ...]:
         """Return the retained chunks whose sequence number is `number` or higher."""
-        return tuple(line for line in self.lines if line.number >= number)
+        return tuple(takewhile(lambda line: line.number >= number, reversed(self.lines)))[::-1]

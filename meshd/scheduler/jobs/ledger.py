@@ -248,9 +248,9 @@ class UsageLedger:
 
     def _on_report(self, account: _Account, report: ReportJob) -> None:
         job = self._scheduler.coordinator.store.jobs.get(report.job)
-        if report.shard is None:
+        if report.shard is None and report.what != "starved":  # A review reads every receipt.
             self._review(account)
-        elif job is not None and report.what in ("finished", "delivered"):
+        elif job and report.shard is not None and report.what in ("finished", "delivered"):
             account.count(job.shards[report.shard], report.shard, len(job.row.sinks))
             self._changed[report.job] = account
 

@@ -5,13 +5,13 @@ The conventions described in `meshd.daemon.api.schema` apply here too.
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Literal, TypeAlias
 
 import msgspec
 from msgspec import Meta
 
 from meshd.daemon.api.schema import FollowRequest, JsonObject, Request
-from protocols.bounds import PUSHED_BYTES_MAX, TEXT_MAX
+from protocols.bounds import BLOB_BYTES_MAX, PUSHED_BYTES_MAX, TEXT_MAX
 
 STRICT_S_MAX = 3_600
 """Maximum time, in seconds, for which a strict submission waits for the job's guardians."""
@@ -40,6 +40,63 @@ class SubmitJobRequest(Request, frozen=True):
     """Makes the submission strict: no shard runs until the job is durable, and it is withdrawn if
     that takes longer than this. If null, the job is accepted with the guardians that it has.
     """
+
+
+class PlanJobRequest(SubmitJobRequest, frozen=True):
+    """A job to be planned."""
+
+    sizes: dict[str, Annotated[int, Meta(ge=0, le=BLOB_BYTES_MAX)]] = msgspec.field(
+        default_factory=dict
+    )
+    """Size in bytes of each of the job's blobs, by content id. Without it, a blob that the daemon
+    does not have counts as empty.
+    """
+
+
+AwaitedResource: TypeAlias = Literal["slot", "node", "pass", "inputs", "power"]
+"""The things for which a job can wait."""
+
+
+class WaitStatus(msgspec.Struct, frozen=True):
+    """The reason why no shard of a job is running, and the time at which one should start."""
+
+    reason: AwaitedResource
+    """`slot` (the nodes are busy), `node` (none within reach may run it), `pass` (its node is out
+    of contact), `inputs` (they are being fetched) or `power` (its node lacks power or cooling).
+    """
+    message: str
+    """The whole answer as one human-readable sentence, whose subject is the job."""
+    node_name: str | None
+    """Name of the node on which the job's next shard waits; null if it has no node yet."""
+    shards_ahead: int
+    """Number of shards that go first, in the coordinator's queue or on that node."""
+    jobs_ahead: int
+    """Number of jobs to which those shards belong."""
+    expected_start: str | None
+    """Time at which the job's next shard should start; null if there is no prediction."""
+    after_deadline: bool
+    """Whether the job would reach its deadline before the expected start."""
+
+
+class JobTraffic(msgspec.Struct, frozen=True):
+    """The bytes of a job's files and results, by the kind of link that they cross.
+
+    The three kinds are null in a mesh without a constellation. In a measurement, they are also null
+    instead of 0 if a part of the traffic is unknown.
+    """
+
+    up_bytes: int | None
+    """Bytes from the ground to satellites."""
+    down_bytes: int | None
+    """Bytes from satellites to the ground."""
+    laser_bytes: int | None
+    """Bytes between satellites, counted once for each link."""
+    byte_hops: int | None
+    """Bytes of inputs and results multiplied by the links of any kind that they crossed, according
+    to the receipts; null in a plan.
+    """
+    unknown: list[str]
+    """Human-readable names of the parts of the traffic that the figures lack."""
 
 
 class JobSummary(msgspec.Struct):
@@ -105,6 +162,10 @@ class JobSummary(msgspec.Struct):
     """The user whose fair share the job counts against: the id of the capability with which it was
     submitted, or the peer id of a client that needed none. It is null for the daemon's owner.
     """
+    wait: WaitStatus | None
+    """The reason why the job waits; null if a shard is running, if the job has ended, or if another
+    node coordinates it.
+    """
 
 
 class RetriedJob(JobSummary):
@@ -165,6 +226,10 @@ class LogsRequest(FollowRequest, frozen=True):
 
     stdout: Literal["yes", "no"] = "no"
     """`yes` also includes standard output, if the job has `live_output` set."""
+    waits: Literal["yes", "no"] = "no"
+    """`yes` adds an entry without a shard when the job has waited for five seconds, and whenever it
+    then waits for something else. It needs `follow`.
+    """
 
 
 class AwaitedPass(msgspec.Struct, frozen=True):
@@ -181,12 +246,12 @@ class AwaitedPass(msgspec.Struct, frozen=True):
 
 
 class ShardStatus(msgspec.Struct):
-    """The status of one shard of a job, or of a verification copy of that shard."""
+    """The status of one shard of a job, or of a verification or backup copy of that shard."""
 
     shard: int
     """Index of the shard within the job, starting at 0."""
     copy: bool
-    """Whether this is a redundant run that verifies the shard's output."""
+    """Whether this is a redundant run, which verifies the shard's output unless it is a backup."""
     stage: str
     """Name of the stage that the shard belongs to."""
     phase: str
@@ -229,15 +294,21 @@ class ShardStatus(msgspec.Struct):
     """The next pass that the shard waits for; null if it needs none."""
     expected_at: str | None = None
     """Time at which the shard's result should reach the sink; null if that is not predicted."""
+    backup: bool = False
+    """Whether this is the backup copy of a slow shard. The first result of the two counts."""
+    note: str = ""
+    """Human-readable note if the shard has made way for more urgent work; otherwise empty."""
 
 
 class JobDetail(JobSummary):
     """The status of a job, including each of its shards."""
 
     shard_list: list[ShardStatus]
-    """The job's shards in order, followed by their verification copies."""
+    """The job's shards in order, followed by their verification or backup copies."""
     expected_at: str | None = None
     """Time at which the last result should reach the sink; null unless all have a prediction."""
+    traffic: JobTraffic | None = None
+    """The measured traffic of the job so far."""
 
 
 class JobOutput(msgspec.Struct):
@@ -273,7 +344,7 @@ class JobLogLine(msgspec.Struct):
     shard: int | None
     """Index of the shard that wrote the text; null if the entry belongs to no shard."""
     copy: bool
-    """Whether a verification copy of the shard wrote the text."""
+    """Whether a verification or backup copy of the shard wrote the text."""
     node: str | None
     """Id of the node that ran the shard."""
     node_name: str | None
@@ -284,6 +355,8 @@ class JobLogLine(msgspec.Struct):
     """Null for standard error. For standard output, the byte offset at which `text` starts; the
     bytes are decoded as Latin-1.
     """
+    backup: bool = False
+    """Whether the copy that wrote the text is the backup of a slow shard."""
 
 
 class ShardReceipt(msgspec.Struct):
@@ -292,7 +365,7 @@ class ShardReceipt(msgspec.Struct):
     shard: int
     """Index of the shard within the job, starting at 0."""
     copy: bool
-    """Whether this was a redundant run that verified the shard's output."""
+    """Whether this was a redundant run, which verified the output unless it was a backup."""
     epoch: int
     """Epoch of the lease under which the shard ran."""
     node: str
@@ -325,6 +398,8 @@ class ShardReceipt(msgspec.Struct):
     """The node's signature, in hexadecimal. Anyone can verify it: see `SignedReceipt` in
     docs/reference/protocol.md.
     """
+    backup: bool = False
+    """Whether the run was the backup copy of a slow shard."""
 
 
 class JobReceipt(msgspec.Struct):
@@ -468,6 +543,8 @@ class JobPlan(msgspec.Struct):
     """Time at which the first shard would start, after any wait for a satellite in the job's
     region; null if none is expected to.
     """
+    traffic: JobTraffic | None = None
+    """The predicted traffic of the runs that can be placed."""
 
 
 # --- services -------------------------------------------------------------------------------------

@@ -135,6 +135,18 @@ export function passes(peer) {
 }
 
 const jobList = new AnswerCache(1);
-export const jobs = () =>
-  jobList.get("", mesh.scene.cursors.shards, () => ask("/v1/jobs")).value ?? [];
+const WAITS_REFRESH_MS = 10_000;
+let hasWaits = false;
+let waitsTick = 0;
+
+// While a job waits, its expected start changes without any event of a shard.
+export function jobs() {
+  const { value } = jobList.get("", `${mesh.scene.cursors.shards} ${waitsTick}`, async () => {
+    const list = await ask("/v1/jobs");
+    hasWaits = list.some((job) => job.wait);
+    return list;
+  });
+  if (hasWaits) waitsTick = Math.floor(Date.now() / WAITS_REFRESH_MS);
+  return value ?? [];
+}
 export const jobName = (id) => jobs().find((job) => job.job === id)?.name || id;

@@ -116,7 +116,7 @@ export function JobPanel() {
       {isLive() && (
         <p class="sub">
           {job
-            ? `Accepted by this daemon as ${id}; results at ${job.sink_name}`
+            ? `Accepted by this daemon as ${id}${job.user ? ` for user ${job.user}` : ""}; results at ${job.sink_name}`
             : bars.length
               ? GUEST
               : "No such job is known here."}
@@ -125,6 +125,7 @@ export function JobPanel() {
       {job && (
         <p class="next">
           <b>{progressOf(job)}</b> shards delivered<span class="sub block">{job.message}</span>
+          {job.wait && <span class="sub block">The job {job.wait.message}.</span>}
         </p>
       )}
       {job?.status === "running" && job.counts.waiting > 0 && isLive() && (

@@ -1,0 +1,83 @@
+"""The phrases in which the `meshd job` commands describe shards, waits and traffic.
+
+A daemon of an earlier release omits the newer keys of its answers, so these are all optional.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
+
+from meshd.cli.output import format_bytes
+from meshd.client.connection import Client, job_path
+from protocols.errors import MeshError
+
+REASSIGNMENTS = {
+    "displaced": "gave its place in a queue to more urgent work",
+    "preempted": "was stopped for more urgent work, and will resume from its checkpoint",
+}
+"""Plain words for the codes with which a shard makes way for another."""
+
+
+def describe_pass(shard: dict[str, Any]) -> str | None:
+    """Describe the pass that a shard waits for, or return None if it waits for none."""
+    awaited = shard.get("next_pass")
+    if awaited is None:
+        return None
+    link = f"{awaited['source_name']} -> {awaited['target_name']}"
+    return f"{awaited['carries']}: {link} at {awaited['begins_at'][:19]}Z"
+
+
+def shard_name(row: dict[str, Any]) -> str:
+    """Return a shard's index, marked "(copy)" for a run that verifies it, or "(backup)"."""
+    mark = " (backup)" if row.get("backup") else " (copy)" if row["copy"] else ""
+    return f"{row['shard']}{mark}"
+
+
+def describe_trouble(shard: dict[str, Any]) -> str | None:
+    """Return why a shard last failed or, if it has not, why it had to make way."""
+    return f"{shard['message']} [{shard['code']}]" if shard["code"] else shard.get("note") or None
+
+
+def describe_wait(client: Client, job: dict[str, Any]) -> str | None:
+    """Return what a job waits for, with the pass over its region if it waits for a satellite."""
+    wait = job.get("wait")
+    if wait and wait["reason"] == "node" and not wait["expected_start"]:
+        with suppress(MeshError):  # The job's status matters more than the forecast.
+            if forecast := client.get(job_path(job["identity"], "/start"))["message"]:
+                return f"waits for a node that may run it: {forecast}"
+    return str(wait["message"]) if wait else None
+
+
+def describe_traffic(traffic: dict[str, Any]) -> str:
+    """Describe the bytes that go up, go down and cross lasers, and what the figures lack."""
+    kinds = {"up": "up_bytes", "down": "down_bytes", "across lasers": "laser_bytes"}
+    lacking = f"; unknown: {', '.join(traffic['unknown'])}" if traffic["unknown"] else ""
+    if any(traffic[key] is not None for key in kinds.values()):
+        sizes = {name: traffic[key] for name, key in kinds.items()}
+        parts = (
+            f"{'unknown' if size is None else format_bytes(size)} {name}"
+            for name, size in sizes.items()
+        )
+        return ", ".join(parts) + lacking
+    if traffic["byte_hops"] is None:
+        return "nothing goes up or down, because the mesh has no constellation"
+    if lacking and not traffic["byte_hops"]:
+        return lacking.removeprefix("; ")
+    return f"{format_bytes(traffic['byte_hops'])} between nodes, counted on every link{lacking}"
+
+
+def followed_log(client: Client, job: str, *, live: bool) -> Iterator[dict[str, Any]]:
+    """Yield the entries of a job's log until it ends, and those that say what it waits for.
+
+    Args:
+        live: Whether to include standard output.
+    """
+    path = job_path(job, "/logs?follow=yes" + "&stdout=yes" * live)
+    try:
+        yield from client.lines(f"{path}&waits=yes")
+    except MeshError as error:
+        if error.code != "bad-request":  # A daemon of release 0.4.0 does not know the parameter.
+            raise
+        yield from client.lines(path)
