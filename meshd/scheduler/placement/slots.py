@@ -114,7 +114,7 @@ class SlotSchedule(Generic[Key]):
     among that tenant's users, so a tenant gains nothing by having many.
 
     If the first task does not fit, it reserves its room, and others start only if they do not delay
-    it. This is EASY backfilling (Lifka, 1995).
+    it. This is EASY backfilling.
 
     Args:
         memory_mb: The memory that running tasks may reserve in all, or 0 for no limit.
@@ -277,7 +277,11 @@ class SlotSchedule(Generic[Key]):
         Such a task ends before `head` can start, or fits beside it. Once the first predicted start
         has passed, estimates are no longer trusted, and all backfill together must fit beside it.
         """
-        plan = self._plan(now)
+        # Unlike a bid, this plan is optimistic: a gap that is overestimated would delay `head`.
+        busy = [(0, task.size) for task in self.stopping.values()]
+        for task in self._running.values():
+            busy.append((max(0, task.begun_at + self._run_ns(task) - now), task.size))
+        plan = SlotPlan(self.room, busy)
         plan.advance(head.size)
         beside = plan.room.minus(head.size)
         if head.promised_at is None:

@@ -52,7 +52,7 @@ USUAL_NS = 10 * SECOND
 """Run time of the hypothetical shard whose earliest start a node publishes in its power report."""
 
 AFFORDABLE_MAX_NS = 6 * HOUR
-"""Longest run time that a node which is short of power tests before it asks for work."""
+"""Longest run time that a node tests before it asks for work. Power for it counts as ample."""
 
 RESERVE_NS = 2 * SECOND
 """Safety margin that is added to the estimated run time of each shard in a power forecast."""
@@ -327,17 +327,17 @@ class SolarSupply:
         return None
 
     def affordable_ns(self, now: Instant) -> Duration | None:
-        if self.reported(now) == (1.0, AMPLE_POWER):
-            return None
         trial = copy(self)  # A refusal here must not change `shortage`.
         state = trial.at(now)
         loads = self._loads(now)
         found_ns = 0
         run_ns = USUAL_NS
-        while run_ns <= AFFORDABLE_MAX_NS and trial._forecast(state, loads, run_ns, 1).admitted:
+        while run_ns <= AFFORDABLE_MAX_NS:
+            if not trial._forecast(state, loads, run_ns, 1).admitted:
+                return found_ns
             found_ns = run_ns
             run_ns *= 2
-        return found_ns
+        return None
 
     def over_budget(self, now: Instant) -> tuple[str, ...]:
         if self._waits is not None and self._waits.retry_at <= now:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from meshd.core import BlobFailed, BlobStored, BlobUnwanted, BlobWanted, Effect, Persist
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.cid import cid_of
 from protocols.guard import CheckpointAvailable
-from protocols.job import Accept, CheckpointSaved, Offer, ResultStored
+from protocols.job import Accept, CheckpointSaved, CheckpointStored, Offer, ResultStored
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.types import SECOND, Cid, JobId
 from sim.world import World
@@ -59,6 +60,27 @@ def save_checkpoint(
     )
     assert [e.source for e in wanted if isinstance(e, BlobWanted)] == [holder]
     return harness.coordinator.on_blob_stored(BlobStored(state, 100), T0)
+
+
+@pytest.mark.parametrize("wants_ack", [True, None])
+def test_a_stored_checkpoint_is_acknowledged_if_the_holder_asks(
+    harness: CoordinatorHarness, wants_ack: bool | None
+) -> None:
+    saved = CheckpointSaved(J, 0, 1, FIRST, 10 * SECOND, wants_ack=wants_ack)
+    assert messages(harness.coordinator.on_message(B, saved, T0)) == []
+    stored = harness.coordinator.on_blob_stored(BlobStored(FIRST, 100), T0)
+    assert messages(stored) == ([(B, CheckpointStored(J, 0, 1, 10 * SECOND))] if wants_ack else [])
+
+
+def test_the_checkpoint_of_a_services_turn_is_not_acknowledged(no_probes: None) -> None:
+    harness = CoordinatorHarness()
+    harness.submit()
+    job = harness.coordinator.store.jobs[J]
+    turn = replace(job.row.spec, name=J, guardians=1, placement=PlacementSpec(nodes=(B,)))
+    job.row = replace(job.row, spec=turn)
+    harness.coordinator.on_message(B, CheckpointSaved(J, 0, 1, FIRST, SECOND, None, True), T0)
+    stored = harness.coordinator.on_blob_stored(BlobStored(FIRST, 100), T0)
+    assert (reports(stored), messages(stored)) == ([("saved", 0, "")], [])
 
 
 def test_the_next_holder_gets_the_newest_checkpoint(harness: CoordinatorHarness) -> None:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import pytest
+from msgspec.structs import replace
+
 import protocols
 from meshd.core import Effect, PayloadOffered, RunShard, ShardFinished, StopShard
 from meshd.orbits.sunlight import SimulatedSun
@@ -102,3 +105,22 @@ def test_a_battery_that_drains_as_predicted_is_not_published() -> None:
     for minute in range(41, 300):
         assert runner.beacon(minute * MINUTE) == []
     assert policy.idle.power == AMPLE_POWER
+
+
+def test_a_shard_draws_the_power_of_all_its_slots() -> None:
+    def joules(cores: int) -> float:
+        supply = SolarSupply(BENCH, 4, lambda: SUN)
+        runner = ShardRunner(ME, WorkPolicy(4, ("command",), craft=BENCH), open_trust(ME), supply)
+        wide = replace(offer(1, DAWN + MINUTE), limits=Limits(cores=cores))
+        assert [run.speed for run in runs(runner.on_offer(LEADER, wide, DAWN))] == [1.0]
+        return supply.totals(DAWN + SECOND).energy_j
+
+    assert [joules(1), joules(2)] == pytest.approx([BENCH.work_w / 4, BENCH.work_w / 2])
+
+
+def test_a_node_that_is_short_of_power_asks_only_for_runs_that_it_can_start() -> None:
+    supply = make_runner().supply
+    at = DAWN - 5 * SECOND
+    affordable_ns = supply.affordable_ns(at)
+    assert affordable_ns
+    assert supply.earliest(affordable_ns, at) == at != supply.earliest(2 * affordable_ns, at)

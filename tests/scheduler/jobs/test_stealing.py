@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 from test_coordinator import B, C, CoordinatorHarness, J, messages, offers, reports
 from test_shard_runner import LEADER, make_runner, offer
 from test_shard_runner import messages as runner_messages
@@ -12,7 +13,7 @@ from meshd.routing.plan_router import PlanRouter
 from meshd.scheduler.jobs.stealing import REPROPOSE_NS, REQUESTS_MAX, STEAL_BACKOFF, WorkStealing
 from meshd.scheduler.placement.node_loads import BEACON_AGE_MAX_NS, LoadTable
 from protocols.job import Accept, Release, Steal, Yield
-from protocols.jobspec import PlacementSpec
+from protocols.jobspec import Limits, PlacementSpec
 from protocols.record import Beacon, Presence
 from protocols.types import MILLISECOND, SECOND, LinkId, NodeId
 
@@ -57,6 +58,27 @@ def test_a_busy_node_yields_the_shard_that_waits_longest_through_its_coordinator
     assert runner_messages(busy.on_steal(NEAR, Steal(("command",), 1.0), T0)) == [
         (LEADER, Yield(offer().job, 2, 1, NEAR))
     ]
+
+
+@pytest.mark.parametrize(
+    ("slots", "memory_mb", "work_s", "is_proposed"),
+    [(2, 100, 4, True), (None, 100, 4, False), (2, 99, 4, False), (2, 100, 3, False)],
+)
+def test_a_shard_is_proposed_only_to_a_node_with_the_room_and_power_for_it(
+    slots: int | None, memory_mb: int, work_s: int, is_proposed: bool
+) -> None:
+    busy = stealing_with_queue(0, slots=2)
+    for shard in range(3):
+        wide = replace(offer(shard), limits=Limits(cores=2, reserved_mb=100))
+        busy._runner.on_offer(LEADER, wide, T0)
+    steal = Steal(("command",), 1.0, slots, memory_mb, work_s * SECOND)
+    assert bool(busy.on_steal(NEAR, steal, T0)) == is_proposed
+
+
+def test_a_request_names_the_slots_that_are_free() -> None:
+    idle = stealing_with_queue(SECOND, slots=5)
+    idle._runner.on_offer(LEADER, replace(offer(), limits=Limits(cores=2)), T0)
+    assert runner_messages(idle.maybe_steal(T0)) == [(NEAR, Steal(("onnx", "command"), 1.0, 3))]
 
 
 def test_a_shard_moves_under_a_later_epoch_and_only_before_it_is_finished() -> None:
