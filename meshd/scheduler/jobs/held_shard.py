@@ -119,15 +119,16 @@ class HeldShard:
     def requests(self, blobs: Iterable[tuple[Cid, NodeId]], me: NodeId) -> list[BlobWanted]:
         """Return the requests for some of the shard's `blobs`, each with its other known holders.
 
-        Whatever comes from the coordinator may also be at the job's guardians.
+        Whatever comes from the coordinator may also be at the job's guardians, which come last.
         """
         offer = self.offer
         sources = {source.cid: source.nodes for source in offer.sources or ()}
         requests = []
         for cid, node in blobs:
-            holders = (*sources.get(cid, ()), *(offer.guardians if node == self.scheduler else ()))
-            others = tuple(other for other in dict.fromkeys(holders) if other not in (node, me))
-            requests.append(BlobWanted(cid, node, FETCH_NS, offer.priority, others))
+            others = tuple(other for other in sources.get(cid, ()) if other not in (node, me))
+            guardians = offer.guardians if node == self.scheduler else ()
+            fallbacks = tuple(other for other in guardians if other not in (node, me))
+            requests.append(BlobWanted(cid, node, FETCH_NS, offer.priority, others, fallbacks))
         return requests
 
     @property

@@ -147,7 +147,7 @@ def test_the_next_leader_can_stop_a_run_that_is_no_longer_wanted(shard_runner: S
 def test_a_shard_whose_leader_is_gone_gets_its_files_from_a_guardian() -> None:
     runner = make_runner()
     wanted = runner.on_offer(LEADER, replicated_offer(blobs=True), T0)[0]
-    assert isinstance(wanted, BlobWanted) and SUCCESSOR in wanted.others
+    assert isinstance(wanted, BlobWanted) and SUCCESSOR in wanted.fallbacks
     assert BlobUnwanted(MODEL) not in runner.on_verdict(LEADER, "gone", T0)
     runner.on_blob_stored(MODEL, T0)
     assert runs(runner.on_blob_stored(INPUT, T0)) == ["j/0/1"]

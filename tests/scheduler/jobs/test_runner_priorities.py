@@ -252,7 +252,7 @@ def test_a_blob_is_wanted_from_its_named_holders_and_the_jobs_own_from_guardians
         guardians=(LEADER, OTHER, ME),
     )
     assert runner_with().on_offer(LEADER, offered, T0)[:2] == [
-        BlobWanted(MODEL, LEADER, 60 * SECOND, others=(OLD, OTHER)),
+        BlobWanted(MODEL, LEADER, 60 * SECOND, others=(OLD,), fallbacks=(OTHER,)),
         BlobWanted(INPUT, OLD, 60 * SECOND),
     ]
 
