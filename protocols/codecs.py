@@ -12,7 +12,7 @@ from protocols.bounds import PACKET_TAIL_BYTES_MAX, ROUTED_HEADER_BYTES_MAX
 from protocols.children import ChildMessage
 from protocols.client import BlobStreamMessage, JobStreamMessage
 from protocols.errors import MALFORMED, BrokenProtocol, ProtocolError
-from protocols.files import FileMessage
+from protocols.files import FileChanges, FileMessage
 from protocols.forward import (
     Accepted,
     Backlog,
@@ -149,6 +149,16 @@ _items = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 LINK = LinkCodec(LinkMessage)
 """The codec for the frames on a link between two neighbours."""
 
+
+class _FileCodec(Codec[FileMessage]):
+    """A codec that also omits the optional last field of each file in a list of changes."""
+
+    def encode(self, message: FileMessage) -> bytes:
+        if isinstance(message, FileChanges):
+            message = msgspec.structs.replace(message, added=tuple(map(shortened, message.added)))
+        return super().encode(message)
+
+
 JOB: Codec[JobMessage] = Codec(JobMessage)
 """The codec for payloads on packet port "job", which place shards and deliver results."""
 
@@ -161,7 +171,7 @@ BLOB: Codec[BlobMessage] = Codec(BlobMessage)
 LETTER: Codec[LetterMessage] = Codec(LetterMessage)
 """The codec for payloads on packet port "letter": letters and their receipts."""
 
-FILE: Codec[FileMessage] = Codec(FileMessage)
+FILE: Codec[FileMessage] = _FileCodec(FileMessage)
 """The codec for payloads on packet port "file.list", which list the files of a node."""
 
 ZONE: Codec[ZoneMessage] = Codec(ZoneMessage)

@@ -93,3 +93,71 @@ def test_the_log_names_files_that_were_written_outside_out(
     Mesh(home).run(Job(command=["sh", "-c", script], files=["sent.txt"]), name)
     log = meshd("job", "logs", name, home=home).out
     assert logged in log if logged else "discarded" not in log
+
+
+def test_a_later_stage_finds_the_files_beside_its_unchanged_inputs(home: Path, tmp_path: Path):
+    make = ["sh", "-c", "echo out{shard}; test {shard} = 1 || echo file{shard} > out/x"]
+    read = ["sh", "-c", "cat; ls in; grep -r . passed | sort"]
+    (tmp_path / "job.toml").write_text(
+        f"[stages.make]\ncommand = {make}\nshards = 3\n"
+        f"[stages.read]\ncommand = {read}\nafter = ['make']\ntakes = 'all'\n"
+    )
+    Mesh(home).run(tmp_path / "job.toml", "passing")
+    assert meshd("job", "result", "passing", home=home).out.split() == [
+        *("out0", "out1", "out2", "0", "1", "2"),
+        *("passed/shard-0000/x:file0", "passed/shard-0002/x:file2"),
+    ]
+
+
+PASSED_READER = """(module
+  (import "wasi_snapshot_preview1" "path_open"
+    (func $open (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))
+  (memory (export "memory") 1) (data (i32.const 16) "shard-0000/made")
+  (func (export "_start") (if (call $open (i32.const 6) (i32.const 0) (i32.const 16)
+    (i32.const 15) (i32.const 0) (i64.const 2) (i64.const 0) (i32.const 0) (i32.const 0))
+    (then unreachable))))"""
+"""A WebAssembly module that fails unless it can open /passed/shard-0000/made."""
+
+
+def test_a_module_reads_the_files_of_an_earlier_module(home: Path, tmp_path: Path) -> None:
+    (tmp_path / "writer.wasm").write_bytes(wat2wasm(WRITER))
+    (tmp_path / "reader.wasm").write_bytes(wat2wasm(PASSED_READER))
+    (tmp_path / "job.toml").write_text(
+        "[stages.make]\nkind = 'wasm'\nmodel = 'writer.wasm'\n"
+        "[stages.read]\nkind = 'wasm'\nmodel = 'reader.wasm'\nafter = ['make']\n"
+    )
+    run = meshd("job", "submit", str(tmp_path / "job.toml"), home=home)
+    assert run.code == 0, run.err
+
+
+def test_passed_files_must_fit_in_the_scratch_limit(home: Path, tmp_path: Path) -> None:
+    (tmp_path / "job.toml").write_text(
+        "[stages.make]\ncommand = ['sh', '-c', 'head -c 700000 /dev/zero > out/x']\nshards = 2\n"
+        "[stages.read]\ncommand = ['true']\nafter = ['make']\ntakes = 'all'\n"
+        "limits = { scratch_mb = 1 }\n"
+    )
+    run = meshd("job", "submit", str(tmp_path / "job.toml"), home=home)
+    assert run.code and "earlier stages take more space" in run.err
+
+
+def test_two_jobs_publish_under_one_prefix_and_a_third_takes_it_all(home: Path) -> None:
+    script = "test {shard} = 0 && echo said; echo file > out/é"
+    for name in ("one", "two"):
+        Mesh(home).run(Job(command=["sh", "-c", script], shards=2, publish="p"), name)
+    table = meshd("job", "result", "one", home=home).out.splitlines()[1:]
+    assert [line.split("/", 2)[2].split() for line in table] == [
+        [name, "5", "B", "alone"] for name in ("shard-0000.out", "shard-0000/é", "shard-0001/é")
+    ]
+    taken = meshd("job", "run", "--published", "p/**", "--", "cat", MESHD_HOME=str(home))
+    assert sorted(taken.out.split()) == ["file"] * 4 + ["said"] * 2
+
+
+@pytest.mark.parametrize(
+    ("options", "file", "code"),
+    [((), "n" * 250, "bad-file-name"), (("--publish-copies", "2"), "x", "no-second-holder")],
+)
+def test_a_run_that_cannot_publish_everything_publishes_nothing(home: Path, options, file, code):
+    command = ("sh", "-c", f"echo said; touch out/{file}")
+    run = meshd("job", "run", "--publish", "none", *options, "--", *command, MESHD_HOME=str(home))
+    assert run.code and code in run.err
+    assert Mesh(home).files("none")["files"] == []

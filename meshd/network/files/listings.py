@@ -13,8 +13,6 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from msgspec.structs import replace
-
 from meshd.core import (
     Effect,
     Event,
@@ -35,7 +33,6 @@ from meshd.network.files.published import PUBLISHED_MAX, PublishedFiles
 from meshd.network.files.table import FileTable
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, PLACEMENT
-from protocols.appended import shortened
 from protocols.codecs import FILE
 from protocols.errors import ProtocolError
 from protocols.features import FILES, V4, V5
@@ -234,9 +231,8 @@ class FileListings:
     def _changes_for(self, node: NodeId, after: Instant, now: Instant) -> FileChanges:
         changes = self._own.changes(after, now)
         member = self._router.directory.members.get(node)
-        if member is not None and V5 not in member.presence.features:
-            changes = self._own.without_copies(changes)
-        return replace(changes, added=tuple(map(shortened, changes.added)))
+        is_earlier = member is not None and V5 not in member.presence.features
+        return self._own.without_copies(changes) if is_earlier else changes
 
     def _note_outputs(self, node: NodeId, files: Iterable[PublishedFile]) -> None:
         """Tell placement who holds the outputs of jobs, so that one copy can stand for another."""

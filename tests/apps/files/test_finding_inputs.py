@@ -71,3 +71,22 @@ def test_a_job_finds_the_first_file_of_a_node_that_has_only_just_linked(monkeypa
 def test_a_job_waits_only_briefly_for_its_files(monkeypatch, known_s, listed_s):
     with pytest.raises(MeshError, match="no published file matches"):
         find_during_gossip(monkeypatch, known_s, listed_s)
+
+
+def find_output(gone: str) -> list[str]:
+    """Look up a job's output that b has made and a has copied, and return the chosen holders."""
+    file = {"name": "x", "cid": "", "bytes": 1, "published_at": AS_OF}
+    answer = {
+        "files": [file | {"node": n, "node_name": n, "copy": c} for n, c in (("a", 2), ("b", 1))],
+        "nodes": [{"node": node, "gone": node in gone, "as_of": AS_OF} for node in "ab"],
+        "nearby_only": False,
+        "warnings": [],
+    }
+    finder = held_file_finder(SimpleNamespace(get=lambda path: answer), pytest.fail)
+    return [file.node for file in finder("x", ())]
+
+
+def test_an_output_with_two_copies_is_taken_once_from_a_holder_that_is_left():
+    assert [find_output(gone) for gone in ("", "a", "b")] == [["b"], ["b"], ["a"]]
+    with pytest.raises(MeshError, match="the output x is only on b, which is gone"):
+        find_output("ab")
