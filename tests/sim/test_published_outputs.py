@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.core import JobCancelled
+from meshd.core import JobCancelled, Note
 from meshd.network.files import published
 from meshd.scheduler.jobs.held_inputs import RETURN_NS
 from meshd.scheduler.jobs.publications import Publications
@@ -75,19 +75,21 @@ def test_only_one_run_of_a_verified_shard_publishes():
     assert_settled(world)
 
 
-def test_a_run_that_was_not_delivered_is_withdrawn_and_no_standing_job_sees_it(monkeypatch):
-    added = []
+def test_a_run_that_was_not_delivered_is_withdrawn_when_its_node_returns(monkeypatch):
+    kept = []
     settle = Publications._settle
 
     def noted(*arguments, is_kept):
-        added.append(is_kept)
+        kept.append(is_kept)
         return settle(*arguments, is_kept=is_kept)
 
     monkeypatch.setattr(Publications, "_settle", noted)
     world = mesh()
     job = submit(world, "b", "c")
-    first = run_until_published(world)
-    world.run_for(SECOND // 500)
+    with monkeypatch.context() as losing:
+        losing.setattr(Publications, "_reply", lambda *_: Note("reply-lost"))
+        first = run_until_published(world)
+        world.run_for(SECOND)
     world.kill(first)
     world.run_for(MINUTE)
     assert world.job(job).row.status is JobStatus.COMPLETED
@@ -95,7 +97,7 @@ def test_a_run_that_was_not_delivered_is_withdrawn_and_no_standing_job_sees_it(m
     world.run_for(SECOND // 2)
     assert len(holders(world)) == 2
     world.run_for(20 * SECOND)
-    assert list(holders(world)) == list({"b", "c"} - {first}) and added == [True, False]
+    assert list(holders(world)) == list({"b", "c"} - {first}) and kept == [True, False]
     assert_settled(world)
 
 

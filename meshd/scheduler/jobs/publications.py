@@ -263,7 +263,7 @@ class Publications:
             code = "files-full"
             message = f"its node may publish {PUBLISHED_MAX:,} files; remove some (meshd file rm)"
         elif copies > 1 and (page := made.files[made.copied_pages * CHANGES_MAX :][:CHANGES_MAX]):
-            made.second = made.second or self._second_holder(made, now)
+            made.second = made.second or self._second_holder(made, shard.offer.sink, now)
             if made.second is not None:
                 request = CopyOutputs(
                     made.outputs, made.copied_pages, guardians, made.made_at, kept_at, page
@@ -282,10 +282,10 @@ class Publications:
     def _reply(self, node: NodeId, reply: OutputsPublished, now: Instant) -> Effect:
         return self._scheduler.gaps.outlast(self._job_messenger.send(node, reply, now), now)
 
-    def _second_holder(self, made: _Made, now: Instant) -> NodeId | None:
+    def _second_holder(self, made: _Made, sink: NodeId | None, now: Instant) -> NodeId | None:
         """Return the node for a second copy: the nearest that runs work, in orbit if this one is.
 
-        The order keeps the copy off the ground link for as long as there is a choice.
+        The order keeps the copy off the ground link and the sink for as long as there is a choice.
         """
         router = self._router
         directory = router.directory
@@ -301,7 +301,7 @@ class Publications:
             if path := router.predict(self._me, node, now):
                 is_idle = member.presence.idle is not None and not member.presence.idle.slots
                 is_across = is_in_orbit(node) != is_in_orbit(self._me)
-                ranks.append((is_across, is_idle, path.arrive, node))
+                ranks.append((is_across, is_idle, node == sink, path.arrive, node))
         return min(ranks)[-1] if ranks else None
 
     def _on_copied(self, source: NodeId, copied: OutputsCopied, now: Instant) -> list[Effect]:

@@ -22,6 +22,7 @@ from protocols.job import (
     CheckpointSaved,
     Decline,
     Input,
+    InputsReady,
     PassedFiles,
     ResultStored,
     Traffic,
@@ -84,6 +85,16 @@ def test_without_a_newer_node_the_shard_runs_without_the_files_and_says_so():
     harness.submit(shards=CHAIN)
     ((_, offer),), _ = finish(harness, 0)
     assert offer.shard == 1 and FILES_NOT_PASSED.strip() in log_of(harness)
+
+
+def test_a_pipeline_shard_gets_the_archive_with_its_inputs():
+    harness = mesh(B, C, D)
+    for node, offer in offers(harness.submit(shards=CHAIN, pipeline=True)):
+        harness.coordinator.on_message(node, Accept(J, offer.shard, offer.epoch), T0)
+    first = harness.row(0).holder
+    _, effects = finish(harness, 0)
+    (ready,) = (each for _, each in messages(effects) if isinstance(each, InputsReady))
+    assert (ready.inputs, ready.passed) == ((Input(OUT, first),), (PassedFiles(0, 0, FILES),))
 
 
 @pytest.mark.parametrize(("made", "agreed"), [("aa", "a"), ("aba", "a"), ("abcd", None)])
