@@ -98,7 +98,7 @@ class LeaseGrants:
         self._replicator = replicator
         self._constraints = PlacementConstraints(router)
         self._deadlines = LeaseDeadlines(me, router, loads)
-        self.checkpoints = Checkpoints(me, store, replicator)
+        self.checkpoints = Checkpoints(me, store, replicator, router.pace)
         self._messenger = JobMessenger(me, "j", router.pace)
         self._held_inputs = HeldInputs(router)
         self._publishing = Publishing(me, router.pace)

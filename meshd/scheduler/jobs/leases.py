@@ -188,7 +188,7 @@ class Leases(LeaseGrants):
         """Fail the first waiting shards if their published inputs are lost with their holders."""
         effects: list[Effect] = []
         while not job.failure_code and (number := next(iter(job.waiting), None)) is not None:
-            if job.is_backup(number) or not self._held_inputs.is_lost(job, number):
+            if not self._held_inputs.is_lost(job, number) or not _is_needed(job, number):
                 break
             if self._held_inputs.hold_back(job, number, now):
                 break
@@ -381,6 +381,14 @@ class Leases(LeaseGrants):
         job.put(shard, replace(own, output=result.output, byte_hops=result.byte_hops))
         persisted = [self._store.keep_shard(job, number) for number in rows]
         return [*persisted, ReportJob(job.name, "delivered", shard, maker.holder), *effects]
+
+
+def _is_needed(job: ActiveJob, number: int) -> bool:
+    """Return whether a job cannot complete unless a waiting row runs."""
+    shard = job.shard_of(number)
+    consumers = job.consumers[shard]
+    is_awaited = not consumers or any(consumer in job.waiting for consumer in consumers)
+    return is_awaited and shard not in job.outputs and not job.is_backup(number)
 
 
 def _credit_backup(job: ActiveJob, number: int) -> None:

@@ -420,6 +420,16 @@ def test_doctor_says_why_images_cannot_run(monkeypatch: pytest.MonkeyPatch, tmp_
         Sandbox("basic").for_image(tmp_path, image_root.ImageRoot(b"/"))
 
 
+@pytest.mark.parametrize("config", [{}, {"WorkingDir": "/app"}])
+async def test_files_pass_from_one_command_to_the_next(node: ImageHarness, config: dict) -> None:
+    image = busybox(**config)
+    made = await node.finish(image, "sh", "-c", "echo file > out/x")
+    passed = (("shard-0007", made.out_files[0]),)
+    assert await node.output(image, "cat", "passed/shard-0007/x", passed_files=passed) == "file\n"
+    damaged = (("shard-0007", node.blobs.put(b"no archive")),)
+    assert (await node.finish(image, "true", passed_files=damaged)).code == "bad-input"
+
+
 # --- the options that Docker has too --------------------------------------------------------------
 
 

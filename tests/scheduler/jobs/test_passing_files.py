@@ -28,6 +28,7 @@ from protocols.job import (
     Traffic,
     inputs_digest,
 )
+from protocols.jobspec import StageSpec
 from protocols.receipt import SignedReceipt
 from protocols.record import Presence
 from protocols.types import HOUR, SECOND, NodeId
@@ -89,7 +90,8 @@ def test_without_a_newer_node_the_shard_runs_without_the_files_and_says_so():
 
 def test_a_pipeline_shard_gets_the_archive_with_its_inputs():
     harness = mesh(B, C, D)
-    for node, offer in offers(harness.submit(shards=CHAIN, pipeline=True)):
+    shards = (CHAIN[0], replace(CHAIN[1], stage=1))
+    for node, offer in offers(harness.submit(shards=shards, stages=(StageSpec("command"),))):
         harness.coordinator.on_message(node, Accept(J, offer.shard, offer.epoch), T0)
     first = harness.row(0).holder
     _, effects = finish(harness, 0)
