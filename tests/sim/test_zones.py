@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from functools import cache
 
+import msgspec
 import numpy as np
 import pytest
 
-from meshd.core import BlobStored, JobCancelled, JobRetried, ZonesWanted
+from meshd.core import BlobStored, JobCancelled, JobRetried, JobSubmitted, ZonesWanted
 from meshd.orbits.contacts import ContactPlan, policy_with
 from meshd.orbits.sky import WALKER_EPOCH, sky_from_preset
 from meshd.routing.lattice_spec import LatticeSpec
@@ -16,6 +17,7 @@ from meshd.scheduler.jobs import child_host, sink_failover, splitter
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.zones.layout import ROUND_NS, layout_of
+from protocols.jobspec import JobSpec, Limits, ShardSpec
 from protocols.types import MINUTE, SECOND, JobId
 from sim.invariants.invariant import Violation
 from sim.scenario.actions import Submit
@@ -150,6 +152,20 @@ def test_cancelling_stops_all_children_and_a_retry_runs_the_rest(small_children:
     world.inject(world.host(names[0]), JobRetried(job))
     run_until(world, lambda: status(world, JobId(f"{job}~2")) == "completed")
     assert len(world.node(names[0]).scheduler.sink.results_of(job)) == 60
+
+
+def test_children_have_the_user_and_the_reservation_of_their_parent(small_children: None) -> None:
+    world, names = mesh(ONE_RING)
+    shards = tuple(ShardSpec(command=(str(number),)) for number in range(40))
+    spec = JobSpec("split", "onnx", shards, estimate_s=5.0, limits=Limits(reserved_mb=512))
+    event = JobSubmitted(JobId("split"), msgspec.msgpack.encode(spec), user="ada")
+    world.inject(world.host(names[0]), event)
+    run_until(world, lambda: hosts_of(world), seconds=10)
+    world.run_for(SECOND)
+    for name in hosts_of(world):
+        scheduler = world.node(name).scheduler
+        rows = [scheduler.find(child).row for child in scheduler.host.children]
+        assert {(row.user, row.spec.limits.reservation_mb) for row in rows} == {("ada", 512)}
 
 
 def test_the_invariant_catches_results_that_are_given_to_the_wrong_shard(
