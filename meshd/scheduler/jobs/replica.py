@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from meshd.core import BlobPushed, BlobUnwanted, BlobWanted, Effect
+from meshd.scheduler.jobs.ready_rows import blobs_in_order
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
 from meshd.scheduler.placement.messenger import PUSHED_MAX
 from meshd.scheduler.replication.leader import SUSPENDED
@@ -148,7 +149,7 @@ class ReplicatedJob:
         spec = row.spec
         self.home = row.home
         self.long_id = row.long_id
-        self.missing = dict.fromkeys(spec.cids)
+        self.missing = dict.fromkeys(blobs_in_order(spec))
         self.raft.catch_up_ns = CATCH_UP_NS * max(1, len(spec.shards) // SHARDS_MAX)
         return self.fetch(me)
 
@@ -167,14 +168,17 @@ class ReplicatedJob:
         sources = list(dict.fromkeys((self.raft.hard_state.voice or me, *self.raft.others)))
         source = sources[self.fetch_retries % len(sources)]
         holders = [node for node in self.holders() if node != me]
-        if source == me and holders:
+        if source == me and holders:  # Just after a restart, a hint would have no route.
             source = holders[0]
         cids = list(islice(self.missing, FETCHES_MAX))
         for cid in cids:
             del self.missing[cid]
             self.fetching[cid] = None
         others = tuple(node for node in holders if node != source)
-        return [BlobWanted(cid, source, FETCH_NS, others=others) for cid in cids]
+        fallbacks = () if source == me else self.raft.others
+        return [
+            BlobWanted(cid, source, FETCH_NS, others=others, fallbacks=fallbacks) for cid in cids
+        ]
 
     def push_blobs(self, nodes: Iterable[NodeId]) -> list[Effect]:
         """Push the job's small blobs to newly invited guardians, without waiting for requests."""
