@@ -28,6 +28,7 @@ from meshd.cli.job import (
 )
 from meshd.cli.job_result import mention_out_files
 from meshd.cli.job_stdin import STDIN_NAME, note_unread_stdin, spooled_stdin
+from meshd.cli.job_words import followed_log
 from meshd.cli.output import Home, Json, format_count, parse_seconds
 from meshd.client.connection import Client, job_path
 from meshd.client.published import held_file_finder
@@ -522,7 +523,7 @@ def _follow(client: Client, job: str, *, live: bool) -> None:
     complete.
     """
     shown = b""
-    for row in client.lines(job_path(job, "/logs?follow=yes" + "&stdout=yes" * live)):
+    for row in followed_log(client, job, live=live):
         offset = row.get("stdout_offset")
         if offset is None:
             print_status(*row["text"].expandtabs().splitlines())

@@ -17,7 +17,7 @@ def test_a_wide_shard_knows_its_cores_and_is_kept_from_a_node_with_one_slot(mesh
     program = ("--", "sh", "-c", "echo $MESHD_CORES $OMP_NUM_THREADS")
     run = meshd("job", "run", "--cores", "2", "--id", "two-cores", *home, *program)
     assert (run.code, run.out) == (0, "2 2\n")
-    assert "it has 1 slot, and a shard needs 2" in meshd("job", "explain", "two-cores", *home).out
+    assert "it has 1 slot, and a shard needs 2" in meshd("job", "explain", "two-cores", *home).err
     refused = meshd("job", "run", "--cores", "3", *home, "--", "true")
     assert refused.code and "the largest, alice, has 2 slots" in refused.err
 
@@ -33,6 +33,7 @@ def test_a_script_beyond_all_detected_memory_runs_with_a_warning(
     assert "it runs alone on a smaller node" in run.err
 
 
+@pytest.mark.extended
 def test_an_idle_worker_gives_way_to_a_shard_that_needs_all_slots(mesh: Homes) -> None:
     alice = Mesh(mesh["alice"])
     job = Job(command=["echo", "a"], limits={"cores": 2}, placement=Placement(nodes=("alice",)))
