@@ -73,10 +73,10 @@ def test_a_job_takes_the_files_that_another_has_published():
     second = {"from": "a", "to": "a", "published": "tiles/**", "estimate_s": 1.0}
     jobs = [second | {"at": "1s"}, first, second | {"at": "8s"}]
     keys = THIN | {"duration": "15s", "jobs": jobs, "liveness": {"at": "1s", "within": "14s"}}
-    outcome = run_in("flows", keys)
+    outcome = run_in("flows", keys | {"hardware": [{"nodes": "a", "slots": 0}]})
     ends = [(job.status, job.code, job.size) for job in outcome.jobs]
     assert ends == [("failed", "no-such-files", 0), *[("completed", "", 2)] * 2]
-    assert sum(each.value for each in outcome.samples[-1:]) < 1_000_000  # the bytes on the cable
+    assert [each.value < 1e6 for each in outcome.samples if each.metric == "link_bytes"] == [True]
     with pytest.raises(ScenarioError, match="`published` files needs a modelled client"):
         check_supported(scenario_with(keys), "full")
 
