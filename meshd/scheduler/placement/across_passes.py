@@ -64,7 +64,7 @@ class AcrossPasses(EarliestFinish):
         self._origins = {blob.origin for blob in lot.blobs if blob.origin}
         self._checked = {}
         self._corrected = set()
-        if self._origins:  # Each other node would cost searches of its own.
+        if self._origins and not is_exact:  # Each other node would cost searches of its own.
             largest = sorted(lot.blobs, key=lambda blob: -blob.size_bytes)[:ELSEWHERE_MAX]
             usual = {self._forecast.me, self._forecast.sink, *(blob.origin for blob in largest)}
             others = np.argsort(ends, kind="stable")[ELSEWHERE_MAX:].tolist()

@@ -190,12 +190,15 @@ class Auction:
             lot = lots[index]
             is_exact = index == explained or self.choose is not None
             ends = places.ends_of(lot, refused(index), is_exact=is_exact)
-            if self.choose is None:
+            is_decided = index in self.assigned
+            if self.choose is None and not (is_exact and is_decided):
                 due_ns = last_ns - lot.tail_ns - self.links_ns
                 row = places.assign(lot.work_ns, ends, lot.size_bytes, due_ns)
-            else:  # An explanation repeats the rounds, but must not run the user's code again.
-                is_decided = index in self.assigned
-                row = self.assigned[index] if is_decided else self.choose(index, places, ends)
+            else:  # An explanation repeats the rounds, but keeps the choice that was made.
+                if self.choose is None or is_decided:
+                    row = self.assigned[index]
+                else:
+                    row = self.choose(index, places, ends)
                 row = None if row is None else places.reserve(row, lot.work_ns, lot.size_bytes)
             last_ns = last_ns if row is None else max(last_ns, int(ends[row]) + lot.tail_ns)
             yield index, ends, row

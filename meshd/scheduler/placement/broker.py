@@ -159,9 +159,8 @@ class ResourceBroker:
         effects: list[Effect] = []
         for shards, eligible in [*groups, *([(nowhere, [])] if nowhere else [])]:
             part = request if shards == request.shards else replace(request, shards=shards)
-            lots = self.lots(
-                part, {each.node for each in eligible if each.is_away} if part.dependencies else ()
-            )
+            away = {each.node for each in eligible if each.is_away} if part.dependencies else ()
+            lots = self.lots(part, away)
             table = with_energy_cost(self._candidates.table_of(eligible), work_ns, now)
             has_inputs = any(lot.size_bytes or lot.blobs for lot in lots)
             if has_inputs:

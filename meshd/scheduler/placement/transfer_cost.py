@@ -9,6 +9,7 @@ import numpy as np
 
 from meshd.routing.blob_traffic import is_in_orbit
 from meshd.routing.route_cache import NOWHERE
+from meshd.routing.route_rates import bottleneck_bps
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement import holders
@@ -20,7 +21,7 @@ from meshd.scheduler.placement.request import Blob, Lot
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.features import V5
 from protocols.jobspec import JobSpec, StageSpec
-from protocols.types import Cid, Duration, Instant, NodeId
+from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
 SIZES_MAX = 65_536
 """Maximum number of blob sizes remembered. The oldest is evicted, and then counts as size 0."""
@@ -156,9 +157,8 @@ class TransferCosts:
         for side in (in_orbit & (trips > 0), ~in_orbit & (trips > 0)):
             if side.any():
                 nearest = table.nodes[int(np.flatnonzero(side)[trips[side].argmin()])]
-                first_at = router.transfer_arrival(source, nearest, now, 1) or 0
-                last_at = router.transfer_arrival(source, nearest, now, 1 + PUSHED_BYTES_MAX) or 0
-                ns_a_byte[side] = max(0, last_at - first_at) / PUSHED_BYTES_MAX
+                if route := router.predict(source, nearest, now):
+                    ns_a_byte[side] = 8 * SECOND / bottleneck_bps(router, route)
         return Reach(begin_ns, ns_a_byte, np.where(is_late, 0, 2 * trips))
 
     def with_link_costs(self, table: CandidateTable, now: Instant) -> CandidateTable:
