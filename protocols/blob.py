@@ -63,7 +63,7 @@ class Want(LastFieldOptional, frozen=True, tag="want"):
     The requester uses this to spread a large transfer over several paths.
     """
     state: FetchState | None = None
-    """The requester's fetch, or None from a release before 0.5.0."""
+    """The requester's fetch, or None if it must be answered as in release 0.4.0."""
 
 
 class Chunk(msgspec.Struct, frozen=True, array_like=True, tag="chunk"):

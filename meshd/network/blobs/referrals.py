@@ -139,7 +139,9 @@ class Referrals:
 
     def _is_better(self, holder: NodeId, peer: NodeId, own_bps: float, now: Instant) -> bool:
         router = self._router
-        if self._operator_of(holder) != self._operator_of(peer):
+        operator = self._operator_of(peer)
+        is_unknown = operator is None and self._operator_of(self._me) is not None
+        if is_unknown or self._operator_of(holder) != operator:
             return False
         route = router.predict(holder, peer, now)
         if route is None or PROMPT.is_gap(route.wait_ns):

@@ -20,7 +20,7 @@ from protocols.blob import FetchState, Want
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import MILLISECOND, SECOND, Cid, Instant, NodeId
 
-TURN_NS = 250 * MILLISECOND
+TURN_NS = 50 * MILLISECOND
 """Transmission time from which a blob waits for its turn. Smaller ones are sent at once."""
 
 BACKLOG_NS = 50 * MILLISECOND

@@ -131,6 +131,20 @@ def test_a_small_blob_is_not_worth_a_referral() -> None:
     assert copies(world, cid, *SATELLITES) == pytest.approx(4 * 40_000 / SIZE)
 
 
+def test_no_node_is_referred_to_a_node_of_another_operator(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = sky(UPLINK + LASERS, "flows")
+    guest = world.host("b").id
+    monkeypatch.setattr(
+        referrals.Referrals, "_operator_of", lambda _, node: "guest" if node == guest else "host"
+    )
+    cid = stored(world)
+    all_want(world, cid)
+    world.run_for(SECOND)
+    assert "b" not in [source_of(world, name, cid) for name in "acd"]
+    seconds_until(world, cid, *SATELLITES)
+    assert copies(world, cid, *SATELLITES) == pytest.approx(2, abs=0.01)
+
+
 def test_two_stations_on_a_cable_bring_a_blob_down_once() -> None:
     world = sky([*UPLINK, ("h", "a", 0, 9_000)], "flows")
     world.connect("g", "h", MILLISECOND)
@@ -241,6 +255,7 @@ def test_blobs_behind_one_uplink_arrive_by_priority_and_then_in_order(mode: str)
     assert ends[0] < 3 < ends[1] < 5 < ends[2] < 6.4
 
 
+@pytest.mark.long
 def test_a_blob_may_wait_for_its_turn_for_longer_than_its_idle_timeout() -> None:
     world = sky(UPLINK + LASERS)
     first = stored(world, mark=1, size=6 * SIZE)
