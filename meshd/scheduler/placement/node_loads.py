@@ -40,6 +40,7 @@ from meshd.scheduler.placement.reported_load import NodeLoad, with_bid
 from meshd.scheduler.placement.reputation import Reputation
 from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.placement.shared_bookings import SharedBookings
+from meshd.scheduler.placement.slots import STOP_NS
 from meshd.scheduler.placement.speeds import NodeSpeeds
 from protocols.bounds import SPEED_MIN
 from protocols.features import V5
@@ -489,7 +490,9 @@ class LoadTable:
         """
         busy = self.queues.keys() | self._bookings.keys() | {self._me}
         return [
-            self._with_room_for(request, each, now) if each.node in busy else each
+            self._with_room_for(request, each, now)
+            if each.node in busy or each.wait_ns > STOP_NS
+            else each
             for each in candidates
         ]
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from meshd.scheduler.placement.candidates import Candidate
+from meshd.scheduler.placement.slots import STOP_NS
 from protocols.jobspec import DEFAULT_PRIORITY
 from protocols.record import Beacon
 
@@ -37,10 +38,13 @@ def ranked(
     """
     lower = max(0, sum(each < priority for each in booked) - node.slots)
     equal = booked.count(priority)
+    preempts = False
     if beacon is not None and displaces:
         counts = beacon.priorities or (0,) * DEFAULT_PRIORITY + (beacon.queued,)
         lower = max(lower, sum(counts[:priority]))
         equal = max(equal, sum(counts[priority : priority + 1]))
+        is_first = not any(counts[priority:]) and all(each < priority for each in booked)
+        preempts = is_first and beacon.preemptible is not None and beacon.preemptible < priority
     room = node.room + lower if displaces else node.room
     if displaces and is_owed and room <= 0 and not node.is_away:
         room = min(OWED_ROOM, equal)
@@ -48,5 +52,7 @@ def ranked(
     if lower and not node.is_away and node.power is None:
         queued = max(lower, QUEUE_MAX - node.room)
         wait_ns = wait_ns * (queued - lower + node.slots) // (queued + node.slots)
+    if preempts and node.power is None:
+        wait_ns = min(wait_ns, STOP_NS)
     is_same = (room, wait_ns) == (node.room, node.wait_ns)
     return node if is_same else node._replace(room=room, wait_ns=wait_ns)

@@ -41,4 +41,5 @@ def with_bid(beacon: Beacon, bid: Bid) -> Beacon:
         kinds=beacon.kinds,
         power=beacon.power,
         priorities=None if idle else beacon.priorities,
+        preemptible=beacon.preemptible,
     )
