@@ -32,7 +32,7 @@ from meshd.routing.router import Router
 from meshd.scheduler.jobs import attempts, stages
 from meshd.scheduler.jobs.backups import Backups
 from meshd.scheduler.jobs.batches import ShardBatcher
-from meshd.scheduler.jobs.dispatcher import BATCHED, LIGHT_BYTES, ShardDispatcher
+from meshd.scheduler.jobs.dispatcher import BATCHED, ShardDispatcher
 from meshd.scheduler.jobs.identity import JOB_EXISTS, WITHDRAWN, is_void, stem_of
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.job_log import JobLog
@@ -74,7 +74,7 @@ from meshd.scheduler.placement.estimates import claimed_ns, sort_of
 from meshd.scheduler.placement.explain import RankedCandidate, with_decline_reason
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
-from meshd.scheduler.placement.transfer_cost import TransferCosts
+from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES, TransferCosts
 from meshd.scheduler.zones.directory import ZoneDirectory
 from meshd.scheduler.zones.scout import Scout
 from protocols.children import ChildReport

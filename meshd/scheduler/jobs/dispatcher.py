@@ -18,6 +18,7 @@ from meshd.scheduler.jobs.waits import PLACEMENT_BACKOFF as PLACEMENT_BACKOFF
 from meshd.scheduler.jobs.waits import JobWaits
 from meshd.scheduler.placement.broker import ResourceBroker, ShardPlacement
 from meshd.scheduler.placement.request import Lot, PlacementRequest
+from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES
 from protocols.errors import InputError
 from protocols.job import Accept, Decline, Finished, ShardMessage
 from protocols.jobspec import JobSpec, StageSpec
@@ -37,9 +38,6 @@ NEXT_OFFERS_NS = SECOND // 10
 """Maximum delay before the next round of offers for a job that has too many shards for
 one round.
 """
-
-LIGHT_BYTES = 1 << 20
-"""Size up to which a job's files are considered to reach another node in negligible time."""
 
 BATCHED = "sent in a batch of tiny shards: the node was running out of work"
 """The placement explanation shown for a shard that was offered in a batch, without an auction."""
