@@ -387,7 +387,7 @@ class ExecutorPool:
 
         A shard that needs several slots, or memory, may wait although the node has a free slot.
         """
-        load = loads[worker.node][0] if worker.node in loads else None
+        load = loads[worker.node][0] if worker.node and worker.node in loads else None
         starting = [w for w in self._live() if w.started_at is None] if load and load.queued else []
         if load is None or load.queued <= sum(self._holder_of(w) == worker.node for w in starting):
             worker.blocks_since = None

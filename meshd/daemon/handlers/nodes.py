@@ -85,7 +85,6 @@ class NodesApi:
         clock = context.clock
         now = context.clock.now()
         runs = [run.state for _, run in node.scheduler.runner.view()]
-        jobs = [job.row.status for job in node.scheduler.coordinator.store.jobs.values()]
         ahead_ns = [neighbour.ahead_ns for neighbour in node.neighbours.view() if neighbour.ready]
         return DaemonStatus(
             **asdict(self.identity()),
@@ -110,7 +109,7 @@ class NodesApi:
             accepts_remote_jobs=config.accepts_remote_jobs,
             running=runs.count(RunState.RUNNING),
             queued=runs.count(RunState.QUEUED) + runs.count(RunState.FETCHING),
-            jobs={status.value: jobs.count(status) for status in JobStatus},
+            jobs=self._job_counts(),
             held_packets=len(node.forwarder.view()),
             blob_bytes=context.blobs.bytes_used,
             blob_bytes_max=context.blobs.bytes_max,
@@ -137,6 +136,11 @@ class NodesApi:
             for node, member in self._node.router.directory.members.items()
             if not can_decrypt(member.presence.features) and node not in gone
         )
+
+    def _job_counts(self) -> dict[str, int]:
+        """Return the number of this node's jobs that have each status."""
+        jobs = [job.row.status for job in self._node.scheduler.coordinator.store.jobs.values()]
+        return {status.value: jobs.count(status) for status in JobStatus}
 
     def _member_counts(self, now: Instant) -> MemberCounts:
         members = self._node.router.directory.members
