@@ -91,7 +91,7 @@ def test_without_a_newer_node_the_shard_runs_without_the_files_and_says_so():
 def test_a_pipeline_shard_gets_the_archive_with_its_inputs():
     harness = mesh(B, C, D)
     shards = (CHAIN[0], replace(CHAIN[1], stage=1))
-    for node, offer in offers(harness.submit(shards=shards, stages=(StageSpec("command"),))):
+    for node, offer in offers(harness.submit(shards=shards, stages=(StageSpec("two", "command"),))):
         harness.coordinator.on_message(node, Accept(J, offer.shard, offer.epoch), T0)
     first = harness.row(0).holder
     _, effects = finish(harness, 0)
