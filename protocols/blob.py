@@ -102,7 +102,7 @@ class Pending(msgspec.Struct, frozen=True, array_like=True, tag="pending"):
     upstream: Annotated[tuple[Node_, ...], Meta(max_length=UPSTREAM_MAX)] = ()
     """The sender's source, that node's source and so on: a path vector that reveals cycles."""
     is_stalled: bool = False
-    """Whether the sender's fetch is queued, is behind a gap, or gets no answers."""
+    """Whether the sender's fetch has yet to begin, is behind a gap, or gets no answers."""
 
 
 BlobMessage: TypeAlias = Want | Chunk | Missing | Referral | Pending

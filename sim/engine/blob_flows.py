@@ -89,7 +89,7 @@ class FlowBlobs(Blobs):
 
     def on_flowed(self, fetch: BlobFetch, now: Instant) -> None:
         """Restart the idle timeouts of a fetch and its source, as the arrival of a piece does."""
-        self._sources[fetch.source].silent_since = now
+        self._sources[fetch.source].on_answer(now)
         fetch.advance(now)
 
 

@@ -560,7 +560,11 @@ class Blobs:
         return effects + self._report_pending(fetch, [peer], now)
 
     def _report_pending(self, fetch: BlobFetch, peers: list[NodeId], now: Instant) -> list[Effect]:
-        pending = fetch.pending(is_running=fetch.cid in self._running)
+        source = self._sources.get(fetch.source)
+        is_running = fetch.cid in self._running
+        # A fetch that has begun and is suspended only waits behind others from the same source.
+        progress = fetch.progress + (0 if is_running or source is None else source.answers)
+        pending = fetch.pending(progress, is_active=is_running or fetch.opened)
         return [self._server.reply(peer, pending, now) for peer in peers]
 
     def _answer_waiters(self, cid: Cid, now: Instant) -> list[Effect]:
@@ -583,7 +587,7 @@ class Blobs:
         if isinstance(message, Want):
             return self._on_want(event.source, message, now)
         if source := self._sources.get(event.source):
-            source.silent_since = max(source.silent_since, now)
+            source.on_answer(now)
         if isinstance(message, Chunk):
             return self._on_chunk(event, message, now)
         fetch = self._fetches.get(message.cid)

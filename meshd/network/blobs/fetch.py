@@ -137,12 +137,12 @@ class BlobFetch:
         shunned = tuple(self.choice.referred) if self.choice.may_be_referred else None
         return FetchState(max(0, min(self.priority, FETCH_PRIORITY_MAX)), self.size, shunned)
 
-    def pending(self, *, is_running: bool) -> Pending:
+    def pending(self, progress: int, *, is_active: bool) -> Pending:
         """Return the reply to a node that requests the blob before this fetch has ended."""
         upstream = (self.source, *self.choice.upstream)
-        is_stalled = not is_running or self.choice.is_upstream_stalled
+        is_stalled = not is_active or self.choice.is_upstream_stalled
         is_stalled |= len(upstream) > UPSTREAM_MAX or self._is_unanswered(SILENT_TRIES + 1)
-        return Pending(self.cid, self.progress, upstream[:UPSTREAM_MAX], is_stalled)
+        return Pending(self.cid, progress, upstream[:UPSTREAM_MAX], is_stalled)
 
     def is_source_silent(self, now: Instant) -> bool:
         """Return whether a request has timed out repeatedly, and nothing else has arrived."""

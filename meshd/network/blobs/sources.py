@@ -53,6 +53,7 @@ class BlobSource:
         self.delivery = DeliveryRate()
         self.silent_since = now
         """Time of the node's last answer, or the start of the contact if that is later."""
+        self.answers = 0
         self.review(now)
 
     @property
@@ -81,6 +82,10 @@ class BlobSource:
             del self._queues[fetch.priority]
         self.running.pop(fetch.cid, None)
         self.opened.pop(fetch.cid, None)
+
+    def on_answer(self, now: Instant) -> None:
+        self.silent_since = max(self.silent_since, now)
+        self.answers += 1
 
     def review(self, now: Instant) -> None:
         """Predict the present or next contact with the node."""

@@ -26,6 +26,7 @@ from meshd.network.blobs.blobs import Blobs
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import PredictedHop, Prediction
 from protocols.blob import REFERRALS_MAX, BlobMessage, FetchState, Missing, Pending, Referral, Want
+from protocols.cid import cid_of
 from protocols.types import SECOND, NodeId
 from tests.network.blobs.test_fetch import (
     CID,
@@ -143,6 +144,18 @@ def test_a_request_for_a_blob_that_is_being_fetched_is_served_when_it_arrives() 
     assert sent(deliver(blobs, want, OTHER)) == [(OTHER, Pending(CID, 0, (SOURCE,)))]
     (read,) = blobs.handle(BlobStored(CID, SIZE), T0)
     assert isinstance(read, ReadBlob) and (read.destination, read.length) == (OTHER, 1_000)
+
+
+def test_a_fetch_that_has_made_way_for_another_is_not_stalled() -> None:
+    blobs = fetching()
+    late = cid_of(b"late")
+    blobs.handle(BlobWanted(cid_of(b"urgent"), SOURCE, 60 * SECOND, 9), T0)
+    blobs.handle(BlobWanted(late, SOURCE, 60 * SECOND), T0)
+    for cid, is_stalled in ((CID, False), (late, True)):
+        want = Want(cid, 0, 1_000, None, FetchState(5, None, ()))
+        assert sent(deliver(blobs, want, OTHER)) == [
+            (OTHER, Pending(cid, 0, (SOURCE,), is_stalled))
+        ]
 
 
 def test_a_requester_of_an_earlier_release_gets_no_new_message() -> None:
