@@ -22,6 +22,7 @@ import typer
 from meshd.cli.completion import complete_job, complete_node
 from meshd.cli.job_words import (
     REASSIGNMENTS,
+    awaited_by,
     describe_pass,
     describe_traffic,
     describe_trouble,
@@ -366,13 +367,9 @@ def ls(home: Home = None, json: Json = False) -> None:
         "DONE": lambda row: f"{row['counts']['delivered']}/{row['shards']}",
         "SUBMITTED": "submitted_at",
         "RESULTS AT": "sink_name",
+        **({"USER": "user"} if any(row.get("user") for row in rows) else {}),
+        **({"WAITS FOR": awaited_by} if any(map(awaited_by, rows)) else {}),
     }
-    if any(row.get("user") for row in rows):
-        columns["USER"] = "user"
-    if any(row.get("wait") for row in rows):
-        columns["WAITS FOR"] = lambda row: (
-            row["wait"] and row["wait"]["message"].removeprefix("waits for ")
-        )
     print_records(rows, columns, "no jobs; submit one with: meshd job submit FILE", json=json)
 
 
@@ -401,7 +398,7 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
             ("job", f"{answer['job']}  {answer['name']} ({answer['kind']})"),
             ("status", f"{_status(answer)}{': ' + answer['message'] if answer['message'] else ''}"),
             *([("shards", _counts(answer))] if answer["status"] == "running" else []),
-            *([("waits for", wait.removeprefix("waits for "))] if wait else []),
+            *([("waits for", wait)] if wait else []),
             *([("user", answer["user"])] if answer.get("user") else []),
             *([("attempt", answer["attempt"])] if answer.get("attempt", 1) > 1 else []),
             ("submitted", f"{answer['submitted_at']}, deadline {answer['deadline']}"),

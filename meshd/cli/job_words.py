@@ -40,14 +40,19 @@ def describe_trouble(shard: dict[str, Any]) -> str | None:
     return f"{shard['message']} [{shard['code']}]" if shard["code"] else shard.get("note") or None
 
 
+def awaited_by(job: dict[str, Any]) -> str | None:
+    """Return what a job waits for, as a phrase that follows "waits for", or None."""
+    return str(job["wait"]["message"]).removeprefix("waits for ") if job.get("wait") else None
+
+
 def describe_wait(client: Client, job: dict[str, Any]) -> str | None:
-    """Return what a job waits for, with the pass over its region if it waits for a satellite."""
+    """Return `awaited_by`, with the pass over the job's region if it waits for a satellite."""
     wait = job.get("wait")
     if wait and wait["reason"] == "node" and not wait["expected_start"]:
         with suppress(MeshError):  # The job's status matters more than the forecast.
             if forecast := client.get(job_path(job["identity"], "/start"))["message"]:
-                return f"waits for a node that may run it: {forecast}"
-    return str(wait["message"]) if wait else None
+                return f"a node that may run it: {forecast}"
+    return awaited_by(job)
 
 
 def describe_traffic(traffic: dict[str, Any]) -> str:
