@@ -52,9 +52,7 @@ async def test_a_recording_replays_the_user(group: DaemonGroup, tmp_path: Path) 
     job = await submit(a, "true")
     await until(lambda: a.api.jobs.get(job).status == "completed")
     assert a.api.jobs.get(job).user == "12D3KooWclient"
-    a.context.stop()
-    with patience.fail_after(20):
-        await group.fleet.wait_ended("a")
+    await group.kill("a")
     replay = replay_recording(await trio.Path(path).read_bytes(), verify)
     assert (replay.difference, replay.ended) == (None, "stopped")
 

@@ -15,7 +15,8 @@ from meshd.cli.job_words import describe_traffic
 from meshd.daemon.api.schema.jobs import JobTraffic
 from meshd.daemon.handlers.job_placement import JobPlanner
 from meshd.daemon.handlers.job_traffic import measured_traffic
-from meshd.orbits.contacts import ContactPlan, build_plan, policy_for
+from meshd.orbits.contacts import ContactPlan, build_plan
+from meshd.orbits.contacts.link_policy import policy_with
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
 from meshd.routing import blob_traffic
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
@@ -33,14 +34,15 @@ MB = 1_000_000
 
 
 @cache
-def plan() -> ContactPlan:
+def plan(ground_rate_bps: float = 1e8) -> ContactPlan:
     sky = sky_from_preset("D:8000:55:12/3/1", [find_city("London")])
     start = parse_time("2026-01-01T00:00:00Z")
-    return build_plan(sky, policy_for(sky), start, start + 20 * MINUTE)
+    rates = {"ground_rate_bps": ground_rate_bps, "isl_rate_bps": 1e10}
+    return build_plan(sky, policy_with(sky, rates), start, start + 20 * MINUTE)
 
 
-def constellation() -> World:
-    world = World(1, plan(), physics=WorldOptions(roster="all"))
+def constellation(ground_rate_bps: float = 1e8) -> World:
+    world = World(1, plan(ground_rate_bps), physics=WorldOptions(roster="all"))
     world.add_sites(WorkPolicy(1), WorkPolicy(0))
     world.start()
     world.run_for(5 * SECOND)
@@ -91,9 +93,11 @@ def test_the_figures_are_the_bytes_that_the_links_carried(keys: dict[str, int]) 
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("stages", [1, 2])
-def test_the_plan_predicts_the_traffic_of_files_that_are_not_uploaded(stages: int) -> None:
-    world = constellation()
+@pytest.mark.parametrize(("stages", "ground_rate_bps"), [(1, 1e8), (2, 1e10)])
+def test_the_plan_predicts_the_traffic_of_files_that_are_not_uploaded(
+    stages: int, ground_rate_bps: float
+) -> None:
+    world = constellation(ground_rate_bps)
     asked = Submit(source="London", sink="London", shards=6, stages=stages, guardians=1)
     asked = msgspec.structs.replace(asked, model_bytes=4 * MB, output_bytes=MB)
     scratch = MemoryBlobStore()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from copy import copy
 from dataclasses import dataclass, replace
+from functools import cache, partial
 from random import Random
 
 from meshd.daemon.api.schema.jobs import (
@@ -24,6 +25,7 @@ from meshd.daemon.handlers.job_admission import read_spec
 from meshd.daemon.handlers.job_lookup import find_job, visible_id
 from meshd.daemon.handlers.job_passes import PassOutlook
 from meshd.daemon.handlers.job_waits import counted
+from meshd.network.blobs.referrals import REFERRED_NS
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.gangs import gangs_of, grouped
 from meshd.scheduler.jobs.identity import given_id
@@ -42,8 +44,15 @@ from meshd.scheduler.placement.earliest_finish import (
 from meshd.scheduler.placement.explain import IN_TIME, span_of
 from meshd.scheduler.placement.holders import predicted_traffic
 from meshd.scheduler.placement.node_loads import NEAREST_MAX, SchedulerDelays
-from meshd.scheduler.placement.request import Blob, Dependencies, PlacementRequest, expected_bytes
+from meshd.scheduler.placement.request import (
+    Blob,
+    Dependencies,
+    Lot,
+    PlacementRequest,
+    expected_bytes,
+)
 from meshd.scheduler.placement.transfer_cost import TransferCosts
+from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.errors import NotFound
 from protocols.jobspec import JobSpec, ShardSpec, StageSpec
@@ -211,6 +220,7 @@ class JobPlanner:
         copies = () if self._has_spot_checks else sample_copies(spec.verify, count, Random(0))
         self._shards: list[int] = [*range(count), *copies]
         """The index of the shard that each row runs."""
+        self._byte_ns = cache(self._find_byte_ns)
         self._gangs = gangs_of(spec)
         self._consumers: list[list[int]] = [[] for _ in spec.shards]
         for index, shard in enumerate(spec.shards):
@@ -388,12 +398,12 @@ class JobPlanner:
     # --- answers --------------------------------------------------------------------------------
 
     def _traffic(self, groups: list[list[int]]) -> JobTraffic:
-        """Predict the traffic of the placed runs. The sink fetches no output of a copy."""
+        """Predict the traffic of the placed runs."""
         router = self._context.node.router
         if not router.geometry.names:
             return JobTraffic(None, None, None, None, [])
         runs = [
-            (lot if row == self._shards[row] else replace(lot, output_stays=True), run.node)
+            (self._as_fetched(lot, row, run.node), run.node)
             for rows in groups
             for row, lot in zip(rows, self._broker.lots(self._request(rows)), strict=True)
             if (run := self._runs.get(row))
@@ -410,6 +420,27 @@ class JobPlanner:
         }
         unknown = [words for words, applies in lacking.items() if applies]
         return JobTraffic(traffic.up_bytes, traffic.down_bytes, traffic.laser_bytes, None, unknown)
+
+    def _as_fetched(self, lot: Lot, row: int, node: NodeId) -> Lot:
+        """Return a row's lot as the blob layer treats it.
+
+        A blob that the origin sends too quickly to be worth a referral is a different blob for each
+        node. The sink fetches no output of a verification copy.
+        """
+        holders = self._context.node.router.blob_holders
+        blobs = tuple(
+            blob
+            if holders.has(node, blob.cid)
+            or blob.size_bytes * self._byte_ns(blob.origin or self._context.me, node) >= REFERRED_NS
+            else blob._replace(cid=Cid(f"{blob.cid}-for-{node}"))
+            for blob in lot.blobs
+        )
+        return replace(lot, blobs=blobs, output_stays=lot.output_stays or row != self._shards[row])
+
+    def _find_byte_ns(self, source: NodeId, node: NodeId) -> float:
+        """Return the time that the route between two nodes needs for one byte."""
+        arrival = partial(self._context.node.router.transfer_arrival, source, node, self._now)
+        return ((arrival(1 + PUSHED_BYTES_MAX) or 0) - (arrival(1) or 0)) / PUSHED_BYTES_MAX
 
     def _planned(self, row: int) -> PlannedShard:
         shard = self._shards[row]
