@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from operator import attrgetter
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -98,7 +99,13 @@ NO_WORK = Beacon(0, 0, 0, 0, 1.0, ())
 
 
 class ShardRunner:
-    """Accepts, queues and runs shards within the node's slots, and publishes the node's load."""
+    """Accepts, queues and runs shards within the node's slots, and publishes the node's load.
+
+    Args:
+        features: Returns the features that this node advertises, which name its platforms.
+        forecast_end: Returns how far ahead this node may forecast its power, or None if it may not.
+        is_v5: Returns whether a coordinator understands the messages that release 0.5.0 added.
+    """
 
     def __init__(
         self,
@@ -118,11 +125,8 @@ class ShardRunner:
         is_v5: Callable[[NodeId], bool] = lambda node: False,
     ) -> None:
         self._is_v5 = is_v5
-        """Returns whether a coordinator understands the messages that release 0.5.0 added."""
         self._forecast_end = forecast_end
-        """Returns how far ahead this node may forecast its power, or None if it may not."""
         self._features = features
-        """Returns the features that this node advertises, which name its platforms."""
         self._outages = outages or Outages(me)
         self._fetching: dict[Lease, HeldShard] = {}
         """The held shards that have not yet received all of their inputs."""
@@ -202,11 +206,8 @@ class ShardRunner:
         if begins is None:
             begins = now
             code = code or self.supply.shortage
-        times = (
-            ()
-            if code
-            else schedule.free_ns(now, probe.priority, size, self._preemption.losses(now))
-        )
+        preemptible = self._preemption.losses(now)
+        times = () if code else schedule.free_ns(now, probe.priority, size, preemptible)
         free_ns = tuple(max(at, begins - now) for at in times)
         until = now + probe.hold_ns
         if not code and not schedule.hold(
@@ -704,7 +705,7 @@ def _is_powered_too_late(offer: Offer, begins: Instant, now: Instant) -> bool:
 
 def _priorities_of(waiting: Iterable[SlotTask]) -> tuple[int, ...] | None:
     """Return the number of waiting tasks at each priority, or None if all have the default."""
-    counts = Counter(task.priority for task in waiting)
+    counts = Counter(map(attrgetter("priority"), waiting))
     return None if counts.keys() <= {DEFAULT_PRIORITY} else tuple(counts[n] for n in range(10))
 
 

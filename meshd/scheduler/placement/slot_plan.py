@@ -77,6 +77,16 @@ class SlotPlan:
         heapq.heappush(self._ends, (self.at_ns + run_ns, size))
         return self.at_ns + run_ns
 
+    def place_all(self, tasks: Iterable[tuple[Size, Duration]]) -> None:
+        """Start some tasks in order, each given by its size and run time."""
+        ends = self._ends
+        for size, run_ns in tasks:
+            if not self._slots and ends and ends[0][1] == size:
+                self.at_ns = ends[0][0]  # fast path: it takes over the room of the next to end
+                heapq.heapreplace(ends, (self.at_ns + run_ns, size))
+            else:
+                self.place(size, run_ns)
+
     def openings(self, size: Size, count_max: int) -> list[Duration]:
         """Return when each of the further tasks of `size` that can run at once would start.
 

@@ -505,12 +505,11 @@ class SlotSchedule(Generic[Key]):
             self._holds = {ask: hold for ask, hold in self._holds.items() if hold.until > now}
         plan = self._plan(now, victims)
         ahead: list[SlotTask | _Hold] = [*self._waiting.values(), *self._holds.values()]
-        for task in ahead:
-            if task.priority >= priority:
-                plan.place(task.size, self._run_ns(task))
+        speed = self.speed
+        plan.place_all([(t.size, int(t.work_ns / speed)) for t in ahead if t.priority >= priority])
         return plan
 
-    def _run_ns(self, task: SlotTask | _Hold) -> Duration:
+    def _run_ns(self, task: SlotTask) -> Duration:
         return int(task.work_ns / self.speed)
 
 

@@ -331,12 +331,11 @@ class SolarSupply:
         state = trial.at(now)
         loads = self._loads(now)
         found_ns = 0
-        run_ns = USUAL_NS
-        while run_ns <= AFFORDABLE_MAX_NS:
+        for doublings in range((AFFORDABLE_MAX_NS // USUAL_NS).bit_length()):
+            run_ns = USUAL_NS * 2**doublings
             if not trial._forecast(state, loads, run_ns, 1).admitted:
                 return found_ns
             found_ns = run_ns
-            run_ns *= 2
         return None
 
     def over_budget(self, now: Instant) -> tuple[str, ...]:
