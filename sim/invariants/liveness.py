@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from meshd.core import Started
+from meshd.core.roster import Member
 from meshd.network.forwarding.dialing import DIAL_TIMEOUT_NS
 from meshd.network.forwarding.neighbours import HANDSHAKE_NS
 from meshd.node.node import Node
@@ -241,14 +242,7 @@ def _members(hosts: list[Host], lately: Instant) -> None:
             )
             assert known is not None
             own = other.running.router.directory.members[other.id]
-            # A model's controller changes with every gap between contacts.
-            listed = (own if own.issued_at < lately else known).presence.features
-            models = tuple(feature for feature in listed if feature.startswith(MODEL))
-            features = other.presence.features + models
-            if FILES in listed:  # A node adds this feature when it first publishes a file.
-                features += (FILES,)
-            same = set(known.presence.features) == set(features)
-            same &= known.presence == replace(other.presence, features=known.presence.features)
+            same = _is_current(known.presence, other, own if own.issued_at < lately else known)
             require(
                 same, "every node's presence is up to date", host.name, other.name, known.presence
             )
@@ -258,6 +252,18 @@ def _members(hosts: list[Host], lately: Instant) -> None:
         for key, sequence in newest.items():
             level = held.get(key, 0) == sequence
             require(level, "gossip has converged", host.name, *key, held.get(key), sequence)
+
+
+def _is_current(presence: Presence, host: Host, settled: Member) -> bool:
+    """Return whether a presence is that of a host, with the features that it has added itself.
+
+    Args:
+        settled: The host's latest record that has had time to spread. A model's controller changes
+            with every gap between contacts, and a node adds `FILES` with its first file.
+    """
+    added = (each for each in settled.presence.features if each.startswith(MODEL) or each == FILES)
+    has_features = set(presence.features) == {*host.presence.features, *added}
+    return has_features and presence == replace(host.presence, features=presence.features)
 
 
 def _await_link_states(simulator: Simulator, reached: Counter[str]) -> nx.DiGraph:

@@ -106,10 +106,10 @@ def _caption(outcome: Outcome) -> str:
 def _leases(outcome: Outcome) -> list[ShardRun]:
     """Return the times for which nodes held shards, as if these had been runs."""
     return [
-        ShardRun(span.holder, job.job, span.shard, *[span.begin] * 3, span.finish, "ok")
+        ShardRun(holder, job.job, shard, begin, begin, begin, finish, "ok")
         for job in outcome.jobs
-        for span in spans_of(job, outcome.finish)
-        if span.phase == "held"
+        for shard, phase, holder, begin, finish in spans_of(job, outcome.finish)
+        if phase == "held"
     ]
 
 

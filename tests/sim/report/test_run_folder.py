@@ -142,7 +142,7 @@ def test_the_page_shows_every_figure_and_says_what_was_asked(run: FinishedRun, f
     page = Page((folder / "report.html").read_text(encoding="utf-8"))
     expected = [
         *("map", "latency", "excess", "paths", "gossip", "utilisation", "busiest", "queue"),
-        *("links", "shards_held-each", "gantt-job-1"),
+        *("links", "shards_held-each", "node-timeline", "gantt-job-1"),
     ]
     names = [plot.name for plot in run_plots(run.outcome, run.chart)]
     assert set(expected) <= set(names)
