@@ -52,7 +52,7 @@ class PublishedFile(LastFieldOptional, frozen=True, gc=False):
     published_at: Nanoseconds
     """Mission time of the publication, which increases strictly from file to file on one node."""
     copy: Literal[1, 2] | None = None
-    """Which copy of a job's output this is, or None for another file. The checksum leaves it out.
+    """The number of this copy of a job's output, or None for another file. It is in no checksum.
 
     Outputs that have the same name are the same file, whichever nodes hold them.
     """

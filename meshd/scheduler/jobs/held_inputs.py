@@ -23,7 +23,7 @@ class HeldInputs:
     def __init__(self, router: Router) -> None:
         self._router = router
         self._missed: dict[NodeId, tuple[Instant, Instant]] = {}
-        """For each missing holder, the issue time of its presence and the end of the wait."""
+        """The issue time of each missing holder's presence, and the end of the wait for it."""
 
     def source(self, job: ActiveJob, number: int) -> NodeId | None:
         """Return the holder of a row's input or, if that is gone, another node that has a copy."""

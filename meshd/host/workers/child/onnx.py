@@ -195,6 +195,23 @@ def select_inputs(session: Any, arrays_by_name: dict[str, Array]) -> dict[str, A
     return arrays_by_name if needed and not selected else selected
 
 
+def _session_options(threads: int, weights: Path | None, *, packed: bool) -> Any:
+    """Return the options of a deterministic session, from the arguments of `load_session`."""
+    options = onnxruntime.SessionOptions()
+    options.intra_op_num_threads = threads
+    options.inter_op_num_threads = 1
+    options.enable_cpu_mem_arena = False  # without an arena, memory is freed after each shard
+    options.use_deterministic_compute = True
+    options.log_severity_level = 4
+    if not packed:
+        options.add_session_config_entry("session.disable_prepacking", "1")
+    if weights is not None:
+        options.add_session_config_entry(
+            "session.model_external_initializers_file_folder_path", str(weights)
+        )
+    return options
+
+
 def load_session(
     model: bytes | Path,
     accelerator: str = CPU,
@@ -211,24 +228,14 @@ def load_session(
         packed: Whether to prepack the weights, which runs faster but doubles the load time.
         weights: The folder with the model's external weights; by default the model's own. Weights
             outside that folder are never read.
+        threads: The number of threads that one operator may use.
 
     Raises:
         MeshError: "bad-model" if the model is invalid, or "no-accelerator" if the accelerator
             cannot be used.
         MemoryError: If an allocation fails.
     """
-    options = onnxruntime.SessionOptions()
-    options.intra_op_num_threads = threads
-    options.inter_op_num_threads = 1
-    options.enable_cpu_mem_arena = False  # without an arena, memory is freed after each shard
-    options.use_deterministic_compute = True
-    options.log_severity_level = 4
-    if not packed:
-        options.add_session_config_entry("session.disable_prepacking", "1")
-    if weights is not None:
-        options.add_session_config_entry(
-            "session.model_external_initializers_file_folder_path", str(weights)
-        )
+    options = _session_options(threads, weights, packed=packed)
     known = _providers()
     # The operators that TensorRT lacks run on the next provider, which should also be the GPU.
     names = (accelerator, "cuda", CPU) if accelerator == "tensorrt" else (accelerator, CPU)
