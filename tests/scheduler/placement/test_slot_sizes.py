@@ -37,7 +37,7 @@ def started(schedule: SlotSchedule[str], now: Instant = 0, **tasks: SlotTask) ->
 def test_only_work_that_ends_in_time_starts_ahead_of_a_wide_task() -> None:
     schedule: SlotSchedule[str] = SlotSchedule(4)
     tasks = {"first": task(60), "wide": task(slots=4), "long": task(90), "short": task(30)}
-    assert started(schedule, **tasks) == ["first", "short"]
+    assert started(schedule, 0, **tasks) == ["first", "short"]
     schedule.end("short")
     assert started(schedule, 30 * SECOND) == []
     schedule.end("first")
