@@ -624,8 +624,8 @@ class ShardRunner:
     def _affords(self, lease: Lease, now: Instant, unpowered: list[Lease]) -> bool:
         """Reserve power and cooling for a shard that is to start now, or add it to `unpowered`."""
         shard = self.held[lease]
-        if shard.run in self.schedule.stopping:  # Workers could not tell the two runs apart.
-            return False
+        if shard.run in self._runs or shard.run in self.schedule.stopping:
+            return False  # Workers could not tell the two runs apart.
         offer = shard.offer
         speed = self.supply.begin(shard.run, expected_run_ns(offer), now, offer.limits.slots)
         shard.speed = speed or shard.speed

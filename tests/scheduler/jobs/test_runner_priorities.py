@@ -215,6 +215,16 @@ def test_a_new_leader_must_acknowledge_a_checkpoint_itself() -> None:
     assert messages(effects) == [(OTHER, Decline(J, 0, 2, PREEMPTED))]
 
 
+def test_a_late_copy_of_an_offer_does_not_run_beside_its_adopted_shard() -> None:
+    runner = runner_with(2)
+    runner.on_offer(LEADER, shard(0), T0)
+    runner.on_new_leader(LEADER, Adopt(J, 0, 2, 1, ()), T0)
+    assert runs(runner.on_offer(LEADER, shard(0), T0)) == []
+    assert runner.on_release(LEADER, Release(J, 0, 1, "stale-epoch"), T0) == []
+    finished = runner.on_finished(run_finished("j/0/1"), T0)
+    assert sent(finished, Finished) == [Finished(J, 0, 2, "ok", "", OUT, 3, SECOND)]
+
+
 # --- overdue runs -------------------------------------------------------------------------------
 
 
