@@ -22,7 +22,7 @@ from meshd.scheduler.placement.candidates import (
     Floats,
     Longs,
 )
-from meshd.scheduler.placement.fetches import Fetch, Reach
+from meshd.scheduler.placement.fetches import Fetch, HolderRoutes
 from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import PUSHED_BYTES_MAX
@@ -101,7 +101,7 @@ class EarliestFinish:
     def consider(self, lot: Lot) -> None:
         """Make a lot the current one, whose blobs all following calls take as given."""
         if self._fetches is not None:
-            home = Reach(self._ready + self._queue, self._ns_a_byte)
+            home = HolderRoutes(self._ready + self._queue, self._ns_a_byte)
             self.fetch = self._fetches.plan(lot, home, self._now)
             self._asked = None
 

@@ -34,7 +34,7 @@ UNUSABLE_NS = 1 << 58
 """The time of a fetch from a holder that a candidate cannot use."""
 
 
-class Reach(NamedTuple):
+class HolderRoutes(NamedTuple):
     """The routes from one holder to every candidate."""
 
     begin_ns: NDArray[np.int64]
@@ -76,7 +76,7 @@ class FetchSchedule:
     now: Instant
     rows: Mapping[NodeId, int]
     """The row of each candidate in the arrays."""
-    reach: Callable[[NodeId], Reach]
+    reach: Callable[[NodeId], HolderRoutes]
     is_in_orbit: Callable[[NodeId], bool]
     needs: Callable[[str], Mask]
     """Returns the candidates that need the layers or wheels of a platform; for "", all of them."""
@@ -98,7 +98,7 @@ class FetchSchedule:
             _receiving_ns=self._receiving_ns.copy(),
         )
 
-    def plan(self, lot: Lot, home: Reach, now: Instant) -> Fetch:
+    def plan(self, lot: Lot, home: HolderRoutes, now: Instant) -> Fetch:
         """Choose a source for each of a shard's blobs and each candidate, without reserving it.
 
         Args:
@@ -137,7 +137,7 @@ class FetchSchedule:
         sources: list[tuple[NodeId, Instant]],
         sizes: dict[Cid, int],
         lacks: Mask,
-        home: Reach,
+        home: HolderRoutes,
         now: Instant,
     ) -> None:
         """Let each candidate that lacks some blobs take them from the quickest of `sources`."""

@@ -15,7 +15,7 @@ from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement import holders
 from meshd.scheduler.placement.candidates import CandidateTable
 from meshd.scheduler.placement.constraints import advertised_by
-from meshd.scheduler.placement.fetches import FetchSchedule, Holders, Mask, Reach
+from meshd.scheduler.placement.fetches import FetchSchedule, HolderRoutes, Holders, Mask
 from meshd.scheduler.placement.forecast import ASSUMED_NS_A_BYTE, UNPLANNED_NS, Booking
 from meshd.scheduler.placement.request import Blob, Lot
 from protocols.bounds import PUSHED_BYTES_MAX
@@ -143,7 +143,9 @@ class TransferCosts:
             for cid, times in known.items()
         }
 
-    def _reach(self, table: CandidateTable, in_orbit: Mask, now: Instant, source: NodeId) -> Reach:
+    def _reach(
+        self, table: CandidateTable, in_orbit: Mask, now: Instant, source: NodeId
+    ) -> HolderRoutes:
         """Estimate the routes from a holder to all candidates.
 
         Rates are looked up only for the nearest candidate in orbit and the nearest on the ground.
@@ -159,7 +161,7 @@ class TransferCosts:
                 nearest = table.nodes[int(np.flatnonzero(side)[trips[side].argmin()])]
                 if route := router.predict(source, nearest, now):
                     ns_a_byte[side] = 8 * SECOND / bottleneck_bps(router, route)
-        return Reach(begin_ns, ns_a_byte, np.where(is_late, 0, 2 * trips))
+        return HolderRoutes(begin_ns, ns_a_byte, np.where(is_late, 0, 2 * trips))
 
     def with_link_costs(self, table: CandidateTable, now: Instant) -> CandidateTable:
         """Return the table with each candidate's outgoing link and its backlog and rate added."""
