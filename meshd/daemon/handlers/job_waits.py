@@ -154,6 +154,7 @@ class JobWaits:
         waits = {key: wait for key, wait in booked.items() if wait.reason == "inputs"}
         leased = self._booked(node)
         foreign = max(0, beacon.running + beacon.queued - len(leased))
+        capacity = max(beacon.slots, beacon.running)  # A draining node advertises no slots.
         runs: list[NodeRun] = []
         for key, job, booking in leased:
             if key in waits:
@@ -165,8 +166,9 @@ class JobWaits:
             rivals = runs if key in booked else (each for each in runs if _precedes(each, run))
             taken = sum(each.slots for each in rivals) + (foreign if key in booked else 0)
             ends_at = min(booking.ends_at, self._now + work_ns)
-            runs.append(run if taken + slots > beacon.slots else run._replace(ends_at=ends_at))
-        for key, wait in queue_waits(node, runs, beacon.slots, self._now):
+            is_queued = taken > 0 and taken + slots > capacity
+            runs.append(run if is_queued else run._replace(ends_at=ends_at))
+        for key, wait in queue_waits(node, runs, capacity, self._now):
             starts_at = booked[key].starts_at if key in booked else None
             waits[key] = wait._replace(starts_at=starts_at) if foreign else wait
         return waits
