@@ -32,7 +32,7 @@ FETCH_PRIORITY_MAX = 100
 
 
 class FetchState(msgspec.Struct, frozen=True, array_like=True):
-    """What a requester tells a source about its fetch.
+    """The state of a fetch, which its requests report to the source.
 
     By sending it, the requester shows that it understands `Referral` and `Pending`.
     """
