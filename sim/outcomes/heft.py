@@ -92,14 +92,14 @@ class _Timeline:
 
     def __init__(self, computer: Computer) -> None:
         self.computer = computer
-        self._times = [0.0]
-        self._used = [(0, 0)]
+        self.times = [0.0]
+        self.used = [(0, 0)]
         """The slots and the memory in use from each of the times until the next."""
 
     def copy(self) -> _Timeline:
         other = _Timeline(self.computer)
-        other._times = self._times.copy()
-        other._used = self._used.copy()
+        other.times = self.times.copy()
+        other.used = self.used.copy()
         return other
 
     def earliest(self, ready: float, seconds: float, cores: int = 1, memory_mb: int = 0) -> float:
@@ -109,26 +109,26 @@ class _Timeline:
         if slots_max < 0 or memory_max < 0:
             return inf
         start = ready
-        for step in range(bisect_right(self._times, ready) - 1, len(self._times) - 1):
-            if self._times[step] > start and self._times[step] >= start + seconds:
+        for step in range(bisect_right(self.times, ready) - 1, len(self.times) - 1):
+            if self.times[step] > start and self.times[step] >= start + seconds:
                 break
-            slots, memory = self._used[step]
+            slots, memory = self.used[step]
             if slots > slots_max or memory > memory_max:
-                start = self._times[step + 1]
+                start = self.times[step + 1]
         return start
 
     def book(self, start: float, seconds: float, cores: int = 1, memory_mb: int = 0) -> None:
         for step in range(self._split(start), self._split(start + seconds)):
-            slots, memory = self._used[step]
-            self._used[step] = (slots + cores, memory + memory_mb)
+            slots, memory = self.used[step]
+            self.used[step] = (slots + cores, memory + memory_mb)
 
     def _split(self, at: float) -> int:
         """Return the index of the step that begins at a time, after creating it if necessary."""
-        step = bisect_right(self._times, at)
-        if self._times[step - 1] == at:
+        step = bisect_right(self.times, at)
+        if self.times[step - 1] == at:
             return step - 1
-        self._times.insert(step, at)
-        self._used.insert(step, self._used[step - 1])
+        self.times.insert(step, at)
+        self.used.insert(step, self.used[step - 1])
         return step
 
 
