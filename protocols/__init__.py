@@ -9,12 +9,15 @@ docs/reference/protocol.md.
 |                            | RoutedPacket, RuleValue, Digest, Listing, Have, Ask, Records    |
 | packet port "job"          | Probe, Bid, Offer, InputsReady, Accept, Decline, Renew,         |
 |                            | Steal, Yield, NotLeader, Adopt, LogOutput, CheckpointSaved,     |
-|                            | Finished, Release, ResultReady, ResultStored, ResultUnavailable |
+|                            | CheckpointStored, Overdue, Finished, OutputsPublished, Release, |
+|                            | ResultReady, ResultStored, ResultUnavailable                    |
 | packet port "blob"         | Want, Chunk, Missing, Referral, Pending                         |
 | packet port "guard"        | AppendRows, AppendReply, RequestVote, VoteReply, MemberRemoved, |
-|                            | CheckpointAvailable, NodeHeartbeat, NodeHeartbeatReply          |
+|                            | JobExists, CheckpointAvailable, NodeHeartbeat,                  |
+|                            | NodeHeartbeatReply                                              |
 | packet port "letter"       | Letter, Receipt                                                 |
-| packet port "file.list"    | ListFiles, FileChanges                                          |
+| packet port "file.list"    | ListFiles, FileChanges, PublishOutputs, CopyOutputs,            |
+|                            | OutputsCopied, AskDelivered, OutputsSettled                     |
 | packet port "lattice.zone" | RollCall, RollReport, PagesWanted, Pages, TalliesWanted, Tallies|
 | port "lattice.child"       | StartChild, PollChild, EndChild, ChildReport                    |
 | ports "standing.*"         | StandingOrder, StandingStop, StandingReport, ResultsCollected   |

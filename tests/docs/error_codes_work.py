@@ -81,8 +81,8 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "no-candidates": (
             "No known node can run the job.",
-            "`meshd job explain` gives the reason for each node. Command jobs need `--allow- "
-            "command`.",
+            "`meshd job explain` gives the reason for each node. Command jobs need "
+            "`--allow-command`, and a shard needs a node with enough slots and memory.",
         ),
         "starts-too-late": (
             "No node that may run the job is in its region, or in sunlight, before its deadline.",
@@ -254,7 +254,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Unpin one with `meshd blob keep --drop`.",
         ),
         "bad-file-name": (
-            "The name of a published file, or a pattern, is invalid.",
+            "The name of a published file or output, or a pattern, is invalid.",
             "Use a relative path of at most 255 characters.",
         ),
         "files-full": (
@@ -270,8 +270,17 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "See `meshd file ls`. A node that is out of contact lists new files at its next pass.",
         ),
         "holder-gone": (
-            "A node with matching files or a standing job has left or has been declared dead.",
-            "Start that node again, or search other nodes.",
+            "A node with matching files, a standing job, or the only copy of a running job's input "
+            "has left or has been declared dead.",
+            "Start that node again, or search other nodes. `meshd job retry` resumes a failed job.",
+        ),
+        "no-second-holder": (
+            "No other node keeps the second copy of a job's published outputs.",
+            "Start another node of the same operator with release 0.5.0, or drop `publish_copies`.",
+        ),
+        "outputs-withdrawn": (
+            "A node has removed the published files of a run that was not delivered.",
+            "Nothing. If the shard runs again, that run publishes its own.",
         ),
         "being-written": (
             "A file in a watched folder has changed lately, or is open for writing.",

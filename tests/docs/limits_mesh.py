@@ -104,6 +104,13 @@ BLOBS = (
     Limit("files of other nodes that a node lists", "meshd.network.files:LISTED_MAX"),
     Limit("watched folders", "meshd.apps.files:WATCHES_MAX", "", "watches-full"),
     Limit("blob downloads, running or not", "meshd.network.blobs:FETCHES_MAX", "", "fetches-full"),
+    Limit("sources that one download considers", "meshd.network.blobs:CANDIDATES_MAX"),
+    Limit("referrals that one download follows", "protocols:REFERRALS_MAX"),
+    Limit(
+        "requests held for blobs that have yet to arrive (others poll)",
+        "meshd.network.blobs:WAITERS_MAX",
+    ),
+    Limit("blobs whose holders a node remembers", "meshd.routing:HELD_BLOBS_MAX"),
     Limit("nodes to download from", "meshd.network.blobs:SOURCES_MAX", "", "fetches-full"),
     Limit(
         "pushed blobs that wait for a contact (others are requested)",

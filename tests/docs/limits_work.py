@@ -23,6 +23,13 @@ JOBS = (
         "",
         "bad-job",
     ),
+    Limit("time limit or estimate of a shard", "protocols:WORK_S_MAX", "s", "bad-job-file"),
+    Limit("the same on a node of release 0.4.0", "protocols:V4_WORK_S_MAX", "s", "no-candidates"),
+    Limit("deadline of a job", "protocols:DEADLINE_S_MAX", "s", "bad-job-file"),
+    Limit(
+        "the same on a node of release 0.4.0", "protocols:V4_DEADLINE_S_MAX", "s", "no-candidates"
+    ),
+    Limit("memory that a node offers", "meshd.host:MEMORY_MB_MAX", "MiB", "bad-config"),
     Limit("seconds for which a strict submission waits", "meshd.daemon.api:STRICT_S_MAX"),
     Limit("ids that a node keeps of jobs that have left it", "meshd.scheduler.jobs:DEPARTED_MAX"),
     Limit("attempts at one job", "meshd.scheduler.jobs:ATTEMPTS_MAX", "", "not-retryable"),
@@ -41,6 +48,21 @@ JOBS = (
         "meshd.scheduler.jobs:REPLICATED_JOBS_MAX",
     ),
     Limit(
+        "ended jobs among those, from which each new job evicts one",
+        "meshd.scheduler.jobs:ENDED_REPLICAS_MAX",
+    ),
+    Limit(
+        "running jobs that a coordinator gives one guardian of release 0.4.0",
+        "meshd.scheduler.jobs:EARLIER_GUARDIAN_JOBS_MAX",
+    ),
+    Limit(
+        "elections that a node runs at a time (others wait)", "meshd.scheduler.jobs:ELECTIONS_MAX"
+    ),
+    Limit(
+        "jobs that search for guardians at the usual interval", "meshd.scheduler.jobs:SEARCHES_MAX"
+    ),
+    Limit("users whose recent use a coordinator records", "meshd.scheduler.placement:USERS_MAX"),
+    Limit(
         "nodes that replicate the state of one job (guardians)",
         "protocols:GUARDIANS_MAX",
         "",
@@ -51,6 +73,11 @@ JOBS = (
         "meshd.scheduler.placement:QUEUE_MAX",
         "",
         "queue-full",
+    ),
+    Limit("files that one shard publishes", "protocols:OUTPUT_FILES_MAX", "", "out-files-limit"),
+    Limit(
+        "fetched blobs whose traffic a node remembers until a job is charged for it",
+        "meshd.routing:METERED_BLOBS_MAX",
     ),
     Limit("failures of one shard before its job fails", "meshd.scheduler.jobs:FAILURES_MAX"),
     Limit(
