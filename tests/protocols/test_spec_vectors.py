@@ -256,7 +256,7 @@ def test_record_of_the_vector_is_the_signed_presence() -> None:
 
 @pytest.mark.parametrize("name", structs())
 def test_table_has_the_fields_in_order_with_their_types(name: str) -> None:
-    section = re.split(rf"\n### {name}[ \n]", SPEC)[1]
+    section = re.split(rf"\n### {name}(?: \(tag |\n)", SPEC)[1]
     fields = type_info(structs()[name]).fields
     if not fields:
         assert "It has no fields." in section.partition("\n#")[0]

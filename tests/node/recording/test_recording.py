@@ -45,7 +45,7 @@ from meshd.node.recording.stream import frame_entry
 from meshd.orbits.contacts import ContactPlan, build_plan, policy_for
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
 from protocols.errors import InputError
-from protocols.files import PublishedFile
+from protocols.files import OutputFile, PublishedFile
 from protocols.record import Beacon, BookedRun, Presence, Statement, sign
 from protocols.sketch import Sketch
 from protocols.sky import ListedVersion
@@ -92,7 +92,7 @@ def values(kind: Any) -> st.SearchStrategy[Any]:
         return plain[kind]
     if isinstance(kind, type) and issubclass(kind, Enum):
         return st.sampled_from(kind)
-    if kind in (Sketch, PublishedFile, BookedRun, ListedVersion):
+    if kind in (Sketch, OutputFile, PublishedFile, BookedRun, ListedVersion):
         return test_messages.values(msgspec.inspect.type_info(kind))
     hints = get_type_hints(kind, include_extras=True).items()
     fields = {name: hint for name, hint in hints if typing.get_origin(hint) is not typing.ClassVar}
