@@ -20,6 +20,21 @@ from protocols.jobspec import JobSpec, Limits, ReservedMemory
 Reservations: TypeAlias = Annotated[tuple[ReservedMemory, ...], Meta(max_length=STAGES_MAX + 1)]
 """The memory that a shard of each stage reserves, in mebibytes, starting with stage 0."""
 
+PYTHON_MEMORY_MB = 2_048
+"""The memory limit that clients give Python work by default, in mebibytes."""
+
+
+def as_declared(spec: JobSpec) -> JobSpec:
+    """Return a submitted job that does not reserve the default limit of a client of release 0.4.0.
+
+    Later clients always send `reserved_mb` with that limit.
+    """
+    limits = spec.limits
+    if limits.memory_mb != PYTHON_MEMORY_MB:
+        return spec
+    is_default = limits.reserved_mb is UNSET and (spec.piped or spec.python)
+    return replace(spec, limits=reserving(limits, 0 if is_default else limits.reservation_mb))
+
 
 def reservations_of(spec: JobSpec) -> Reservations | None:
     """Return what each stage of a job reserves, or None if no stage reserves anything."""

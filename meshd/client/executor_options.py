@@ -23,6 +23,7 @@ from meshd.host.jobfiles.schema import Placement, Region
 from protocols.bounds import WORK_S_MAX
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import Limits
+from protocols.reservations import PYTHON_MEMORY_MB
 
 if TYPE_CHECKING:
     from meshd.client.executor import MeshExecutor
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
 WORKERS = 64
 """Default upper bound on the number of an executor's workers."""
 
-MEMORY_MB = 2_048
+MEMORY_MB = PYTHON_MEMORY_MB
 """Default memory limit of a worker, in mebibytes. It reserves nothing."""
 
 WALL_S = 86_400.0

@@ -73,6 +73,9 @@ def build_function_job(job: Job, folder: Path) -> BuiltJob:
     for key in _REPLACED_KEYS:
         if key in keys and keys[key] != "command":
             raise InputError("bad-job-file", f"a job with 'function' cannot have {key!r}")
+    if "publish" in keys:
+        message = "a job with 'function' cannot have 'publish': its results return to the caller"
+        raise InputError("bad-job-file", message)
     items = list(job.items)
     # `Limits` has no unset values, so those that equal its defaults get the ones of a function.
     limits = keys.get("limits", {})

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from functools import partial
@@ -88,6 +90,18 @@ def test_memory_keeps_no_job_from_the_old_node(
 def test_the_old_daemon_s_default_of_2_048_mb_fits_a_node_with_1_024(mesh: MixedMesh) -> None:
     with mesh["old"].executor(1, nodes=["new"]) as executor:
         assert executor.submit(abs, -3).result() == 3
+
+
+def test_the_old_client_s_default_of_2_048_mb_reserves_nothing(mesh: MixedMesh) -> None:
+    program = (
+        "import sys; from meshd.client import Mesh\n"
+        "with Mesh(sys.argv[1]).executor(1, nodes=['new']) as pool:\n"
+        "    assert pool.submit(abs, -3).result() == 3"
+    )
+    command = [sys.executable, "-c", program, str(mesh.folder / "new")]
+    subprocess.run(command, cwd=mesh.tree, timeout=WITHIN_S, check=True)
+    with pytest.raises(MeshError, match="needs 1 slot and 2,048 MB"):
+        mesh["new"].executor(memory_mb=2_048, nodes=["new"])
 
 
 def test_a_shard_that_fits_no_node_is_refused_with_the_largest(mesh: MixedMesh) -> None:

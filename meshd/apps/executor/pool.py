@@ -494,8 +494,8 @@ class ExecutorPool:
         for node in holders:
             held[node].append(limits)
         own = {worker.job for worker in self.workers.values()}
-        for job in self._node.scheduler.coordinator.store.running.values():
-            if job.row.spec.piped and job.name not in own:
+        for job in self._node.scheduler.coordinator.store.workers.values():
+            if job.running and job.name not in own:
                 held[job.shards[0].holder].append(job.row.spec.limits)
         free = [
             (each, room_for(limits, each, memory_of(self._node.router, each.node), held[each.node]))

@@ -35,6 +35,7 @@ from protocols.features import accelerators_in, best_first, features_of
 from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, StageSpec
 from protocols.platforms import image_platforms_in, pythons_in
 from protocols.record import Beacon
+from protocols.reservations import as_declared
 from protocols.types import SECOND, Cid, Instant, NodeId
 
 _MISSING_MAX = 3
@@ -84,7 +85,7 @@ def read_spec(context: DaemonContext, raw: JsonObject) -> JobSpec:
         NotFound: If the job names an unknown node or operator.
     """
     try:
-        spec = msgspec.convert(_resolve_nodes(raw, context), JobSpec)
+        spec = as_declared(msgspec.convert(_resolve_nodes(raw, context), JobSpec))
     except msgspec.ValidationError as error:
         raise InputError("bad-job", f"the job cannot be accepted: {error}") from None
     if faults := validate.spec_faults(spec) or _size_faults(context, spec):

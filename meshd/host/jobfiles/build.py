@@ -20,6 +20,7 @@ from meshd.host.jobfiles.split_input import shard_command, split_for_model, spli
 from meshd.host.jobfiles.validate import spec_faults
 from protocols.errors import InputError
 from protocols.jobspec import CPU, RETRIES, JobSpec, Limits
+from protocols.reservations import PYTHON_MEMORY_MB
 
 INPUT_NAMES_CHARS_MAX = 400_000
 """Maximum total length of a job's input names, which are replicated. Long names are cut."""
@@ -212,6 +213,8 @@ def _work(
     limits = msgspec.to_builtins(work.limits)
     if work.limits.cores == 1:  # Without the key, the job also runs on nodes of release 0.4.0.
         del limits["cores"]
+    if work.limits.memory_mb == PYTHON_MEMORY_MB:  # Without the key, it counts as a default.
+        limits["reserved_mb"] = work.limits.reservation_mb
     if (
         model is not None
         and model.size > LARGE_MODEL_BYTES

@@ -38,6 +38,8 @@ class JobStore:
         self.jobs: dict[JobId, ActiveJob] = {}
         self.running: dict[JobId, ActiveJob] = {}
         """The jobs for which `ActiveJob.running` holds."""
+        self.workers: dict[JobId, ActiveJob] = {}
+        """The jobs of executors' workers that have not ended."""
         self._ended: tuple[dict[JobId, None], dict[JobId, None]] = ({}, {})
         """The ended jobs of executors' workers and all other ended jobs, each oldest first."""
         self.identities = IdentityIndex()
@@ -62,6 +64,8 @@ class JobStore:
         job.on_stored(self._stirred)
         if job.running:
             self.running[name] = job
+            if row.spec.piped:
+                self.workers[name] = job
         return job
 
     def begin_ending(self, job: ActiveJob, cause: JobEvent) -> None:
@@ -73,6 +77,7 @@ class JobStore:
         """Mark a job as ended with its final `row`, and return the effect that persists the row."""
         job.on_closed(row)
         self.running.pop(job.name, None)
+        self.workers.pop(job.name, None)
         self._ended_like(job)[job.name] = None
         return self.keep_job(job)
 
@@ -83,6 +88,7 @@ class JobStore:
         self.identities.discard(job.name)
         self._ended_like(job).pop(job.name, None)
         self.running.pop(job.name, None)
+        self.workers.pop(job.name, None)
         keys = [shard_key(job.name, index) for index in range(len(job.shards))]
         return [Persist(key, None) for key in (JOB_ROW + job.name, *keys)]
 

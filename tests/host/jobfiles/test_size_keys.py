@@ -183,3 +183,8 @@ def test_an_offer_names_its_reservation_only_to_a_node_that_reserves() -> None:
     assert offered_limits(declared, (V4, V5)).reserved_mb == 64
     assert offered_limits(replace(declared, reserved_mb=32), (V4,)) == declared
     assert offered_limits(replace(declared, reserved_mb=0), (V4, V5)) == declared
+
+
+def test_a_function_cannot_publish_its_results(tmp_path: Path) -> None:
+    with pytest.raises(InputError, match="'function' cannot have 'publish'"):
+        build_function_job(Job(function=abs, items=[1], publish="p"), tmp_path)
