@@ -325,7 +325,7 @@ class Adopt(msgspec.Struct, frozen=True, array_like=True, tag="adopt"):
 class Finished(LastFieldOptional, frozen=True, tag="finished"):
     """A holder's report to the coordinator that a shard has succeeded or failed."""
 
-    optional_items = 3
+    optional_items = 4
 
     job: Job_
     shard: ShardIndex
@@ -348,6 +348,8 @@ class Finished(LastFieldOptional, frozen=True, tag="finished"):
     """True if the program has marked its result as urgent, otherwise None."""
     traffic: Traffic | None = None
     """The transfers that brought the shard's blobs to the holder, or None if there were none."""
+    out_files_bytes: Annotated[int, Meta(ge=0, le=BLOB_BYTES_MAX)] | None = None
+    """The size of the archive in `out_files`, or None if there is none or it is unknown."""
 
 
 class Overdue(msgspec.Struct, frozen=True, array_like=True, tag="overdue"):

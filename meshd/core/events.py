@@ -356,6 +356,8 @@ class ShardFinished:
     """True if the program has marked its result as urgent, otherwise UNSET."""
     to_publish: tuple[OutputFile, ...] | UnsetType = UNSET
     """The stored files that `output` lists, or UNSET if the run is not to publish any."""
+    out_files_bytes: int | UnsetType = UNSET
+    """The size of the archive in `out_files`, or UNSET if there is none."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -308,6 +308,7 @@ class Daemon:
         seed = shared.seed(self)
         self.store = Store(self.home / STORE)
         self.blobs = _blob_store(self.home / "blobs", config)
+        node_config = replace(node_config, store_bytes=self.blobs.bytes_max)
         self.recorder = self._make_recorder(node_config, seed)
         journal = self.recorder.journal if self.recorder is not None else None
         self.node = self._new_node(node_config, Random(seed), journal)

@@ -146,6 +146,8 @@ class NodeConfig:
     """Whether the node refuses to send or accept payloads that relays could read."""
     pass_tolerance_ns: Duration = PASS_TOLERANCE_NS
     """Time before and after a predicted pass in which the node dials and uses its link."""
+    store_bytes: int = 0
+    """Capacity of the node's blob store, or 0 if it has no limit."""
 
     def presence(self, addresses: tuple[str, ...]) -> Presence:
         """Return the presence statement, by which the node describes itself to the mesh."""
@@ -227,7 +229,7 @@ class Node:
             me, rng, signer, verifier, self.trust, health, scope, self.router.clocks
         )
         self.blobs = self.blobs_type(me, self.router)
-        self.files = PublishedFiles(me, self.blobs.pins)
+        self.files = PublishedFiles(me, self.blobs.pins, config.store_bytes)
         self.listings = FileListings(me, self.router, self.files)
         self.sky = SkyVersions(me, self.router, self.trust, self.blobs, self._is_neighbour)
         self.membership = Membership(me, self.router, SkySwitch(self.sky, self.router.pace))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,8 @@ import trio
 from wasmtime import wat2wasm
 
 from meshd.client import AsyncMesh, Job, Mesh
+from meshd.client.connection import Client
+from protocols.errors import MeshError
 from tests.cli.conftest import meshd, up
 
 pytestmark = pytest.mark.long
@@ -130,14 +133,49 @@ def test_a_module_reads_the_files_of_an_earlier_module(home: Path, tmp_path: Pat
     assert run.code == 0, run.err
 
 
-def test_passed_files_must_fit_in_the_scratch_limit(home: Path, tmp_path: Path) -> None:
+def test_passed_files_do_not_count_against_the_scratch_limit(home: Path, tmp_path: Path) -> None:
     (tmp_path / "job.toml").write_text(
         "[stages.make]\ncommand = ['sh', '-c', 'head -c 700000 /dev/zero > out/x']\nshards = 2\n"
-        "[stages.read]\ncommand = ['true']\nafter = ['make']\ntakes = 'all'\n"
-        "limits = { scratch_mb = 1 }\n"
+        "[stages.read]\ncommand = ['sh', '-c', 'cat passed/*/x | wc -c']\nafter = ['make']\n"
+        "takes = 'all'\nlimits = { scratch_mb = 1 }\n"
     )
-    run = meshd("job", "submit", str(tmp_path / "job.toml"), home=home)
-    assert run.code and "earlier stages take more space" in run.err
+    assert [int(each) for each in Mesh(home).run(tmp_path / "job.toml")] == [1_400_000]
+
+
+@pytest.mark.parametrize("own", ["passed", "passed/list"])
+def test_a_job_keeps_its_own_file_named_passed_and_is_warned(home: Path, tmp_path: Path, own: str):
+    (tmp_path / own).parent.mkdir(exist_ok=True)
+    (tmp_path / own).write_text("own\n")
+    (tmp_path / "job.toml").write_text(
+        "[stages.make]\ncommand = ['sh', '-c', 'echo log > out/x']\n"
+        "[stages.read]\ncommand = ['grep', '-rh', '.', 'passed']\nafter = ['make']\n"
+        f"files = ['{own}']\n"
+    )
+    name = own.replace("/", "-")
+    assert Mesh(home).run(tmp_path / "job.toml", name) == [b"own\n"]
+    assert "discarded, because the job has a file" in meshd("job", "logs", name, home=home).out
+
+
+def test_outputs_leave_a_tenth_of_the_store_free(tmp_path: Path) -> None:
+    up(tmp_path, "--allow-command", "--blobs-max-mb", "1")
+    mesh = Mesh(tmp_path)
+    try:
+        for size, code in ((2_000_000, "blob-too-large"), (1_000_000, "files-full"), (900_000, "")):
+            command = ["head", "-c", str(size), "/dev/zero"]
+            job = mesh.submit(Job(command=command, publish="p", retries=0))
+            with suppress(MeshError):
+                mesh.wait(job)
+            assert (mesh.job(job)["code"] or "") == code
+        assert [job in file["name"] for file in mesh.files()["files"]] == [True]
+    finally:
+        meshd("down", home=tmp_path)
+
+
+@pytest.mark.parametrize("key", [{"publish": "p"}, {"speculate": True}])
+def test_a_service_refuses_the_keys_for_outputs(home: Path, key: dict[str, object]) -> None:
+    spec = {"name": "turn", "kind": "command", "shards": [{"command": ["true"]}]} | key
+    with pytest.raises(MeshError, match="a service cannot have 'publish' or 'speculate'"):
+        Client(home).post("/v1/services", service="refused", spec=spec, every_s=1)
 
 
 def test_two_jobs_publish_under_one_prefix_and_a_third_takes_it_all(home: Path) -> None:

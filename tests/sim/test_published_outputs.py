@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
+import msgspec
 import pytest
 
-from meshd.core import JobCancelled, Note
+from meshd.core import JobCancelled, Note, StandingJobWanted
 from meshd.network.files import published
-from meshd.scheduler.jobs.held_inputs import RETURN_NS
 from meshd.scheduler.jobs.publications import Publications
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.cid import cid_of
 from protocols.files import FIRST_COPY, SECOND_COPY, OutputFile, PublishedFile
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import MINUTE, SECOND, JobId
+from sim.engine.modelled_shards import HostWorkers, task_command
 from sim.world import World
+from tests.scheduler.placement.test_data_locality import SECOND_STAGE
+from tests.scheduler.placement.test_data_locality import mesh as orbit
 from tests.sim.sample_worlds import START, cabled
 from tests.sim.test_published_files import PICTURE, listed, own, passes, publish, submit_held
+from tests.sim.test_zones import RINGS
+from tests.sim.test_zones import mesh as lattice_mesh
 
 
 def mesh() -> World:
@@ -160,23 +167,126 @@ def test_a_follower_of_an_earlier_release_gets_a_list_without_second_copies():
     assert alone.added == (PublishedFile("first", cid_of(b""), 0, world.now, FIRST_COPY),)
 
 
-@pytest.mark.parametrize("returns", [False, True])
-def test_a_job_waits_only_for_a_restart_of_the_only_holder(returns):
+def without_the_holder() -> World:
+    """Return a mesh in which c, the only holder of `PICTURE`, has just been declared gone."""
     world = mesh()
     publish(world, "c", "picture", PICTURE)
     world.run_for(SECOND)
     world.kill("c")
     while not world.node("a").router.directory.is_gone(world.host("c").id):
         world.run_for(SECOND)
+    return world
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("returns", [False, True])
+def test_a_job_waits_five_minutes_for_a_reboot_of_the_only_holder(returns):
+    world = without_the_holder()
     job = submit_held(world, "a", "c")
-    world.run_for(RETURN_NS // 2)
+    world.run_for(290 * SECOND)
+    assert world.job(job).row.status is JobStatus.RUNNING
     if returns:
         world.restart("c")
-    world.run_for(RETURN_NS)
+    world.run_for(MINUTE)
     view = world.job(job)
     assert view.row.status is not JobStatus.RUNNING
     assert view.row.code == ("" if returns else "holder-gone")
     assert returns or f"({cid_of(PICTURE)}) is only on c" in view.rows[0].message
+
+
+@pytest.mark.long
+def test_a_supposed_copy_that_is_missing_does_not_use_up_the_retries():
+    world = without_the_holder()
+    world.node("a").router.blob_holders.add(cid_of(PICTURE), world.host("d").id)
+    job = submit_held(world, "a", "c", "b")
+    world.run_for(4 * MINUTE)
+    world.restart("c")
+    world.run_for(MINUTE)
+    assert world.job(job).row.status is JobStatus.COMPLETED
+
+
+def test_a_coordinator_that_is_cut_off_does_not_take_the_holder_for_lost():
+    world = mesh()
+    publish(world, "c", "picture", PICTURE)
+    world.run_for(SECOND)
+    world.partition(["a"])
+    world.run_for(MINUTE)
+    assert world.node("a").router.directory.is_gone(world.host("c").id)
+    job = submit_held(world, "a", "c", deadline_s=3_600)
+    world.run_for(8 * MINUTE)
+    world.heal()
+    world.run_for(3 * MINUTE)
+    assert world.job(job).row.status is JobStatus.COMPLETED
+
+
+@pytest.mark.parametrize("starts_in_doubt", [False, True])
+def test_a_standing_job_takes_an_output_with_two_copies_once(starts_in_doubt, monkeypatch):
+    world = mesh()
+    spec = msgspec.msgpack.encode(JobSpec("filter", "onnx", (ShardSpec(),)))
+    nodes = tuple(world.host(name).id for name in "abcd")
+    wanted = StandingJobWanted("filter", spec, "p/**", nodes, True)
+    with monkeypatch.context() as unanswered:
+        unanswered.setattr(Publications, "_was_kept", lambda *_: None)
+        if not starts_in_doubt:
+            world.inject(world.host("a"), wanted)
+        submit(world, "b", publish_copies=2)
+        world.run_for(5 * SECOND)
+        assert sorted(holders(world).values()) == [[FIRST_COPY], [SECOND_COPY]]
+        if starts_in_doubt:
+            world.inject(world.host("a"), wanted)
+        world.run_for(20 * SECOND)
+        results = world.node("a").standing.jobs["filter"].results
+        assert not results
+    world.run_for(2 * MINUTE)
+    assert [result.outcome.file for result in results.values()] == list(own(world, "b"))
+
+
+@pytest.mark.long
+def test_a_second_copy_has_all_of_300_files(monkeypatch):
+    modelled = HostWorkers._result
+
+    def with_many_files(workers, *arguments):
+        files = tuple(OutputFile(f"p/{n}", workers.store(b"%03d" % n), 3) for n in range(299))
+        finished = modelled(workers, *arguments)
+        return replace(finished, to_publish=finished.to_publish + files)
+
+    monkeypatch.setattr(HostWorkers, "_result", with_many_files)
+    world = mesh()
+    job = submit(world, "b", publish_copies=2)
+    world.run_for(30 * SECOND)
+    assert world.job(job).row.status is JobStatus.COMPLETED
+    assert sorted(holders(world).values()) == [[FIRST_COPY] * 300, [SECOND_COPY] * 300]
+    assert_settled(world)
+
+
+@pytest.mark.extended
+def test_a_far_node_of_a_lattice_publishes_two_copies():
+    world, names = lattice_mesh(RINGS)
+    maker = names[21]
+    world.introduce(world.host(names[0]), [world.host(maker).id])
+    world.ping(names[0], maker)
+    world.run_for(2 * SECOND)
+    job = submit(world, maker, at=names[0], publish_copies=2)
+    world.run_for(15 * SECOND)
+    assert world.job(job).row.status is JobStatus.COMPLETED
+    copies = sorted(file.copy for name in names for file in own(world, name).values())
+    assert copies == [FIRST_COPY, SECOND_COPY]
+    assert listed(world, names[0], maker) == own(world, maker) != {}
+    assert not any(world.node(name).publications.view() for name in names)
+
+
+def test_a_pipeline_stays_in_orbit_if_its_output_is_larger_than_was_declared():
+    world = orbit(ground=1, a=1)
+    publish(world, "a", "picture", PICTURE)
+    first = ShardSpec(
+        cid_of(PICTURE), task_command(4_000_000, 0), held_by=world.host("a").id, input_bytes=10**7
+    )
+    shards = (first, ShardSpec(command=task_command(10, 1), stage=1, takes=(0,)))
+    job = world.submit("ground", JobSpec("job", "command", shards, stages=(SECOND_STAGE,)))
+    world.run_for(SECOND // 2)
+    assert [world.name_of(row.holder) for row in world.job(job).rows] == ["a", "ground"]
+    world.run_for(10 * SECOND)  # The output alone would need 20 s to come down.
+    assert world.job(job).row.status is JobStatus.COMPLETED
 
 
 @pytest.mark.long

@@ -8,17 +8,11 @@ from meshd.core import FilePublished
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.network.files.names import name_fault
-from meshd.network.files.published import PUBLISHED_MAX
+from meshd.network.files.published import PUBLISHED_MAX, STORE_SHARE_MAX
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import InputError, MeshError
 from protocols.files import PublishedFile
 from protocols.types import Cid
-
-STORE_SHARE_MAX = 0.9
-"""Share of the blob store that published files may fill.
-
-The rest is left for the programs and results of the jobs that process them.
-"""
 
 
 def check_name(name: str, noun: str = "name") -> None:

@@ -588,7 +588,8 @@ class _Run:
         try:
             if self.archive is not None:
                 files, _ = await trio.to_thread.run_sync(self._adopt, self.archive, BLOB_BYTES_MAX)
-                finished = replace(finished, out_files=(files,))
+                size = self.blobs.size(files) or 0
+                finished = replace(finished, out_files=(files,), out_files_bytes=size)
             if finished.data is not None:
                 return replace(finished, output=self.blobs.hold(finished.data))
             if self.inject_upset is not None:

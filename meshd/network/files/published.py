@@ -31,6 +31,12 @@ FILE_ROW = "file/"
 PUBLISHED_MAX = 50_000
 """Maximum number of files that one node publishes at a time. More fail with "files-full"."""
 
+STORE_SHARE_MAX = 0.9
+"""Share of the blob store that published files may fill.
+
+The rest is left for the programs and results of the jobs that process them.
+"""
+
 REMOVALS_MAX = 4_096
 """Number of removals that a node remembers, in memory, in order to report them to its followers.
 
@@ -43,9 +49,13 @@ class PublishedFiles:
 
     Args:
         stored: The complete blobs on this node, which this machine only reads.
+        store_bytes: The capacity of the node's blob store, or 0 if it has no limit.
     """
 
-    def __init__(self, me: NodeId, stored: PinSet) -> None:
+    def __init__(self, me: NodeId, stored: PinSet, store_bytes: int = 0) -> None:
+        self._bytes_max = int(STORE_SHARE_MAX * store_bytes)
+        self.in_doubt: set[PublishedFile] = set()
+        """The outputs of jobs that may yet be withdrawn. `Publications` maintains this set."""
         self._me = me
         self._stored = stored
         self._table = FileTable(FILE_ROW)
@@ -135,9 +145,19 @@ class PublishedFiles:
         file = PublishedFile(event.name, event.cid, event.size, self._next_stamp(now))
         return [*self._put(file), FileAdded(file)]
 
+    def is_final(self, file: PublishedFile) -> bool:
+        """Return whether a file is one for standing jobs: neither in doubt nor a second copy."""
+        return file.copy != SECOND_COPY and file not in self.in_doubt
+
     def has_room(self, files: Iterable[OutputFile]) -> bool:
-        """Return whether these files can be added within the limit on the number of files."""
-        return self.count + sum(self.get(file.name) is None for file in files) <= PUBLISHED_MAX
+        """Return whether these files can be added within the limits on number and total size."""
+        count = self.count
+        size_bytes = self.size_bytes
+        for file in files:
+            earlier = self.get(file.name)
+            count += earlier is None
+            size_bytes += file.size - (earlier.size if earlier else 0)
+        return count <= PUBLISHED_MAX and size_bytes <= (self._bytes_max or size_bytes)
 
     def put_output(self, file: OutputFile, copy: Literal[1, 2], now: Instant) -> list[Effect]:
         """Publish a stored output of a job. The caller signals `FileAdded` once it is final."""

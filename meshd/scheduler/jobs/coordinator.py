@@ -342,6 +342,8 @@ class JobCoordinator:
         shard = job.spec_of(finished.shard)
         if finished.output is not None and job.consumers[job.shard_of(finished.shard)]:
             self.broker.transfer_costs.set_size(finished.output, finished.output_bytes)
+            for archive in finished.out_files or ():
+                self.broker.transfer_costs.set_size(archive, finished.out_files_bytes or 0)
         if row.phase is not Phase.FINISHED and not row.resumed_ns:
             work = job.row.spec.work(shard)
             self._backups.on_finished(job, node, finished, now)

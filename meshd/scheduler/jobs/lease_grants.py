@@ -15,6 +15,7 @@ import dataclasses
 from msgspec.structs import replace
 
 from meshd.core import Effect, Note, PayloadLost, ReportJob
+from meshd.routing.blob_traffic import is_in_orbit
 from meshd.routing.router import Router
 from meshd.scheduler.jobs import offers, stages
 from meshd.scheduler.jobs.checkpoints import Checkpoints
@@ -41,7 +42,8 @@ from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
-from meshd.scheduler.placement.request import Lot
+from meshd.scheduler.placement.request import Lot, expected_bytes
+from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES
 from protocols.errors import InputError
 from protocols.features import V5
 from protocols.guard import Members
@@ -177,7 +179,7 @@ class LeaseGrants:
         watch = job.watches[shard]
         # The newer nodes may never pass over the job's region, so they get only one chance.
         had_chance = node in watch.reasons and bool(regions_of(job.row.spec.placement))
-        if had_chance or node in watch.declined or not self._has_newer_node(job, shard):
+        if had_chance or node in watch.declined or not self._has_newer_node(job, shard, now):
             job.log.add(now, shard, node, FILES_NOT_PASSED)
             return False
         for other in self._router.directory.members:
@@ -190,8 +192,8 @@ class LeaseGrants:
         member = self._router.directory.members.get(node)
         return member is None or V5 in member.presence.features
 
-    def _has_newer_node(self, job: ActiveJob, shard: int) -> bool:
-        """Return whether a node that understands passed files may run a row, whatever its load."""
+    def _has_newer_node(self, job: ActiveJob, shard: int, now: Instant) -> bool:
+        """Return whether a node that understands passed files can get a row before its deadline."""
         work = job.row.spec.work(job.spec_of(shard))
         reason_against = self._constraints.permanent_check(job.row.spec, work)
         directory = self._router.directory
@@ -200,7 +202,8 @@ class LeaseGrants:
             idle = member.presence.idle
             has_slots = idle is None or (idle.slots > 0 and work.kind in idle.kinds)
             is_usable = has_slots and node not in voters and not directory.is_gone(node)
-            if is_usable and self._receives_files(node) and not reason_against(node):
+            is_able = is_usable and self._receives_files(node) and not reason_against(node)
+            if is_able and (self._loads.gaps.arrival(node, now) or now) < job.deadline:
                 return True
         return False
 
@@ -519,7 +522,8 @@ class LeaseGrants:
             waits = job.shards[shard].phase is Phase.HELD and job.watches[shard].awaiting_input
             if waits and stages.may_begin(job, shard):
                 holder = job.shards[shard].holder
-                if holder and self._waits_for_newer_node(job, shard, holder, now):
+                is_misplaced = self._crosses_ground_link(job, shard)
+                if is_misplaced or (holder and self._waits_for_newer_node(job, shard, holder, now)):
                     effects += self.reclaim(job, shard, "moved", now)
                     continue
                 job.watches[shard].on_fed()
@@ -527,6 +531,24 @@ class LeaseGrants:
                 followers = stages.expect_followers(job, shard, now)
                 effects += [self._feed(job, follower, now) for follower in followers]
         return effects
+
+    def _crosses_ground_link(self, job: ActiveJob, shard: int) -> bool:
+        """Return whether a pipeline shard would fetch far more over a ground link than was planned.
+
+        A pipeline is placed before its outputs exist, so only by the sizes that its job declares.
+        """
+        spec = job.row.spec
+        directory = self._router.directory
+        node = job.shards[shard].holder
+        for earlier in job.spec_of(shard).takes:
+            number = job.producer_of(earlier)
+            own = spec.shards[earlier]
+            planned_bytes = max(LIGHT_BYTES, 2 * expected_bytes(spec.work(own), own))
+            if number is not None and job.watches[number].made_bytes > planned_bytes:
+                maker = job.shards[number].holder
+                if node and maker and is_in_orbit(directory, node) != is_in_orbit(directory, maker):
+                    return True
+        return False
 
     def release_gang(self, job: ActiveJob, gang: tuple[int, ...], now: Instant) -> list[Effect]:
         """Release all nodes of a pipeline that could not be fully placed, unless it has started."""

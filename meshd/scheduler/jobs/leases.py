@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from meshd.core import Effect, FilesWanted, ReportJob
 from meshd.routing.blob_traffic import total_traffic
-from meshd.scheduler.jobs import stages, verification
+from meshd.scheduler.jobs import offers, stages, verification
 from meshd.scheduler.jobs.held_inputs import HOLDER_GONE
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.lease_grants import LeaseGrants
@@ -47,6 +47,9 @@ DELIVERIES_MAX = 3
 
 FAILURES_MAX = 1 + RETRIES
 """Default number of failed runs of one shard, on any nodes, after which the shard is given up."""
+
+NO_ROOM = ("store-full", "disk-full", "blob-too-large")
+"""The error codes which mean that a node had no room for one of a shard's blobs."""
 
 
 class Leases(LeaseGrants):
@@ -126,6 +129,7 @@ class Leases(LeaseGrants):
             urgent=finished.urgent or None,
         )
         job.put(number, row)
+        job.watches[number].on_made(finished.output_bytes + (finished.out_files_bytes or 0))
         report = ReportJob(job.name, "finished", number, row.holder)
         return [report, *self._compare(job, number, now)]
 
@@ -230,9 +234,15 @@ class Leases(LeaseGrants):
         # If the run saved no newer checkpoint, the one it resumed from may have caused the failure.
         is_stuck = row.saved_ns == row.resumed_ns
         dropped = self.checkpoints.drop(job, shard) if is_stuck else []
+        if self._is_caused_by_passed_files(job, shard, code, message):
+            return [*dropped, *self._on_passing_failed(job, shard, code, now)]
         if code in stages.INPUT_ERRORS and job.spec_of(shard).takes:
             return [*dropped, *self._on_missing_input(job, shard, code, now)]
-        if code in stages.INPUT_ERRORS and self._held_inputs.on_unfetched(job, shard):
+        if code in stages.INPUT_ERRORS and self._held_inputs.on_unfetched(
+            job, shard, code, message
+        ):
+            if code == "blob-missing":  # Only a supposed copy is missing.
+                return [*dropped, *self.reclaim(job, shard, code, now)]
             code = HOLDER_GONE
             message = self._held_inputs.describe_loss(job, shard)
         row = job.shards[shard].failed(code, message)
@@ -279,6 +289,30 @@ class Leases(LeaseGrants):
             node for node, member in members.items() if WORKERS_2 not in member.presence.features
         ]
         return old if len(old) < len(members) else []
+
+    def _is_caused_by_passed_files(
+        self, job: ActiveJob, number: int, code: str, message: str
+    ) -> bool:
+        """Return whether a run may have failed only because earlier stages pass files to it.
+
+        Files whose holder is suspected do not count, because they will be made again.
+        """
+        passed = offers.passed_files(job, number) or ()
+        rows = (job.result_of(each.shard) for each in passed if message == f"blob {each.archive}")
+        suspects = self._router.directory.suspects
+        is_unfetched = any(row and row.holder not in suspects for row in rows)
+        return is_unfetched or (bool(passed) and code in NO_ROOM)
+
+    def _on_passing_failed(
+        self, job: ActiveJob, number: int, code: str, now: Instant
+    ) -> list[Effect]:
+        """Reassign a shard at no cost of a retry, and in the end without its passed files."""
+        job.watches[number].on_passing_failure()
+        holder = job.shards[number].holder
+        if holder is not None and not offers.passed_files(job, number):
+            text = f"[the files in out/ of earlier stages are discarded, because of {code}]\n"
+            job.log.add(now, number, holder, text)
+        return self.reclaim(job, number, code, now)
 
     def _on_missing_input(
         self, job: ActiveJob, number: int, code: str, now: Instant
@@ -414,15 +448,12 @@ def _credit_backup(job: ActiveJob, number: int) -> None:
 
 
 def _discard_disputed_files(job: ActiveJob, shard: int, now: Instant) -> None:
-    """Accept an intermediate output without its files if only the files keep differing.
+    """Accept an intermediate output without its files if the nodes agree only on the output.
 
-    Files such as logs differ in every run. A bit flip does not recur, so each voter first runs
-    twice.
+    Files such as logs differ in every run, so further runs could only cost the job its deadline.
     """
     rule = job.voting_rule(shard)
     numbers = [i for i in job.copies[shard] if job.shards[i].phase is Phase.FINISHED]
-    if len(numbers) < 2 * rule.copies:
-        return
     bare = {number: replace(job.shards[number], out_files=None) for number in numbers}
     if not verification.majority_output([*bare.values()], rule.agree, job.row.spec.tolerance):
         return
@@ -431,5 +462,5 @@ def _discard_disputed_files(job: ActiveJob, shard: int, now: Instant) -> None:
     job.settle_output(shard)
     accepted = job.result_of(shard)
     assert accepted is not None and accepted.holder is not None
-    text = "[its files in out/ are not passed on, because they differ from run to run]\n"
+    text = "[its files in out/ differ from run to run, so the next stage gets no files]\n"
     job.log.add(now, shard, accepted.holder, text)

@@ -24,6 +24,9 @@ from protocols.types import SECOND, Duration, Instant, NodeId
 SOURCED_PASSED_MAX = INPUTS_MAX // 2
 """Number of passed archives above which an offer names no further sources, to fit in a packet."""
 
+PASSING_FAILURES_MAX = 3
+"""Number of failures to bring a shard the files of earlier stages, after which it runs without."""
+
 
 def offer_of(
     job: ActiveJob, number: int, home: NodeId, lease_ns: Duration, guardians: Members, now: Instant
@@ -142,13 +145,20 @@ def consumed_inputs(job: ActiveJob, number: int) -> tuple[Input, ...]:
 def passed_files(job: ActiveJob, number: int, first: int = 0) -> Passed | None:
     """Return the archives of `out/` that a row gets with `consumed_inputs`, or None if none.
 
+    It gets all or none, because a program could take some of the files for all.
+
     Args:
         first: The position of the first consumed input among the inputs of the message.
     """
+    spec = job.row.spec
     own = job.spec_of(number)
-    if not own.takes or job.row.spec.work(own).kind == "onnx":  # A model reads no files.
+    if not own.takes or spec.work(own).kind == "onnx":  # A model reads no files.
         return None
     made = [(shard, row) for shard in own.takes if (row := job.result_of(shard)) is not None]
+    unconfirmed = (shard for shard, row in made if job.is_verified and row.out_files is None)
+    is_partial = any(spec.work(spec.shards[shard]).kind != "onnx" for shard in unconfirmed)
+    if is_partial or job.watches[number].passing_failures >= PASSING_FAILURES_MAX:
+        return None
     passed = {
         shard: PassedFiles(position, shard, row.out_files[0])
         for position, (shard, row) in enumerate(made, first)

@@ -33,7 +33,7 @@ from meshd.core import (
     Started,
     TimerFired,
 )
-from meshd.network.files.published import PUBLISHED_MAX, PublishedFiles
+from meshd.network.files.published import PublishedFiles
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.held_shard import Lease
 from meshd.scheduler.jobs.scheduler import Scheduler
@@ -261,7 +261,7 @@ class Publications:
         message = ""
         if not made.is_published and not self._files.has_room(made.files):
             code = "files-full"
-            message = f"its node may publish {PUBLISHED_MAX:,} files; remove some (meshd file rm)"
+            message = "its node has no room for more published files; remove some (meshd file rm)"
         elif copies > 1 and (page := made.files[made.copied_pages * CHANGES_MAX :][:CHANGES_MAX]):
             made.second = made.second or self._second_holder(made, shard.offer.sink, now)
             if made.second is not None:
@@ -385,7 +385,7 @@ class Publications:
         names = {file.name for file in files}
         effects: list[Effect] = []
         if key in self._doubts:
-            stale = self._unchanged(self._doubts[key].publication)
+            stale = self._end_doubt(key)
             effects += [FileRemoved(file.name) for file in stale if file.name not in names]
         for file in files:
             effects += self._files.put_output(file, FIRST_COPY if is_maker else SECOND_COPY, now)
@@ -396,12 +396,15 @@ class Publications:
         self._doubt(publication, publication.kept_at if is_maker else now + ASKING.first_ns)
         return [Persist(_row_key(key), msgspec.msgpack.encode(publication)), *effects]
 
-    def _unchanged(self, publication: Publication) -> list[PublishedFile]:
-        """Return the files of a publication that have not been removed or replaced since."""
-        return [file for file in publication.files if self._files.get(file.name) == file]
+    def _end_doubt(self, key: _Page) -> list[PublishedFile]:
+        """Forget a publication, and return its files that have not been removed or replaced."""
+        files = self._doubts.pop(key).publication.files
+        self._files.in_doubt.difference_update(files)
+        return [file for file in files if self._files.get(file.name) == file]
 
     def _doubt(self, publication: Publication, ask_at: Instant) -> None:
         self._doubts[publication.outputs, publication.page] = _Doubt(publication, ask_at)
+        self._files.in_doubt.update(publication.files)
         self._ask_at = ask_at if self._ask_at is None else min(self._ask_at, ask_at)
 
     def _ask(self, now: Instant) -> list[Effect]:
@@ -438,7 +441,7 @@ class Publications:
 
     def _settle(self, key: _Page, *, is_kept: bool) -> list[Effect]:
         """End the doubt about a publication: give its files to standing jobs, or withdraw them."""
-        files = self._unchanged(self._doubts.pop(key).publication)
+        files = self._end_doubt(key)
         settled = Persist(_row_key(key), None)
         if is_kept:
             return [settled, *(FileAdded(file) for file in files if file.copy == FIRST_COPY)]

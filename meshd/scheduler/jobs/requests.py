@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshd.scheduler.jobs import stages
+from meshd.scheduler.jobs import offers, stages
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.placement.request import Blob, Dependencies, PlacementRequest, expected_bytes
 from protocols.jobspec import JobSpec, StageSpec
@@ -47,13 +47,15 @@ def request_for(
 def _dependencies(job: ActiveJob, number: int) -> Dependencies:
     """Describe the outputs that a row takes, with their expected sizes, and what follows it."""
     spec = job.row.spec
+    archives = {each.shard: each.archive for each in offers.passed_files(job, number) or ()}
     taken = []
     for producer in dict.fromkeys(job.spec_of(number).takes):
         row = job.result_of(producer)
         if row is not None and row.output and row.holder:
             own = spec.shards[producer]
             taken.append(Blob(row.output, expected_bytes(spec.work(own), own), row.holder))
-            taken += [Blob(archive, 0, row.holder) for archive in row.out_files or ()]
+            if producer in archives:
+                taken.append(Blob(archives[producer], 0, row.holder))
     consumers = job.consumers[job.shard_of(number)]
     return Dependencies(
         taken=tuple(taken),

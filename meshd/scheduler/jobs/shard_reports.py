@@ -86,6 +86,7 @@ class ShardReports:
             wall_ns=event.wall_ns,
             sketch=event.sketch,
             out_files=None if event.out_files is UNSET else event.out_files,
+            out_files_bytes=event.out_files_bytes or None,
             urgent=event.urgent or None,
             traffic=receipts.take_traffic([cid for cid, _ in shard.blobs]) if receipts else None,
         )

@@ -48,6 +48,10 @@ class ShardWatch:
     """Human-readable reason why each node declined, returned or failed the shard."""
     input_failures: int = 0
     """Number of attempts that failed because another shard's output could not be fetched."""
+    passing_failures: int = 0
+    """Number of attempts that failed because the files of earlier stages did not arrive or fit."""
+    made_bytes: int = 0
+    """Size of the output and the other files of the row's finished run, or 0 if it is unknown."""
     awaits_claim: bool = False
     """Whether a node may still hold the shard from before a takeover or restart, and claim it."""
     awaiting_input: bool = False
@@ -125,6 +129,12 @@ class ShardWatch:
         """Count a failed fetch of inputs, and return True for every `failures_max`-th."""
         self.input_failures = (self.input_failures + 1) % failures_max
         return self.input_failures == 0
+
+    def on_passing_failure(self) -> None:
+        self.passing_failures += 1
+
+    def on_made(self, size_bytes: int) -> None:
+        self.made_bytes = size_bytes
 
     def on_announcement_lost(self) -> None:
         """Let the holder's next renewal repeat an announcement, without counting the lost one."""

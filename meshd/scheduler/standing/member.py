@@ -54,7 +54,7 @@ from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.standing.courier import Courier, answer_due
 from protocols.bounds import DEADLINE_S_MAX, PUSHED_BYTES_MAX
 from protocols.errors import ProtocolError
-from protocols.files import SECOND_COPY, PublishedFile
+from protocols.files import PublishedFile
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.platforms import image_for
 from protocols.standing import (
@@ -361,9 +361,8 @@ class StandingMember:
         duty.missing = set(duty.program)
         duty.unfetched = set(duty.program)
         effects: list[Effect] = [_persist(duty)]
-        for file in self._files.view():
-            if file.copy != SECOND_COPY:  # The node that made the file processes it.
-                effects += self._enqueue(duty, file)
+        for file in filter(self._files.is_final, self._files.view()):
+            effects += self._enqueue(duty, file)
         return persist_first([*effects, *self._start(duty, now), *self._report(duty, now)])
 
     def _refusal(self, origin: NodeId, spec: JobSpec) -> str:

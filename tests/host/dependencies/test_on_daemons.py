@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from meshd.base.python_version import python_platform, python_version
-from meshd.client import Job, Mesh
+from meshd.client import Job, Mesh, Stage
 from meshd.host.dependencies.resolve import resolve
 from meshd.host.workers.sandbox.support import kernel_support
 from protocols.errors import InputError, MeshError
@@ -91,6 +91,12 @@ def run_script(folder: Path, source: str, *arguments: str) -> CommandRun:
 def test_script_with_a_compiled_dependency_runs_without_a_network(folder: Path) -> None:
     run = run_script(folder, SCRIPT, "--", "--on", "é")
     assert (run.code, run.out) == (0, '["--on","é"] None\n\n' + "denied\n" * 4), run.err
+
+
+def test_files_pass_between_stages_in_the_strict_sandbox(folder: Path) -> None:
+    make = Stage(command=["sh", "-c", "echo file > out/x"])
+    read = Stage(command=["cat", "passed/shard-0000/x"], after=["make"])
+    assert Mesh(folder / "desk").run(Job(stages={"make": make, "read": read})) == [b"file\n"]
 
 
 def test_refusals_name_the_package_or_the_versions_and_the_flag(folder: Path) -> None:

@@ -426,8 +426,9 @@ async def test_files_pass_from_one_command_to_the_next(node: ImageHarness, confi
     made = await node.finish(image, "sh", "-c", "echo file > out/x")
     passed = (("shard-0007", made.out_files[0]),)
     assert await node.output(image, "cat", "passed/shard-0007/x", passed_files=passed) == "file\n"
-    damaged = (("shard-0007", node.blobs.put(b"no archive")),)
-    assert (await node.finish(image, "true", passed_files=damaged)).code == "bad-input"
+    damaged = (("shard-0008", node.blobs.put(b"no archive")),)
+    bare = await node.finish(image, "sh", "-c", "test ! -e passed", passed_files=passed + damaged)
+    assert bare.code == "ok"
 
 
 # --- the options that Docker has too --------------------------------------------------------------

@@ -11,6 +11,7 @@ import protocols
 from meshd.core import BlobStored, Persist, StatementAccepted
 from meshd.scheduler.jobs import offers as offering
 from meshd.scheduler.jobs.lease_grants import FILES_NOT_PASSED
+from meshd.scheduler.jobs.requests import request_for
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import INPUTS_MAX, PAYLOAD_BYTES_MAX
 from protocols.cid import cid_of
@@ -99,19 +100,55 @@ def test_a_pipeline_shard_gets_the_archive_with_its_inputs():
     assert (ready.inputs, ready.passed) == ((Input(OUT, first),), (PassedFiles(0, 0, FILES),))
 
 
-@pytest.mark.parametrize(("made", "agreed"), [("aa", "a"), ("aba", "a"), ("abcd", None)])
-def test_a_verified_stage_passes_only_files_that_agree(made, agreed):
+@pytest.mark.parametrize(("made", "agreed"), [("aa", "a"), ("ab", None)])
+def test_a_verified_stage_passes_only_files_that_agree_and_needs_no_more_runs(made, agreed):
     harness = mesh(B, C, D)
     harness.submit(shards=CHAIN, verify="dup")
     job = harness.coordinator.store.jobs[J]
     for run, name in enumerate(made):
         assert 0 not in job.outputs
-        number = job.copies[0][run]
-        if harness.row(number).holder is None:  # Every node has voted, so one runs it again.
-            harness.coordinator._leases.grant(job, number, B, T0, Lot(SECOND))
-        finish(harness, number, cid_of(name.encode()))
+        finish(harness, job.copies[0][run], cid_of(name.encode()))
     assert job.outputs[0] == (OUT, agreed and (cid_of(agreed.encode()),))
     assert ("differ from run to run" in log_of(harness)) == (agreed is None)
+
+
+def test_a_shard_gets_no_files_if_those_of_one_earlier_shard_are_disputed():
+    harness = mesh(B, C, D)
+    harness.submit(shards=(CHAIN[0], CHAIN[0], replace(CHAIN[1], takes=(0, 1))), verify="dup")
+    job = harness.coordinator.store.jobs[J]
+    for number, name in zip((*job.copies[0], *job.copies[1]), "aabc", strict=True):
+        if harness.row(number).holder is None:
+            node = D if number > 2 else C
+            harness.coordinator._leases.grant(job, number, node, T0, Lot(SECOND))
+        finish(harness, number, cid_of(name.encode()))
+    assert job.outputs == {0: (OUT, (cid_of(b"a"),)), 1: (OUT, None)}
+    assert offering.passed_files(job, 2) is None
+
+
+@pytest.mark.parametrize(
+    ("code", "message"),
+    [("fetch-timeout", f"blob {FILES}"), ("store-full", "its output")],
+    ids=["unfetched", "no-room"],
+)
+def test_a_shard_that_cannot_get_the_files_runs_without_them_and_loses_no_retry(code, message):
+    harness = mesh(B, C, D)
+    harness.submit(shards=CHAIN, retries=0)
+    ((_, offer),), _ = finish(harness, 0)
+    for _ in range(3):
+        assert offer.passed and "discarded" not in log_of(harness)
+        again, _ = finish(harness, 1, code=code, message=message, output=None)
+        ((_, offer),) = again or offers(harness.coordinator.wake(T0 + 2 * SECOND))
+    assert (offer.shard, offer.passed, harness.row(1).failures) == (1, None, 0)
+    assert f"discarded, because of {code}" in log_of(harness)
+
+
+def test_placement_knows_the_sizes_of_an_output_and_its_files_without_a_declaration():
+    harness = mesh(B, C, D)
+    harness.submit(shards=CHAIN)
+    finish(harness, 0, output_bytes=10**7, out_files_bytes=10**9)
+    job = harness.coordinator.store.jobs[J]
+    (lot,) = harness.coordinator.broker.lots(request_for(job, job.row.spec, [1]))
+    assert {blob.cid: blob.size_bytes for blob in lot.blobs} == {OUT: 10**7, FILES: 10**9}
 
 
 def test_an_offer_with_the_most_inputs_and_their_files_fits_in_a_packet():

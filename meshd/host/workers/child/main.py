@@ -24,8 +24,13 @@ from msgspec import UNSET
 
 from meshd.core import RunShard, ShardFinished
 from meshd.host.workers.child import command, limits
-from meshd.host.workers.child.out_files import names_in_work, pack_out_files, report_stray_files
-from meshd.host.workers.child.run_folder import RUN_FOLDER, RunFolder
+from meshd.host.workers.child.out_files import (
+    names_in_work,
+    pack_out_files,
+    report_stray_files,
+    report_unpassed_files,
+)
+from meshd.host.workers.child.run_folder import PASSED_FOLDER, RUN_FOLDER, RunFolder
 from meshd.host.workers.child.shard_blobs import ShardBlobs
 from meshd.host.workers.child.staging import run_staged
 from meshd.host.workers.child.watch import FileWatch
@@ -203,6 +208,9 @@ class Worker:
         prepared = names_in_work(folder)
         if assignment.confinement is not None and assignment.confinement.image is not None:
             prepared |= assignment.confinement.image.provided_names()
+        obstacle = folder.unpack_passed(shard, blobs, prepared)
+        if shard.passed_files:
+            prepared.add(PASSED_FOLDER)
         files = FileWatch(shard, folder, output)
         try:
             if shard.kind == "command":
@@ -211,6 +219,8 @@ class Worker:
                 module = self._load_module(shard, blobs, assignment.compiled)
                 self._modules.run(module, shard, folder, output, files)
         finally:
+            if obstacle:
+                report_unpassed_files(folder, obstacle)
             files.finish()  # a limit takes precedence over the failure that it caused
         folder.collect(output)
         folder.out_archive.unlink(missing_ok=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from meshd.host.adapters.folder_archive import ArchiveError, archive_pieces, list_entries, pack
@@ -42,6 +43,12 @@ def report_stray_files(folder: RunFolder, before: set[str]) -> None:
     listed = ", ".join(map(repr, stray[:_NAMES_LISTED_MAX]))
     more = f" and {len(stray) - _NAMES_LISTED_MAX:,} more" * (len(stray) > _NAMES_LISTED_MAX)
     _log(folder, f"[only files in out/ are returned, so these are discarded: {listed}{more}]\n")
+
+
+def report_unpassed_files(folder: RunFolder, reason: str) -> None:
+    """Say in a program's stderr why it has run without the files of earlier stages."""
+    with suppress(OSError):  # The program did not start, or the disk is full.
+        _log(folder, f"[the files in out/ of earlier stages are discarded, because {reason}]\n")
 
 
 def pack_out_files(folder: RunFolder) -> None:

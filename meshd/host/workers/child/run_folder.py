@@ -6,6 +6,7 @@ import contextlib
 import os
 import shutil
 import stat
+from collections.abc import Container
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -14,8 +15,6 @@ from typing import Any
 from meshd.core import RunShard
 from meshd.host.adapters.folder_archive import ArchiveError, unpack
 from meshd.host.workers.child.shard_blobs import ShardBlobs
-from protocols.errors import MeshError
-from protocols.jobspec import SCRATCH_MB
 
 RUN_FOLDER = "run"
 """Name of the folder, inside a worker's scratch folder, that holds the current shard's files."""
@@ -123,30 +122,29 @@ class RunFolder:
             top = path.partition("/")[0]
             if top not in RESERVED_NAMES or (top == "in" and shard.options.image):
                 _duplicate(file, self.work / path)
-        self._unpack_passed(shard, blobs)
 
-    def _unpack_passed(self, shard: RunShard, blobs: ShardBlobs) -> None:
-        """Unpack the files of earlier shards, which together must fit in the scratch limit.
+    def unpack_passed(self, shard: RunShard, blobs: ShardBlobs, taken: Container[str]) -> str:
+        """Unpack all files of earlier shards or none, so that a program never sees only some.
 
-        Raises:
-            MeshError: "scratch-limit", or "bad-input" if an archive cannot be unpacked.
+        Args:
+            taken: The names that the job or its image has in the working directory.
+
+        Returns:
+            The reason why the files are left out, or "" if they are in place.
         """
-        bytes_max = left = scratch_bytes_max(shard)
-        for name, cid in shard.passed_files or ():
-            archive = blobs.whole(cid, self.folder)
-            try:
-                with archive.open("rb") as source:
-                    unpack(source, self.work / PASSED_FOLDER / name, bytes_max=left)
-                left -= archive.stat().st_size  # Its headers stand for the cost of each file.
-            except ArchiveError as error:
-                if error.code == "folder-limit":
-                    limit = f"its limit of scratch_mb = {bytes_max >> 20}"
-                    message = f"the files of earlier stages take more space than {limit}"
-                    raise MeshError("scratch-limit", message) from None
-                message = f"cannot unpack {PASSED_FOLDER}/{name}: {error.message}"
-                raise MeshError("bad-input", message) from None
-            if archive.parent == self.folder:
-                archive.unlink()
+        if not shard.passed_files:
+            return ""
+        if PASSED_FOLDER in taken or (self.work / "files" / PASSED_FOLDER).exists():
+            return f"the job has a file or folder named {PASSED_FOLDER!r}"
+        try:
+            for name, cid in shard.passed_files:
+                with blobs.files.read(blobs.paths[cid]) as source:
+                    size = os.fstat(source.fileno()).st_size
+                    unpack(source, self.work / PASSED_FOLDER / name, bytes_max=size)
+        except ArchiveError as error:
+            shutil.rmtree(self.work / PASSED_FOLDER, ignore_errors=True)
+            return f"they cannot be unpacked: {error.message}"
+        return ""
 
     def _unpack(self, archive: Path, *, is_command: bool) -> None:
         """Unpack an archive of the job's files into `files/` and, for a command, beside it too."""
@@ -195,12 +193,6 @@ class RunFolder:
             file.seek(max(0, self.stderr.stat().st_size - _TAIL_BYTES))
             lines = file.read().decode("utf-8", "replace").strip().splitlines()
         return ": " + "\n".join(lines[-_TAIL_LINES:]) if lines else ""
-
-
-def scratch_bytes_max(shard: RunShard) -> int:
-    """Return the limit on the disk space of the files that a program creates."""
-    default = max(SCRATCH_MB << 20, shard.output_bytes_max + shard.memory_bytes)
-    return shard.scratch_bytes_max or default
 
 
 def text_end(path: Path, size: int, start: int = 0) -> str:

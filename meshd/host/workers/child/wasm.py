@@ -394,7 +394,7 @@ def _wasi(shard: RunShard, folder: RunFolder, target: Path) -> WasiConfig:
     wasi.preopen_dir(f"{folder.work}/out", "/out")
     if shard.files:
         wasi.preopen_dir(str(folder.work / "files"), ".", fs_mutable=False)
-    if shard.passed_files:
+    if shard.passed_files and (folder.work / PASSED_FOLDER).is_dir():
         wasi.preopen_dir(f"{folder.work}/{PASSED_FOLDER}", f"/{PASSED_FOLDER}", fs_mutable=False)
     wasi.env = list((limits.cores_environment(shard) | shard.options.env).items())
     return wasi

@@ -25,9 +25,10 @@ from meshd.host.workers.child.process_tree import (
     resident_bytes,
     written_bytes,
 )
-from meshd.host.workers.child.run_folder import RunFolder, scratch_bytes_max
+from meshd.host.workers.child.run_folder import RunFolder
 from meshd.host.workers.sandbox.image_root import changes_folder
 from protocols.errors import MeshError
+from protocols.jobspec import SCRATCH_MB
 
 SAMPLE_S = 0.05
 """Interval between two samples of a running program's memory and output."""
@@ -63,7 +64,8 @@ class FileWatch:
         self._shard = shard
         self._folder = folder
         self._stdout = stdout
-        self._bytes_max = scratch_bytes_max(shard)
+        default = max(SCRATCH_MB << 20, shard.output_bytes_max + shard.memory_bytes)
+        self._bytes_max = shard.scratch_bytes_max or default
         self._given = _disk_usage(folder.work)
         self._written_before = written_bytes()
         self._was_short_of_descriptors = False
