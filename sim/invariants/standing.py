@@ -8,6 +8,7 @@ from meshd.core import Effect, Note, Persist, Started
 from meshd.network.files.names import matches
 from meshd.scheduler.standing.member import TASK_ROW, Duty, TaskRow
 from meshd.scheduler.standing.origin import COLLECTED_ROW, CollectedResult
+from protocols.files import SECOND_COPY, PublishedFile
 from protocols.types import Instant, JobId, NodeId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
@@ -26,6 +27,8 @@ class StandingResults(Invariant):
     def __post_init__(self) -> None:
         self._checked: dict[tuple[int, NodeId, JobId], Instant] = {}
         """The time of the latest file that was checked, for each member and standing job."""
+        self._in_doubt: dict[tuple[int, NodeId, JobId], list[PublishedFile]] = {}
+        """The outputs of jobs that are checked once they are settled, by the same key."""
         self._written: dict[JobId, tuple[Host, str]] = {}
         """The origin and the key of the row that was last written for each task's result."""
         self._reported: dict[tuple[int, str], set[JobId]] = {}
@@ -69,12 +72,22 @@ class StandingResults(Invariant):
     def _check_new_files(self, host: Host, duty: Duty) -> None:
         order = duty.row.order
         key = (host.index, *duty.key)
-        for file in host.running.files.after(self._checked.get(key, order.since - 1)):
-            self._checked[key] = file.published_at
+        files = host.running.files
+        new = files.after(self._checked.get(key, order.since - 1))
+        if new:
+            self._checked[key] = new[-1].published_at
+        kept = [file for file in self._in_doubt.pop(key, ()) if files.get(file.name) == file]
+        for file in (*kept, *new):
             is_due = file.published_at >= order.since and matches(order.pattern, file.name)
-            if is_due and not duty.row.stopped and not duty.row.skipped:
-                tasks = (task for task in duty.tasks if task.published_at == file.published_at)
-                require(len(list(tasks)) == 1, "a standing job skips no file", host.name, file)
+            if not is_due or duty.row.stopped or duty.row.skipped:
+                continue
+            tasks = sum(task.published_at == file.published_at for task in duty.tasks)
+            if file in files.in_doubt or file.copy == SECOND_COPY:
+                require(not tasks, "a standing job takes only settled outputs", host.name, file)
+                if file.copy != SECOND_COPY:
+                    self._in_doubt.setdefault(key, []).append(file)
+            else:
+                require(tasks == 1, "a standing job skips no file", host.name, file)
 
     def _check_collected(self, host: Host, task: JobId) -> None:
         invariant = "a member deletes only results that are on the origin's disk"
