@@ -109,6 +109,8 @@ class Admission:
         quota = self.foreign_quota(scheduler)
         if quota is None:
             return None
+        if task.size.slots > quota:
+            return AdmissionResult("wider-than-quota")
         operator_of = self._trust.operator_of
         operator = operator_of(scheduler)
         running, waiting = self._schedule.view()

@@ -53,6 +53,7 @@ class Backups:
         effects: list[Effect] = []
         times = []
         is_allowed = job.allows(JobEvent.LEASE_GRANTED) and self._broker.rule is None
+        is_allowed &= job.name not in self._store.service_turns
         for shard, since in sorted(job.overdue.items()) if is_allowed else ():
             patience_ns = self._patience_ns(job, shard, now) if _may_copy(job, shard) else None
             if patience_ns is None:

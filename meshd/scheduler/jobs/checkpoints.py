@@ -57,7 +57,8 @@ class Checkpoints:
             return []
         watch.on_inputs(inputs)
         self._arriving[key] = CheckpointAvailable(*key, saved.state, saved.ran_ns, inputs)
-        if saved.wants_ack and not _is_service_turn(job):
+        # Without an acknowledgement, a service's turn is never preempted.
+        if saved.wants_ack and job.name not in self._store.service_turns:
             self._senders[key] = (source, saved.epoch)
         return [BlobWanted(saved.state, source, FETCH_NS)]
 
@@ -140,10 +141,3 @@ class Checkpoints:
         lifetime_ns = round(job.row.spec.deadline_s * SECOND)
         saved = (row.saved for row in job.shards if row.saved is not None)
         return [BlobWanted(cid, self._me, lifetime_ns) for cid in saved]
-
-
-def _is_service_turn(job: ActiveJob) -> bool:
-    """Return whether a job has the shape of a service's turn, which preemption would fail."""
-    spec = job.row.spec
-    is_pinned = len(spec.shards) == 1 and len(spec.placement.nodes) == 1
-    return is_pinned and spec.guardians == 1 and spec.name == job.name

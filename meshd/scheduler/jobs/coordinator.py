@@ -143,7 +143,7 @@ class JobCoordinator:
         self.broker = ResourceBroker(me, loads, constraints, transfer_costs, rng, router.pace, rule)
         voters = LastVoters(loads, constraints)
         batcher = None if rule else ShardBatcher(router, loads, constraints)
-        waits = JobWaits(loads, self.broker, constraints, rng)
+        self._waits = waits = JobWaits(loads, self.broker, constraints, rng)
         self.queue = waits.queue
         self._dispatcher = ShardDispatcher(
             self.store, self._leases, self.broker, voters, batcher, waits
@@ -390,6 +390,8 @@ class JobCoordinator:
 
     def on_bid(self, source: NodeId, bid: Bid, now: Instant) -> list[Effect]:
         """Pass a probed node's bid to the broker, and offer any shards that are now placed."""
+        if bid.code == "queue-full":
+            self._waits.on_full(source, now)
         self.broker.on_bid(source, self._loads.corrected(source, bid, now), now)
         return persist_first(self._dispatcher.offer_placed(now))
 
@@ -436,7 +438,7 @@ class JobCoordinator:
 
         A shard whose offer was lost is placed again by the next call to `wake`.
         """
-        for job in self.store.running.values():
+        for job in self.store.begun().values():
             shard = job.take_sent(lost.packet)
             if shard is not None:
                 effects = self._leases.on_packet_lost(job, shard, lost, now)
@@ -452,10 +454,13 @@ class JobCoordinator:
         """
         effects: list[Effect] = []
         is_gone = verdict == "gone"
-        for job in list(self.store.running.values()):
+        begun = self.store.begun()
+        for job in [j for j in self.store.running.values() if j.sink == node or j.name in begun]:
             if node == job.sink:
                 self._sink_failover.review(job, now, is_declared_gone=is_gone)
-            shards = [i for i, row in job.rows_held() if verdict != "alive" and row.holder == node]
+            if verdict == "alive" or job.name not in begun:
+                continue
+            shards = [number for number, row in job.rows_held() if row.holder == node]
             if not is_gone:
                 shards = self._dispatcher.worth_copying(job, node, shards, now)
             for shard in shards:
@@ -477,8 +482,8 @@ class JobCoordinator:
         """Handle a failed fetch, and fail any job whose own files are missing from this node."""
         effects: list[Effect] = []
         self._leases.checkpoints.on_blob_failed(failed.cid)
-        for job in list(self.store.running.values()):
-            if failed.code == "blob-missing" and failed.cid in job.blobs:
+        for job in list(self.store.running.values()) if failed.code == "blob-missing" else ():
+            if failed.cid in job.blobs:
                 effects += self._end(job, JobStatus.FAILED, failed.code, now)
         return effects
 

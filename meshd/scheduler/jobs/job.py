@@ -531,7 +531,8 @@ class ActiveJob:
         if self.is_verified:
             self._wait(number)
         self.count[Phase.WAITING] += 1
-        self.shards.append(ShardRow())
+        # An earlier leader may have used this row number for the backup of another shard.
+        self.shards.append(ShardRow(epoch=0 if self.is_verified else self.shards[shard].epoch))
         self.watches.append(ShardWatch())
         return number
 

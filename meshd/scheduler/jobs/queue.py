@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import heapq
 from bisect import bisect_left, insort
-from collections.abc import Hashable, Iterator
+from collections.abc import Container, Hashable, Iterator, Mapping
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import islice, repeat
+from types import MappingProxyType
 from typing import NamedTuple
 
 from meshd.scheduler.jobs.job import ActiveJob
@@ -37,8 +38,8 @@ class Shortage(NamedTuple):
     """The nodes that could run the shards, all of which are full."""
     free_at: Instant | None = None
     """Time at which the first of those nodes has a slot for one more shard."""
-    speed: float = 0.0
-    """The summed speed of the slots of those nodes."""
+    speeds: Mapping[NodeId, float] = MappingProxyType({})
+    """The rate at which each node that could run the shards gets through this node's work."""
 
 
 class Place(NamedTuple):
@@ -59,6 +60,15 @@ class Member(NamedTuple):
     """The slot time that each of them is expected to take."""
 
 
+class Ahead(NamedTuple):
+    """The waiting work that gets a node before a job does."""
+
+    jobs: int
+    shards: int
+    work_ns: Duration
+    """The slot time that those shards are expected to take on the nodes that the job needs."""
+
+
 @dataclass(slots=True)
 class Line:
     """The jobs that wait for the same nodes."""
@@ -70,8 +80,6 @@ class Line:
     """The sorted places of each user's jobs."""
     shards: dict[int, int] = field(default_factory=dict)
     """The number of waiting shards at each priority."""
-    ahead: dict[JobId, tuple[int, int, Duration]] | None = None
-    """Cache of the jobs, shards and slot time that are ahead of each member."""
 
     def add(self, member: Member) -> None:
         job = member.job
@@ -79,7 +87,6 @@ class Line:
         insort(self.places.setdefault(job.user, []), _place_of(job))
         priority = job.row.spec.priority
         self.shards[priority] = self.shards.get(priority, 0) + member.shards
-        self.ahead = None
 
     def remove(self, job: ActiveJob) -> None:
         member = self.members.pop(job.name)
@@ -88,7 +95,6 @@ class Line:
         if not places:
             del self.places[job.user]
         self.shards[job.row.spec.priority] -= member.shards
-        self.ahead = None
 
 
 class JobQueue:
@@ -101,6 +107,8 @@ class JobQueue:
         """The keys of the lines in which each job stands: one for each stage that waits."""
         self._called: set[JobId] = set()
         """The jobs that may look for room although they are not the first of their line."""
+        self._ahead: dict[Hashable, dict[JobId, Ahead]] = {}
+        """Cache of the work ahead of each job, by the key of its line."""
 
     def __len__(self) -> int:
         return len(self._needs)
@@ -114,6 +122,23 @@ class JobQueue:
         """Return whether another job goes first among those that wait for the same nodes."""
         line = self._lines.get(need)
         return line is not None and self.rank(self._first(line)) < self.rank(job)
+
+    def defer_to_rivals(self, job: ActiveJob, now: Instant) -> bool:
+        """Put off a job's search if jobs that go first in other lines may want the same room.
+
+        Those jobs are called. Otherwise room would go to the line that searches most often.
+        """
+        rivals = [
+            first
+            for need in self._needs.get(job.name, ())
+            for line in self._sharing_nodes(self._lines[need])
+            if line.searched_at + SUCCESSOR_NS <= now and job.name not in line.members
+            if self.rank(first := self._first(line)) < self.rank(job)
+        ]
+        for rival in rivals:
+            rival.place_by(now)
+            job.place_by(now + CALL_GAP_NS)
+        return bool(rivals)
 
     def shards_beside(self, job: ActiveJob, need: Hashable) -> int:
         """Return the number of other jobs' shards that wait for these nodes at a job's priority."""
@@ -137,6 +162,7 @@ class JobQueue:
         if job.name in line.members:
             line.remove(job)
         line.add(member)
+        self._ahead.clear()
         self._needs.setdefault(job.name, {})[need] = None
         first = self._first(line)
         if first is not job and first.place_at is None:
@@ -151,6 +177,7 @@ class JobQueue:
         for need in self._needs.pop(job.name, ()):
             line = self._lines[need]
             line.remove(job)
+            self._ahead.clear()
             if not line.members:
                 del self._lines[need]
             elif (first := self._first(line)).place_at is None:
@@ -162,7 +189,7 @@ class JobQueue:
     def call_next(self, need: Hashable, now: Instant) -> None:
         """Let the next jobs of a line look for a node, because the shortage may be over."""
         line = self._lines.get(need)
-        jobs = (member.job for member in self._in_order(line)) if line else ()
+        jobs = (member.job for _, member in self._in_order([line])) if line else ()
         uncalled = (job for job in jobs if job.name not in self._called)
         for job in list(islice(uncalled, CALLED_PER_SUCCESS)):
             self._called.add(job.name)
@@ -179,42 +206,76 @@ class JobQueue:
         """Return a job's place in the first line in which it stands, or None if there is none."""
         if job.name not in self._needs:
             return None
-        line = self._lines[next(iter(self._needs[job.name]))]
-        if line.ahead is None:
-            line.ahead = self._ahead(line)
-        jobs, shards, work_ns = line.ahead[job.name]
-        reason, _, free_at, speed = line.shortage
-        starts_at = None if free_at is None else max(now, free_at) + round(work_ns / speed)
+        need = next(iter(self._needs[job.name]))
+        line = self._lines[need]
+        if need not in self._ahead:
+            self._ahead[need] = self._count_ahead(line)
+        jobs, shards, work_ns = self._ahead[need][job.name]
+        reason, _, free_at, speeds = line.shortage
+        if free_at is None:
+            return JobWait(reason, jobs, shards)
+        starts_at = max(now, free_at) + round(work_ns / sum(speeds.values()))
         return JobWait(reason, jobs, shards, starts_at)
 
     def _first(self, line: Line) -> ActiveJob:
         return min((line.members[each[0].job].job for each in line.places.values()), key=self.rank)
 
-    def _ahead(self, line: Line) -> dict[JobId, tuple[int, int, Duration]]:
-        ahead = {}
+    def _sharing_nodes(self, line: Line) -> list[Line]:
+        """Return a line and the others that wait for some of the same nodes."""
+        nodes = line.shortage.speeds.keys()
+        return [
+            other
+            for other in self._lines.values()
+            if other is line or not nodes.isdisjoint(other.shortage.speeds)
+        ]
+
+    def _count_ahead(self, line: Line) -> dict[JobId, Ahead]:
+        """Return what is ahead of each job of a line, in all lines that share nodes with it."""
+        nodes = line.shortage.speeds.keys()
+        rivals = self._sharing_nodes(line)
+        overlaps = [1.0 if other is line else _overlap(other.shortage, nodes) for other in rivals]
+        ahead: dict[JobId, Ahead] = {}
+        jobs: set[JobId] = set()
         shards = 0
         work_ns = 0
-        for jobs, member in enumerate(self._in_order(line)):
-            ahead[member.job.name] = (jobs, shards, work_ns)
-            shards += member.shards
-            work_ns += member.shards * member.shard_ns
+        for number, member in self._in_order(rivals):
+            name = member.job.name
+            ahead.setdefault(name, Ahead(len(jobs), shards, work_ns))
+            if name not in jobs:
+                jobs.add(name)
+                shards += member.shards
+                work_ns += round(member.shards * member.shard_ns * overlaps[number])
         return ahead
 
-    def _in_order(self, line: Line) -> Iterator[Member]:
-        """Yield a line's jobs in the order in which they begin, as their users' use grows."""
-        heap = [
-            (places[0].negative_priority, self.shares.used_ns(user), places[0], user, 0)
-            for user, places in line.places.items()
-        ]
-        heapq.heapify(heap)
+    def _in_order(self, lines: list[Line]) -> Iterator[tuple[int, Member]]:
+        """Yield the jobs of lines in the order in which they begin, as their users' use grows.
+
+        Each comes with the index of its line.
+        """
+        runs: dict[str, list[Iterator[tuple[Place, int]]]] = {}
+        for number, line in enumerate(lines):
+            for user, places in line.places.items():
+                runs.setdefault(user, []).append(zip(places, repeat(number)))
+        turns = {user: heapq.merge(*each) for user, each in runs.items()}
+        heap: list[tuple[int, Duration, Place, int, str]] = []
+
+        def push_next(user: str, used_ns: Duration) -> None:
+            for place, number in islice(turns[user], 1):
+                heapq.heappush(heap, (place.negative_priority, used_ns, place, number, user))
+
+        for user in turns:
+            push_next(user, self.shares.used_ns(user))
         while heap:
-            _, used_ns, place, user, index = heapq.heappop(heap)
-            member = line.members[place.job]
-            yield member
-            if index + 1 < len(line.places[user]):
-                place = line.places[user][index + 1]
-                used_ns += member.shards * member.shard_ns
-                heapq.heappush(heap, (place.negative_priority, used_ns, place, user, index + 1))
+            _, used_ns, place, number, user = heapq.heappop(heap)
+            member = lines[number].members[place.job]
+            yield number, member
+            push_next(user, used_ns + member.shards * member.shard_ns)
+
+
+def _overlap(shortage: Shortage, nodes: Container[NodeId]) -> float:
+    """Return the part of a line's work that is expected to run on some of `nodes`."""
+    speeds = shortage.speeds
+    return sum(speed for node, speed in speeds.items() if node in nodes) / sum(speeds.values())
 
 
 def _place_of(job: ActiveJob) -> Place:

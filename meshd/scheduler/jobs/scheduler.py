@@ -50,7 +50,7 @@ from meshd.core.trust.trust import Trust
 from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.acceptance import Durability
-from meshd.scheduler.jobs.attempts import attempt_ids, first_id
+from meshd.scheduler.jobs.attempts import attempt_ids
 from meshd.scheduler.jobs.batches import accepts_batches
 from meshd.scheduler.jobs.child_host import ChildHost
 from meshd.scheduler.jobs.coordinator import JobCoordinator
@@ -66,7 +66,7 @@ from meshd.scheduler.jobs.replica import ReplicatedJob
 from meshd.scheduler.jobs.replicator import GUARD_PORT, JobReplicator
 from meshd.scheduler.jobs.shard_runner import HeldShard, Lease, ShardRunner, WorkPolicy
 from meshd.scheduler.jobs.sink import Sink
-from meshd.scheduler.jobs.states import JobStatus, JobView
+from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView
 from meshd.scheduler.jobs.stealing import WorkStealing
 from meshd.scheduler.jobs.store import persist_first
 from meshd.scheduler.placement.constraints import advertised_by
@@ -287,9 +287,16 @@ class Scheduler:
 
     def _has_ended(self, job: JobId) -> bool | None:
         """Return whether the latest attempt at a job has ended, or None if the job is unknown."""
-        view = self.find(job)
-        latest = self.latest_attempt(first_id(view) if view else job)
-        return None if latest is None else latest.row.status is not JobStatus.RUNNING
+        row = self._row_of(job)
+        if row is not None and row.status is JobStatus.RUNNING:
+            return False
+        rows = map(self._row_of, reversed(list(attempt_ids((row and row.retry_of) or job))))
+        latest = next((each for each in rows if each is not None), None)
+        return None if latest is None else latest.status is not JobStatus.RUNNING
+
+    def _row_of(self, job: JobId) -> JobRow | None:
+        known = self._coordinated(job) or self.replicator.find(job)
+        return None if known is None else known.row
 
     def next_deadline(self) -> Instant | None:
         parts = (self.coordinator, self.runner, self.replicator, self.stealing, self.loads.shared)

@@ -231,6 +231,7 @@ class Services:
         self._services: dict[str, Service] = {}
         self._jobs: dict[JobId, Service] = {}
         """The service to which each running turn or warm standby job belongs, by job id."""
+        scheduler.coordinator.store.service_turns = self._jobs.keys()
 
     def view(self) -> tuple[Service, ...]:
         """Return all services, including stopped ones. The caller must not modify them."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Container, Mapping
+
 import msgspec
 
 from meshd.base.timers import Timers
@@ -40,6 +42,9 @@ class JobStore:
         """The jobs for which `ActiveJob.running` holds."""
         self.workers: dict[JobId, ActiveJob] = {}
         """The jobs of executors' workers that have not ended."""
+        self.service_turns: Container[JobId] = ()
+        """The jobs that are turns of services. A turn that leaves its node has failed."""
+        self._begun: dict[JobId, ActiveJob] = {}
         self._ended: tuple[dict[JobId, None], dict[JobId, None]] = ({}, {})
         """The ended jobs of executors' workers and all other ended jobs, each oldest first."""
         self.identities = IdentityIndex()
@@ -146,10 +151,19 @@ class JobStore:
         self._stirred |= names
         return [self.running[name] for name in names if name in self.running]
 
+    def begun(self) -> Mapping[JobId, ActiveJob]:
+        """Return the running jobs of which some row has a node, or has been delivered."""
+        self._update_timers()
+        return self._begun
+
     def _update_timers(self) -> None:
         for name in self._stirred:
             job = self.running.get(name)
             self._timers.set(name, job.next_deadline() if job else None)
+            if job is not None and job.count[Phase.WAITING] < len(job.shards):
+                self._begun[name] = job
+            else:
+                self._begun.pop(name, None)
             if job is not None and job.failure_code:
                 self._failed[name] = None
         self._stirred.clear()

@@ -20,14 +20,19 @@ from meshd.scheduler.jobs.queue import JobQueue, Member, Shortage
 from meshd.scheduler.jobs.requests import request_for
 from meshd.scheduler.jobs.states import WaitReason
 from meshd.scheduler.placement.broker import ResourceBroker
+from meshd.scheduler.placement.candidates import Candidate
 from meshd.scheduler.placement.constraints import PlacementConstraints
-from meshd.scheduler.placement.node_loads import LoadTable
-from protocols.features import features_of
-from protocols.jobspec import JobSpec, StageSpec
-from protocols.types import SECOND, Instant
+from meshd.scheduler.placement.node_loads import BID_AGE_MAX_NS, LoadTable
+from meshd.scheduler.placement.queue_room import QUEUE_MAX, REFILL_MIN
+from protocols.features import features_of, memory_in
+from protocols.jobspec import JobSpec, Limits, StageSpec
+from protocols.types import SECOND, Instant, NodeId
 
 PLACEMENT_BACKOFF = Backoff(SECOND, 8 * SECOND)
 """Delay before placement is retried when no node could take a shard."""
+
+SHARE_MIN = 0.5
+"""Least part of a node's time that a coordinator expects to get, as it takes turns with others."""
 
 Group: TypeAlias = tuple[JobSpec | StageSpec, list[int]]
 """Rows of a job that are placed together, and the program that they run."""
@@ -46,19 +51,28 @@ class JobWaits:
         self.queue = JobQueue()
         self._loads = loads
         self._broker = broker
+        self._directory = broker.transfer_costs.router.directory
         self._constraints = constraints
         self._rng = rng
+        self._full_until: dict[NodeId, Instant] = {}
+        """The time until which each node that has declined a probe counts as full."""
+
+    def on_full(self, node: NodeId, now: Instant) -> None:
+        """Record that a node has declined a probe because its queue is full."""
+        self._full_until[node] = now + BID_AGE_MAX_NS
 
     def admit(
         self, job: ActiveJob, groups: list[Group], now: Instant
     ) -> tuple[list[Group], list[Effect]]:
         """Return the groups that may search for nodes now, and queue the job for the others."""
+        if groups and self.queue.defer_to_rivals(job, now):
+            return [], []
         if not self.queue or self.queue.remove(job, now):
             return groups, []
         admitted = []
         effects = []
         for work, rows in groups:
-            need = _need_of(job, rows)
+            need = self._need_of(job, rows)
             if self.queue.must_wait(job, need):
                 effects += _starved(job)
                 self.queue.join(self._member(job, rows[0]), need, now)
@@ -72,9 +86,9 @@ class JobWaits:
     def on_placed(self, job: ActiveJob, rows: list[int], now: Instant) -> None:
         """Call the jobs behind one whose rows have all found nodes, unless it has more to place."""
         job.on_placeable()
-        if self.queue and job.place_at is None:
+        if self.queue and job.place_at is None and not job.being_placed:
             for _, group in stages.by_work(job, rows):
-                self.queue.call_next(_need_of(job, group), now)
+                self.queue.call_next(self._need_of(job, group), now)
 
     def on_unplaced(self, job: ActiveJob, unplaced: list[int], now: Instant) -> list[Effect]:
         """Queue a job whose rows have found no node, or set its timer."""
@@ -84,7 +98,7 @@ class JobWaits:
             pause_ns += self._rng.randrange(pause_ns)
         has_timer = False
         for _, rows in stages.by_work(job, unplaced):
-            need = _need_of(job, rows)
+            need = self._need_of(job, rows)
             if shortage := self._shortage(job, rows, now):
                 has_timer |= self.queue.join(self._member(job, rows[0]), need, now, shortage)
             else:
@@ -98,7 +112,7 @@ class JobWaits:
 
     def shards_beside(self, job: ActiveJob, rows: list[int]) -> int:
         """Return the number of other jobs' shards that wait for the same nodes as these rows."""
-        return self.queue.shards_beside(job, _need_of(job, rows)) if self.queue else 0
+        return self.queue.shards_beside(job, self._need_of(job, rows)) if self.queue else 0
 
     def charge(self, job: ActiveJob, number: int, now: Instant, *, is_refund: bool = False) -> None:
         """Count an offered row against its user's share, or take that back."""
@@ -117,37 +131,51 @@ class JobWaits:
             return None
         spec = job.row.spec
         work = spec.work(job.spec_of(rows[0]))
-        request = request_for(job, work, rows, is_owed=self.queue.shares.is_owed(job.user))
         candidates = self._loads.candidates(work.kind, job.sink, now)
         refusal_of = self._constraints.permanent_check(spec, work)
         able = [each for each in candidates if not refusal_of(each.node)]
         if not able:
             return Shortage(WaitReason.NODE)
-        able = self._loads.with_room_for(request, able, now)
+        speeds = {each.node: each.slots * each.speed * self._own_share(each) for each in able}
+        request = request_for(job, work, rows)
+        able = self._loads.with_room_for(request, able, now, counts_fair_share=False)
         near = [each for each in able if not each.is_away] or able
-        if any(each.room > 0 and each.node not in request.full_nodes for each in near):
+        self._full_until = {node: at for node, at in self._full_until.items() if at > now}
+        full = request.full_nodes.union(self._full_until)
+        # A few free places are no sign of another cause: other coordinators compete for them.
+        if any(each.room >= REFILL_MIN and each.node not in full for each in near):
             return None
-        return Shortage(
-            WaitReason.TURN,
-            frozenset(each.node for each in near),
-            now + min(each.wait_ns for each in near),
-            sum(each.slots * each.speed for each in able),
-        )
+        # A node whose beacon is too old to show a wait is taken to be full of shards like these.
+        queue_ns = QUEUE_MAX * self._member(job, rows[0]).shard_ns
+        free_at = now + min(each.wait_ns or queue_ns // each.slots for each in near)
+        return Shortage(WaitReason.TURN, frozenset(each.node for each in near), free_at, speeds)
 
+    def _own_share(self, node: Candidate) -> float:
+        """Return the part of a busy node's time that this coordinator expects to get."""
+        held = max(1, node.slots + QUEUE_MAX - node.room)
+        return min(1.0, max(SHARE_MIN, len(self._loads.booked_on(node.node)) / held))
 
-def _need_of(job: ActiveJob, rows: Sequence[int]) -> Hashable:
-    """Return a key that is equal for rows of any jobs that may run on the same nodes.
+    def _need_of(self, job: ActiveJob, rows: Sequence[int]) -> Hashable:
+        """Return a key that is equal for rows of any jobs that may run on the same nodes.
 
-    Rows that read the outputs of others belong near those, so they get a line of their own.
-    """
-    spec = job.row.spec
-    shards = [job.spec_of(number) for number in rows]
-    work = spec.work(shards[0])
-    if job.staged and (rows[0] in job.gangs or any(shard.takes for shard in shards)):
-        return job.name, shards[0].stage
-    hardware = (work.limits.slots, work.limits.reservation_mb, spec.accelerator)
-    software = (work.kind, spec.python, tuple(spec.environments or ()), tuple(work.image or ()))
-    return job.sink, spec.placement, features_of(spec), hardware, software, shards[0].held_by
+        Rows that read the outputs of others belong near those, so they get a line of their own. A
+        pipeline that waits as a whole has no outputs yet.
+        """
+        spec = job.row.spec
+        first = job.spec_of(rows[0])
+        work = spec.work(first)
+        readers = rows[:1] if rows[0] in job.gangs else rows
+        if job.staged and any(job.spec_of(number).takes for number in readers):
+            return job.name, first.stage
+        hardware = (work.limits.slots, self._too_small_mb(work.limits), spec.accelerator)
+        software = (work.kind, spec.python, tuple(spec.environments or ()), tuple(work.image or ()))
+        return job.sink, spec.placement, features_of(spec), hardware, software, first.held_by
+
+    def _too_small_mb(self, limits: Limits) -> int:
+        """Return the memory of the largest node that is too small for a shard, or 0 if none is."""
+        members = self._directory.members.values() if limits.reservation_mb else ()
+        sizes = (memory_in(member.presence.features).size_mb for member in members)
+        return max((size for size in sizes if size < limits.reservation_mb), default=0)
 
 
 def _starved(job: ActiveJob) -> list[Effect]:

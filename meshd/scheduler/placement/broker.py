@@ -176,6 +176,8 @@ class ResourceBroker:
             kind = request.work.kind
             priority = request.spec.priority
             for node, probe in self._auctioneer.open(part, lots, table, now, kind, priority):
+                if _is_wide(request.work.limits):
+                    self._loads.on_wide_probe(node, probe.ask)
                 haul_bytes = 0 if has_inputs else None
                 effects.append(
                     self._messenger.send(

@@ -132,6 +132,8 @@ class LoadTable:
         self._loads: dict[NodeId, NodeLoad] = {}
         self._bids: dict[NodeId, tuple[Instant, Bid]] = {}
         """The latest bid of each node, with the estimated time at which the node made it."""
+        self._wide_asks: dict[NodeId, int] = {}
+        """The id of the latest probe for wide shards that was sent to each node."""
         self._suspended: dict[NodeId, Instant] = {}
         self._before_v5: list[NodeId] | None = None
         """The members that ignore power forecasts, or None if members have changed since."""
@@ -203,9 +205,14 @@ class LoadTable:
         oldest = now - BEACON_AGE_MAX_NS
         self.queues = {node: queue for node, queue in self.queues.items() if queue[1] >= oldest}
 
+    def on_wide_probe(self, node: NodeId, ask: int) -> None:
+        """Disregard the times that a node bids up to probe `ask`, as they are for wide shards."""
+        self._wide_asks[node] = ask
+
     def on_bid(self, node: NodeId, bid: Bid, now: Instant) -> None:
         """Record a node's `corrected` bid, which is more recent than its beacon."""
-        if bid.free_ns and (node in self._loads or self._idle(node)):
+        has_slot_times = bid.free_ns and bid.ask > self._wide_asks.get(node, -1)
+        if has_slot_times and (node in self._loads or self._idle(node)):
             self._reassess(node)
             if (slowness := self.speeds.slowness(node, now)) > 1:  # `assess` corrects it again.
                 free_ns = tuple(round(each / slowness) for each in bid.free_ns)
@@ -272,6 +279,7 @@ class LoadTable:
         """Discard everything known about a node's load, so that it gets no work."""
         self._before_v5 = None
         self._bids.pop(node, None)
+        self._wide_asks.pop(node, None)
         self._bookings.pop(node, None)
         self.shared.forget(node)
         self.speeds.forget(node)
@@ -482,28 +490,39 @@ class LoadTable:
         return list(self._able(now, [node for node in self._nearest if node in nodes]))
 
     def with_room_for(
-        self, request: PlacementRequest, candidates: list[Candidate], now: Instant
+        self,
+        request: PlacementRequest,
+        candidates: list[Candidate],
+        now: Instant,
+        *,
+        counts_fair_share: bool = True,
     ) -> list[Candidate]:
         """Return the candidates with the room and the wait that they have for a request.
 
         A node starts a shard before those of a lower priority, and hands them back to make room.
+
+        Args:
+            counts_fair_share: Whether to count the room that a full node may make for a user who
+                has had little, which only an offer or a probe can confirm.
         """
         busy = self.queues.keys() | self._bookings.keys() | {self._me}
         return [
-            self._with_room_for(request, each, now)
+            self._with_room_for(request, each, now, counts_fair_share)
             if each.node in busy or each.wait_ns > STOP_NS
             else each
             for each in candidates
         ]
 
-    def _with_room_for(self, request: PlacementRequest, node: Candidate, now: Instant) -> Candidate:
+    def _with_room_for(
+        self, request: PlacementRequest, node: Candidate, now: Instant, counts_fair_share: bool
+    ) -> Candidate:
         if not node.wait_ns and node.room >= QUEUE_MAX:
             return node
         own = self._bookings.get(node.node, {})
         priorities = [booking.priority for booking in own.values()]
         beacon = None if node.is_away else self._current(node.node, now)[0]
         displaces = V5 in advertised_by(self._router, node.node)
-        is_owed = request.is_owed or len(own) < OWED_ROOM
+        is_owed = counts_fair_share and (request.is_owed or len(own) < OWED_ROOM)
         priority = request.spec.priority
         return ranked(node, beacon, priorities, priority, displaces=displaces, is_owed=is_owed)
 

@@ -79,7 +79,9 @@ class NodeSpeeds:
         if not ratios:
             return None
         last = len(ratios) - 1
-        low, median, high = ratios[last // 4], ratios[last // 2], ratios[last - last // 4]
+        low = ratios[last // 4]
+        median = ratios[last // 2]
+        high = ratios[last - last // 4]
         spread = high / low
         slow = high * max(SLOWNESS_MIN, spread * spread)
         slow_ns = max(round(slow * claimed_ns), round(median * claimed_ns) + EXCESS_MIN_NS)

@@ -443,7 +443,7 @@ def test_a_foreign_operator_gets_a_third_of_the_slots_or_one(slots: int, quota: 
         reply = protocols.JOB.decode(mail.payload)  # type: ignore[union-attr]
         return reply.code if isinstance(reply, Decline) else type(reply)
 
-    assert answer(foreigner, 9, quota + 1) == ("foreign-share" if slots > 1 else "too-few-slots")
+    assert answer(foreigner, 9, quota + 1) == ("wider-than-quota" if slots > 1 else "too-few-slots")
     second = Accept if quota == 2 else "foreign-share"
     assert [answer(foreigner, 0), answer(other, 1)] == [Accept, second]
     assert [answer(foreigner, 2), answer(other, 3)] == ["foreign-share"] * 2

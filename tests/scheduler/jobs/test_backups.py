@@ -5,7 +5,9 @@ from __future__ import annotations
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
+from meshd.scheduler.jobs.replicated_rows import TERM_BITS
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import JobStatus, Phase
 from meshd.scheduler.placement.speeds import FADE_NS, NodeSpeeds
@@ -104,6 +106,23 @@ def test_a_job_with_a_backup_completes_after_its_coordinator_restarts():
         world.connect("a", name, 5 * MILLISECOND)
     _, view = finish(world, job)
     assert (view.count(Phase.DELIVERED), len(view.row.copies)) == (len(NAMES), 1)
+
+
+def test_the_backup_of_a_later_leader_has_an_epoch_of_that_leaders_term():
+    world = star_with_a_slow_node()
+    name = submit(world)
+    world.run_for(SECOND)
+    job = world.node("a").scheduler.coordinator.store.jobs[name]
+    job.put(0, replace(job.shards[0], epoch=3 << TERM_BITS))
+    assert job.shards[job.add_copy(0)].epoch >> TERM_BITS == 3
+
+
+def test_a_turn_of_a_service_gets_no_backup():
+    world = star_with_a_slow_node()
+    job = submit(world)
+    world.node("a").scheduler.coordinator.store.service_turns = {job}
+    world.run_for(25 * SECOND)
+    assert world.node("a").scheduler.find(job).row.copies == ()
 
 
 def test_shards_that_all_exceed_their_estimate_get_no_backups():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import cProfile
+from itertools import product
 from random import Random
 
 import msgspec
@@ -14,22 +15,23 @@ from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import JobStatus, WaitReason
 from meshd.scheduler.placement.fair_share import HALF_LIFE_NS, USERS_MAX, FairShare
 from meshd.scheduler.placement.queue_room import QUEUE_MAX
-from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
+from protocols.job import Bid
+from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec, StageSpec
 from protocols.types import MILLISECOND, SECOND, JobId
 from sim.outcomes.recorder import JobLog
 from sim.world import World, WorldOptions
 
 
 class Cluster:
-    """The coordinators a and c, which run nothing, and the worker b with one slot."""
+    """The coordinators a and c, which run nothing, and workers with one slot each."""
 
-    def __init__(self, **options) -> None:
+    def __init__(self, workers="b", **options) -> None:
         self.world = world = World(1, start=1_000 * SECOND, physics=WorldOptions(**options))
-        for name in "abc":
-            world.add(name, work=WorkPolicy(int(name == "b")))
+        for name in sorted("ac" + workers):
+            world.add(name, work=WorkPolicy(int(name in workers)))
         world.start()
-        for name in "ac":
-            world.connect(name, "b", 5 * MILLISECOND)
+        for name, worker in product("ac", workers):
+            world.connect(name, worker, 5 * MILLISECOND)
         world.run_for(3 * SECOND)
         self.coordinator = world.node("a").scheduler.coordinator
         self.started: list[str] = []
@@ -48,6 +50,8 @@ class Cluster:
         world = self.world
         host = world.host(at)
         rows = tuple(ShardSpec(command=(job, str(number))) for number in range(shards))
+        if "stages" in changes:
+            rows += (ShardSpec(command=(job,), takes=(0,), stage=1),)
         options = {"deadline_s": 9_000.0, "guardians": 1, "limits": Limits(900.0), **changes}
         spec = JobSpec("work", "onnx", rows, estimate_s=seconds, **options)
         world.recorder.jobs[job] = JobLog(job, host.id, world.now, shards, spec.name)
@@ -108,6 +112,78 @@ def test_a_waiting_job_knows_its_place_and_when_it_starts():
     cluster.world.run_for(200 * SECOND)
     assert abs(cluster.started_at["job4"] - wait.starts_at) <= 3 * SECOND
     assert cluster.wait_of("job4") is None
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        lambda number: {"limits": Limits(900.0, memory_mb=600 + number)},
+        lambda number: {"stages": (StageSpec("next", "onnx", estimate_s=100.0),)},
+    ],
+    ids=["memory", "pipelines"],
+)
+def test_jobs_that_differ_but_need_the_same_nodes_share_one_timer(changes):
+    cluster = Cluster()
+    cluster.fill(100.0)
+    for number in range(6):
+        cluster.submit(f"job{number}", seconds=100.0, **changes(number))
+    cluster.world.run_for(3 * SECOND)
+    jobs = cluster.coordinator.store.running.values()
+    # The second job has a timer for a moment after each search of the first.
+    assert {job.name for job in jobs if job.place_at is not None} - {"job1"} == {"job0"}
+
+
+def test_users_for_whom_full_nodes_make_no_more_room_wait_in_the_line():
+    cluster = Cluster("bd", check_invariants=False)
+    cluster.submit("filler", 2 * (QUEUE_MAX + 1), 1_000.0, user="heavy")
+    cluster.world.run_for(SECOND)
+    for number in range(12):
+        cluster.submit(f"job{number}", 8, 100.0, user="light")
+        cluster.world.run_for(SECOND // 5)
+    cluster.world.run_for(20 * SECOND)
+    jobs = cluster.coordinator.store.running.values()
+    assert sum(job.place_at is not None for job in jobs) <= 2
+    assert cluster.wait_of("job11").reason is WaitReason.TURN
+
+
+def test_jobs_in_lines_that_share_a_node_start_by_age_and_know_when():
+    cluster = Cluster(check_invariants=False)
+    cluster.fill(1.0)
+    named = PlacementSpec(nodes=(cluster.world.host("b").id,))
+    cluster.submit("old", 20)
+    for number in range(12):
+        cluster.submit(f"named{number}", placement=named)
+    wait = cluster.wait_of("named0")
+    assert (wait.jobs_ahead, wait.shards_ahead) == (1, 20)
+    cluster.world.run_for(100 * SECOND)
+    assert cluster.started[QUEUE_MAX + 1 :][:20] == ["old"] * 20
+    assert abs(cluster.started_at["named0"] - wait.starts_at) <= 3 * SECOND
+
+
+@pytest.mark.long
+def test_two_coordinators_that_compete_for_room_each_keep_their_order():
+    cluster = Cluster("bd", check_invariants=False)
+    for number, at in product(range(8), "ac"):
+        cluster.submit(f"{at}{number}", 20, 1.5, at=at)
+    cluster.world.run_for(240 * SECOND)
+    for at in "ac":
+        assert [job for job in cluster.started_at if job[0] == at] == [f"{at}{n}" for n in range(8)]
+
+
+def test_a_bid_for_wide_shards_does_not_make_idle_slots_look_busy():
+    world = World(1, start=1_000 * SECOND)
+    for name in "ab":
+        world.add(name, work=WorkPolicy(4))
+    world.start()
+    world.connect("a", "b", 5 * MILLISECOND)
+    world.run_for(3 * SECOND)
+    loads = world.node("a").scheduler.loads
+    node = world.host("b").id
+    loads.on_wide_probe(node, 7)
+    loads.on_bid(node, Bid(7, "ok", (0,), 1.0), world.now)
+    assert loads.candidate(node, "onnx", node, world.now).free == 4
+    loads.on_bid(node, Bid(8, "ok", (0, SECOND, SECOND, SECOND), 1.0), world.now)
+    assert loads.candidate(node, "onnx", node, world.now).free == 1
 
 
 def test_jobs_that_no_node_may_run_hold_up_no_others():

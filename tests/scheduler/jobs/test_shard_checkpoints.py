@@ -5,7 +5,6 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import pytest
-from msgspec.structs import replace
 
 from meshd.core import BlobFailed, BlobStored, BlobUnwanted, BlobWanted, Effect, Persist
 from meshd.scheduler.jobs.states import JobStatus
@@ -75,9 +74,7 @@ def test_a_stored_checkpoint_is_acknowledged_if_the_holder_asks(
 def test_the_checkpoint_of_a_services_turn_is_not_acknowledged(no_probes: None) -> None:
     harness = CoordinatorHarness()
     harness.submit()
-    job = harness.coordinator.store.jobs[J]
-    turn = replace(job.row.spec, name=J, guardians=1, placement=PlacementSpec(nodes=(B,)))
-    job.row = replace(job.row, spec=turn)
+    harness.coordinator.store.service_turns = {J}
     harness.coordinator.on_message(B, CheckpointSaved(J, 0, 1, FIRST, SECOND, None, True), T0)
     stored = harness.coordinator.on_blob_stored(BlobStored(FIRST, 100), T0)
     assert (reports(stored), messages(stored)) == ([("saved", 0, "")], [])
