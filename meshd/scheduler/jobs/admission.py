@@ -63,7 +63,7 @@ class AdmissionResult(NamedTuple):
     """The queued shard that the node must hand back to make room, or None."""
 
 
-class Admission:
+class ShardAdmission:
     """Decides whether a node accepts work. It only reads the node's `held` shards and schedule."""
 
     def __init__(

@@ -67,7 +67,7 @@ from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView, JobWait, Pha
 from meshd.scheduler.jobs.stealing import may_move
 from meshd.scheduler.jobs.store import JobStore, persist_first
 from meshd.scheduler.jobs.verification import sample_copies
-from meshd.scheduler.jobs.waits import JobWaits
+from meshd.scheduler.jobs.waits import WaitPolicy
 from meshd.scheduler.placement.broker import ResourceBroker
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.estimates import claimed_ns, sort_of
@@ -143,7 +143,7 @@ class JobCoordinator:
         self.broker = ResourceBroker(me, loads, constraints, transfer_costs, rng, router.pace, rule)
         voters = LastVoters(loads, constraints)
         batcher = None if rule else ShardBatcher(router, loads, constraints)
-        self._waits = waits = JobWaits(loads, self.broker, constraints, rng)
+        self._waits = waits = WaitPolicy(loads, self.broker, constraints, rng)
         self.queue = waits.queue
         self._dispatcher = ShardDispatcher(
             self.store, self._leases, self.broker, voters, batcher, waits

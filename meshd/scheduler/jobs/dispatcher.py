@@ -15,7 +15,7 @@ from meshd.scheduler.jobs.requests import request_for
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.jobs.store import JobStore
 from meshd.scheduler.jobs.waits import PLACEMENT_BACKOFF as PLACEMENT_BACKOFF
-from meshd.scheduler.jobs.waits import JobWaits
+from meshd.scheduler.jobs.waits import WaitPolicy
 from meshd.scheduler.placement.broker import ResourceBroker, ShardPlacement
 from meshd.scheduler.placement.request import Lot, PlacementRequest
 from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES
@@ -53,7 +53,7 @@ class ShardDispatcher:
         broker: ResourceBroker,
         voters: LastVoters,
         batcher: ShardBatcher | None,
-        waits: JobWaits,
+        waits: WaitPolicy,
     ) -> None:
         self._waits = waits
         self._batcher = batcher

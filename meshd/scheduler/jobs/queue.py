@@ -42,7 +42,7 @@ class Shortage(NamedTuple):
     """The rate at which each node that could run the shards gets through this node's work."""
 
 
-class Place(NamedTuple):
+class QueuePlace(NamedTuple):
     """The key that orders the jobs of one user in a line."""
 
     negative_priority: int
@@ -50,7 +50,7 @@ class Place(NamedTuple):
     job: JobId
 
 
-class Member(NamedTuple):
+class QueuedJob(NamedTuple):
     """A job in a line."""
 
     job: ActiveJob
@@ -75,13 +75,13 @@ class Line:
 
     shortage: Shortage
     searched_at: Instant
-    members: dict[JobId, Member] = field(default_factory=dict)
-    places: dict[str, list[Place]] = field(default_factory=dict)
+    members: dict[JobId, QueuedJob] = field(default_factory=dict)
+    places: dict[str, list[QueuePlace]] = field(default_factory=dict)
     """The sorted places of each user's jobs."""
     shards: dict[int, int] = field(default_factory=dict)
     """The number of waiting shards at each priority."""
 
-    def add(self, member: Member) -> None:
+    def add(self, member: QueuedJob) -> None:
         job = member.job
         self.members[job.name] = member
         insort(self.places.setdefault(job.user, []), _place_of(job))
@@ -146,7 +146,7 @@ class JobQueue:
         return line.shards.get(job.row.spec.priority, 0) if line else 0
 
     def join(
-        self, member: Member, need: Hashable, now: Instant, shortage: Shortage | None = None
+        self, member: QueuedJob, need: Hashable, now: Instant, shortage: Shortage | None = None
     ) -> bool:
         """Put a job in a line, and return whether it is the first, which must set its own timer.
 
@@ -247,17 +247,17 @@ class JobQueue:
                 work_ns += round(member.shards * member.shard_ns * overlaps[number])
         return ahead
 
-    def _in_order(self, lines: list[Line]) -> Iterator[tuple[int, Member]]:
+    def _in_order(self, lines: list[Line]) -> Iterator[tuple[int, QueuedJob]]:
         """Yield the jobs of lines in the order in which they begin, as their users' use grows.
 
         Each comes with the index of its line.
         """
-        runs: dict[str, list[Iterator[tuple[Place, int]]]] = {}
+        runs: dict[str, list[Iterator[tuple[QueuePlace, int]]]] = {}
         for number, line in enumerate(lines):
             for user, places in line.places.items():
                 runs.setdefault(user, []).append(zip(places, repeat(number)))
         turns = {user: heapq.merge(*each) for user, each in runs.items()}
-        heap: list[tuple[int, Duration, Place, int, str]] = []
+        heap: list[tuple[int, Duration, QueuePlace, int, str]] = []
 
         def push_next(user: str, used_ns: Duration) -> None:
             for place, number in islice(turns[user], 1):
@@ -278,5 +278,5 @@ def _overlap(shortage: Shortage, nodes: Container[NodeId]) -> float:
     return sum(speed for node, speed in speeds.items() if node in nodes) / sum(speeds.values())
 
 
-def _place_of(job: ActiveJob) -> Place:
-    return Place(-job.row.spec.priority, job.row.submitted_at, job.name)
+def _place_of(job: ActiveJob) -> QueuePlace:
+    return QueuePlace(-job.row.spec.priority, job.row.submitted_at, job.name)

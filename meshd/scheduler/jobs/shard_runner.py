@@ -31,7 +31,7 @@ from meshd.routing.local_health import LocalHealth
 from meshd.routing.outages import Outages
 from meshd.routing.route_rates import RouteRates
 from meshd.scheduler.jobs.admission import HELD_MAX as HELD_MAX
-from meshd.scheduler.jobs.admission import Admission
+from meshd.scheduler.jobs.admission import ShardAdmission
 from meshd.scheduler.jobs.admission import WorkPolicy as WorkPolicy
 from meshd.scheduler.jobs.held_shard import FETCH_NS as FETCH_NS
 from meshd.scheduler.jobs.held_shard import HeldShard as HeldShard
@@ -138,7 +138,7 @@ class ShardRunner:
         self._messenger = JobMessenger(me, "h", pace)
         self.held: dict[Lease, HeldShard] = {}
         self.schedule: SlotSchedule[Lease] = SlotSchedule(policy.slots, memory_mb=policy.memory_mb)
-        self.admission = Admission(me, policy, trust, self.held, self.schedule)
+        self.admission = ShardAdmission(me, policy, trust, self.held, self.schedule)
         self._runs: dict[str, HeldShard] = {}
         """The running shards, by the ids under which workers know them."""
         self._job_deadlines: Timers[Lease] = Timers()

@@ -16,7 +16,7 @@ from meshd.core import Effect, ReportJob
 from meshd.scheduler.jobs import stages
 from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.lifecycle import JobState
-from meshd.scheduler.jobs.queue import JobQueue, Member, Shortage
+from meshd.scheduler.jobs.queue import JobQueue, QueuedJob, Shortage
 from meshd.scheduler.jobs.requests import request_for
 from meshd.scheduler.jobs.states import WaitReason
 from meshd.scheduler.placement.broker import ResourceBroker
@@ -38,7 +38,7 @@ Group: TypeAlias = tuple[JobSpec | StageSpec, list[int]]
 """Rows of a job that are placed together, and the program that they run."""
 
 
-class JobWaits:
+class WaitPolicy:
     """Keeps the coordinator's queue up to date as jobs search for nodes."""
 
     def __init__(
@@ -120,10 +120,10 @@ class JobWaits:
         work_ns = slots * job.watches[number].work_ns
         self.queue.shares.charge(job.user, -work_ns if is_refund else work_ns, now)
 
-    def _member(self, job: ActiveJob, number: int) -> Member:
+    def _member(self, job: ActiveJob, number: int) -> QueuedJob:
         own = job.spec_of(number)
         work = job.row.spec.work(own)
-        return Member(job, len(job.waiting), work.limits.slots * self._broker.expect(work, own))
+        return QueuedJob(job, len(job.waiting), work.limits.slots * self._broker.expect(work, own))
 
     def _shortage(self, job: ActiveJob, rows: list[int], now: Instant) -> Shortage | None:
         """Return why no job with the needs of these rows could be placed, or None if some could."""

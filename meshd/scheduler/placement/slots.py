@@ -186,8 +186,11 @@ class SlotSchedule(Generic[Key]):
         if not users:
             self._turns[tenant] = max(self._turns.values(), default=0)
         before = self._user_turns.get(tenant, {})
-        turns = {other: count for other, count in before.items() if other in users}
-        self._user_turns[tenant] = turns | {user: max(before.values(), default=0)}
+        turns: dict[Hashable, int] = {
+            other: count for other, count in before.items() if other in users
+        }
+        turns[user] = max(before.values(), default=0)
+        self._user_turns[tenant] = turns
 
     def ready(self, key: Key, now: Instant) -> None:
         """Mark a waiting task as ready to start because all its inputs have arrived."""
