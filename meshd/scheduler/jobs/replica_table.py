@@ -128,8 +128,12 @@ class ReplicaTable:
             self._queued_elections.set(name, now)
         while len(self._electing) < ELECTIONS_MAX and self._queued_elections:
             name = self._queued_elections.pop()
+            raft = self.live[name].raft
+            previous = raft.candidacy
             self._electing.add(name)
             yield name
+            if raft.candidacy is previous:  # No round has begun, because a gap excuses the leader.
+                self._electing.discard(name)
 
     def _shuffled(self, name: JobId) -> bytes:
         return blake2b(f"{self._me} {name}".encode(), digest_size=8).digest()

@@ -56,6 +56,8 @@ class FollowerProgress:
     """Time to wait for a reply to the last state sent, or to a part of it, before retrying."""
     unanswered: int = 0
     """Number of appends and heartbeats sent since the follower last replied."""
+    is_retry_owed: bool = False
+    """Whether `quiescence` has resumed the retransmissions, and none has been sent since."""
     matched: StateVersion = NO_STATE
     """The state that the follower has acknowledged (Raft's `matchIndex`)."""
     settled: Version = 0
@@ -122,6 +124,7 @@ class LeaderState:
         """
         progress = self.followers[node]
         progress.unanswered += 1
+        progress.is_retry_owed = False
         progress.extra_ns = self.pace.stretch((parts - 1) * PART_NS)
         retry_ns = retry_delay_ns(self.pace, trip_ns, progress.unanswered)
         progress.timeout_ns = retry_ns + progress.extra_ns

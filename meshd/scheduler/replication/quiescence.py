@@ -5,8 +5,8 @@ stops that group's election timer, and the leader stops its heartbeats to that f
 `NodeHeartbeat` then stands for all such groups. Only timers are affected, so Raft stays safe.
 
 Each side numbers its session with the other. A new number says that the old promises are void: the
-leader has restarted or has lost a group, or the follower has restarted or has timed out. The other
-side then resumes the timers of all groups, and Raft's ordinary rules decide what happens next.
+leader has restarted or has lost a group, or the follower has restarted, timed out or left a group.
+The other side then resumes the timers of all groups, and Raft's ordinary rules decide the rest.
 """
 
 from __future__ import annotations
@@ -145,7 +145,9 @@ class LeaderQuiescence:
                 if session.quiescent.pop(job, None) and progress.heard_at == SUSPENDED:
                     progress.heard_at = self._silent_since(node, session, now)
         for node, progress in raft.followers.items():
-            is_silent = progress.unanswered >= SILENT_AFTER and progress.next_send_at != SUSPENDED
+            if progress.next_send_at == SUSPENDED or progress.is_retry_owed:
+                continue
+            is_silent = progress.unanswered >= SILENT_AFTER
             if is_silent and raft.gaps.excused_until(node) <= now and self._is_eligible(node, now):
                 session = self._session(node, now)
                 self._start_heartbeats(node, session, now)
@@ -166,8 +168,11 @@ class LeaderQuiescence:
             trip_ns = self._trip_ns(node, now)
             patience_ns = self._pace.stretch(ELECTION_TIMEOUT_NS) + 2 * trip_ns
             is_silent = now - self._silent_since(node, session, now) > patience_ns
-            if is_silent or not self._is_eligible(node, now):
+            is_eligible = self._is_eligible(node, now)
+            if is_silent or not is_eligible:
                 self._resume_quiescent(node, session, now)
+            if not is_eligible:  # After a rollback, the node would never answer this heartbeat.
+                self._resume_silent(node, session, now)
             if not (session.quiescent or session.silent):
                 if not session.offered:
                     del self._sessions[node]
@@ -215,6 +220,7 @@ class LeaderQuiescence:
         for position, (raft, retry_at) in enumerate(session.silent.values(), 1):
             at = max(retry_at, now + position * self._pace.stretch(RESUME_SPACING_NS))
             raft.followers[node].next_send_at = at
+            raft.followers[node].is_retry_owed = True
             self._on_resumed(raft.job, now)
         session.silent = {}
 
@@ -264,8 +270,7 @@ class FollowerQuiescence:
             session.silent_since += len(session.quiescent) * self._pace.stretch(RESUME_SPACING_NS)
             self._resume(self._sessions.pop(leader), list(session.quiescent), now)
         if leader not in self._sessions:
-            self._last_number = max(self._last_number + 1, now)
-            self._sessions[leader] = _FollowerSession(self._last_number, leader_number, now)
+            self._sessions[leader] = _FollowerSession(self._new_number(now), leader_number, now)
         session = self._sessions[leader]
         session.silent_since = now
         self.timers.set(leader, now + self._timeout_ns(leader, now))
@@ -276,10 +281,14 @@ class FollowerQuiescence:
         for leader, session in self._sessions.items():
             if raft.job not in session.quiescent:
                 continue
-            if raft.election_at != SUSPENDED or raft.hard_state.voice != leader:
+            if raft.hard_state.voice != leader:  # The deposed leader may hear of it from no other.
+                del session.quiescent[raft.job]
+                session.number = self._new_number(now)
+            elif raft.election_at != SUSPENDED:
                 del session.quiescent[raft.job]
             elif not _can_wait_for(raft, leader):
                 self._resume(session, [raft.job], now)
+                session.number = self._new_number(now)
 
     def forget(self, job: JobId) -> None:
         """Drop a group that has ended or lapsed."""
@@ -298,10 +307,16 @@ class FollowerQuiescence:
                 self._resume(self._sessions.pop(leader), list(groups), now)
                 continue
             urgent = [job for job, raft in groups.items() if raft.hard_state.ends_at <= gap_end]
-            self._resume(session, urgent, now)
+            if urgent:
+                self._resume(session, urgent, now)
+                session.number = self._new_number(now)
             look_at = min(gap_end + timeout_ns, now + RECHECK_NS)
             session.silent_since = look_at - timeout_ns
             self.timers.set(leader, look_at)
+
+    def _new_number(self, now: Instant) -> Session:
+        self._last_number = max(self._last_number + 1, now)
+        return self._last_number
 
     def _timeout_ns(self, leader: NodeId, now: Instant) -> Duration:
         trip_ns = self._trip_ns(leader, now + self._pace.stretch(LEADER_HEARTBEAT_NS))

@@ -159,6 +159,11 @@ class RaftNode:
         return self._candidacy is not None
 
     @property
+    def candidacy(self) -> Candidacy | None:
+        """The latest round of the election in which this node is a candidate, or None."""
+        return self._candidacy
+
+    @property
     def is_committed(self) -> bool:
         """Whether this node knows that a quorum has stored the state that it holds."""
         return self.hard_state.settled == self.hard_state.held.version > 0

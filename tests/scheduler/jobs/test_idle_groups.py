@@ -9,11 +9,13 @@ import pytest
 
 from meshd.scheduler.jobs import replica_table, replicator
 from meshd.scheduler.jobs.replicator import JobReplicator
+from meshd.scheduler.replication.leader import SUSPENDED
 from meshd.scheduler.replication.state import RaftOutput
 from protocols.jobspec import PlacementSpec
 from protocols.types import MINUTE, SECOND
 from tests.scheduler.jobs.guarded_jobs import full_mesh, guardians_at, spec_of, submit
 from tests.scheduler.jobs.test_passes_and_guardians import ALWAYS, mesh
+from tests.sim import test_zones
 
 NOWHERE = PlacementSpec(nodes=("absent",))
 
@@ -188,3 +190,81 @@ def test_ended_groups_are_evicted_long_before_they_fill_a_guardian(monkeypatch):
         jobs.append(submit(world, "a", f"job{number}", spec_of(world, "a", estimate_s=0.1)))
         world.run_for(3 * SECOND)
     assert list(world.node("b").scheduler.replicator.replicas) == jobs[2:]
+
+
+def test_a_follower_that_returns_with_an_earlier_release_and_no_disk_gets_its_jobs(
+    sent, monkeypatch
+):
+    world = full_mesh()
+    jobs = waiting_jobs(world)
+    world.kill("c")
+    world.run_for(15 * SECOND)
+    earlier = world.host("c").id
+    handle = JobReplicator._on_node_message
+    monkeypatch.setattr(JobReplicator, "_runs_v5", lambda self, node: node != earlier)
+    monkeypatch.setattr(
+        JobReplicator,
+        "_on_node_message",
+        lambda self, *args: [] if self._me == earlier else handle(self, *args),
+    )
+    world.replace_rows(world.host("c"), {})
+    world.restart("c")
+    world.run_for(20 * SECOND)
+    assert sorted(world.node("c").scheduler.replicator.names()) == sorted(jobs)
+
+
+def test_a_busy_group_retransmits_to_a_follower_that_answers_again():
+    """Each event in a group could suspend the retransmission that has just been resumed."""
+    world = full_mesh()
+    job, *_ = waiting_jobs(world)
+    world.kill("c")
+    world.run_for(15 * SECOND)
+    table = world.node("a").scheduler.replicator
+    follower = world.host("c").id
+    progress = table.replicas[job].raft.followers[follower]
+    assert progress.next_send_at == SUSPENDED
+    table._leading.on_heartbeat_reply(follower, 1, world.now)
+    table.propose(job, {}, world.now)
+    assert progress.next_send_at < world.now + MINUTE
+
+
+def test_a_deposed_leader_learns_of_it_from_a_follower_that_never_timed_out():
+    """Three of five members can elect a leader, which need not reach the previous one."""
+    world = full_mesh()
+    job, *_ = waiting_jobs(world)
+    table = world.node("b").scheduler.replicator
+    replica = table.replicas[job]
+    replica.raft._follow(world.host("c").id, 2, world.now)
+    world.execute(world.host("b"), table._after(job, replica, RaftOutput(), world.now))
+    world.run_for(3 * SECOND)
+    assert leaders(world, job) == []
+
+
+def test_candidates_that_wait_for_a_gap_to_end_hold_up_no_other_election(monkeypatch):
+    monkeypatch.setattr(replica_table, "ELECTIONS_MAX", 2)
+    world = full_mesh()
+    job, *others = waiting_jobs(world)
+    world.destroy("a")
+    world.kill("c")
+    world.run_for(20 * SECOND)
+    replicas = world.node("b").scheduler.replicator.replicas
+    assert all(replicas[name].raft.is_candidate for name in others)
+    for name in others:
+        replicas[name].raft._leader_excused_until = lambda now: now + 10 * MINUTE
+    world.run_for(5 * SECOND)
+    before = replicas[job].raft.election_at
+    world.run_for(5 * SECOND)
+    assert replicas[job].raft.election_at > max(before, world.now)
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_idle_groups_in_a_lattice_fall_quiet_and_survive_their_leader(sent):
+    world, (origin, sink, *_) = test_zones.mesh(test_zones.ONE_RING)
+    spec = spec_of(world, sink, placement=NOWHERE)
+    jobs = [submit(world, origin, f"job{number}", spec) for number in range(10)]
+    world.run_for(8 * SECOND)
+    assert set(messages_in(world, sent, 4)) == {"NodeHeartbeat", "NodeHeartbeatReply"}
+    world.destroy(origin)
+    world.run_for(15 * SECOND)
+    assert [len(leaders(world, job)) for job in jobs] == [1] * len(jobs)
