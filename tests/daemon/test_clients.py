@@ -106,7 +106,7 @@ async def test_a_daemon_that_accepts_no_jobs_accepts_no_blobs(group: DaemonGroup
     for messages in ([Submit("", spec)], chunks(b"more")):
         assert (await ask(daemon, *messages)).code == "remote-not-allowed"
     assert await ask(daemon, Get(cid, 1, 2)) == Chunk(cid, 1, 4, b"er")
-    assert daemon.api.jobs.all() == []
+    assert await daemon.api.jobs.all() == []
     assert daemon.blobs.cids() == (cid,)
 
 

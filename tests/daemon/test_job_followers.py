@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 import trio
+import trio.testing
 
 from meshd.daemon.accounting import current_submitter
 from meshd.daemon.api.auth import Capability, CapabilityBounds, attenuate, grant
@@ -78,7 +79,7 @@ async def test_followers_learn_what_a_job_waits_for(
     words = "waits for a slot on a behind 1 shard of 1 job; "
     assert line.shard is None and line.text.startswith(f"meshd: the job {words}")
     assert state["wait"].message.startswith(words)
-    assert [bool(each.wait) for each in a.api.jobs.all()] == [True, False]
+    assert [bool(each.wait) for each in await a.api.jobs.all()] == [True, False]
 
 
 async def test_following_a_log_takes_no_snapshot_of_the_shards(
@@ -93,3 +94,14 @@ async def test_following_a_log_takes_no_snapshot_of_the_shards(
     with patience.fail_after(60):
         assert "".join([line.text async for line in logs]) == "hello\n" * 20
     assert len(snapshots) <= 3  # The ledger takes one when the job ends.
+
+
+async def test_a_long_listing_lets_other_tasks_run(
+    group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(jobs, "LISTED_AT_ONCE", 2)
+    a = await group.up("a", Config(name="a", allow_command=True, slots=1))
+    names = [await submit(a, "true") for _ in range(5)]
+    with trio.testing.assert_checkpoints():
+        listed = await a.api.jobs.all()
+    assert [each.job for each in listed] == names[::-1]

@@ -337,7 +337,8 @@ async def test_clients_need_a_capability_where_there_are_operators(fast_group: D
     assert (
         await ask(a, Status(JobId("two")))
     ).status == "running"  # any client that knows its ID may ask
-    assert not any("right" in str(row) or permit.token in str(row) for row in a.api.jobs.all())
+    rows = await a.api.jobs.all()
+    assert not any("right" in str(row) or permit.token in str(row) for row in rows)
 
 
 # --- an operator's folder ---------------------------------------------------------------------

@@ -81,10 +81,13 @@ from meshd.scheduler.jobs.states import (
 )
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec
-from protocols.types import MILLISECOND, SECOND, JobId, NodeId
+from protocols.types import MILLISECOND, SECOND, Instant, JobId, NodeId
 
 INLINE_OUTPUT_BYTES_MAX = 2_048
 """Maximum size of a shard output that is included in a result response, besides its CID."""
+
+LISTED_AT_ONCE = 100
+"""Number of jobs that a listing summarizes before it yields to the daemon's other tasks."""
 
 POLL_S = 1.0
 """Interval at which a watched job is polled when no notification about it arrives."""
@@ -113,14 +116,26 @@ class JobsApi:
         self._names = context.names
         self._scheduler = context.node.scheduler
 
-    def all(self) -> list[JobSummary]:
+    async def all(self) -> list[JobSummary]:
         """List every job that this daemon has accepted, newest first."""
-        latest = {
-            first_id(view): view for view in sorted(self._scheduler.jobs(), key=attempt_number)
-        }
-        newest = sorted(latest.values(), key=lambda view: (-view.row.submitted_at, view.job))
-        waits = JobWaits(self._context)
-        return [self._summary(view, waits) for view in newest]
+        led = self._scheduler.coordinator.names()
+        replicas = self._scheduler.replicator.replicas
+        own = (name for name, each in replicas.items() if each.home in (None, self._context.me))
+        names = list(dict.fromkeys((*led, *own)))
+        latest: dict[JobId, tuple[Instant, JobId, JobSummary]] = {}
+        for first in range(0, len(names), LISTED_AT_ONCE):
+            if first:
+                await trio.lowlevel.checkpoint()
+            waits = JobWaits(self._context)
+            for name in names[first : first + LISTED_AT_ONCE]:
+                view = self._scheduler.find(name)
+                if view is None or (name not in led and view.row.home != self._context.me):
+                    continue
+                other = latest.get(first_id(view))
+                if other is None or other[2].attempt < attempt_number(view):
+                    summary = self._summary(view, waits)
+                    latest[first_id(view)] = (-view.row.submitted_at, name, summary)
+        return [summary for _, _, summary in sorted(latest.values())]
 
     def get(self, job: str) -> JobDetail:
         """Return a job's summary together with the status of each shard."""

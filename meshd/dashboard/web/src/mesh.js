@@ -138,11 +138,18 @@ const jobList = new AnswerCache(1);
 const WAITS_REFRESH_MS = 10_000;
 let hasWaits = false;
 let waitsTick = 0;
+// A long list costs the daemon about 0.2 ms for each job, so it is kept for ten times as long.
+const LONG_LIST_JOBS = 250;
+const KEEP_MS_PER_JOB = 2;
+let keptUntil = 0;
+let listVersion = "";
 
 // While a job waits, its expected start changes without any event of a shard.
 export function jobs() {
-  const { value } = jobList.get("", `${mesh.scene.cursors.shards} ${waitsTick}`, async () => {
+  if (Date.now() >= keptUntil) listVersion = `${mesh.scene.cursors.shards} ${waitsTick}`;
+  const { value } = jobList.get("", listVersion, async () => {
     const list = await ask("/v1/jobs");
+    if (list.length > LONG_LIST_JOBS) keptUntil = Date.now() + KEEP_MS_PER_JOB * list.length;
     hasWaits = list.some((job) => job.wait);
     return list;
   });
