@@ -71,6 +71,8 @@ def values(kind: Any) -> st.SearchStrategy[Any]:
         length_max = next((m.max_length for m in args[1:] if isinstance(m, msgspec.Meta)), None)
         if typing.get_origin(args[0]) is tuple and getattr(args[1], "min_length", None):
             return values(args[0]).filter(lambda items: len(items) >= args[1].min_length)
+        if args[0] is int and (highest := getattr(args[1], "le", None) or 60) < 60:
+            return st.integers(1, highest)
         return st.binary(max_size=length_max or 60) if args[0] is bytes else values(args[0])
     if origin is Literal:
         return st.sampled_from(args)
