@@ -79,7 +79,7 @@ _Page = tuple[ShardOutputs, int]
 """The outputs of a run, and the number of a page of them. The maker has them all on page 0."""
 
 
-class Publication(msgspec.Struct, frozen=True, array_like=True):
+class UnsettledOutputs(msgspec.Struct, frozen=True, array_like=True):
     """The stored record of files that this node has published, and may have to withdraw."""
 
     outputs: ShardOutputs
@@ -91,7 +91,7 @@ class Publication(msgspec.Struct, frozen=True, array_like=True):
     files: tuple[PublishedFile, ...]
 
 
-publication_rows = msgspec.msgpack.Decoder(Publication)
+publication_rows = msgspec.msgpack.Decoder(UnsettledOutputs)
 """The decoder of a publication's stored row."""
 
 
@@ -99,7 +99,7 @@ publication_rows = msgspec.msgpack.Decoder(Publication)
 class _Doubt:
     """A publication that is in doubt, and the timer of the questions about it."""
 
-    publication: Publication
+    publication: UnsettledOutputs
     ask_at: Instant
     asked_count: int = 0
 
@@ -152,7 +152,7 @@ class Publications:
         self._doubts: dict[_Page, _Doubt] = {}
         self._ask_at: Instant | None = None
 
-    def view(self) -> tuple[Publication, ...]:
+    def view(self) -> tuple[UnsettledOutputs, ...]:
         """Return the publications that are in doubt."""
         return tuple(doubt.publication for doubt in self._doubts.values())
 
@@ -274,7 +274,7 @@ class Publications:
             message = f"no other node keeps a second copy of its outputs: {reasons}"
         elif not made.is_published:
             made.is_published = True
-            publication = Publication(made.outputs, 0, guardians, kept_at, ())
+            publication = UnsettledOutputs(made.outputs, 0, guardians, kept_at, ())
             effects = self._publish(publication, made.files, now)
         reply = OutputsPublished(*made.lease, code, message, made.second)
         return [*effects, self._reply(shard.scheduler, reply, now)]
@@ -356,7 +356,9 @@ class Publications:
         effects: list[Effect] = []
         if not (code := copy.code or self._copy_refusal(request)):
             kept_at = self._router.clocks.local_time(maker, request.kept_at)
-            publication = Publication(request.outputs, request.page, request.guardians, kept_at, ())
+            publication = UnsettledOutputs(
+                request.outputs, request.page, request.guardians, kept_at, ()
+            )
             effects = self._publish(publication, request.files, now)
         reply = OutputsCopied(request.outputs, request.page, code or "ok")
         return [*effects, *map(BlobUnwanted, copy.fetched), self._send(maker, reply, now)]
@@ -377,7 +379,7 @@ class Publications:
     # --- publications in doubt ------------------------------------------------------------------
 
     def _publish(
-        self, publication: Publication, files: tuple[OutputFile, ...], now: Instant
+        self, publication: UnsettledOutputs, files: tuple[OutputFile, ...], now: Instant
     ) -> list[Effect]:
         """Publish files, in place of those of an earlier run of the shard that are in doubt."""
         key = (publication.outputs, publication.page)
@@ -402,7 +404,7 @@ class Publications:
         self._files.in_doubt.difference_update(files)
         return [file for file in files if self._files.get(file.name) == file]
 
-    def _doubt(self, publication: Publication, ask_at: Instant) -> None:
+    def _doubt(self, publication: UnsettledOutputs, ask_at: Instant) -> None:
         self._doubts[publication.outputs, publication.page] = _Doubt(publication, ask_at)
         self._files.in_doubt.update(publication.files)
         self._ask_at = ask_at if self._ask_at is None else min(self._ask_at, ask_at)
