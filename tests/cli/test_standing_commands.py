@@ -136,6 +136,15 @@ def test_a_bad_request_starts_nothing(mesh: Homes, change: dict, code: str) -> N
     assert body["name"] not in [row["name"] for row in client.get("/v1/standing")]
 
 
+@pytest.mark.parametrize("key", ["more_inputs", "expected_bytes"])
+def test_a_key_for_a_particular_input_is_refused_by_name(mesh: Homes, key: str) -> None:
+    client = Client(mesh["alice"])
+    value = [client.put_blob(b"table")] if key == "more_inputs" else 0
+    spec = {"name": "x", "kind": "command", "shards": [{"command": ["true"], key: value}]}
+    with pytest.raises(MeshError, match=f"a standing job cannot have .*'{key}'"):
+        client.post("/v1/standing", name="bad", pattern="*", nodes=["carol"], spec=spec)
+
+
 def test_a_node_that_is_gone_or_revoked_is_not_counted_as_running(tmp_path: Path) -> None:
     operator, ground, sat = (tmp_path / name for name in ("operator", "ground", "sat"))
     assert meshd("operator", "init", str(operator)).code == 0

@@ -6,6 +6,7 @@ import re
 from fnmatch import fnmatchcase
 
 import msgspec
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from meshd.core import (
@@ -255,6 +256,8 @@ def _fault(request: StartStandingRequest, spec: JobSpec, spec_bytes: int) -> str
         )
     if spec_bytes > LETTER_BYTES_MAX - 1_024:
         return f"the job takes {spec_bytes:,} bytes to describe, which does not fit in one packet"
+    if spec.shards[0].more_inputs or spec.shards[0].expected_bytes is not UNSET:
+        return "a standing job cannot have 'more_inputs' or 'expected_bytes': a run reads one file"
     if not is_standing_spec(spec):
         return (
             "a standing job must be one shard with no input, stages, verify or placement, and with "
