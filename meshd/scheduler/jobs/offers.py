@@ -181,6 +181,7 @@ def pushed(job: ActiveJob, number: int, node: NodeId) -> list[Effect]:
     work = job.row.spec.work(shard)
     own = None if shard.held_by else shard.input
     files = (work.model, job.shards[number].saved, own, *(file.cid for file in work.files))
+    files += shard.more_inputs or ()
     return [BlobPushed(cid, node) for cid in files[:PUSHED_MAX] if cid is not None]
 
 
