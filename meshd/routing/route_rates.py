@@ -48,18 +48,23 @@ def piece_bytes_at(rate_bps: float) -> int:
 
 def bottleneck_bps(router: Router, route: Prediction) -> float:
     """Return the rate of the slowest link on a route, or infinity if no link has a known rate."""
+    return min(link_rates_bps(router, route), default=math.inf)
+
+
+def link_rates_bps(router: Router, route: Prediction) -> list[float]:
+    """Return the planned or measured rate of each link on a route, or infinity if it has none."""
     plan = router.corrected_plan
-    rates_bps = [math.inf]
+    rates_bps = []
     for ends, hop in zip(pairwise(route.path), route.hops, strict=True):
-        rates_bps.append(router.thin_links.get(ends, math.inf))
+        rate_bps = router.thin_links.get(ends, math.inf)
         a, b = map(router.directory.site, ends)
-        if a is None or b is None:
-            continue
-        if plan is None:
-            rates_bps.append(router.geometry.rate_bps(a, b, hop.depart))
-        elif (contact := plan.open_contact(a, b, hop.depart)) is not None:
-            rates_bps.append(contact.rate_bps)
-    return min(rates_bps)
+        if a is not None and b is not None:
+            if plan is None:
+                rate_bps = min(rate_bps, router.geometry.rate_bps(a, b, hop.depart))
+            elif (contact := plan.open_contact(a, b, hop.depart)) is not None:
+                rate_bps = min(rate_bps, contact.rate_bps)
+        rates_bps.append(rate_bps)
+    return rates_bps
 
 
 class RouteRates:

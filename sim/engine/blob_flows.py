@@ -251,7 +251,7 @@ class BlobFlows:
         subflows = []
         for flow in self._flows.values():
             if now >= flow.grows_at:
-                flow.window = min(WINDOW_FIRST + flow.pieces, flow.blobs.window_max)
+                flow.window = min(flow.fetch.first_window + flow.pieces, flow.blobs.window_max)
                 flow.grows_at = now + flow.subflows[0].rtt_ns
             for subflow in flow.subflows:
                 subflow.limit = flow.window * CHUNK_BYTES_MAX / len(flow.subflows) / subflow.rtt_ns

@@ -43,7 +43,7 @@ from meshd.routing.route_rates import PIECE_BYTES_MIN, RouteRates
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, TRANSFER
 from protocols.blob import Chunk, Missing, Pending, Referral, Want
-from protocols.bounds import PUSHED_BYTES_MAX
+from protocols.bounds import CHUNK_BYTES_MAX, PUSHED_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.errors import ProtocolError
 from protocols.types import HOUR, SECOND, Cid, Duration, Instant, NodeId
@@ -73,6 +73,9 @@ WRITE_NS = 60 * SECOND
 PEER_WAIT_NS = HOUR
 """Time after which a peer that reports progress but sends nothing is given up for another."""
 
+AWAITED_NS = 10 * SECOND
+"""Time for which a peer counts as waiting after its last request, which it repeats every 4 s."""
+
 UNTRUSTED = ("hash-mismatch", "size-changed", "piece-length", "bad-piece")
 """Error codes that mean a fetch received bad data, so its partial blob is discarded.
 
@@ -99,6 +102,8 @@ class Blobs:
         """The fetches that have timers: those that their source has chosen, and pushed blobs."""
         self._pushes: set[Cid] = set()
         """The pushed blobs that are being written, which are in no source's queue."""
+        self._unwanted: dict[Cid, BlobFetch] = {}
+        """The fetches that continue only because other nodes wait for them."""
         self._sources: dict[NodeId, BlobSource] = {}
         self._changed: dict[NodeId, None] = {}
         """The sources at which the current event may have changed which fetches should run."""
@@ -191,6 +196,7 @@ class Blobs:
         running = self._running.values()
         times = [min(p.again_at for p in f.asked.values()) for f in running if f.asked]
         times += [fetch.until for fetch in running]
+        times += [fetch.awaited_until for fetch in self._unwanted.values()]
         times += [at for at in (self.pins.next_deadline(), self._review_at) if at is not None]
         return min(times, default=None)
 
@@ -228,9 +234,11 @@ class Blobs:
         """Add a reference to an existing fetch, extend its timeout and raise its priority.
 
         The request's sources become candidates. The fetch moves if one of them is better, or if
-        its present source has not answered, because that may have died.
+        its present source has not answered, because that may have died. It does not leave a source
+        in contact for a fallback, which that source may be about to refer to this node.
         """
         fetch.wants += 1
+        self._unwanted.pop(fetch.cid, None)
         fetch.patience_ns = max(fetch.patience_ns, patience_ns)
         fetch.until = max(fetch.until, max(now, fetch.carried_until) + patience_ns)
         fetch.idle_ns = 0
@@ -247,7 +255,10 @@ class Blobs:
             choice.handicaps[fetch.source] = 0
         best = self._best_source(fetch, now)
         is_referred = fetch.source in choice.referred and choice.has_answered
-        if best is not None and best != fetch.source and not is_referred:
+        if best is None or best == fetch.source or is_referred:
+            return []
+        is_in_contact = self._costs.reach(fetch.source, now) == Reach.IN_CONTACT
+        if not (is_in_contact and choice.is_fallback(best)):
             self._move(fetch, best, now)
         return []
 
@@ -263,12 +274,19 @@ class Blobs:
 
     def _unwant(self, cid: Cid, now: Instant) -> list[Effect]:
         fetch = self._fetches.get(cid)
-        if fetch is not None:
-            fetch.wants -= 1
-            if fetch.wants <= 0:
-                self._remove(cid)
-                return [CloseBlob(cid, keep=True), *self._answer_waiters(cid, now)]
-        return self.pins.unpin(cid)
+        if fetch is None:
+            return self.pins.unpin(cid)
+        fetch.wants = max(0, fetch.wants - 1)
+        if fetch.wants:
+            return []
+        if fetch.received_bytes > CHUNK_BYTES_MAX and now < fetch.awaited_until:
+            self._unwanted[cid] = fetch  # Its waiters would have to fetch those bytes again.
+            return []
+        return self._abandon(cid, now)
+
+    def _abandon(self, cid: Cid, now: Instant) -> list[Effect]:
+        self._remove(cid)
+        return [CloseBlob(cid, keep=True), *self._answer_waiters(cid, now)]
 
     def _on_finished(self, finished: ShardFinished, now: Instant) -> list[Effect]:
         if finished.output and finished.output_bytes:
@@ -348,7 +366,10 @@ class Blobs:
 
     def _restart(self, fetch: BlobFetch, now: Instant) -> None:
         self._remove(fetch.cid)
-        self._enqueue(fetch.restarted(), now, is_first=True)
+        again = fetch.restarted()
+        self._enqueue(again, now, is_first=True)
+        if not again.wants:
+            self._unwanted[again.cid] = again
 
     # --- queues -----------------------------------------------------------------------------------
 
@@ -377,6 +398,7 @@ class Blobs:
         """Remove a running or queued fetch and return it, or return None if there is none."""
         fetch = self._fetches.pop(cid, None)
         self._running.pop(cid, None)
+        self._unwanted.pop(cid, None)
         if cid in self._pushes:
             self._pushes.remove(cid)
         elif fetch is not None:
@@ -495,6 +517,8 @@ class Blobs:
 
     def _wake(self, now: Instant) -> list[Effect]:
         effects = self.pins.wake(now)
+        for cid in [cid for cid, fetch in self._unwanted.items() if fetch.awaited_until <= now]:
+            effects += self._abandon(cid, now)
         if self._review_at is not None and self._review_at <= now:
             self._review(now)
             effects += self._schedule(now)
@@ -552,6 +576,7 @@ class Blobs:
         if fetch is None or want.state is None:
             return self._server.on_want(peer, want, now)
         self._waiters.hold(peer, want)
+        fetch.awaited_until = now + fetch.pace.stretch(AWAITED_NS)
         self._raise_priority(fetch, want.state.priority, now)  # This avoids priority inversion.
         effects = self._schedule(now)
         if not fetch.has_begun:  # The store may still hold a released copy.
@@ -684,12 +709,15 @@ class Blobs:
             other.on_source_heard(piece.asked_at, now)
         if piece.place:
             source.delivery.on_piece(now - piece.asked_at, now)
+        is_first = fetch.source not in fetch.choice.contributors
         fetch.on_piece(chunk.offset, length, self._requests.share(fetch), now)
         fetch.byte_hops += length * (len(event.hops) - 1)
         self._router.blob_traffic.add(chunk.cid, event.hops, length)
         if fetch.size is None:
             fetch.on_size(chunk.size, length)
             self._changed[fetch.source] = None
+        if is_first:
+            self._requests.open_window(fetch, now)
         written = WriteBlob(chunk.cid, chunk.offset, chunk.data, chunk.size)
         return [written, *self._request_more(fetch, now)]
 

@@ -90,6 +90,10 @@ class SourceChoice:
     def may_be_referred(self) -> bool:
         return len(self.referred) < REFERRALS_MAX
 
+    def is_fallback(self, node: NodeId) -> bool:
+        """Return whether a candidate is known only as a node that keeps backup copies."""
+        return self.handicaps.get(node) == FALLBACK_HANDICAP_NS
+
     def admit(self, holder: NodeId) -> bool:
         """Make the holder of a referral a candidate, or return False if it must not be asked.
 

@@ -105,6 +105,8 @@ class BlobFetch:
     """Time until which relays carry the latest request or its response, which is not idle time."""
     wants: int = 1
     """Number of local requests for the blob. Each becomes a pin when the fetch completes."""
+    awaited_until: Instant = 0
+    """Time until which some other node is taken to wait for the blob here."""
     size: int | None = None
     has_begun: bool = False
     """Whether the store has been asked for the blob, or has been given any of it."""
@@ -123,6 +125,8 @@ class BlobFetch:
     paths: list[FetchPath] = field(default_factory=lambda: [FetchPath()])
     """The network paths over which pieces are requested, best first."""
     paths_until: Instant = 0
+    first_window: int = WINDOW_FIRST
+    """The initial window at the present source. Each received piece earns one more request."""
     response_ns: Duration = 0
     """Moving average of the time from requesting a piece to receiving it."""
     progress: int = 0
@@ -175,6 +179,7 @@ class BlobFetch:
         self.asked = {}
         self.writing = {}
         self.paths = [FetchPath()]
+        self.first_window = WINDOW_FIRST
         self.paths_until = self.response_ns = self.carried_until = 0
 
     def move_to(self, source: NodeId, now: Instant) -> None:
@@ -187,6 +192,7 @@ class BlobFetch:
             self.gaps.put_back((low, low + piece.length) for low, piece in self.asked.items())
         self.asked = {}
         self.paths = [FetchPath()]
+        self.first_window = WINDOW_FIRST
         self.paths_until = self.response_ns = 0
         self.carry_until(0, now)
 
@@ -297,7 +303,7 @@ class BlobFetch:
         if self.size is None and self.asked:
             return None
         asked = self.asked_on(path)
-        earned = WINDOW_FIRST + self.received_bytes // CHUNK_BYTES_MAX - len(self.asked)
+        earned = self.first_window + self.received_bytes // CHUNK_BYTES_MAX - len(self.asked)
         room = min(path.window - asked, share - self.busy, earned)
         batch = max(1, min(path.window // 4, WINDOW_BASE // 4, asked))
         if not self.gaps or room < batch or len(self.writing) >= WRITING_MAX:

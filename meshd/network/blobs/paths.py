@@ -7,24 +7,29 @@ to keep links full and queues short.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import pairwise
 
 from meshd.routing.route_cache import DeadLinks
+from meshd.routing.route_rates import bytes_within, link_rates_bps
 from meshd.routing.router import Prediction, Router
 from meshd.routing.tolerances import MULTIPATH
 from protocols.bounds import CHUNK_BYTES_MAX, DEAD_LINKS_MAX
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
 WINDOW_FIRST = 2
-"""Initial and minimum request window of a path, in pieces."""
+"""Minimum request window of a path, in pieces, and the initial one if its rate is unknown."""
 
 WINDOW_BASE = 48
 """Maximum request window, in pieces (6 MiB), unless the bandwidth-delay product calls for more."""
 
 WINDOW_MAX = 512
 """Maximum number of pieces of one blob that are requested or waiting to be written (64 MiB)."""
+
+BURST_NS = 10 * MILLISECOND
+"""Time in which the slowest link of a route with known rates must carry the initial window."""
 
 PATHS_MAX = 3
 """Maximum number of link-disjoint paths over which one blob is fetched."""
@@ -98,6 +103,22 @@ class DeliveryRate:
             self.window = 2 * self._counted * self._min_rtt_ns // elapsed_ns
             self._counted = 0
             self._counted_since = now
+
+
+def initial_window(router: Router, source: NodeId, me: NodeId, now: Instant) -> int:
+    """Return the number of pieces that may be requested from a source without slow start.
+
+    Slow start probes for a rate that the contact plan may already give. If every link of the route
+    has a known rate, the window begins with a burst that adds at most `BURST_NS` to any queue.
+    """
+    route = router.predict(source, me, now) if router.geometry.names else None
+    if route is None or route.is_estimate or MULTIPATH.is_gap(route.wait_ns):
+        return WINDOW_FIRST
+    rates_bps = link_rates_bps(router, route)
+    if not rates_bps or math.inf in rates_bps:
+        return WINDOW_FIRST
+    burst_bytes = bytes_within(BURST_NS, min(rates_bps), 0, WINDOW_BASE * CHUNK_BYTES_MAX)
+    return max(WINDOW_FIRST, burst_bytes // CHUNK_BYTES_MAX)
 
 
 def disjoint_paths(router: Router, source: NodeId, me: NodeId, now: Instant) -> list[DeadLinks]:

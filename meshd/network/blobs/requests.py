@@ -16,12 +16,14 @@ from meshd.network.blobs.paths import (
     WINDOW_MAX,
     FetchPath,
     disjoint_paths,
+    initial_window,
 )
 from meshd.network.blobs.server import PIECE_LIFETIME_NS, piece_lifetime_ns
 from meshd.network.blobs.sources import BlobSource
 from meshd.routing.router import Router
 from meshd.routing.tolerances import STEADY
 from protocols.blob import Want
+from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.forward import PacketIds
 from protocols.priority import Priority
 from protocols.types import Cid, Instant, NodeId
@@ -71,8 +73,17 @@ class PieceRequests:
         path get it, up to an equal share of `WINDOW_MAX`, which bounds the node's memory.
         """
         sharing = max(1, len(self._running))
-        fitting = min(self._sources[fetch.source].fitting_window(), WINDOW_MAX // sharing)
-        return max(WINDOW_FIRST, WINDOW_BASE // sharing, fitting)
+        fitting = max(self._sources[fetch.source].fitting_window(), fetch.first_window)
+        return max(WINDOW_FIRST, WINDOW_BASE // sharing, min(fitting, WINDOW_MAX // sharing))
+
+    def open_window(self, fetch: BlobFetch, now: Instant) -> None:
+        """Give a fetch whose source has sent a first piece its share of the initial window."""
+        if (fetch.size or 0) <= (1 + WINDOW_FIRST) * CHUNK_BYTES_MAX:
+            return
+        sharing = max(1, len(self._sources[fetch.source].running))
+        pieces = initial_window(self._router, fetch.source, self._me, now) // sharing
+        fetch.first_window = max(fetch.first_window, pieces)
+        fetch.paths[0].window = max(fetch.paths[0].window, pieces)
 
     def retry_late(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
         offsets = [offset for offset, _ in fetch.late(now)]

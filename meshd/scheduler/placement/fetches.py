@@ -15,7 +15,7 @@ from typing import NamedTuple, TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
-from meshd.network.blobs.paths import WINDOW_FIRST
+from meshd.network.blobs.paths import BURST_NS, WINDOW_BASE, WINDOW_FIRST
 from meshd.scheduler.placement.forecast import ASSUMED_NS_A_BYTE, Transfer
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import CHUNK_BYTES_MAX
@@ -142,13 +142,11 @@ class FetchSchedule:
     ) -> None:
         """Let each candidate that lacks some blobs take them from the quickest of `sources`."""
         size_bytes = sum(sizes.values())
-        # Slow start: one piece tells the size, and the window then doubles with each round trip.
-        pieces = (max(sizes.values()) - 1) // CHUNK_BYTES_MAX
-        rounds = (-(-pieces // WINDOW_FIRST)).bit_length()
-        begins = []
+        begins: list[NDArray[np.int64]] = []
         hauls = []
         for source, at in sources:
             begin_ns, ns_a_byte, round_trip_ns = home if source == self.me else self.reach(source)
+            rounds = _round_trips(max(sizes.values()), ns_a_byte)
             ns_a_byte = np.where(ns_a_byte > 0, ns_a_byte, ASSUMED_NS_A_BYTE)
             ahead = np.where(
                 self.in_orbit, self._sending[source, True], self._sending[source, False]
@@ -192,3 +190,15 @@ class FetchSchedule:
                 self._sending[source, bool(self.in_orbit[row])] += size_bytes
             for cid in cids:
                 self.holders[cid] = (*self.holders.get(cid, ()), (node, ready_at))
+
+
+def _round_trips(size_bytes: int, ns_a_byte: NDArray[np.float64]) -> NDArray[np.int64]:
+    """Return the round trips of a fetch after the first, for routes whose rate is known or 0.
+
+    One piece tells the size, and the initial window then doubles with each round trip.
+    """
+    pieces = max(0, size_bytes - 1) // CHUNK_BYTES_MAX
+    piece_ns = np.where(ns_a_byte > 0, ns_a_byte * CHUNK_BYTES_MAX, BURST_NS)
+    windows = np.ceil(pieces / np.clip(BURST_NS // piece_ns, WINDOW_FIRST, WINDOW_BASE))
+    bit_lengths: NDArray[np.int64] = np.frexp(windows)[1].astype(np.int64)
+    return bit_lengths

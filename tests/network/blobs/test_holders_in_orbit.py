@@ -8,6 +8,7 @@ import pytest
 
 from meshd.core import BlobFailed, BlobUnwanted, BlobWanted
 from meshd.network.blobs import referrals
+from meshd.network.blobs.blobs import AWAITED_NS
 from meshd.orbits.contacts import plan_from_contacts
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Cid
@@ -32,13 +33,13 @@ UPLINK: list[Row] = [("g", "a", 0, 9_000)]
 """A permanent ground link."""
 
 
-def sky(rows: list[Row], mode: str = "full", laser_bps: float = 1e9) -> World:
+def sky(rows: list[Row], mode: str = "full", laser_bps: float = 1e9, light_ms: int = 3) -> World:
     """Return a started world with these contacts. Names from `g` on are stations."""
     names = sorted({name for row in rows for name in row[:2]})
     kinds = tuple("satellite" if name < "g" else "ground" for name in names)
     spans = [(names.index(a), names.index(b), t * SECOND, u * SECOND) for a, b, t, u in rows]
     rates = [(8.0 * MEGABYTE if kinds[a] != kinds[b] else laser_bps,) * 2 for a, b, *_ in spans]
-    plan = plan_from_contacts(kinds, spans, 3 * MILLISECOND, (0, 24 * HOUR), names, rates)
+    plan = plan_from_contacts(kinds, spans, light_ms * MILLISECOND, (0, 24 * HOUR), names, rates)
     world = World(1, plan, physics=WorldOptions(roster="all", has_flows=mode == "flows"))
     for name in names:
         world.add(name, name)
@@ -156,12 +157,12 @@ def test_two_stations_on_a_cable_bring_a_blob_down_once() -> None:
     assert copies(world, cid, "g", "h") == pytest.approx(1, abs=0.01)
 
 
-@pytest.mark.parametrize(("fate", "limit_s"), [("cancels", 4), ("dies", 20)])
+@pytest.mark.parametrize(("fate", "limit_s"), [("cancels early", 4), ("dies", 20)])
 def test_one_other_satellite_takes_over_from_a_first_fetcher_that(fate: str, limit_s: int) -> None:
     world = sky(UPLINK + LASERS, "flows")
     cid = stored(world)
     all_want(world, cid)
-    world.run_for(SECOND)
+    world.run_for(SECOND if fate == "dies" else 150 * MILLISECOND)
     assert [source_of(world, name, cid) for name in "acd"] == ["b"] * 3
     if fate == "dies":
         world.kill("b")
@@ -169,6 +170,55 @@ def test_one_other_satellite_takes_over_from_a_first_fetcher_that(fate: str, lim
         world.inject(world.host("b"), BlobUnwanted(cid))
     seconds_until(world, cid, *"acd", limit_s=limit_s)
     assert copies(world, cid, *"acd") == pytest.approx(1, abs=0.01)
+
+
+@pytest.mark.parametrize("mode", ["full", "flows"])
+def test_a_first_fetcher_that_cancels_midway_finishes_for_those_who_wait(mode: str) -> None:
+    world = sky(UPLINK + LASERS, mode)
+    cid = stored(world)
+    all_want(world, cid)
+    world.run_for(3 * SECOND // 2)
+    world.inject(world.host("b"), BlobUnwanted(cid))
+    assert seconds_until(world, cid, *"acd") < 1
+    assert copies(world, cid, *SATELLITES) == pytest.approx(1, abs=0.01)
+    assert world.node("b").blobs.pins.counts[cid] == 0
+
+
+def test_a_cancelled_fetch_ends_once_nobody_waits_for_it() -> None:
+    world = sky(UPLINK + LASERS, "flows")
+    cid = stored(world, size=10 * SIZE)
+    all_want(world, cid, "bc")
+    world.run_for(2 * SECOND)
+    for name in "bc":
+        world.inject(world.host(name), BlobUnwanted(cid))
+    world.run_for(AWAITED_NS)
+    assert not world.node("b").blobs.fetches()
+    assert copies(world, cid, "b") < 6
+
+
+def test_a_second_request_with_a_fallback_does_not_cost_a_blob_its_turn() -> None:
+    """The guardian `b` copies two blobs. Its shard wants the first, and names the guardian `c`."""
+    world = sky(UPLINK + LASERS, "flows")
+    first = stored(world, mark=1)
+    want(world, "b", first)
+    want(world, "b", stored(world, mark=2))
+    world.run_for(MILLISECOND)
+    ground = world.host("g").id
+    world.inject(
+        world.host("b"), BlobWanted(first, ground, MINUTE, fallbacks=(world.host("c").id,))
+    )
+    want(world, "c", first)
+    assert source_of(world, "b", first) == "g"
+    assert seconds_until(world, first, "b", "c") < 2.5
+
+
+@pytest.mark.parametrize("mode", ["full", "flows"])
+def test_a_route_of_known_high_rate_needs_no_slow_start(mode: str) -> None:
+    """The 46 pieces take at most three round trips of 0.2 s. Slow start would take six."""
+    world = sky([("a", "b", 0, 9_000)], mode, laser_bps=1e10, light_ms=100)
+    cid = stored(world, "a", size=3 * SIZE)
+    want(world, "b", cid, at="a")
+    assert seconds_until(world, cid, "b") <= 0.7
 
 
 def test_a_first_fetcher_inherits_the_priority_of_a_node_that_waits_for_it() -> None:
