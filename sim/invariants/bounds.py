@@ -15,7 +15,7 @@ from meshd.core import FrameReceived
 from meshd.network.blobs import server
 from meshd.network.blobs.blobs import FETCHES_MAX
 from meshd.network.blobs.fetch import BlobFetch
-from meshd.network.blobs.paths import WINDOW_FIRST, WINDOW_MAX
+from meshd.network.blobs.paths import WINDOW_BASE, WINDOW_FIRST, WINDOW_MAX
 from meshd.network.blobs.pins import KEPT_MAX
 from meshd.network.forwarding.custody import (
     CONTROL_SHARE,
@@ -209,6 +209,7 @@ def _fetches(node: Node) -> tuple[Usage, ...]:
         ("fetches", len(fetches), FETCHES_MAX),
         ("pieces requested", max(fetch.busy for fetch in fetches), WINDOW_MAX),
         ("pieces requested beyond those received", max(map(_ahead, fetches)), WINDOW_FIRST),
+        ("initial window", max(fetch.first_window for fetch in fetches), WINDOW_BASE),
         ("timeout of a piece request", max(map(_piece_timeout_ns, fetches)), 10 * MINUTE),
     )
 
@@ -217,8 +218,10 @@ def _ahead(fetch: BlobFetch) -> int:
     """Return by how many pieces a fetch's outstanding requests exceed the pieces received.
 
     The window grows by one for each piece received, so this must not exceed the initial window.
+    The pieces that a route's known rate adds to that window are not counted.
     """
-    return max(0, len(fetch.asked) - math.ceil(fetch.received_bytes / CHUNK_BYTES_MAX))
+    received = math.ceil(fetch.received_bytes / CHUNK_BYTES_MAX)
+    return max(0, len(fetch.asked) - received - (fetch.first_window - WINDOW_FIRST))
 
 
 def _piece_timeout_ns(fetch: BlobFetch) -> int:
