@@ -10,8 +10,8 @@ import heapq
 from collections.abc import Callable, Sequence
 
 from meshd.scheduler.placement.estimates import claimed_ns
-from protocols.jobspec import JobSpec
-from protocols.types import Duration
+from protocols.jobspec import JobSpec, image_cids, wheel_cids
+from protocols.types import Cid, Duration
 
 
 class ReadyRows:
@@ -68,3 +68,31 @@ class ReadyRows:
         for entry in kept:
             heapq.heappush(self._heap, entry)
         return list(rows.values())
+
+
+def blobs_in_order(spec: JobSpec) -> list[Cid]:
+    """Return the blobs that a job's guardians store, in the order in which its shards need them.
+
+    The guardians' copies share the uplink with the shards' own fetches. In this order they never
+    delay the critical path, and bring the inputs of later stages into orbit ahead of time.
+    """
+    consumers: list[list[int]] = [[] for _ in spec.shards]
+    for number, shard in enumerate(spec.shards):
+        for producer in shard.takes:
+            consumers[producer].append(number)
+    if not any(consumers):
+        return spec.cids
+    ready = ReadyRows()
+    ready.rank(spec, consumers)
+    needed: list[Cid | None] = [*wheel_cids(spec.environments or {})]
+    stages: set[int] = set()
+    for number in sorted(range(len(consumers)), key=lambda number: -ready.rank_ns(number)):
+        shard = spec.shards[number]
+        if shard.stage not in stages:
+            stages.add(shard.stage)
+            work = spec.work(shard)
+            needed += [work.model, *(f.cid for f in work.files), *image_cids(work.image or {})]
+        needed += [None if shard.held_by else shard.input, *(shard.more_inputs or ())]
+    parts = spec.parts or {}
+    ordered = (each for cid in needed if cid for each in (cid, *parts.get(cid, ())))
+    return list(dict.fromkeys((*ordered, *spec.cids)))

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from meshd.core import BlobPushed, BlobUnwanted, BlobWanted, Effect
+from meshd.scheduler.jobs.ready_rows import blobs_in_order
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
 from meshd.scheduler.placement.messenger import PUSHED_MAX
 from meshd.scheduler.replication.leader import SUSPENDED
@@ -148,7 +149,7 @@ class ReplicatedJob:
         spec = row.spec
         self.home = row.home
         self.long_id = row.long_id
-        self.missing = dict.fromkeys(spec.cids)
+        self.missing = dict.fromkeys(blobs_in_order(spec))
         self.raft.catch_up_ns = CATCH_UP_NS * max(1, len(spec.shards) // SHARDS_MAX)
         return self.fetch(me)
 

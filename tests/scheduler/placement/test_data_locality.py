@@ -12,6 +12,7 @@ from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs import stages
 from meshd.scheduler.jobs.gangs import gangs_of
 from meshd.scheduler.jobs.job import ActiveJob
+from meshd.scheduler.jobs.ready_rows import blobs_in_order
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import JobRow, ShardRow
 from meshd.scheduler.placement import holders
@@ -235,6 +236,13 @@ def test_the_shard_that_begins_the_longest_chain_is_placed_first() -> None:
     job = job_of(ShardSpec(weight=2), ShardSpec(stage=1), ShardSpec(), *followers)
     assert stages.rows_to_place(job) == [2, 1, 0]  # The chains take 7, 5 and 2 s.
     assert stages.rows_to_place(job, 1) == [2]
+
+
+def test_guardians_copy_the_blobs_of_the_critical_path_first() -> None:
+    short, long, late, part = map(Cid, ("short", "long", "late", "part"))
+    shards = (ShardSpec(short), ShardSpec(long, weight=5), ShardSpec(late, takes=(0, 1)))
+    spec = JobSpec("job", "command", shards, parts={long: (part,)})
+    assert blobs_in_order(spec) == [long, part, short, late]
 
 
 def test_finding_the_next_shards_does_not_look_at_all(monkeypatch: pytest.MonkeyPatch) -> None:
