@@ -241,8 +241,7 @@ def _members(hosts: list[Host], lately: Instant) -> None:
                 known is not None, "every node knows all reachable nodes", host.name, other.name
             )
             assert known is not None
-            own = other.running.router.directory.members[other.id]
-            same = _is_current(known.presence, other, own if own.issued_at < lately else known)
+            same = _is_current(known, other, lately)
             require(
                 same, "every node's presence is up to date", host.name, other.name, known.presence
             )
@@ -254,13 +253,15 @@ def _members(hosts: list[Host], lately: Instant) -> None:
             require(level, "gossip has converged", host.name, *key, held.get(key), sequence)
 
 
-def _is_current(presence: Presence, host: Host, settled: Member) -> bool:
-    """Return whether a presence is that of a host, with the features that it has added itself.
+def _is_current(known: Member, host: Host, lately: Instant) -> bool:
+    """Return whether a record has a host's presence, with the features that it has added itself.
 
-    Args:
-        settled: The host's latest record that has had time to spread. A model's controller changes
-            with every gap between contacts, and a node adds `FILES` with its first file.
+    A model's controller changes with every gap between contacts, and a node adds `FILES` with its
+    first file. Changes since `lately` need not have spread yet.
     """
+    own = host.running.router.directory.members[host.id]
+    settled = own if own.issued_at < lately else known
+    presence = known.presence
     added = (each for each in settled.presence.features if each.startswith(MODEL) or each == FILES)
     has_features = set(presence.features) == {*host.presence.features, *added}
     return has_features and presence == replace(host.presence, features=presence.features)
@@ -325,7 +326,8 @@ def _neighbourhoods(simulator: Simulator, graph: nx.DiGraph, reached: Counter[st
             # No digest in a lattice shows a liar the false presence that it has signed itself.
             is_liar = "presence" in other.waived
             is_known = known is not None and (
-                known.presence == other.presence or waive(reached, Waiver.LYING_NODE, is_liar)
+                _is_current(known, other, simulator.now - NEWS_NS)
+                or waive(reached, Waiver.LYING_NODE, is_liar)
             )
             require(is_known, "every node knows its neighbourhood", name, near)
             way = router.predict(host.id, other.id, simulator.now)
