@@ -103,7 +103,7 @@ class RunShard:
     passed_files: tuple[tuple[str, Cid], ...] | UnsetType = UNSET
     """The files that earlier shards left in `out/`, or UNSET if there are none.
 
-    Each pair is the name of a subfolder of `passed/`, and the tar archive to unpack there.
+    Each pair is the name of a subfolder of `upstream-out/`, and the tar archive to unpack there.
     """
     cores: int | UnsetType = UNSET
     """Number of slots that the shard occupies, or UNSET for one."""

@@ -100,7 +100,7 @@ def test_the_log_names_files_that_were_written_outside_out(
 
 def test_a_later_stage_finds_the_files_beside_its_unchanged_inputs(home: Path, tmp_path: Path):
     make = ["sh", "-c", "echo out{shard}; test {shard} = 1 || echo file{shard} > out/x"]
-    read = ["sh", "-c", "cat; ls in; grep -r . passed | sort"]
+    read = ["sh", "-c", "cat; ls in; grep -r . upstream-out | sort"]
     (tmp_path / "job.toml").write_text(
         f"[stages.make]\ncommand = {make}\nshards = 3\n"
         f"[stages.read]\ncommand = {read}\nafter = ['make']\ntakes = 'all'\n"
@@ -108,7 +108,7 @@ def test_a_later_stage_finds_the_files_beside_its_unchanged_inputs(home: Path, t
     Mesh(home).run(tmp_path / "job.toml", "passing")
     assert meshd("job", "result", "passing", home=home).out.split() == [
         *("out0", "out1", "out2", "0", "1", "2"),
-        *("passed/shard-0000/x:file0", "passed/shard-0002/x:file2"),
+        *("upstream-out/shard-0000/x:file0", "upstream-out/shard-0002/x:file2"),
     ]
 
 
@@ -119,7 +119,7 @@ PASSED_READER = """(module
   (func (export "_start") (if (call $open (i32.const 6) (i32.const 0) (i32.const 16)
     (i32.const 15) (i32.const 0) (i64.const 2) (i64.const 0) (i32.const 0) (i32.const 0))
     (then unreachable))))"""
-"""A WebAssembly module that fails unless it can open /passed/shard-0000/made."""
+"""A WebAssembly module that fails unless it can open /upstream-out/shard-0000/made."""
 
 
 def test_a_module_reads_the_files_of_an_earlier_module(home: Path, tmp_path: Path) -> None:
@@ -136,19 +136,19 @@ def test_a_module_reads_the_files_of_an_earlier_module(home: Path, tmp_path: Pat
 def test_passed_files_do_not_count_against_the_scratch_limit(home: Path, tmp_path: Path) -> None:
     (tmp_path / "job.toml").write_text(
         "[stages.make]\ncommand = ['sh', '-c', 'head -c 700000 /dev/zero > out/x']\nshards = 2\n"
-        "[stages.read]\ncommand = ['sh', '-c', 'cat passed/*/x | wc -c']\nafter = ['make']\n"
+        "[stages.read]\ncommand = ['sh', '-c', 'cat upstream-out/*/x | wc -c']\nafter = ['make']\n"
         "takes = 'all'\nlimits = { scratch_mb = 1 }\n"
     )
     assert [int(each) for each in Mesh(home).run(tmp_path / "job.toml")] == [1_400_000]
 
 
-@pytest.mark.parametrize("own", ["passed", "passed/list"])
-def test_a_job_keeps_its_own_file_named_passed_and_is_warned(home: Path, tmp_path: Path, own: str):
+@pytest.mark.parametrize("own", ["upstream-out", "upstream-out/list"])
+def test_a_job_keeps_its_own_file_of_that_name_and_is_warned(home: Path, tmp_path: Path, own: str):
     (tmp_path / own).parent.mkdir(exist_ok=True)
     (tmp_path / own).write_text("own\n")
     (tmp_path / "job.toml").write_text(
         "[stages.make]\ncommand = ['sh', '-c', 'echo log > out/x']\n"
-        "[stages.read]\ncommand = ['grep', '-rh', '.', 'passed']\nafter = ['make']\n"
+        "[stages.read]\ncommand = ['grep', '-rh', '.', 'upstream-out']\nafter = ['make']\n"
         f"files = ['{own}']\n"
     )
     name = own.replace("/", "-")

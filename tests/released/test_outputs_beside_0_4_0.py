@@ -17,7 +17,7 @@ STAGES = """
 [stages.make]
 command = ["sh", "-c", "echo said; echo file > out/x"]
 [stages.read]
-command = ["sh", "-c", "cat - passed/*/x || true"]
+command = ["sh", "-c", "cat - upstream-out/*/x || true"]
 after = ["make"]
 """
 """A job whose second stage prints its input, and the passed file if it has one."""

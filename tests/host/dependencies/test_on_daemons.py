@@ -95,7 +95,7 @@ def test_script_with_a_compiled_dependency_runs_without_a_network(folder: Path) 
 
 def test_files_pass_between_stages_in_the_strict_sandbox(folder: Path) -> None:
     make = Stage(command=["sh", "-c", "echo file > out/x"])
-    read = Stage(command=["cat", "passed/shard-0000/x"], after=["make"])
+    read = Stage(command=["cat", "upstream-out/shard-0000/x"], after=["make"])
     assert Mesh(folder / "desk").run(Job(stages={"make": make, "read": read})) == [b"file\n"]
 
 

@@ -425,9 +425,14 @@ async def test_files_pass_from_one_command_to_the_next(node: ImageHarness, confi
     image = busybox(**config)
     made = await node.finish(image, "sh", "-c", "echo file > out/x")
     passed = (("shard-0007", made.out_files[0]),)
-    assert await node.output(image, "cat", "passed/shard-0007/x", passed_files=passed) == "file\n"
+    assert (
+        await node.output(image, "cat", "upstream-out/shard-0007/x", passed_files=passed)
+        == "file\n"
+    )
     damaged = (("shard-0008", node.blobs.put(b"no archive")),)
-    bare = await node.finish(image, "sh", "-c", "test ! -e passed", passed_files=passed + damaged)
+    bare = await node.finish(
+        image, "sh", "-c", "test ! -e upstream-out", passed_files=passed + damaged
+    )
     assert bare.code == "ok"
 
 

@@ -28,7 +28,7 @@ The pool reads the file as it grows.
 RESERVED_NAMES = ("in", "files", "out")
 """The subfolders that meshd creates in every program's working directory."""
 
-PASSED_FOLDER = "passed"
+PASSED_FOLDER = "upstream-out"
 """The subfolder of the working directory with the files of earlier stages, if there are any."""
 
 _PROGRAM_HEADS = (b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
@@ -54,7 +54,7 @@ class RunFolder:
     - `in/0`, `in/1`, ...: the inputs.
     - `in/state`: the checkpoint to resume from.
     - `files/`: the job's files. A command also finds them at their own relative paths.
-    - `passed/shard-0003/`, ...: the other files that each earlier shard left in its `out/`.
+    - `upstream-out/shard-0003/`, ...: the other files that each earlier shard left in its `out/`.
     - `out/result`: the output, if the program writes it here instead of to stdout.
     - `out/state`: the program's latest checkpoint, which it must replace atomically.
     - `out/.urgent`: a file that marks the result as urgent, so that it travels before others.

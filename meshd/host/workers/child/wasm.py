@@ -1,8 +1,8 @@
 """Runs WebAssembly shards on one CPU thread, with WASI preview 1 or 2 and no network access.
 
 A module reads its input from stdin, and its arguments follow the program name "main.wasm". It can
-also read its inputs as /in/0, /in/1 and so on, and the job's files under /files or at their
-own relative paths. The files of earlier stages are under /passed. All of these are read-only. Its
+also read its inputs as /in/0, /in/1 and so on, and the job's files under /files or at their own
+relative paths. The files of earlier stages are under /upstream-out. All of these are read-only. Its
 output is what it writes to /out/result, or else to stdout. Other files that it writes to /out are
 returned too.
 
