@@ -247,6 +247,7 @@ class Blobs:
         self._raise_priority(fetch, wanted.priority, now)
         choice = fetch.choice
         if not choice.add(wanted, self._me):
+            self._leave_doubtful_fallback(fetch, wanted, now)
             return []
         if fetch.cid in self._pushes:
             fetch.source = choice.named
@@ -261,6 +262,20 @@ class Blobs:
         if not (is_in_contact and choice.is_fallback(best)):
             self._move(fetch, best, now)
         return []
+
+    def _leave_doubtful_fallback(self, fetch: BlobFetch, wanted: BlobWanted, now: Instant) -> None:
+        """Return to the named source from an unheard fallback that a new request does not list.
+
+        A new guardian makes such a request, and the other guardians then lack the blob too. To wait
+        for their `Missing` would put the blob behind all others at the source.
+        """
+        choice = fetch.choice
+        is_doubtful = choice.is_fallback(fetch.source) and fetch.source not in wanted.fallbacks
+        if not is_doubtful or choice.has_answered or fetch.cid in self._pushes:
+            return
+        is_usable = choice.named not in choice.failed and self._has_room_for(choice.named)
+        if is_usable and self._costs.reach(choice.named, now) == Reach.IN_CONTACT:
+            self._move(fetch, choice.named, now)
 
     def _raise_priority(self, fetch: BlobFetch, priority: int, now: Instant) -> None:
         if priority <= fetch.priority:

@@ -212,6 +212,16 @@ def test_a_second_request_with_a_fallback_does_not_cost_a_blob_its_turn() -> Non
     assert seconds_until(world, first, "b", "c") < 2.5
 
 
+def test_a_new_guardian_does_not_wait_for_the_fallback_that_its_shard_has_asked() -> None:
+    world = sky(UPLINK + LASERS, "flows")
+    first = stored(world, mark=1)
+    fallbacks = (world.host("c").id,)
+    world.inject(world.host("b"), BlobWanted(first, world.host("g").id, MINUTE, 5, (), fallbacks))
+    want(world, "b", first)
+    want(world, "b", stored(world, mark=2))
+    assert seconds_until(world, first, "b") < 2.5
+
+
 @pytest.mark.parametrize("mode", ["full", "flows"])
 def test_a_route_of_known_high_rate_needs_no_slow_start(mode: str) -> None:
     """The 46 pieces take at most three round trips of 0.2 s. Slow start would take six."""
