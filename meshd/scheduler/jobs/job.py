@@ -112,6 +112,8 @@ class ActiveJob:
     """The waiting rows that may have their inputs, in the order of placement."""
     backups_at: Instant | None = None
     """Time at which the overdue runs are next considered for backup copies, or None."""
+    copied_bytes: int = 0
+    """Total size of the blobs that each guardian copies, or 0 if that is small or unknown."""
     stirred: dict[JobId, None] = field(default_factory=dict)
     """The jobs whose timers may have changed. The store shares it with all of its jobs."""
     split: SplitState | None = None
@@ -358,6 +360,10 @@ class ActiveJob:
         watches = self.watches
         for number in [number for number in self.waiting if watches[number].declined]:
             watches[number].readmit(now)
+
+    def on_sized(self, copied_bytes: int) -> None:
+        """Record the total size of the blobs that each guardian copies."""
+        self.copied_bytes = copied_bytes
 
     def on_measured(self, took_ns: Duration) -> None:
         """Add the run time of a shard to the job's moving average."""

@@ -7,6 +7,9 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from meshd.core import BlobPushed, BlobUnwanted, BlobWanted, Effect
+from meshd.routing.earliest_arrival import transmission_ns
+from meshd.routing.route_rates import bottleneck_bps
+from meshd.routing.router import Router
 from meshd.scheduler.jobs.ready_rows import blobs_in_order
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
 from meshd.scheduler.placement.messenger import PUSHED_MAX
@@ -16,7 +19,7 @@ from meshd.scheduler.replication.reconfiguration import MembershipChange
 from protocols.bounds import SHARDS_MAX
 from protocols.guard import CheckpointAvailable, Version
 from protocols.job import Traffic
-from protocols.types import MINUTE, SECOND, Cid, Instant, JobId, NodeId
+from protocols.types import MINUTE, SECOND, Cid, Duration, Instant, JobId, NodeId
 
 LAPSE_NS = 2 * MINUTE
 """Time after a job's deadline at which it is abandoned if no end has been committed."""
@@ -61,6 +64,8 @@ class ReplicatedJob:
     long_id: JobId | None = None
     """The id that the user gave if the job's identity shortens it, or None."""
 
+    copy_ns: Duration = 0
+    """Time that this node, as the first leader, adds to a learner's time to catch up."""
     keeps_blobs: bool = False
     """Whether this replica has started to fetch and pin the job's blobs."""
     missing: dict[Cid, None] = field(default_factory=dict)
@@ -150,8 +155,19 @@ class ReplicatedJob:
         self.home = row.home
         self.long_id = row.long_id
         self.missing = dict.fromkeys(blobs_in_order(spec))
-        self.raft.catch_up_ns = CATCH_UP_NS * max(1, len(spec.shards) // SHARDS_MAX)
+        rows_ns = CATCH_UP_NS * max(1, len(spec.shards) // SHARDS_MAX)
+        self.raft.catch_up_ns = rows_ns + self.copy_ns
         return self.fetch(me)
+
+    def allow_for_copy(
+        self, router: Router, me: NodeId, learner: NodeId, size_bytes: int, now: Instant
+    ) -> None:
+        """Give learners twice the time that the job's blobs need on the route to one of them.
+
+        A learner that is replaced while it copies a blob has used the slowest link for nothing.
+        """
+        if size_bytes and (route := router.predict(me, learner, now)):
+            self.copy_ns = 2 * transmission_ns(size_bytes, bottleneck_bps(router, route))
 
     def fetch(self, me: NodeId) -> list[Effect]:
         """Request the next group of missing blobs, unless fetches are in flight.

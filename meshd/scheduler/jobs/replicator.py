@@ -334,6 +334,7 @@ class JobReplicator:
         replica.features = features
         replica.accept_by = None if accepted else now + self._pace.stretch(ACCEPT_NS)
         first = tuple(others[: wanted - 1])
+        replica.allow_for_copy(self._router, self._me, first[0], job.copied_bytes, now)
         answers = (self._founders.get(node) for node in first)
         replica.is_seeded = at_once and all(answer and answer[1] > now for answer in answers)
         founders = first if replica.is_seeded else ()
