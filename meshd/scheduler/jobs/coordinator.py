@@ -283,6 +283,7 @@ class JobCoordinator:
         self._sink_failover.review(job, now)
         effects: list[Effect] = [self.store.keep_job(job)]
         at_once = costs.size_bytes(spec.cids) <= LIGHT_BYTES
+        job.on_sized(0 if at_once else costs.size_bytes(set(spec.cids)))
         replicated: list[Effect] = []
         if self._replicator:
             replicated = self._replicator.replicate(job, now, accepted=is_strict, at_once=at_once)
@@ -308,10 +309,12 @@ class JobCoordinator:
 
         A message with a stale epoch, or from the wrong node, is rejected with an error code.
         """
+        job = self.store.jobs.get(message.job)
         if isinstance(message, Finished):
+            if job is not None and job.staged:
+                self._loads.on_output_made(source, (message.job, message.shard), now)
             self._loads.on_ended(source, (message.job, message.shard))
             self.on_load_changed(source, now)
-        job = self.store.jobs.get(message.job)
         if job is not None and source == job.sink:
             self._sink_failover.on_heard(job, now)
         refusal = _refusal(job, source, message)

@@ -305,6 +305,9 @@ class LeaseGrants:
         phase = job.shards[decline.shard].phase
         if phase not in (Phase.OFFERED, Phase.HELD):
             return []
+        booking = job.watches[decline.shard].booking
+        for cid in booking.brought if booking and phase is Phase.OFFERED else ():
+            self._router.blob_holders.discard(cid, node)
         outcome = "accepted, then returned" if phase is Phase.HELD else "declined"
         job.watches[decline.shard].exclude(node, decline.until, outcome, decline.code)
         return self.reclaim(job, decline.shard, decline.code, now)

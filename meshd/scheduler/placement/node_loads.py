@@ -241,6 +241,14 @@ class LoadTable:
         if node in self._loads:
             self._loads[node].sent[shard] = (now + self.trip_ns(node, now), estimate_ns)
 
+    def on_output_made(self, node: NodeId, shard: Hashable, now: Instant) -> None:
+        """Take a finished shard out of the node's last reports. Call this before `on_ended`."""
+        booking = self._bookings.get(node, {}).get(shard)
+        if booking is not None and node in self._loads:
+            self._reassess(node)
+            self._loads[node].deduct(shard, booking.slots, now - self.trip_ns(node, now))
+            self._bids.pop(node, None)
+
     def on_ended(self, node: NodeId, shard: Hashable) -> None:
         """Stop adding a shard that has ended to the node's load."""
         self.shared.remove(node, shard)

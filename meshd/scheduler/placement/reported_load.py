@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from protocols.bounds import BID_SLOTS_MAX
 from protocols.job import Bid
 from protocols.record import Beacon
-from protocols.types import Duration, Instant
+from protocols.types import MILLISECOND, Duration, Instant
 
 
 @dataclass(slots=True)
@@ -24,6 +26,21 @@ class NodeLoad:
 
     Only unfinished shards that arrived after the beacon was issued are listed.
     """
+
+    def deduct(self, shard: Hashable, slots: int, ended_at: Instant) -> None:
+        """Take a shard that has ended out of the beacon, if that counts it as running or waiting.
+
+        The shards that take its output are placed before the next beacon can arrive, and would
+        otherwise avoid the one node that has their input.
+        """
+        if shard in self.sent or self.issued_at >= ended_at - MILLISECOND:
+            return
+        beacon = self.beacon
+        if beacon.running >= slots:
+            beacon = replace(beacon, running=beacon.running - slots)
+        elif beacon.queued:
+            beacon = replace(beacon, queued=beacon.queued - 1)
+        self.beacon = beacon if beacon.queued else replace(beacon, wait_ns=0, priorities=None)
 
 
 def with_bid(beacon: Beacon, bid: Bid) -> Beacon:

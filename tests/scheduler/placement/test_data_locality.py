@@ -152,6 +152,42 @@ def test_later_stages_follow_the_data_into_orbit(takes: list[tuple[int, ...]]) -
     assert ended_s(world, job) == 5 + 2 * 5
 
 
+def test_consumers_are_placed_on_the_node_that_has_just_made_their_input() -> None:
+    """The producer's last beacon still shows both of its slots in use."""
+    world = mesh(ground=0, a=2, b=2)
+    first = ShardSpec(command=task_command(2 * MB, 0))
+    shards = (first, *[ShardSpec(stage=1, takes=(0,))] * 2)
+    fields = {"estimate_s": 5, "output_bytes": 2 * MB, "guardians": 1, "limits": Limits(cores=2)}
+    unprobed = StageSpec("second", "command", estimate_s=0.002)
+    job = world.submit("ground", JobSpec("job", "command", shards, stages=(unprobed,), **fields))
+    ended(world, job)
+    nodes = [node for _, node in steps(world, job, "offered")]
+    assert nodes[1] == nodes[0]
+
+
+def test_a_node_that_declines_a_shard_is_no_holder_of_its_input(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = mesh(ground=0, a=1)
+    cid = world.store("ground", b"x" * 2 * MB)
+    admission = world.node("a").scheduler.runner.admission
+    monkeypatch.setattr(type(admission), "decide", lambda *_: ("queue-full", None))
+    job = world.submit("ground", JobSpec("job", "command", (ShardSpec(cid),), guardians=1))
+    world.run_for(SECOND // 10)
+    assert steps(world, job, "offered")
+    assert not world.node("ground").router.blob_holders.of(cid)
+
+
+@pytest.mark.long
+def test_guardians_are_not_replaced_while_the_uplink_brings_their_copy() -> None:
+    """The input takes 80 s, and a learner of a small job is given 60 s."""
+    world = mesh(ground=1, a=1, b=1, c=1, d=1)
+    cid = world.store("ground", b"x" * 80 * UPLINK_BYTES)
+    world.submit("ground", JobSpec("job", "command", (ShardSpec(cid),), estimate_s=200))
+    world.run_for(90 * SECOND)
+    assert sum(cid in world.node(name).blobs.pins for name in "abcd") == 2
+
+
 def test_more_pipelines_than_slots_leave_no_slot_idle() -> None:
     world = mesh(ground=0, a=1, b=1)
     first = [ShardSpec(command=(str(number),)) for number in range(6)]
