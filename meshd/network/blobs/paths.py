@@ -117,7 +117,12 @@ def initial_window(router: Router, source: NodeId, me: NodeId, now: Instant) -> 
     rates_bps = link_rates_bps(router, route)
     if not rates_bps or math.inf in rates_bps:
         return WINDOW_FIRST
-    burst_bytes = bytes_within(BURST_NS, min(rates_bps), 0, WINDOW_BASE * CHUNK_BYTES_MAX)
+    return initial_window_at(min(rates_bps))
+
+
+def initial_window_at(rate_bps: float) -> int:
+    """Return the initial window, in pieces, of a route whose slowest link has a known rate."""
+    burst_bytes = bytes_within(BURST_NS, rate_bps, 0, WINDOW_BASE * CHUNK_BYTES_MAX)
     return max(WINDOW_FIRST, burst_bytes // CHUNK_BYTES_MAX)
 
 

@@ -12,7 +12,12 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meshd.network.blobs.paths import MULTIPATH_BYTES_MIN, WINDOW_MAX, choose_paths
+from meshd.network.blobs.paths import (
+    MULTIPATH_BYTES_MIN,
+    WINDOW_MAX,
+    choose_paths,
+    initial_window_at,
+)
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
 from meshd.routing.route_cache import DeadLinks
 from meshd.routing.router import PredictedHop, Prediction
@@ -110,6 +115,7 @@ def _rates_of(paths: list[TimedPath], size_bytes: int) -> DaemonRates:
         total_bps += in_flight_bits / round_trip_s
     if paths:
         pieces = min(8.0 * WINDOW_BYTES - window_bits, blob_bits) / 8 / CHUNK_BYTES_MAX
-        start_s = math.log2(max(1.0, pieces / 2)) * 2 * paths[0].delay_ns / SECOND
+        first = initial_window_at(min(paths[0].rates_bps))
+        start_s = math.log2(max(1.0, pieces / first)) * 2 * paths[0].delay_ns / SECOND
         total_bps = blob_bits / (blob_bits / total_bps + start_s)
     return DaemonRates(len(paths), sum(min(path.rates_bps) for path in paths), total_bps)
