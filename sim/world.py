@@ -365,7 +365,10 @@ class World(Simulator):
             for other in self._planned_neighbours(host, self.plan):
                 is_revoked = host.node is not None and host.node.trust.is_revoked(other.id)
                 if not is_revoked and other.name not in unknown:
-                    yield StatementAccepted(other.id, other.presence, self.now)
+                    # The presence at launch lacks the features that the node has added since.
+                    own = other.node.router.directory.members.get(other.id) if other.node else None
+                    presence = own.presence if own else other.presence
+                    yield StatementAccepted(other.id, presence, self.now)
         if self.options.lattice is None:
             yield PlanLoaded(self.planners.plan_of(host) if self.planners else self.plan)
 

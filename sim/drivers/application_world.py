@@ -32,7 +32,6 @@ from meshd.core import (
     PayloadArrived,
     PayloadLost,
     RunShard,
-    StatementAccepted,
 )
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.applications.streams import MeshStream
@@ -146,19 +145,6 @@ class ApplicationWorld(World):
         super()._start(host)
         if host.node is not None and self.home_of(host).exists():
             self.applications_of(host)
-
-    def _first_events(self, host: Host, rows: tuple[tuple[str, bytes], ...]) -> Iterator[Event]:
-        """Yield a node's first events, with the presences that its neighbours have published.
-
-        Those list the models that a neighbour controls, which its presence at launch does not.
-        """
-        for event in super()._first_events(host, rows):
-            if isinstance(event, StatementAccepted):
-                other = self.host_of(event.author)
-                if other is not None and other.node is not None:
-                    presence = other.node.router.directory.members[other.id].presence
-                    event = StatementAccepted(other.id, presence, self.now)
-            yield event
 
     def kill(self, name: str, *, torn: bool = False) -> None:
         super().kill(name, torn=torn)
