@@ -51,7 +51,7 @@ IDEAS = {
     "--for": r"^(Length of the (period|screening|outage)|Time span)",
     "--interval": r"^(Time between|Interval (between two|at which each))",
     "--lifetime": r"^Lifetime of the (token|certificate)|before the letter expires",
-    "--memory": r"^Memory limit",
+    "--memory": r"^Memory (limit|that each shard)",
     "--split": r"pipeline stages",
     "--paths": r"umber of (\S*disjoint|parallel) (shortest )?paths",
     "--processes": r"^Number of (local )?(worker )?processes",

@@ -232,6 +232,9 @@ def test_a_replay_is_reported_beside_its_baselines(tmp_path: Path):
     assert (metrics["workflow_heft_s"], metrics["workflow_bound_s"]) == (8, 5)
     assert 1 <= metrics["workflow_time_ratio"] < 1.2
     assert 3.5 <= metrics["workflow_ground_mb"] < 3.5 * 1.1
+    assert metrics["workflow_ground_ratio"] == pytest.approx(
+        metrics["workflow_ground_mb"] / 3.5, abs=0.01
+    )
     assert workflow_rows(outcome)[1][1].endswith("HEFT 8.0 s, lower bound 5.0 s")
 
 

@@ -18,6 +18,9 @@ from tests.sim.metrics.small_runs import LINE, PAIR, THIN, flow, run
 
 POWER_METRICS = {"energy_wh", "battery_wh", "charge_share_least", "temperature_c_most"}
 
+WORKFLOW_METRICS = {metric for metric in METRICS if metric.startswith("workflow_")}
+"""The metrics that need a workflow's file. `test_workflow_replay.py` works them out by hand."""
+
 
 class Case(NamedTuple):
     scenario: str
@@ -299,7 +302,7 @@ def test_metrics_have_the_values_worked_out_by_hand(name):
 
 def test_every_metric_has_a_value_worked_out_by_hand():
     checked = {metric for case in CASES.values() for metric in case.expected}
-    assert checked | POWER_METRICS == set(METRICS)
+    assert checked | POWER_METRICS | WORKFLOW_METRICS == set(METRICS)
 
 
 @pytest.mark.long
