@@ -198,7 +198,7 @@ def test_a_backup_that_wins_is_shown_in_the_row_of_its_shard():
     receipt = SignedReceipt(b"receipt", b"signature")
     _, effects = finish(harness, 1, receipt=receipt, wall_ns=7)
     assert (B, "overtaken") in [(to, getattr(m, "code", "")) for to, m in messages(effects)]
-    harness.coordinator.on_message(A, ResultStored(J, 1, 1, OUT), T0)
+    harness.coordinator.on_message(A, ResultStored(J, 1, harness.row(1).epoch, OUT), T0)
     own = harness.row(0)
     assert (own.holder, own.wall_ns, own.receipt, own.out_files) == (D, 7, receipt, (FILES,))
     assert harness.row(1).receipt is None
