@@ -302,7 +302,7 @@ class FleetProbe:
                 if finished and not killed:
                     killed, held = self.kill_one(job, ends, tell)
                 if watchdog.is_report_due(now):
-                    tell(f"waiting for the job: {delivered} of {len(job.rows)} shards delivered")
+                    tell(f"waiting for the job: {delivered} of {job.size} shards delivered")
 
     def kill_one(
         self, job: JobView, ends: tuple[str, str], tell: Callable[[str], None]
@@ -327,6 +327,7 @@ class FleetProbe:
             sink=sink,
             deadline_s=DEADLINE_S,
             estimate_s=digits.estimate_s,
+            speculate=False,  # The daemons share one machine, so a copy would be no faster.
         )
         origin.driver.post(JobSubmitted(JOB, msgspec.msgpack.encode(spec)))
 
@@ -374,7 +375,7 @@ def _completed_job(origin: Daemon) -> JobView:
     job = origin.node.scheduler.coordinator.find(JOB)
     assert job is not None
     if job.row.status is not JobStatus.COMPLETED:
-        done = f"{job.count(Phase.DELIVERED)} of {len(job.rows)} shards"
+        done = f"{job.count(Phase.DELIVERED)} of {job.size} shards"
         reason = f" ({job.row.code})" if job.row.code else ""
         message = f"the job did not complete: status {job.row.status}{reason}, {done} delivered"
         raise MeshError("job-failed", message)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshd.scheduler.jobs import stages
+from meshd.scheduler.jobs import offers, stages
 from meshd.scheduler.jobs.states import Phase
 from tests.mutants.registry import mutant
 
@@ -14,7 +14,7 @@ def started_without_inputs(original):
 
 @mutant(
     "an output that was used once is used for ever, though its lease has ended",
-    stages,
+    offers,
     "consumed_inputs",
 )
 def stale_output_used(original):

@@ -15,6 +15,7 @@ from meshd.scheduler.jobs.job import ActiveJob
 from meshd.scheduler.jobs.leases import Leases
 from meshd.scheduler.jobs.lifecycle import JobEvent
 from meshd.scheduler.jobs.requests import request_for
+from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.jobs.store import JobStore
 from meshd.scheduler.placement.broker import ResourceBroker, ShardPlacement
 from meshd.scheduler.placement.constraints import PlacementConstraints
@@ -26,6 +27,9 @@ from protocols.types import SECOND, Duration, Instant, NodeId
 
 LATE_FACTOR = 2
 """Multiple of the usual run time after which a run gets a backup copy."""
+
+FEW_STRAGGLERS = 2
+"""Number of overdue runs that count as stragglers even if fewer of the job's runs have finished."""
 
 IDLE_NODES_MAX = 4
 """Number of the fastest idle nodes that are considered for a backup copy."""
@@ -54,7 +58,7 @@ class Backups:
         times = []
         is_allowed = job.allows(JobEvent.LEASE_GRANTED) and self._broker.rule is None
         is_allowed &= job.name not in self._store.service_turns
-        for shard, since in sorted(job.overdue.items()) if is_allowed else ():
+        for shard, since in sorted(job.overdue.items()) if is_allowed and _are_few(job) else ():
             patience_ns = self._patience_ns(job, shard, now) if _may_copy(job, shard) else None
             if patience_ns is None:
                 continue
@@ -117,6 +121,15 @@ class Backups:
         kept = self._store.keep_job(job)
         lot = placement.lot
         return [kept, *self._leases.grant(job, number, placement.node, now, lot, placement.booking)]
+
+
+def _are_few(job: ActiveJob) -> bool:
+    """Return whether a job's overdue runs are the exception.
+
+    If most runs are late, the cause is one that they share, and copies would only add to the load.
+    """
+    finished = job.count[Phase.FINISHED] + job.count[Phase.DELIVERED]
+    return len(job.overdue) <= max(FEW_STRAGGLERS, finished)
 
 
 def _may_copy(job: ActiveJob, shard: int) -> bool:

@@ -133,6 +133,14 @@ def test_shards_that_all_exceed_their_estimate_get_no_backups():
     assert (took, view.row.copies) == (50, ())
 
 
+def test_no_backups_start_while_most_runs_are_late():
+    world = star_with_a_slow_node()
+    for name in "bcd":
+        world.host(name).speed_factor = 0.1
+    took, view = finish(world, submit(world))
+    assert (took, view.row.copies) == (100, ())
+
+
 @pytest.mark.parametrize("sigma", [0.0, 0.3, 1.0])
 def test_run_times_that_vary_with_the_input_rarely_make_a_node_slow(sigma):
     rng = Random(7)
