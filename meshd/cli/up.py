@@ -126,6 +126,13 @@ SETTINGS: dict[str, Any] = {
     "predicted time, at most 5m; 0s keeps links exactly to the plan. Default: 3m.",
     "blobs_max_mb": "Disk space for stored files (blobs), in MiB. Default: half of the space that "
     "would be free without them, and at least 2048.",
+    "files_max_age": "Remove this node's published files at this age, such as 30d. Default: never.",
+    "files_max_mb": "Remove the oldest of this node's published files while they take more than "
+    "this many MiB. Default: no file is removed to make room.",
+    "results_max_age": "Delete the results on this node at this age, such as 30d, even if nobody "
+    "has fetched them. Default: never.",
+    "results_max_mb": "Delete the oldest results while those of all ended jobs, or of one standing "
+    "job, take more than this many MiB. Default: no result is deleted to make room.",
     "metrics": "Serve Prometheus metrics at this HOST:PORT, such as 127.0.0.1:9469. Default: off.",
     "api": "Serve the control API at this loopback HOST:PORT to clients with a token from `meshd "
     "operator admit`. Requires --trust. Default: off.",

@@ -119,6 +119,7 @@ from meshd.core.standing import (
     StandingJobWanted,
     StandingResultsReleased,
 )
+from meshd.core.storage import BlobDamaged
 from meshd.core.zones import RollCallModelled, ZonesWanted
 from protocols.types import Instant
 
@@ -169,6 +170,7 @@ Event: TypeAlias = (
     | PieceWritten
     | BlobKept
     | BlobRejected
+    | BlobDamaged
     | FilePublished
     | FileRemoved
     | FileAdded

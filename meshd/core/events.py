@@ -28,6 +28,8 @@ class Started:
     """The content ids of all complete blobs on disk."""
     addresses: tuple[str, ...] = ()
     """The addresses at which other nodes can dial this node."""
+    blob_sizes: tuple[int, ...] | UnsetType = UNSET
+    """The size in bytes of each of `blobs`, or UNSET in a recording of an earlier release."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -389,6 +389,8 @@ class Daemon:
             placement=self.placement,
             require_encryption=config.require_encryption,
             pass_tolerance_ns=parse_duration(config.pass_tolerance),
+            file_retention=config.file_retention,
+            result_retention=config.result_retention,
         )
 
     def _machine_features(self) -> list[str]:

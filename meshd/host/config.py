@@ -21,13 +21,14 @@ from meshd.base.durations import parse_duration
 from meshd.base.intake.places import name_of_place, split_places
 from meshd.base.names import did_you_mean
 from meshd.base.sizes import parse_mebibytes
+from meshd.core.storage import Retention
 from meshd.host.adapters.address import host_and_port, split_address
 from meshd.host.adapters.home_age import predates_sandbox
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.scheduler.power.spacecraft import is_craft_file, spacecraft_named
 from protocols.errors import InputError
 from protocols.jobspec import Accelerator
-from protocols.types import MINUTE
+from protocols.types import HOUR, MINUTE
 
 JOIN_VARIABLE = "MESHD_JOIN"
 """Environment variable that gives the token of `meshd up --join`. It is not a setting."""
@@ -63,6 +64,9 @@ RIVALS = {
 
 PASS_TOLERANCE_MAX_NS = 5 * MINUTE
 """Largest accepted value of the setting `pass_tolerance`."""
+
+RETENTION_MAX_NS = 36_500 * 24 * HOUR
+"""Largest accepted value of the settings `files_max_age` and `results_max_age`."""
 
 MEMORY_MB_MIN = 16
 """Smallest accepted value of the setting `memory`, which is the lowest limit of a shard."""
@@ -222,6 +226,22 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Disk space for blobs, in MiB. Defaults to half of the space that would be free without
     them at startup, but at least 2,048.
     """
+    files_max_age: Text = ""
+    """Age at which this node removes a file that it has published, such as `30d`. By default,
+    files stay until a user or a standing job removes them.
+    """
+    files_max_mb: Annotated[int, Meta(ge=1)] | None = None
+    """Total size of this node's published files, in MiB, beyond which it removes the oldest. By
+    default, new files are refused when the store is full.
+    """
+    results_max_age: Text = ""
+    """Age at which this node deletes the results of an ended job, or a result of a standing job,
+    such as `30d`. By default, results stay until a user removes them.
+    """
+    results_max_mb: Annotated[int, Meta(ge=1)] | None = None
+    """Total size of results, in MiB, beyond which this node deletes the oldest. It applies to all
+    ended jobs together, and to each standing job separately. By default there is no such limit.
+    """
     metrics: Text = ""
     """HOST:PORT at which Prometheus can scrape `/metrics`, without authentication. Disabled by
     default.
@@ -257,9 +277,23 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return None if self.memory == "" else parse_mebibytes(str(self.memory))
 
     @property
+    def file_retention(self) -> Retention:
+        """The settings `files_max_age` and `files_max_mb`."""
+        return _retention(self.files_max_age, self.files_max_mb)
+
+    @property
+    def result_retention(self) -> Retention:
+        """The settings `results_max_age` and `results_max_mb`."""
+        return _retention(self.results_max_age, self.results_max_mb)
+
+    @property
     def kinds(self) -> tuple[str, ...]:
         """The kinds of shard that this node is allowed to run."""
         return ("onnx", "wasm", "command") if self.allow_command else ("onnx", "wasm")
+
+
+def _retention(age: str, size_mb: int | None) -> Retention:
+    return Retention(parse_duration(age) if age else 0, (size_mb or 0) << 20)
 
 
 def load_config(
@@ -425,6 +459,8 @@ def _convert(data: dict[str, Any], source: str) -> Config:
         raise InputError("bad-config", f"{source}: {error}") from None
     _check_pass_tolerance(config.pass_tolerance, source)
     _check_memory(config, source)
+    _check_age("files_max_age", config.files_max_age, source)
+    _check_age("results_max_age", config.results_max_age, source)
     return config
 
 
@@ -434,6 +470,14 @@ def _check_memory(config: Config, source: str) -> None:
             return
     allowed = f"a size from {MEMORY_MB_MIN}M to {MEMORY_MB_MAX >> 20}T, such as 8G, or that in MiB"
     raise InputError("bad-config", f"{source}: memory must be {allowed}, not {config.memory!r}")
+
+
+def _check_age(key: str, text: str, source: str) -> None:
+    with suppress(InputError):
+        if not text or 0 < parse_duration(text) <= RETENTION_MAX_NS:
+            return
+    allowed = f"a duration above 0 and up to {RETENTION_MAX_NS // (24 * HOUR)}d, such as 30d"
+    raise InputError("bad-config", f"{source}: {key} must be {allowed}, not {text!r}")
 
 
 def _check_pass_tolerance(text: str, source: str) -> None:

@@ -39,6 +39,7 @@ from meshd.core import (
 )
 from meshd.core.commits import worker_orders_first
 from meshd.core.refusals import Refusals
+from meshd.core.storage import KEEP_ALL, Retention
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.trust import Trust
 from meshd.network.blobs.blobs import Blobs
@@ -148,6 +149,10 @@ class NodeConfig:
     """Time before and after a predicted pass in which the node dials and uses its link."""
     store_bytes: int = 0
     """Capacity of the node's blob store, or 0 if it has no limit."""
+    file_retention: Retention = KEEP_ALL
+    """The limits beyond which the node removes its oldest published files."""
+    result_retention: Retention = KEEP_ALL
+    """The limits on the results of all ordinary jobs here, and on those of each standing job."""
 
     def presence(self, addresses: tuple[str, ...]) -> Presence:
         """Return the presence statement, by which the node describes itself to the mesh."""

@@ -12,6 +12,7 @@ from typing import TypeAlias
 
 from meshd.core import (
     AddressesChanged,
+    BlobDamaged,
     BlobFailed,
     BlobKept,
     BlobOpened,
@@ -260,6 +261,7 @@ def _transport_subscribers() -> _Subscribers:
         **dict.fromkeys((BlobWanted, BlobPushed, BlobUnwanted), (Part.BLOBS,)),
         BlobStored: (Part.BLOBS, Part.SCHEDULER),
         BlobFailed: (Part.SCHEDULER,),
+        BlobDamaged: (),
     }
 
 

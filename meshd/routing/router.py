@@ -57,6 +57,7 @@ from meshd.routing.overlay import Overlay
 from meshd.routing.pass_reports import Correction, PassReports, corrected
 from meshd.routing.retirements import departures_of
 from meshd.routing.route_cache import DeadLinks, Delays, RouteCache
+from meshd.routing.steady_clock import SteadyClock
 from meshd.routing.table import TableRequest
 from meshd.routing.tolerances import Tolerance
 from protocols.bounds import STANDING_MAX
@@ -192,6 +193,7 @@ class Router(ABC):
         """The contact plan without planned outages, or None if there is none, as in a lattice."""
         self._loaded_plan: ContactPlan | None = None
         self.clocks = ClockOffsets()
+        self.steady = SteadyClock()
         self.outages = Outages(me, pace, self.clocks)
         self.plan_ids = ("", "")
         """The constellation digest and the link policy code by which links are predicted."""

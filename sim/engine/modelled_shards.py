@@ -25,7 +25,8 @@ from protocols.errors import InputError, MeshError
 from protocols.files import OutputFile
 from protocols.jobspec import JobSpec
 from protocols.types import Cid, Duration, Instant, JobId
-from sim.engine.host import Host, MemoryBlobStore
+from sim.engine.blob_store import MemoryBlobStore
+from sim.engine.host import Host
 from sim.engine.random_streams import random_fraction
 from sim.engine.repeated_bytes import (
     HASHED_BYTES_MAX,

@@ -28,7 +28,7 @@ from meshd.node.node import Node, NodeConfig
 from protocols.forward import Accepted, Packet
 from protocols.priority import Priority
 from protocols.types import SECOND, Instant, LinkId, NodeId, PacketId
-from sim.engine.host import MemoryBlobStore
+from sim.engine.blob_store import MemoryBlobStore
 from sim.engine.identity import modelled_authenticator, modelled_signer, modelled_verifier
 from sim.engine.random_streams import random_stream
 from tests.daemon.conftest import until

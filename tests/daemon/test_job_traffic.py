@@ -23,7 +23,7 @@ from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.job import Traffic
 from protocols.types import MINUTE, SECOND, Cid
-from sim.engine.host import MemoryBlobStore
+from sim.engine.blob_store import MemoryBlobStore
 from sim.scenario.actions import Submit
 from sim.scenario.workload import stored_job
 from sim.world import World, WorldOptions, submit_job

@@ -10,7 +10,7 @@ import pytest
 from protocols.cid import cid_of
 from protocols.types import SECOND
 from sim.engine import repeated_bytes
-from sim.engine.host import MemoryBlobStore
+from sim.engine.blob_store import MemoryBlobStore
 from sim.engine.repeated_bytes import HASHED_BYTES_MAX, RepeatedBytes, modelled_bytes
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
 from sim.fuzz.generator import generate_scenario

@@ -22,7 +22,8 @@ from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.priority import Priority
 from protocols.types import MILLISECOND, MINUTE, SECOND, JobId, LinkId, NodeId, PacketId
-from sim.engine.host import IDLE_WAKES_MAX, Host, MemoryBlobStore
+from sim.engine.blob_store import MemoryBlobStore
+from sim.engine.host import IDLE_WAKES_MAX, Host
 from sim.engine.identity import modelled_verifier
 from sim.engine.medium import LinkChannel, Transmission
 from sim.invariants.checker import InvariantChecker, Violation

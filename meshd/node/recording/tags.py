@@ -51,6 +51,7 @@ TAGS: dict[type, str] = {
     core.PieceWritten: "PieceWritten",
     core.BlobKept: "BlobKept",
     core.BlobRejected: "BlobRejected",
+    core.BlobDamaged: "BlobDamaged",
     core.FilePublished: "FilePublished",
     core.FileRemoved: "FileRemoved",
     core.FileAdded: "FileAdded",

@@ -32,7 +32,7 @@ from protocols.blob import Chunk, Want
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.types import SECOND, Cid, Instant, NodeId, PacketId
-from sim.engine.host import MemoryBlobStore
+from sim.engine.blob_store import MemoryBlobStore
 
 T0 = 1_000 * SECOND
 """Mission time at which each test starts."""

@@ -1,0 +1,48 @@
+"""Damage to stored content, and the limits that a user sets on how long data is kept."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from protocols.types import Cid, Duration, Instant
+
+DAMAGED = "blob-damaged"
+"""The error code of anything that failed because stored content did not match its hash."""
+
+
+@dataclass(frozen=True, slots=True)
+class BlobDamaged:
+    """A report that a stored blob did not match its hash or had vanished, and has been deleted.
+
+    The blob's references remain, and `BlobUnwanted` drops them as usual. They pin the blob again
+    if it is stored anew. A driver posts this event before it reports any failure that follows from
+    the damage.
+    """
+
+    cid: Cid
+
+
+@dataclass(frozen=True, slots=True)
+class Retention:
+    """The age and the total size beyond which a node deletes one kind of data, oldest first.
+
+    A limit of 0 means that there is none.
+    """
+
+    age_ns: Duration = 0
+    size_bytes: int = 0
+
+    def __bool__(self) -> bool:
+        return bool(self.age_ns or self.size_bytes)
+
+    def expiry(self, made_at: Instant) -> Instant | None:
+        """Return when data that was made at `made_at` becomes too old, or None if it never does."""
+        return made_at + self.age_ns if self.age_ns else None
+
+    def is_exceeded(self, oldest_at: Instant, total_bytes: int, now: Instant) -> bool:
+        """Return whether the oldest item must be deleted. Both times are on the steady clock."""
+        return 0 < self.age_ns <= now - oldest_at or 0 < self.size_bytes < total_bytes
+
+
+KEEP_ALL = Retention()
+"""The retention of a node whose user has set none."""
