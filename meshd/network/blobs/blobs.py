@@ -6,6 +6,7 @@ from collections.abc import Collection
 
 import protocols
 from meshd.core import (
+    BlobDamaged,
     BlobFailed,
     BlobKept,
     BlobOpened,
@@ -70,6 +71,9 @@ STALL_NS = 10 * SECOND
 WRITE_NS = 60 * SECOND
 """Time allowed for writing a pushed blob to disk before its fetch times out."""
 
+REPAIR_NS = 30 * SECOND
+"""Idle timeout of the fetch that replaces a damaged blob."""
+
 PEER_WAIT_NS = HOUR
 """Time after which a peer that reports progress but sends nothing is given up for another."""
 
@@ -96,7 +100,7 @@ class Blobs:
         self._router = router
         self._server = BlobServer(me, router)
         self._rates = RouteRates(me, router)
-        self.pins = PinSet()
+        self.pins = PinSet(router.steady)
         self._fetches: dict[Cid, BlobFetch] = {}
         self._running: dict[Cid, BlobFetch] = {}
         """The fetches that have timers: those that their source has chosen, and pushed blobs."""
@@ -176,6 +180,8 @@ class Blobs:
                 return self._on_disk_event(event, now)
             case BlobUnwanted(cid=cid):
                 return self._unwant(cid, now)
+            case BlobDamaged(cid=cid):
+                return self.pins.on_damaged(cid, now) + self._repair(cid, now)
             case BlobPushed(cid=cid, node=node):
                 here = cid in self.pins and node != self._me
                 return self._server.push(cid, node, now) if here else []
@@ -224,6 +230,21 @@ class Blobs:
         # The store may still hold a released copy, which makes waiting for a contact needless.
         fetch.has_begun = self._enqueue(fetch, now).is_in_gap
         return [OpenBlob(cid)] if fetch.has_begun else []
+
+    def _repair(self, cid: Cid, now: Instant) -> list[Effect]:
+        """Fetch a damaged blob that is still referenced from other holders, if any are known."""
+        known = dict.fromkeys((self.pins.source_of(cid), *self._router.blob_holders.of(cid)))
+        holders = [node for node in known if node is not None and node != self._me]
+        holders = [node for node in holders if self._costs.reach(node, now) != Reach.NO_ROUTE]
+        if cid in self._fetches or not holders or not self.pins.begin_repair(cid, now):
+            return []
+        effects = self._want(BlobWanted(cid, holders[0], REPAIR_NS, others=(*holders[1:],)), now)
+        if cid in self._fetches:
+            self._fetches[cid].wants = 0  # The references that the blob had keep the fetch alive.
+        return effects
+
+    def _is_wanted(self, fetch: BlobFetch) -> bool:
+        return fetch.wants > 0 or fetch.cid in self.pins.lost
 
     def _has_room_for(self, source: NodeId) -> bool:
         return source in self._sources or len(self._sources) < SOURCES_MAX
@@ -291,8 +312,11 @@ class Blobs:
         fetch = self._fetches.get(cid)
         if fetch is None:
             return self.pins.unpin(cid)
+        # References have no names. Should the fetch fail, one too many is the safer error.
+        if not fetch.wants:
+            self.pins.unpin(cid)
         fetch.wants = max(0, fetch.wants - 1)
-        if fetch.wants:
+        if self._is_wanted(fetch):
             return []
         if fetch.received_bytes > CHUNK_BYTES_MAX and now < fetch.awaited_until:
             self._unwanted[cid] = fetch  # Its waiters would have to fetch those bytes again.
@@ -383,7 +407,7 @@ class Blobs:
         self._remove(fetch.cid)
         again = fetch.restarted()
         self._enqueue(again, now, is_first=True)
-        if not again.wants:
+        if not self._is_wanted(again):
             self._unwanted[again.cid] = again
 
     # --- queues -----------------------------------------------------------------------------------
@@ -493,7 +517,7 @@ class Blobs:
             case PieceWritten(offset=offset, length=length):
                 fetch.on_written(offset, length)
                 return self._request_more(fetch, now)
-            case BlobRejected(cid=cid) if not fetch.wants:
+            case BlobRejected(cid=cid) if not self._is_wanted(fetch):
                 self._remove(cid)
                 return self._answer_waiters(cid, now)
             case BlobRejected() if fetch.is_restarting and not fetch.pushed:
@@ -520,7 +544,7 @@ class Blobs:
         if size:
             self.pins.sizes[cid] = size
         if fetch is not None:
-            self.pins.record_byte_hops(cid, fetch.byte_hops)
+            self.pins.record_fetch(cid, fetch.source, fetch.byte_hops)
         return self._answer_waiters(cid, now)
 
     # --- requests ---------------------------------------------------------------------------------

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Mapping
+from dataclasses import dataclass
 
 from meshd.core import Effect, Note, Persist, ReleaseBlob, Started
-from protocols.types import SECOND, Cid, Instant
+from meshd.core.storage import DAMAGED
+from meshd.routing.steady_clock import SteadyClock
+from protocols.types import HOUR, SECOND, Cid, Instant, NodeId
 
 KEPT_MAX = 1_024
 """Maximum number of blobs that users may pin permanently with `meshd blob keep`."""
@@ -19,25 +23,48 @@ It starts when the blob is stored or the daemon restarts.
 KEPT_ROW = "blob/"
 """Key prefix of the stored rows that mark the blobs that a user has pinned."""
 
+REPAIR_AGAIN_NS = HOUR
+"""Minimum time between two unrequested repairs of a blob, for a disk may damage every copy."""
+
+
+@dataclass(slots=True)
+class _Provenance:
+    """What is known about where a stored or damaged blob came from."""
+
+    source: NodeId | None = None
+    """The node from which the blob was last fetched."""
+    byte_hops: int = 0
+    """The transfer cost of the fetch, kept until it is charged to a result's receipt."""
+    repaired_at: Instant | None = None
+    """The steady time at which the latest repair began."""
+
 
 class PinSet:
     """The reference (pin) counts of all fully stored blobs. Removing the last pin
     releases a blob.
+
+    The references to a damaged blob stay counted, and pin it again if it is stored anew.
+
+    Attributes:
+        damaged_count: The number of blobs that were found damaged since the node started.
+        damaged_at: The steady time of the latest damage, or None if there was none.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, steady: SteadyClock | None = None) -> None:
+        self._steady = steady or SteadyClock()
         self._pins: dict[Cid, int] = {}
         """The pin count of every fully stored blob."""
         self._user_pins: dict[Cid, None] = {}
         """Blobs that a user has asked to keep. Each gets one pin as soon as it is fully stored."""
-        self._idle_until: dict[Cid, Instant] = {}
-        """The time at which each blob that has not been pinned yet will be released."""
+        self._idle_until: OrderedDict[Cid, Instant] = OrderedDict()
+        """The steady time at which each blob without pins will be released, in ascending order."""
         self.sizes: dict[Cid, int] = {}
-        """The size of each stored blob, unless it dates from before a restart."""
-        self._byte_hops: dict[Cid, int] = {}
-        """The transfer cost of each fetched blob, kept until it is charged to a result's
-        receipt.
-        """
+        """The size of each stored blob, if it is known."""
+        self._provenance: dict[Cid, _Provenance] = {}
+        self._lost: dict[Cid, int] = {}
+        """The pin count of each damaged blob that is still referenced, without the user's pin."""
+        self.damaged_count = 0
+        self.damaged_at: Instant | None = None
 
     def __contains__(self, cid: Cid) -> bool:
         return cid in self._pins
@@ -53,6 +80,14 @@ class PinSet:
         return self._pins
 
     @property
+    def lost(self) -> Mapping[Cid, int]:
+        """The damaged blobs that are referenced and not repaired, with their references.
+
+        The count of a blob that only a user keeps is 0.
+        """
+        return self._lost
+
+    @property
     def kept_count(self) -> int:
         return len(self._user_pins)
 
@@ -62,13 +97,19 @@ class PinSet:
 
     def take_byte_hops(self, cid: Cid) -> int:
         """Return and clear the cost of fetching a blob, in bytes times links crossed; 0 if none."""
-        return self._byte_hops.pop(cid, 0)
+        known = self._provenance.get(cid) or _Provenance()
+        byte_hops = known.byte_hops
+        known.byte_hops = 0
+        return byte_hops
 
     def restore(self, started: Started, now: Instant) -> None:
         rows = [key for key, _ in started.rows if key.startswith(KEPT_ROW)]
         self._user_pins = {Cid(key[len(KEPT_ROW) :]): None for key in rows}
         self._pins = {cid: int(cid in self._user_pins) for cid in started.blobs}
-        self._idle_until = {cid: now + IDLE_NS for cid, wants in self._pins.items() if not wants}
+        idle = (cid for cid, wants in self._pins.items() if not wants)
+        self._idle_until = OrderedDict.fromkeys(idle, self._steady.read(now) + IDLE_NS)
+        if started.blob_sizes:
+            self.sizes.update(zip(started.blobs, started.blob_sizes, strict=True))
 
     def put(self, cid: Cid, wants: int, now: Instant) -> None:
         """Record that a blob is fully stored, and add `wants` pins to it.
@@ -76,26 +117,63 @@ class PinSet:
         A blob that is left with no pins is released after `IDLE_NS`.
         """
         fresh = cid not in self._pins and cid in self._user_pins
-        self._pins[cid] = self._pins.get(cid, 0) + fresh + wants
+        self._pins[cid] = self._pins.get(cid, 0) + fresh + wants + self._lost.pop(cid, 0)
         self._idle_until.pop(cid, None)
         if not self._pins[cid]:
-            self._idle_until[cid] = now + IDLE_NS
+            self._begin_idling(cid, self._steady.read(now) + IDLE_NS)
 
-    def record_byte_hops(self, cid: Cid, byte_hops: int) -> None:
-        self._byte_hops[cid] = byte_hops
+    def _begin_idling(self, cid: Cid, until: Instant) -> None:
+        if until < next(reversed(self._idle_until.values()), until):  # The clock was set back.
+            self._idle_until = OrderedDict.fromkeys(self._idle_until, until)
+        self._idle_until[cid] = until
+
+    def record_fetch(self, cid: Cid, source: NodeId, byte_hops: int) -> None:
+        """Record the node from which a stored blob came, and the cost of the transfer."""
+        known = self._provenance.setdefault(cid, _Provenance())
+        known.source = source
+        known.byte_hops = byte_hops
 
     def unpin(self, cid: Cid) -> list[Effect]:
         """Remove one pin from a blob, and release the blob if none remain."""
+        if cid in self._lost:
+            self._lost[cid] = max(0, self._lost[cid] - 1)
+            return self._release_if_forgotten(cid)
         if cid not in self._pins:  # the blob is not fully stored yet
             return []
         self._pins[cid] -= 1
         return [] if self._pins[cid] > 0 else self._release(cid)
 
+    def on_damaged(self, cid: Cid, now: Instant) -> list[Effect]:
+        """Record that the store has deleted a damaged blob, and report that once."""
+        if cid in self._lost:
+            return []
+        self.damaged_count += 1
+        self.damaged_at = self._steady.read(now)
+        note = Note(DAMAGED, {"cid": cid})
+        if cid not in self._pins:
+            return [note]
+        self._lost[cid] = self._pins.pop(cid) - (cid in self._user_pins)
+        self.sizes.pop(cid, None)
+        return [note, *self._release_if_forgotten(cid)]
+
+    def begin_repair(self, cid: Cid, now: Instant) -> bool:
+        """Return whether a damaged blob is still needed and was not repaired a short time ago."""
+        if cid not in self._lost:
+            return False
+        known = self._provenance.setdefault(cid, _Provenance())
+        steady = self._steady.read(now)
+        if known.repaired_at is not None and abs(steady - known.repaired_at) < REPAIR_AGAIN_NS:
+            return False
+        known.repaired_at = steady
+        return True
+
+    def source_of(self, cid: Cid) -> NodeId | None:
+        """Return the node from which a blob was fetched in this run, if any."""
+        return self._provenance[cid].source if cid in self._provenance else None
+
     def forget_lost(self, cid: Cid) -> None:
         """Drop all pins of a blob that has vanished from the store, so that it can be fetched."""
-        self._pins.pop(cid, None)
-        self.sizes.pop(cid, None)
-        self._idle_until.pop(cid, None)
+        self._release(cid)
 
     def keep(self, cid: Cid, now: Instant) -> list[Effect]:
         """Pin a blob persistently on behalf of a user, even if the blob is not stored here yet."""
@@ -112,19 +190,24 @@ class PinSet:
         if cid not in self._user_pins:
             return []
         del self._user_pins[cid]
-        return [Persist(KEPT_ROW + cid, None), *self.unpin(cid)]
+        released = self._release_if_forgotten(cid) if cid in self._lost else self.unpin(cid)
+        return [Persist(KEPT_ROW + cid, None), *released]
 
     def next_deadline(self) -> Instant | None:
-        return min(self._idle_until.values(), default=None)
+        until = next(iter(self._idle_until.values()), None)
+        return None if until is None else self._steady.mission_time(until)
 
     def wake(self, now: Instant) -> list[Effect]:
         """Release the blobs whose grace period has ended without anything pinning them."""
-        late = [cid for cid, until in self._idle_until.items() if until <= now]
-        return [effect for cid in late for effect in self._release(cid)]
+        effects: list[Effect] = []
+        while (due := self.next_deadline()) is not None and due <= now:
+            effects += self._release(next(iter(self._idle_until)))
+        return effects
+
+    def _release_if_forgotten(self, cid: Cid) -> list[Effect]:
+        return [] if self._lost[cid] or cid in self._user_pins else self._release(cid)
 
     def _release(self, cid: Cid) -> list[Effect]:
-        del self._pins[cid]
-        self.sizes.pop(cid, None)
-        self._idle_until.pop(cid, None)
-        self._byte_hops.pop(cid, None)
+        for table in (self._pins, self._lost, self.sizes, self._idle_until, self._provenance):
+            table.pop(cid, None)
         return [ReleaseBlob(cid)]
