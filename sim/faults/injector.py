@@ -12,17 +12,20 @@ from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.orbits.sky import parse_duration
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols.link import Heartbeat
-from protocols.types import SECOND
+from protocols.types import SECOND, Cid, Duration, Instant
 from sim.engine.host import EventBacklog, Host, SkewedClock
 from sim.engine.identity import CertificateAuthorities
 from sim.engine.links import LinkLayer
 from sim.engine.medium import Impairment, Medium
+from sim.engine.random_streams import random_stream
 from sim.engine.simulator import Simulator
 from sim.faults.byzantine import Liar
+from sim.faults.damage import intact_blobs
 from sim.outcomes.recorder import OutcomeRecorder, packets_held_on
 from sim.scenario.actions import (
     Backup,
     Behave,
+    BlobKind,
     Calm,
     ClearDisk,
     Cut,
@@ -30,9 +33,11 @@ from sim.scenario.actions import (
     FailCommit,
     Falsify,
     FillDisk,
+    FlipBit,
     Mend,
     NodeSelector,
     Pause,
+    Reboot,
     Resume,
     Rollback,
     Skew,
@@ -58,6 +63,8 @@ class FaultInjector:
         self._links = links
         self._recorder = recorder
         self.has_intolerable_clocks = False
+        self.damaged: list[tuple[Instant, str, Cid]] = []
+        """The time, the name of the host and the blob of each flipped bit so far."""
         liar = Liar(simulator, links, authorities)
         self.table: dict[type, Callable[[Any], None]] = {
             Cut: self._cut,
@@ -68,6 +75,8 @@ class FaultInjector:
             Slow: self._slow,
             Resume: lambda action: self._each(action, self._resume),
             Skew: lambda action: self._each(action, lambda host: self._skew(host, action)),
+            Reboot: lambda action: self._each(action, lambda host: self._reboot(host, action)),
+            FlipBit: self._flip_bits,
             FailCommit: lambda action: self._each(action, _fail_next_commit),
             FillDisk: lambda action: self._each(action, lambda host: _fill(host, True)),
             ClearDisk: lambda action: self._each(action, lambda host: _fill(host, False)),
@@ -134,8 +143,7 @@ class FaultInjector:
     def _skew(self, host: Host, action: Skew) -> None:
         simulator = self._simulator
         shown = host.local_time(simulator.now)
-        by = parse_duration(action.by.removeprefix("-"))
-        offset = host.clock_error_ns + (-by if action.by.startswith("-") else by)
+        offset = host.clock_error_ns + _signed(action.by)
         host.clock = SkewedClock(simulator.now, offset, round(action.drift_ppm), shown)
         back_ns = shown - simulator.now - offset
         simulator.sometimes("a node's clock ran at half speed after a step back", back_ns > 0)
@@ -146,6 +154,20 @@ class FaultInjector:
         simulator.schedule_wake(host, host.deadline)
         if not host.config.beat_ns and back_ns:
             self._show_clock(host, host.clock)
+
+    def _reboot(self, host: Host, action: Reboot) -> None:
+        """Crash a node, set its clock, and start it later. A node that is down stays down."""
+        simulator = self._simulator
+        was_running = host.node is not None
+        simulator.kill(host.name)
+        host.clock = SkewedClock(simulator.now, host.clock_error_ns + _signed(action.by))
+        self._judge_clocks(host, host.clock)
+        if was_running:
+            simulator.call_after(parse_duration(action.down), self._boot, host, host.incarnation)
+
+    def _boot(self, host: Host, incarnation: int) -> None:
+        if host.incarnation == incarnation:
+            self._simulator.start(host.name)
 
     def _judge_clocks(self, host: Host, clock: SkewedClock) -> None:
         """Waive what needs tolerable clocks, if a clock that was just set leaves the tolerance.
@@ -189,6 +211,29 @@ class FaultInjector:
 
     # --- disks and results ----------------------------------------------------------------------
 
+    def _flip_bits(self, action: FlipBit) -> None:
+        for host in self._hosts(action.nodes):
+            self.flip_bit(host, action.blob, action.name)
+
+    def flip_bit(self, host: Host, kind: BlobKind = "any", pattern: str = "**") -> Cid | None:
+        """Damage one of a host's blobs, which the seed chooses, as the action `flip-bit` does.
+
+        Returns:
+            The blob, or None if the host has no intact blob of that kind.
+        """
+        cids = intact_blobs(host, kind, pattern)
+        if not cids:
+            return None
+        rng = random_stream(self._simulator.seed, "flip-bit", host.name, len(self.damaged))
+        cid = rng.choice(cids)
+        self.damage(host, cid)
+        return cid
+
+    def damage(self, host: Host, cid: Cid) -> None:
+        """Flip a bit of a blob that a host stores. Its node learns of that when it is used."""
+        host.blobs.damage(cid)
+        self.damaged.append((self._simulator.now, host.name, cid))
+
     def _roll_back(self, host: Host) -> None:
         """Crash a node and replace its database with the last backup, or with an empty one."""
         if host.name in self._simulator.destroyed:
@@ -220,6 +265,12 @@ class FaultInjector:
                 self._skew(host, Skew(nodes=(), by="0s"))
             if host.node is None and host.incarnation:
                 simulator.start(host.name)
+
+
+def _signed(duration: str) -> Duration:
+    """Parse a duration that may begin with a minus sign."""
+    size_ns = parse_duration(duration.removeprefix("-"))
+    return -size_ns if duration.startswith("-") else size_ns
 
 
 def _fail_next_commit(host: Host) -> None:

@@ -1,7 +1,7 @@
 """The faults that swarm testing (`meshsim swarm`) can choose, each with a random generator.
 
 A feature that introduces a new failure mode adds a `Fault` here, an action to
-sim/scenario/actions.py, and a planted bug to tests/mutants.
+sim/scenario/actions, and a planted bug to tests/mutants.
 """
 
 from __future__ import annotations

@@ -36,8 +36,11 @@ from sim.scenario.actions import (
     DURATION_FIELDS,
     Action,
     FaultAction,
+    FlipBit,
     PublishSky,
+    Reboot,
     RegionalAction,
+    Renew,
     Submit,
 )
 from sim.scenario.dishes import with_access
@@ -66,6 +69,9 @@ EXPERIMENTS = Path(__file__).parents[1] / "experiments"
 
 SCENARIO_BYTES_MAX = 1_000_000
 """Maximum size of a scenario's TOML file, in bytes."""
+
+SPAN_DAYS_MAX = 36_500
+"""Maximum number of days in a retention, a certificate's lifetime or the error of a `reboot`."""
 
 TABLES: dict[str, type[msgspec.Struct]] = {
     "subset": Subset,
@@ -288,12 +294,37 @@ def check_scenario(scenario: Scenario) -> None:
         _check_truth(scenario.truth, scenario)
     _check_packets(scenario)
     _check_hardware(scenario)
+    _check_lifetimes(scenario)
 
 
 def _check_hardware(scenario: Scenario) -> None:
     for index, table in enumerate(scenario.hardware or ()):
         if table == Hardware(table.nodes):
-            raise ScenarioError("give slots, memory_mb or speed", f"hardware[{index}]")
+            message = "give slots, memory_mb or speed, or a limit on storage such as blobs_max_mb"
+            raise ScenarioError(message, f"hardware[{index}]")
+
+
+def _check_lifetimes(scenario: Scenario) -> None:
+    """Check the ages at which data is deleted and certificates end, and that there are any."""
+    tables = {f"hardware[{index}]": each for index, each in enumerate(scenario.hardware or ())}
+    for name, table in {"node": scenario.node, **tables}.items():
+        for key in ("files_max_age", "results_max_age", "certificate_lifetime"):
+            text = getattr(table, key, msgspec.UNSET)
+            if text is not msgspec.UNSET:
+                _check_lifetime(text, f"{name}.{key}")
+    if scenario.node.operators:
+        return
+    message = "only certified nodes have certificates: set node.operators"
+    if scenario.node.certificate_lifetime:
+        raise ScenarioError(message, "node.certificate_lifetime")
+    for index, action in enumerate(scenario.timeline):
+        if isinstance(action, Renew):
+            raise ScenarioError(message, f"timeline[{index}]")
+
+
+def _check_lifetime(text: str, where: str) -> None:
+    if not 0 < _parse(parse_duration, text, where) <= SPAN_DAYS_MAX * 24 * HOUR:
+        raise ScenarioError(f"give a duration above 0 and up to {SPAN_DAYS_MAX}d", where)
 
 
 def _check_truth(truth: Truth, scenario: Scenario) -> None:
@@ -365,6 +396,7 @@ def _check_action(action: Action, prefix: str) -> None:
             _parse(parse_duration, text.removeprefix("-") if field == "by" else text, where)
     if isinstance(action, Submit):
         _check_job(action, prefix)
+    _check_own_keys(action, prefix)
     if isinstance(action, PublishSky) and not action.files:
         for key in ("add", "complete", "force"):
             if getattr(action, key):
@@ -376,6 +408,22 @@ def _check_action(action: Action, prefix: str) -> None:
     for key in ("nodes", "on"):
         if getattr(action, key, None) == "":
             raise ScenarioError(f"give `{key}`, or a region in `over`", prefix + key)
+
+
+def _check_own_keys(action: Action, prefix: str) -> None:
+    """Check the keys of a `renew`, a `reboot` or a `flip-bit`. `prefix` begins each key path."""
+    if isinstance(action, Renew):
+        _check_lifetime(action.lifetime, f"{prefix}lifetime")
+    if isinstance(action, Reboot):
+        _parse(parse_duration, action.down, f"{prefix}down")
+        error_ns = _parse(parse_duration, action.by.removeprefix("-"), f"{prefix}by")
+        if error_ns > SPAN_DAYS_MAX * 24 * HOUR:
+            raise ScenarioError(f"a clock can be wrong by up to {SPAN_DAYS_MAX}d", f"{prefix}by")
+    if isinstance(action, FlipBit) and action.name != "**":
+        if action.blob != "file":
+            raise ScenarioError('only a file has a name: add blob = "file"', f"{prefix}name")
+        if fault := name_fault(action.name):
+            raise ScenarioError(f"not a pattern of files: {fault}", f"{prefix}name")
 
 
 _NO_SHARDS = "missing required field `shards`: give a number >= 1, `workflow` or `published`"

@@ -1,17 +1,43 @@
-"""The slots, memory and speed of each node, from a scenario's `[node]` and `[[hardware]]`."""
+"""The slots, memory, speed and storage of each node, from `[node]` and `[[hardware]]`."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
+from meshd.core.storage import KEEP_ALL, Retention
+from meshd.orbits.sky import parse_duration
 from meshd.orbits.sky.sky import Kind
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
 from meshd.scheduler.power.spacecraft import Spacecraft
 from sim.scenario.node_selection import select_nodes
-from sim.scenario.schema import NodeRules, Scenario
+from sim.scenario.schema import Hardware, NodeRules, Scenario
 from sim.scenario.topology import Topology
+
+
+class Storage(NamedTuple):
+    """The size of one node's blob store, and the limits on what the node keeps."""
+
+    blobs_max_bytes: int = 0
+    """The capacity of the store, or 0 if it is unlimited."""
+    file_retention: Retention = KEEP_ALL
+    result_retention: Retention = KEEP_ALL
+
+    def with_keys_of(self, table: NodeRules | Hardware) -> Storage:
+        """Return this storage with the values that a table of a scenario sets."""
+        return Storage(
+            (table.blobs_max_mb or 0) << 20 or self.blobs_max_bytes,
+            _retention(self.file_retention, table.files_max_age, table.files_max_mb),
+            _retention(self.result_retention, table.results_max_age, table.results_max_mb),
+        )
+
+
+def _retention(before: Retention, age: str | UnsetType, size_mb: int | UnsetType) -> Retention:
+    return Retention(
+        parse_duration(age) if age else before.age_ns,
+        size_mb << 20 if size_mb else before.size_bytes,
+    )
 
 
 class Computer(NamedTuple):
@@ -21,6 +47,7 @@ class Computer(NamedTuple):
     memory_mb: int = 0
     """The memory that shards may reserve, in mebibytes, or 0 if it is unlimited."""
     speed: float = 1.0
+    storage: Storage = Storage()
 
     def work_policy(self, craft: Spacecraft | None = None) -> WorkPolicy:
         """Return the policy of a node whose owner has configured this size."""
@@ -33,7 +60,7 @@ class Computer(NamedTuple):
 def default_computer(node: NodeRules, kind: Kind) -> Computer:
     """Return the computer of a satellite or a station that no `[[hardware]]` table names."""
     slots = node.slots if kind == "satellite" else node.ground_slots
-    return Computer(slots, node.memory_mb or 0, node.speed)
+    return Computer(slots, node.memory_mb or 0, node.speed, Storage().with_keys_of(node))
 
 
 def computers_of(scenario: Scenario, topology: Topology) -> dict[str, Computer]:
@@ -51,5 +78,6 @@ def computers_of(scenario: Scenario, topology: Topology) -> dict[str, Computer]:
                 before.slots if table.slots is UNSET else table.slots,
                 table.memory_mb or before.memory_mb,
                 table.speed or before.speed,
+                before.storage.with_keys_of(table),
             )
     return computers

@@ -123,6 +123,7 @@ def _need_of_whole_nodes(scenario: Scenario, use: ScriptUse, done: ScriptActions
         "this scenario has letters": scenario.letters,
         "[liveness] needs invariant checks": scenario.liveness,
         "node.craft needs the power model of jobs": scenario.node.craft != "none",
+        "certificates that end need whole nodes": scenario.node.certificate_lifetime,
         f"the timeline has `{''.join(tags[:1])}`": tags,
         f"the script calls `{''.join(calls[:1])}`": calls,
         "the script calls `do` without a literal word": not done.is_exact,

@@ -26,6 +26,7 @@ from sim.scenario.actions import (
 
 ItemCount: TypeAlias = Annotated[int, Meta(ge=0, le=1_000_000)]
 Slots: TypeAlias = Annotated[int, Meta(ge=0, le=1_024)]
+Mebibytes: TypeAlias = Annotated[int, Meta(ge=1, le=1 << 30)]
 LaserPolicy: TypeAlias = Annotated[
     str, Meta(extra_json_schema={"anyOf": [{"enum": [*get_args(Lasers)]}, {"pattern": r"\.py:"}]})
 ]
@@ -163,6 +164,23 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A user's placement rule like `mine.py:place`, or `meshd` for the built-in one."""
     memory_mb: MemorySize | UnsetType = UNSET
     """The memory that shards may reserve on each node, in mebibytes. Default: unlimited."""
+    blobs_max_mb: Mebibytes | UnsetType = UNSET
+    """Disk space for blobs on each node, in mebibytes (heap driver only). Default: unlimited."""
+    files_max_age: str | UnsetType = UNSET
+    """Age at which a node removes a file that it has published (heap driver only)."""
+    files_max_mb: Mebibytes | UnsetType = UNSET
+    """Total size of a node's published files beyond which it removes the oldest (heap only)."""
+    results_max_age: str | UnsetType = UNSET
+    """Age at which a node deletes results (heap driver only)."""
+    results_max_mb: Mebibytes | UnsetType = UNSET
+    """Total size of a node's results beyond which it deletes the oldest (heap driver only)."""
+    certificate_lifetime: str | UnsetType = UNSET
+    """Time after the start at which the certificates end (heap driver only). Default: never."""
+
+    @property
+    def certificate_lifetime_ns(self) -> Duration:
+        """The key `certificate_lifetime`, or 0 if certificates never end."""
+        return parse_duration(self.certificate_lifetime) if self.certificate_lifetime else 0
 
 
 class Hardware(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -172,6 +190,11 @@ class Hardware(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     slots: Slots | UnsetType = UNSET
     memory_mb: MemorySize | UnsetType = UNSET
     speed: Positive | UnsetType = UNSET
+    blobs_max_mb: Mebibytes | UnsetType = UNSET
+    files_max_age: str | UnsetType = UNSET
+    files_max_mb: Mebibytes | UnsetType = UNSET
+    results_max_age: str | UnsetType = UNSET
+    results_max_mb: Mebibytes | UnsetType = UNSET
 
 
 class Subset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -414,7 +437,7 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     inline_files: tuple[tuple[str, str], ...] | UnsetType = UNSET
     """Name and text of files for `catalog`, `bookings` and `publish-sky`, in place of real ones."""
     hardware: tuple[Hardware, ...] | UnsetType = UNSET
-    """The slots, memory and speed of the nodes that differ from the others."""
+    """The slots, memory, speed and storage of the nodes that differ from the others."""
 
     @property
     def true_catalog(self) -> str:

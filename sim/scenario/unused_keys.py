@@ -62,6 +62,19 @@ class Rule(NamedTuple):
     reason: str
 
 
+_STORAGE_KEYS = " ".join(
+    f"{table}.{key}"
+    for table in ("node", "hardware")
+    for key in (
+        "blobs_max_mb",
+        "files_max_age",
+        "files_max_mb",
+        "results_max_age",
+        "results_max_mb",
+    )
+)
+"""The keys that limit what a node stores, separated by spaces."""
+
 RULES = (
     Rule(
         "emulator traces",
@@ -166,6 +179,16 @@ RULES = (
         " node.operators node.upsets_per_h",
         lambda use: use.driver != "heap",
         "only the heap driver models it",
+    ),
+    Rule(
+        f"{_STORAGE_KEYS} node.certificate_lifetime",
+        lambda use: use.driver != "heap",
+        "only the heap driver models it",
+    ),
+    Rule(
+        _STORAGE_KEYS,
+        lambda use: use.mode not in WHOLE_MODES,
+        "only the modes full and flows store blobs",
     ),
     Rule(
         "link.lost_frames",

@@ -223,7 +223,8 @@ def stored_request(
         mark = URGENT_MARK if action.urgent else ROUTINE_MARK
         data = modelled_bytes(mark + rest, action.size_bytes)
         return FilePublished(action.name, store(data), len(data))
-    model = _file(seed, action.model_bytes, "standing", action.name)
+    version = (now,) if action.replace else ()
+    model = _file(seed, action.model_bytes, "standing", action.name, *version)
     spec = JobSpec(
         action.name,
         "onnx",
@@ -234,7 +235,9 @@ def stored_request(
     )
     nodes = tuple(map(id_of, as_names(action.on)))
     encoded = msgspec.msgpack.encode(spec)
-    return StandingJobWanted(action.name, encoded, action.pattern, nodes)
+    options = {"removes_files": action.remove_files, "replaces": action.replace}
+    given = {key: True for key, value in options.items() if value}
+    return StandingJobWanted(action.name, encoded, action.pattern, nodes, **given)
 
 
 def _shards(submit: Submit, first: Sequence[ShardSpec]) -> tuple[ShardSpec, ...]:

@@ -38,6 +38,9 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
     },
     **{word: [{"do": word, **BRIEFLY}, JOB] for word in ("fill-disk", "falsify", "rollback")},
     **{word: [{"do": word, **B}, JOB] for word in ("destroy", "revoke", "fail-commit")},
+    "flip-bit": [JOB, {"do": "flip-bit", "nodes": "a", "blob": "program"}],
+    "reboot": [JOB, {"do": "reboot", "by": "-40d", **BRIEFLY}],
+    "renew": [{"do": "renew", "from": "a", **B}],
     **{
         word: [{"do": fault, **B}, {"do": word, **B}, JOB]
         for fault, word in (
@@ -72,7 +75,7 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
 }
 """A timeline for each action, in which it has an effect. Its entries are a second apart."""
 
-NODE_RULES = {"start": {"asleep": "b"}, "revoke": {"operators": 1}}
+NODE_RULES = {"start": {"asleep": "b"}, "revoke": {"operators": 1}, "renew": {"operators": 1}}
 APPLICATIONS = ("stream", "serve-model", "infer", "stop-model", "map")
 
 

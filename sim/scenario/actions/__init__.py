@@ -1,0 +1,227 @@
+"""The actions that a scenario's timeline can contain: workload, faults and recovery.
+
+Each action is one struct. Its fields are the TOML keys of a `[[timeline]]` entry, and the key `do`
+selects the struct. They are defined by subject in workload.py, operations.py and faults.py.
+"""
+
+from __future__ import annotations
+
+from typing import TypeAlias, get_args
+
+from sim.scenario.actions.base import FIXED_NODES_MAX as FIXED_NODES_MAX
+from sim.scenario.actions.base import Arrivals as Arrivals
+from sim.scenario.actions.base import LetterSize as LetterSize
+from sim.scenario.actions.base import MemorySize as MemorySize
+from sim.scenario.actions.base import NodeSelector as NodeSelector
+from sim.scenario.actions.base import PayloadSize as PayloadSize
+from sim.scenario.actions.base import Positive as Positive
+from sim.scenario.actions.base import RegionalAction
+from sim.scenario.actions.faults import (
+    Announce,
+    Backup,
+    Behave,
+    Calm,
+    ClearDisk,
+    Cut,
+    Destroy,
+    Disturb,
+    FailCommit,
+    Falsify,
+    FillDisk,
+    FlipBit,
+    Heal,
+    Kill,
+    Mend,
+    Outage,
+    Partition,
+    Pause,
+    Reboot,
+    Recover,
+    Restart,
+    Restore,
+    Resume,
+    Rollback,
+    Settled,
+    Skew,
+    Slow,
+    Swallow,
+    Tell,
+    Wipe,
+)
+from sim.scenario.actions.faults import BlobKind as BlobKind
+from sim.scenario.actions.faults import CredentialLie as CredentialLie
+from sim.scenario.actions.faults import IdentityLie as IdentityLie
+from sim.scenario.actions.faults import RecordLie as RecordLie
+from sim.scenario.actions.operations import (
+    Bootstrap,
+    Drain,
+    PublishSky,
+    Renew,
+    Revoke,
+    Start,
+    Undrain,
+)
+from sim.scenario.actions.workload import (
+    Cancel,
+    Infer,
+    MapCalls,
+    OpenStream,
+    Ping,
+    Post,
+    Publish,
+    Retry,
+    Send,
+    Serve,
+    ServeModel,
+    Standing,
+    StopModel,
+    Submit,
+)
+
+__all__ = [
+    "Announce",
+    "Backup",
+    "Behave",
+    "Bootstrap",
+    "Calm",
+    "Cancel",
+    "ClearDisk",
+    "Cut",
+    "Destroy",
+    "Disturb",
+    "Drain",
+    "FailCommit",
+    "Falsify",
+    "FillDisk",
+    "FlipBit",
+    "Heal",
+    "Infer",
+    "Kill",
+    "MapCalls",
+    "Mend",
+    "OpenStream",
+    "Outage",
+    "Partition",
+    "Pause",
+    "Ping",
+    "Post",
+    "Publish",
+    "PublishSky",
+    "Reboot",
+    "Recover",
+    "RegionalAction",
+    "Renew",
+    "Restart",
+    "Restore",
+    "Resume",
+    "Retry",
+    "Revoke",
+    "Rollback",
+    "Send",
+    "Serve",
+    "ServeModel",
+    "Settled",
+    "Skew",
+    "Slow",
+    "Standing",
+    "Start",
+    "StopModel",
+    "Submit",
+    "Swallow",
+    "Tell",
+    "Undrain",
+    "Wipe",
+]
+
+Action: TypeAlias = (
+    Send
+    | Ping
+    | Post
+    | Submit
+    | Cancel
+    | Retry
+    | Serve
+    | Publish
+    | Standing
+    | OpenStream
+    | ServeModel
+    | StopModel
+    | Infer
+    | MapCalls
+    | PublishSky
+    | Start
+    | Bootstrap
+    | Kill
+    | Restart
+    | Destroy
+    | Wipe
+    | Renew
+    | Revoke
+    | Drain
+    | Undrain
+    | Partition
+    | Heal
+    | Outage
+    | Announce
+    | Restore
+    | Cut
+    | Mend
+    | Disturb
+    | Calm
+    | Pause
+    | Slow
+    | Resume
+    | Skew
+    | Reboot
+    | FailCommit
+    | FillDisk
+    | ClearDisk
+    | FlipBit
+    | Backup
+    | Rollback
+    | Swallow
+    | Falsify
+    | Behave
+    | Tell
+    | Recover
+    | Settled
+)
+
+ACTIONS: dict[str, type[Action]] = {
+    str(kind.__struct_config__.tag): kind for kind in get_args(Action)
+}
+"""The struct type of each timeline action, keyed by its `do` value."""
+
+DURATION_FIELDS = (
+    *("lasting", "lifetime", "by", "lag", "delay", "every", "down"),
+    *("warning", "compute", "wait", "strict", "idle", "effective"),
+)
+"""The fields of timeline actions whose values are durations."""
+
+ApplicationAction: TypeAlias = OpenStream | ServeModel | StopModel | Infer | MapCalls
+"""The actions that use the daemon's streams or model serving, which run above the node."""
+
+TemporaryAction: TypeAlias = (
+    Kill
+    | Wipe
+    | Drain
+    | Partition
+    | Outage
+    | Cut
+    | Disturb
+    | Pause
+    | Slow
+    | Skew
+    | Reboot
+    | FillDisk
+    | Rollback
+    | Swallow
+    | Falsify
+)
+"""The faults that accept `for`. Each is ended by the action that its `undo` method returns."""
+
+FaultAction: TypeAlias = TemporaryAction | Destroy | Revoke | FailCommit | FlipBit | Tell
+"""All actions that inject a fault. A scenario may not have one at or after `liveness.at`."""
+
+LifecycleAction: TypeAlias = Start | Kill | Restart | Destroy | Wipe | Skew | Reboot | Recover
+"""An action that changes which nodes are running, or sets their clocks."""

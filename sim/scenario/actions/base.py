@@ -1,0 +1,69 @@
+"""The base classes of timeline actions, and the types of their keys."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal, TypeAlias
+
+import msgspec
+from msgspec import UNSET, Meta, UnsetType
+
+from protocols.bounds import (
+    BLOB_BYTES_MAX,
+    FILE_BYTES_MAX,
+    LETTER_BYTES_MAX,
+)
+
+NodeSelector: TypeAlias = str | tuple[str, ...]
+"""One or several node names or wildcard patterns, such as `iridium-4-*`."""
+
+Fraction: TypeAlias = Annotated[float, Meta(ge=0, le=1)]
+PayloadSize: TypeAlias = Annotated[int, Meta(ge=0, le=196_608)]
+LetterSize: TypeAlias = Annotated[int, Meta(ge=0, le=LETTER_BYTES_MAX)]
+FileSize: TypeAlias = Annotated[int, Meta(ge=1, le=FILE_BYTES_MAX)]
+BlobSize: TypeAlias = Annotated[int, Meta(ge=1, le=BLOB_BYTES_MAX)]
+RandomDataSize: TypeAlias = Annotated[int, Meta(ge=1, le=1 << 26)]
+"""The size of a stream or a served model, whose every byte is generated and kept in memory."""
+MemorySize: TypeAlias = Annotated[int, Meta(ge=16, le=1_048_576)]
+Positive: TypeAlias = Annotated[float, Meta(gt=0)]
+Arrivals: TypeAlias = Literal["periodic", "poisson"]
+"""The arrival process of a flow: equal gaps, or independent exponential gaps of the same mean."""
+
+FIXED_NODES_MAX = 256
+"""Maximum number of nodes to which a job can be confined, as in a job file."""
+
+JOB_ID = r"\A([A-Za-z0-9][A-Za-z0-9._-]{0,39})?\Z"
+"""Pattern of the job ids that a daemon accepts from a client, or of the empty string."""
+
+
+class TimedAction(
+    msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, tag_field="do"
+):
+    """Base class of all timeline actions."""
+
+    at: str = "0s"
+    """Time of the action, as a duration after the start of the scenario."""
+
+
+class RegionalAction(TimedAction, frozen=True, kw_only=True):
+    """Base class of the actions whose nodes can be the satellites over a region."""
+
+    over: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
+    """A region's name, coordinates or a GeoJSON file. It selects the satellites that are in the
+    region at the time of the action, and of those only the named ones if nodes are named too.
+    """
+    radius_km: Annotated[float, Meta(ge=0, le=20_040)] | UnsetType = UNSET
+    """Distance from the region's point or outline that counts as inside; 1,000 km by default."""
+
+
+class NodeAction(RegionalAction, frozen=True, kw_only=True):
+    """Base class of the actions that apply to selected nodes."""
+
+    nodes: NodeSelector = ""
+    """The nodes to which the action applies. They may be left out only if `over` is given."""
+
+
+class TemporaryNodeAction(NodeAction, frozen=True, kw_only=True):
+    """Base class of the node faults that can end automatically after a given duration."""
+
+    lasting: str = msgspec.field(name="for", default="")
+    """Duration of the fault (TOML key `for`). If empty, the fault does not end by itself."""

@@ -1,0 +1,314 @@
+"""The timeline actions that inject faults, end them, and check that the mesh has recovered."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from sim.scenario.actions.base import (
+    Fraction,
+    NodeAction,
+    Positive,
+    TemporaryNodeAction,
+    TimedAction,
+)
+
+
+class Kill(TemporaryNodeAction, frozen=True, kw_only=True, tag="kill"):
+    """A fault that crashes nodes, which lose all state that is not on disk.
+
+    With `for`, the nodes restart after that duration. The special node name `holder` selects the
+    node that holds the most unfinished shards at the time of the action.
+    """
+
+    torn: bool = False
+    """Whether a random number of the commits in progress reach the disk despite the crash."""
+
+    def undo(self) -> Restart:
+        return Restart(nodes=self.nodes)
+
+
+class Restart(NodeAction, frozen=True, kw_only=True, tag="restart"):
+    """An action that restarts crashed nodes from the state on their disks.
+
+    The special node name `holder` selects the nodes of the most recent `kill`.
+    """
+
+
+class Destroy(NodeAction, frozen=True, kw_only=True, tag="destroy"):
+    """A fault that loses nodes permanently, with their disks. Nothing starts them again."""
+
+
+class Wipe(TemporaryNodeAction, frozen=True, kw_only=True, tag="wipe"):
+    """A fault that crashes nodes and restarts them with an empty disk, but with the same key.
+
+    Their standing links are configured again, as their owners would do.
+    """
+
+    lasting: str = msgspec.field(name="for", default="1s")
+
+    def undo(self) -> Restart:
+        return Restart(nodes=self.nodes)
+
+
+class Partition(TemporaryNodeAction, frozen=True, kw_only=True, tag="partition"):
+    """A fault that silently drops all frames between the selected nodes and the other nodes."""
+
+    one_way: bool = False
+    """Whether only the frames sent by the selected nodes are dropped."""
+
+    def undo(self) -> Heal:
+        return Heal()
+
+
+class Heal(TimedAction, frozen=True, kw_only=True, tag="heal"):
+    """An action that ends every partition, outage and cut."""
+
+
+class Outage(TemporaryNodeAction, frozen=True, kw_only=True, tag="outage"):
+    """A fault that isolates each selected node from all other nodes.
+
+    This models bad weather at a ground station, or a satellite's loss of attitude control.
+    """
+
+    warning: str = ""
+    """Time by which each node announces its outage beforehand, as `meshd outage add` does.
+
+    It requires `for`. If empty, the outage is not announced.
+    """
+
+    def undo(self) -> Restore:
+        return Restore(nodes=self.nodes)
+
+
+class Announce(NodeAction, frozen=True, kw_only=True, tag="announce"):
+    """An action with which each selected node that is running announces a planned outage.
+
+    The key `warning` of `outage` adds this action. Alone, it does not isolate the nodes.
+    """
+
+    warning: str
+    """Time from the announcement until the outage begins."""
+    lasting: str = msgspec.field(name="for")
+    """Duration of the outage (TOML key `for`)."""
+
+
+class Restore(NodeAction, frozen=True, kw_only=True, tag="restore"):
+    """An action that ends the outage of the selected nodes."""
+
+
+class Cut(TimedAction, frozen=True, kw_only=True, tag="cut"):
+    """A fault that drops all frames between two nodes, as when a laser terminal loses pointing."""
+
+    between: tuple[str, str]
+    one_way: bool = False
+    """Whether only the frames sent by the first node are dropped."""
+    lasting: str = msgspec.field(name="for", default="")
+
+    def undo(self) -> Mend:
+        return Mend(between=self.between)
+
+
+class Mend(TimedAction, frozen=True, kw_only=True, tag="mend"):
+    """An action that ends the cut between two nodes."""
+
+    between: tuple[str, str]
+
+
+class Disturb(TemporaryNodeAction, frozen=True, kw_only=True, tag="disturb"):
+    """A fault that impairs the links of the selected nodes, similar to Linux's netem."""
+
+    loss: Fraction = 0.0
+    """Fraction of frames that are lost."""
+    burst: Fraction = 0.0
+    """Fraction of frames that start a one-second burst in which all frames are lost."""
+    duplicate: Fraction = 0.0
+    """Fraction of frames that are delivered twice."""
+    reorder: Fraction = 0.0
+    """Fraction of frames that are delayed, so that later frames overtake them."""
+    corrupt: Fraction = 0.0
+    """Fraction of frames with bit errors. The cipher detects them, and the link closes."""
+    replay: Fraction = 0.0
+    """Fraction of frames that are followed by a replay of an old frame."""
+    delay: str = "0ms"
+    """Extra delay of each frame, added to the link's propagation delay."""
+    rate: Fraction = 1.0
+    """Fraction of the link's bandwidth that remains available."""
+    outbox_bytes: Annotated[int, Meta(ge=0)] = 0
+    """Capacity of a link's send buffer in bytes; 0 keeps the default capacity."""
+
+    def undo(self) -> Calm:
+        return Calm(nodes=self.nodes)
+
+
+class Calm(NodeAction, frozen=True, kw_only=True, tag="calm"):
+    """An action that ends the link impairments that `disturb` set on the selected nodes."""
+
+
+class Pause(TemporaryNodeAction, frozen=True, kw_only=True, tag="pause"):
+    """A fault that freezes nodes. Their events are queued, and handled together on `resume`."""
+
+    def undo(self) -> Resume:
+        return Resume(nodes=self.nodes)
+
+
+class Slow(TemporaryNodeAction, frozen=True, kw_only=True, tag="slow"):
+    """A fault that slows nodes down: they handle events late, and may run shards more slowly."""
+
+    lag: str = "100ms"
+    """Delay with which the nodes handle every event."""
+    speed: Positive = 1.0
+    """Factor by which the speed of the nodes' shards is multiplied."""
+
+    def undo(self) -> Resume:
+        return Resume(nodes=self.nodes)
+
+
+class Resume(NodeAction, frozen=True, kw_only=True, tag="resume"):
+    """An action that ends the `pause` and `slow` faults of the selected nodes."""
+
+
+class Skew(TemporaryNodeAction, frozen=True, kw_only=True, tag="skew"):
+    """A fault that gives the clocks of the selected nodes an offset and a drift.
+
+    Nodes follow the step as daemons do: at once if it is forwards, and by running at half speed if
+    it is backwards. Under the heap driver, a step back of more than a minute restarts the node.
+    """
+
+    by: str
+    """Offset from the true time, besides any `truth.clock_error`. "-5s" is 5 s behind."""
+    drift_ppm: float = 0.0
+
+    def undo(self) -> Skew:
+        return Skew(nodes=self.nodes, by="0s")
+
+
+class Reboot(TemporaryNodeAction, frozen=True, kw_only=True, tag="reboot"):
+    """A fault that crashes nodes and restarts them with a wrong clock, as after a loss of power.
+
+    With `for`, the clocks are set right that long after the crash, as by a `skew` of 0 s.
+    """
+
+    by: str
+    """Offset of the clocks from the true time, of any size. "-400d" is 400 days behind."""
+    down: str = "1s"
+    """Time from the crash until the nodes start."""
+
+    def undo(self) -> Skew:
+        return Skew(nodes=self.nodes, by="0s")
+
+
+class FailCommit(NodeAction, frozen=True, kw_only=True, tag="fail-commit"):
+    """A fault that makes the next database commit of each selected node fail.
+
+    The commit's rows may or may not reach the disk. The daemon stops, and restarts a second later.
+    """
+
+
+class FillDisk(TemporaryNodeAction, frozen=True, kw_only=True, tag="fill-disk"):
+    """A fault that fills the disks of the selected nodes, so that they cannot store blobs."""
+
+    def undo(self) -> ClearDisk:
+        return ClearDisk(nodes=self.nodes)
+
+
+class ClearDisk(NodeAction, frozen=True, kw_only=True, tag="clear-disk"):
+    """An action that ends a `fill-disk` fault, so that the nodes can store blobs again."""
+
+
+BlobKind: TypeAlias = Literal["any", "file", "program", "result"]
+"""The role of the stored blob that a `flip-bit` damages."""
+
+
+class FlipBit(NodeAction, frozen=True, kw_only=True, tag="flip-bit"):
+    """A fault that flips one bit of a stored blob on each selected node, as radiation does.
+
+    The seed chooses among the node's blobs of the given kind. If it has none, nothing happens.
+    """
+
+    blob: BlobKind = "any"
+    """A published file, the program of a job, a result of a job, or any stored blob."""
+    name: Annotated[str, Meta(min_length=1, max_length=200)] = "**"
+    """With `blob = "file"`, a name or a pattern of the published files to choose from."""
+
+
+class Backup(NodeAction, frozen=True, kw_only=True, tag="backup"):
+    """An action that copies the databases of the selected nodes, for a later `rollback`."""
+
+
+class Rollback(TemporaryNodeAction, frozen=True, kw_only=True, tag="rollback"):
+    """A fault that crashes nodes and restarts them from their last database backup.
+
+    A node that has no backup restarts with an empty database.
+    """
+
+    lasting: str = msgspec.field(name="for", default="1s")
+
+    def undo(self) -> Restart:
+        return Restart(nodes=self.nodes)
+
+
+class Swallow(TemporaryNodeAction, frozen=True, kw_only=True, tag="swallow"):
+    """A fault that turns nodes into black holes: they accept packets to relay, and drop them."""
+
+    def undo(self) -> Behave:
+        return Behave(nodes=self.nodes)
+
+
+class Falsify(TemporaryNodeAction, frozen=True, kw_only=True, tag="falsify"):
+    """A Byzantine fault that makes the shards on the selected nodes return wrong results."""
+
+    together: bool = False
+    """Whether the nodes collude on the same wrong result, instead of each returning its own."""
+
+    def undo(self) -> Behave:
+        return Behave(nodes=self.nodes)
+
+
+class Behave(NodeAction, frozen=True, kw_only=True, tag="behave"):
+    """An action that ends the `swallow` and `falsify` faults of the selected nodes."""
+
+
+RecordLie: TypeAlias = Literal["forged", "stale", "future", "equivocal", "poisoned"]
+CredentialLie: TypeAlias = Literal[
+    "uncertified", "borrowed", "expired", "expired hello", "moved", "impossible", "revoking"
+]
+IdentityLie: TypeAlias = Literal["impostor", "two-tongued"]
+
+
+class Tell(NodeAction, frozen=True, kw_only=True, tag="tell"):
+    """A Byzantine fault that makes the selected nodes send false messages to their neighbours.
+
+    `lie` selects the message:
+
+    - `forged`: a gossip record in the name of another node
+    - `stale`, `future`: an old record of another node, or a record dated an hour ahead
+    - `equivocal`: two different records with the same sequence number
+    - `poisoned`: unreachable addresses, and zero-cost links to all nodes
+    - `impostor`: a packet with another node as its source
+    - `two-tongued`: a different record for each neighbour, all with the same sequence number, from
+      a node that does not exist
+
+    In a mesh whose nodes are certified by operators, there are also:
+
+    - `uncertified`, `borrowed`: a new node without a certificate, or with another node's
+    - `expired`, `expired hello`: an expired certificate, in a record or in the link handshake
+    - `moved`: orbital elements for another operator's satellite
+    - `impossible`: orbital elements that put one of the operator's own satellites underground
+    - `revoking`: a revocation of all nodes' certificates
+    """
+
+    lie: RecordLie | CredentialLie | IdentityLie
+
+
+class Recover(TimedAction, frozen=True, kw_only=True, tag="recover"):
+    """An action that ends all faults and drains, and restarts the crashed nodes that can return."""
+
+
+class Settled(TimedAction, frozen=True, kw_only=True, tag="settled"):
+    """An action that checks that the mesh has recovered from its faults.
+
+    All nodes must know each other, no packet may still be in custody, and all jobs must be done.
+    """

@@ -1,0 +1,89 @@
+"""The timeline actions of operators, who publish the sky, and start, certify and drain nodes."""
+
+from __future__ import annotations
+
+import msgspec
+
+from sim.scenario.actions.base import (
+    NodeAction,
+    TemporaryNodeAction,
+    TimedAction,
+)
+
+
+class PublishSky(TimedAction, frozen=True, kw_only=True, tag="publish-sky"):
+    """An action that publishes a version of the sky at the node `from`, as `meshd elements` does.
+
+    The version changes the true sky from its effective time, and each node's plan once the node
+    holds it. If the publishing node is down, the operator tries again every minute.
+    """
+
+    source: str = msgspec.field(name="from")
+    files: str | tuple[str, ...] = ()
+    """Files of orbital elements or ephemerides, next to the scenario."""
+    effective: str = ""
+    """Time after the start at which the version takes effect, a multiple of ten minutes UTC.
+
+    By default it is the first such time that is at least a minute away.
+    """
+    add: bool = False
+    """Whether the satellites of the files that the sky lacks are launched."""
+    complete: bool = False
+    """Whether the files list all satellites, so that those which they lack are retired too."""
+    force: bool = False
+    """Whether to accept older orbits, and to retire any number of satellites."""
+    stations: str | tuple[str, ...] = ()
+    """The stations that open or move, written as in the scenario's `stations`."""
+    close: str | tuple[str, ...] = ()
+    """The names of the stations that close."""
+    bookings: str | tuple[str, ...] = ()
+    """Files of passes that are booked."""
+    cancel_bookings: str | tuple[str, ...] = ()
+    """Files of passes whose bookings are cancelled."""
+    release: str | tuple[str, ...] = ()
+    """The stations that lose their bookings, and may use every pass again."""
+    exceed_authority: bool = False
+    """Whether the version also has the changes for which its author has no authority.
+
+    Honest nodes ignore those changes, and so does the true sky.
+    """
+
+
+class Start(NodeAction, frozen=True, kw_only=True, tag="start"):
+    """An action that starts nodes which the scenario lists in `node.asleep`."""
+
+
+class Bootstrap(NodeAction, frozen=True, kw_only=True, tag="bootstrap"):
+    """An action that gives running nodes two bootstrap addresses of the node `to`."""
+
+    destination: str = msgspec.field(name="to")
+
+
+class Renew(NodeAction, frozen=True, kw_only=True, tag="renew"):
+    """An action with which operators renew the certificates of the selected nodes.
+
+    The new certificates are loaded at the node `from`, as by `meshd operator renew`, and travel
+    over the mesh.
+    """
+
+    source: str = msgspec.field(name="from")
+    lifetime: str = "365d"
+    """Time from the action until the new certificates end."""
+
+
+class Revoke(NodeAction, frozen=True, kw_only=True, tag="revoke"):
+    """An action with which operators revoke the certificates of the selected nodes for good.
+
+    The revocation is loaded at the first other node that is running, and spreads by gossip.
+    """
+
+
+class Drain(TemporaryNodeAction, frozen=True, kw_only=True, tag="drain"):
+    """An action that makes nodes hand back their work and accept none, as `meshd drain` does."""
+
+    def undo(self) -> Undrain:
+        return Undrain(nodes=self.nodes)
+
+
+class Undrain(NodeAction, frozen=True, kw_only=True, tag="undrain"):
+    """An action that makes drained nodes accept work again."""

@@ -1,0 +1,267 @@
+"""The timeline actions of users: packets, letters, jobs, files, streams and served models."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec import UNSET, Meta, UnsetType
+
+from protocols.bounds import (
+    BLOB_BYTES_MAX,
+    DEADLINE_S_MAX,
+    WORK_S_MAX,
+)
+from protocols.jobspec import FILE_PATH, VERIFY, JobPriority
+from sim.scenario.actions.base import (
+    JOB_ID,
+    Arrivals,
+    BlobSize,
+    FileSize,
+    LetterSize,
+    MemorySize,
+    NodeSelector,
+    PayloadSize,
+    Positive,
+    RandomDataSize,
+    RegionalAction,
+    TimedAction,
+)
+
+
+class Send(TimedAction, frozen=True, kw_only=True, tag="send"):
+    """An action that sends one packet from one node to another."""
+
+    source: str = msgspec.field(name="from")
+    destination: str = msgspec.field(name="to")
+    size_bytes: PayloadSize = 256
+    lifetime: str = "60s"
+    durable: bool = False
+    """Whether each relay writes the packet to disk before it acknowledges it."""
+
+
+class Ping(TimedAction, frozen=True, kw_only=True, tag="ping"):
+    """An action that sends an echo request, which counts as arrived when the reply is back."""
+
+    source: str = msgspec.field(name="from")
+    destination: str = msgspec.field(name="to")
+    size_bytes: PayloadSize = 64
+    lifetime: str = "60s"
+
+
+class Post(TimedAction, frozen=True, kw_only=True, tag="post"):
+    """An action that sends a letter: a message that is retransmitted until it arrives or
+    expires.
+    """
+
+    source: str = msgspec.field(name="from")
+    destination: str = msgspec.field(name="to")
+    size_bytes: LetterSize = 256
+    stream: str = ""
+    """Name of the stream whose letters are delivered in order; empty for no ordering."""
+    lifetime: str = "1h"
+
+
+class Submit(TimedAction, frozen=True, kw_only=True, tag="submit"):
+    """An action that submits a job of equal shards at node `from`, with results sent to node `to`.
+
+    The job has `stages` stages of `shards` shards each. A shard of a later stage takes as input the
+    output of the shard at the same position in the previous stage. With `gather`, one additional
+    shard takes all outputs of the last stage. With `workflow`, the job replays a recorded workflow.
+    """
+
+    shards: Annotated[int, Meta(ge=0, le=10_000)] = 0
+    """Number of shards in each stage. Only a job with `workflow` or `published` leaves it out."""
+    source: str = msgspec.field(name="from")
+    sink: str = msgspec.field(name="to")
+    name: str = "job"
+    estimate_s: Annotated[float, Meta(gt=0, le=WORK_S_MAX)] = 10.0
+    """Run time of one shard on a node of speed 1, in seconds."""
+    deadline_s: Annotated[float, Meta(gt=0, le=DEADLINE_S_MAX)] = 600.0
+    model_bytes: FileSize = 100_000
+    input_bytes: FileSize = 10_000
+    stages: Annotated[int, Meta(ge=1, le=64)] = 1
+    gather: bool = False
+    verify: Annotated[str, Meta(pattern=VERIFY)] = "none"
+    """Policy for verifying results by redundant execution: none, dup, spot:0.1 or vote:3."""
+    checkpoint_s: Annotated[float, Meta(ge=0)] = 0.0
+    """Interval between a shard's checkpoints, in seconds; 0 disables checkpoints."""
+    id: Annotated[str, Meta(pattern=JOB_ID)] = ""
+    """The id that the client chooses for the job. If empty, jobs are numbered from `job-1`."""
+    guardians: Literal[0, 1, 3, 5, 7] = 0
+    """Number of nodes that replicate the job; 0 for the default."""
+    strict: str = ""
+    """Time after which the job is withdrawn unless it is durable. If empty, it is not strict."""
+    varying: bool = False
+    """Whether each run of a first-stage shard has a different output, as if it were random."""
+    priority: JobPriority | UnsetType = UNSET
+    """Priority from 0 to 9, by default 5. A node starts the shards with a higher one first."""
+    output_bytes: Annotated[int, Meta(ge=8, le=BLOB_BYTES_MAX)] | UnsetType = UNSET
+    """Size of the output of each shard, in every stage. By default it is 64 bytes."""
+    on: NodeSelector | UnsetType = UNSET
+    """The only nodes that may run the job's shards."""
+    count: Annotated[int, Meta(ge=0, le=1_000_000)] | UnsetType = UNSET
+    """Number of such jobs, which arrive at `rate_hz` from the time of the action."""
+    rate_hz: Positive | UnsetType = UNSET
+    arrivals: Arrivals | UnsetType = UNSET
+    workflow: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
+    """A file in WfFormat 1.5 next to the scenario, whose tasks become the job's shards."""
+    published: Annotated[str, Meta(min_length=1, max_length=200)] | UnsetType = UNSET
+    """A pattern of published files. The first stage has one shard for each file that matches."""
+    user: Annotated[str, Meta(min_length=1, max_length=64)] | UnsetType = UNSET
+    """The user whose fair share the job counts against. By default it is the node's owner."""
+    cores: Annotated[int, Meta(ge=1, le=1_024)] | UnsetType = UNSET
+    """Number of slots that each shard occupies, or the most that a task of a workflow does."""
+    memory_mb: MemorySize | UnsetType = UNSET
+    """The memory that each shard reserves, in mebibytes. By default it reserves none."""
+    speculate: bool | UnsetType = UNSET
+    """Whether a straggler gets a backup copy, which it does by default."""
+    publish: Annotated[str, Meta(max_length=128, pattern=FILE_PATH)] | UnsetType = UNSET
+    """The prefix under which the job's outputs are published on the nodes that made them."""
+    publish_copies: Literal[1, 2] | UnsetType = UNSET
+    """Number of nodes that hold each published output. The default is 1."""
+
+    @property
+    def shards_in_all(self) -> int:
+        """Total number of shards in all stages, including the gather shard."""
+        return self.shards * self.stages + self.gather
+
+
+class _JobAction(TimedAction, frozen=True, kw_only=True):
+    """Base class of a client's requests about a job that has been submitted."""
+
+    job: str = "job"
+    """The job's id or name. If several jobs have it, the request is about the first."""
+
+
+class Cancel(_JobAction, frozen=True, kw_only=True, tag="cancel"):
+    """An action that cancels a running job at the node that coordinates it at that time."""
+
+
+class Retry(_JobAction, frozen=True, kw_only=True, tag="retry"):
+    """An action that starts the next attempt at a failed or cancelled job, at its origin."""
+
+
+class Serve(TimedAction, frozen=True, kw_only=True, tag="serve"):
+    """An action that starts a stateful service, managed by the node `from`.
+
+    The service runs `turns` times, at the interval `every`. Each turn computes the next state from
+    the previous one.
+    """
+
+    source: str = msgspec.field(name="from")
+    name: str = "service"
+    turns: Annotated[int, Meta(ge=1, le=10_000)] = 10
+    every: str = "5s"
+    estimate_s: Positive = 1.0
+    program_bytes: BlobSize = 1_000
+
+
+class Publish(TimedAction, frozen=True, kw_only=True, tag="publish"):
+    """An action that creates a file on the node `from`, and publishes it there under a name."""
+
+    source: str = msgspec.field(name="from")
+    name: str
+    size_bytes: Annotated[int, Meta(ge=8, le=BLOB_BYTES_MAX)] = 100_000
+    urgent: bool = False
+    """Whether the file has the content that a standing job with `urgent_bytes` looks for."""
+
+
+class Standing(RegionalAction, frozen=True, kw_only=True, tag="standing"):
+    """An action that starts a standing job, whose results go to the node `from`.
+
+    Each node in `on` runs the job on every file that it publishes from then on under a name that
+    matches `pattern`.
+    """
+
+    source: str = msgspec.field(name="from")
+    pattern: Annotated[str, Meta(min_length=1, max_length=200)] = "**"
+    on: NodeSelector = ""
+    name: Annotated[str, Meta(min_length=1, pattern=JOB_ID)] = "standing"
+    estimate_s: Positive = 1.0
+    """Run time for one file on a node of speed 1, in seconds."""
+    model_bytes: BlobSize = 100_000
+    output_bytes: BlobSize = 64
+    """Size of a routine result."""
+    urgent_bytes: Annotated[int, Meta(ge=0, le=BLOB_BYTES_MAX)] = 0
+    """Size of the urgent result of a file that is `urgent`. With 0, all results are routine."""
+    remove_files: bool | UnsetType = UNSET
+    """Whether a node removes each file once its result is stored."""
+    replace: bool | UnsetType = UNSET
+    """Whether the running job of this name gets a new program, which has other outputs."""
+
+
+class OpenStream(TimedAction, frozen=True, kw_only=True, tag="stream"):
+    """An action that opens a reliable stream, sends `size_bytes` through it and closes it."""
+
+    source: str = msgspec.field(name="from")
+    destination: str = msgspec.field(name="to")
+    size_bytes: RandomDataSize = 100_000
+    writes: Annotated[int, Meta(ge=1, le=1_000_000)] = 1
+    """Number of equal pieces in which the bytes are written, at `rate_hz`."""
+    rate_hz: Positive = 10.0
+
+
+class ServeModel(TimedAction, frozen=True, kw_only=True, tag="serve-model"):
+    """An action that serves a model from the node `from`, as `meshd model serve` does.
+
+    With neither `on` nor `over`, replicas are placed near the model's clients.
+    """
+
+    source: str = msgspec.field(name="from")
+    name: str = "model"
+    on: NodeSelector = ()
+    """The only nodes that may host replicas, in order of preference."""
+    over: tuple[str, ...] = ()
+    """The places over which replicas are kept: stations, cities, coordinates or regions."""
+    replicas: Annotated[int, Meta(ge=1, le=16)] = 1
+    """Minimum number of replicas for each place."""
+    compute: str = "10ms"
+    """Time that one frame, or one step of a stage, takes on a node of speed 1."""
+    stages: Annotated[int, Meta(ge=0, le=16)] = 0
+    """Number of pipeline stages of a language model, or 0 for a model that takes frames."""
+    model_bytes: RandomDataSize = 100_000
+
+
+class StopModel(TimedAction, frozen=True, kw_only=True, tag="stop-model"):
+    """An action that stops a served model at the node that controls it at that time."""
+
+    name: str = "model"
+    source: str = msgspec.field(name="from", default="")
+    """The node at which the model is stopped instead, or "" for its controller."""
+
+
+class Infer(TimedAction, frozen=True, kw_only=True, tag="infer"):
+    """An action that sends `count` requests at `rate_hz` from the node `from` to a model."""
+
+    source: str = msgspec.field(name="from")
+    model: str = "model"
+    count: Annotated[int, Meta(ge=1, le=1_000_000)] = 1
+    rate_hz: Positive = 10.0
+    size_bytes: Annotated[int, Meta(ge=1, le=1 << 24)] = 1_000
+    """Size of a frame. The prompt of a language model has one token for each byte."""
+    tokens: Annotated[int, Meta(ge=0, le=65_536)] = 0
+    """Number of tokens that a language model generates for each request, or 0 to send frames."""
+    window: Annotated[int, Meta(ge=1, le=64)] = 8
+    """Maximum number of frames in flight."""
+    wait: str = "60s"
+    """Time without an answer after which the frames in flight fail with `time-out`."""
+
+
+class MapCalls(RegionalAction, frozen=True, kw_only=True, tag="map"):
+    """An action that opens an executor at the node `from`, and makes `count` calls at `rate_hz`."""
+
+    source: str = msgspec.field(name="from")
+    count: Annotated[int, Meta(ge=1, le=1_000_000)] = 1
+    rate_hz: Positive = 10.0
+    compute: str = "100ms"
+    """Run time of one call."""
+    workers: Annotated[int, Meta(ge=1, le=256)] = 2
+    on: NodeSelector = ()
+    """The only nodes that may run workers."""
+    retries: Annotated[int, Meta(ge=0)] | None = None
+    """Number of times that a call is rerun after the loss of its worker. Unlimited by default."""
+    idle: str = "0s"
+    """Time for which the executor stays open after its last call has ended."""
+    stateful: bool = False
+    """Whether the worker with index 0 holds state, and so keeps its slot while it is idle."""
