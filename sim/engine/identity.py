@@ -15,23 +15,27 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from meshd.core.trust.certificates import seal
+from meshd.core.renewals import RenewalWanted
+from meshd.core.trust.certificates import renewed, seal
 from meshd.core.trust.policy import Operator, TrustPolicy
 from meshd.host.adapters.address import node_id_of
 from meshd.host.adapters.identity import Identity, SignatureCache
 from meshd.host.adapters.packet_auth import PairwiseMac
 from meshd.host.adapters.packet_cipher import PairwiseCipher
-from protocols.certificate import ELEMENTS, Certificate, SignedCertificate
+from protocols.certificate import ELEMENTS, Certificate, SignedCertificate, decode_certificate
 from protocols.cipher import NONCE_BYTES, Cipher, Encrypted
 from protocols.forward import MAC_BYTES, Authenticator
 from protocols.record import Signer, Verifier
-from protocols.types import Instant, NodeId
+from protocols.types import MINUTE, Duration, Instant, NodeId
 from sim.engine.random_streams import random_stream
 
 SignatureScheme: TypeAlias = Literal["modelled", "ed25519"]
 
 NO_EXPIRY: Instant = 1 << 61
 """An expiry time so far in the future that no simulation reaches it."""
+
+BACKDATE_NS = 5 * MINUTE
+"""Time by which a renewal is backdated, as `meshd operator renew` does for clock skew."""
 
 
 def key_seed(seed: int, name: str) -> bytes:
@@ -81,9 +85,15 @@ class CertificateAuthorities:
 
     Operator number N owns the satellites named `sat-N-*`, regardless of which satellites the
     constellation has. With no operators, the mesh is open to any node.
+
+    Args:
+        ends: The time at which the nodes' first certificates expire.
     """
 
-    def __init__(self, seed: int, scheme: SignatureScheme, count: int) -> None:
+    def __init__(
+        self, seed: int, scheme: SignatureScheme, count: int, ends: Instant = NO_EXPIRY
+    ) -> None:
+        self._ends = ends
         self._seed = seed
         self._scheme = scheme
         self.ids = tuple(node_id(seed, f"operator-{number}") for number in range(count))
@@ -96,16 +106,26 @@ class CertificateAuthorities:
             Operator(operator, f"operator-{number}", (f"sat-{number}-*",))
             for number, operator in enumerate(self.ids)
         )
-        return TrustPolicy(operators, (), self.certify(index, node, site))
+        return TrustPolicy(operators, (), self.certify(index, node, site, self._ends))
 
     def certify(
         self, index: int, node: NodeId, site: str, ends: Instant = NO_EXPIRY
     ) -> SignedCertificate:
         """Issue a node's certificate, signed by operator number `index % count`."""
-        number = index % len(self.ids)
-        operator = self.ids[number]
-        plain = Certificate(node, operator, (ELEMENTS,), site, 0, ends, index + 1)
-        return seal(plain, signer_of(self._scheme, self._seed, f"operator-{number}", operator))
+        operator = self.ids[index % len(self.ids)]
+        return self._seal(Certificate(node, operator, (ELEMENTS,), site, 0, ends, index + 1))
+
+    def renewal(self, policy: TrustPolicy, now: Instant, lifetime_ns: Duration) -> RenewalWanted:
+        """Sign a renewal for the node with this policy, and return the event for a station."""
+        assert policy.certificate is not None
+        first = decode_certificate(policy.certificate)
+        begin = max(0, now - BACKDATE_NS)
+        return RenewalWanted(self._seal(renewed(first, begin, now + lifetime_ns - begin)))
+
+    def _seal(self, plain: Certificate) -> SignedCertificate:
+        operator = NodeId(plain.operator)
+        name = f"operator-{self.ids.index(operator)}"
+        return seal(plain, signer_of(self._scheme, self._seed, name, operator))
 
 
 def modelled_signer(author: NodeId) -> Signer:

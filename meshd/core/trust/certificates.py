@@ -10,7 +10,7 @@ from meshd.core.trust.policy import TrustPolicy
 from protocols.certificate import DOMAIN, Certificate, SignedCertificate, decode_certificate
 from protocols.errors import ProtocolError
 from protocols.record import Signer, Verifier
-from protocols.types import Instant, NodeId
+from protocols.types import HOUR, Duration, Instant, NodeId
 
 CERTIFICATE_ERRORS = (
     "no-certificate",
@@ -23,6 +23,9 @@ CERTIFICATE_ERRORS = (
     "certificate-revoked",
 )
 """The error codes with which the trust check can refuse a node as a neighbour."""
+
+DUE_NS = 30 * 24 * HOUR
+"""Time before its expiry from which a certificate is due for renewal, unless it is short-lived."""
 
 Revoked = Mapping[NodeId, Collection[int]]
 """A map from each operator to the serial numbers of the certificates that it has revoked."""
@@ -69,3 +72,31 @@ def invalid_reason(certificate: Certificate, now: Instant, revoked: Revoked) -> 
     if now < certificate.not_before:
         return "certificate-not-yet"
     return "certificate-expired" if now >= certificate.not_after else ""
+
+
+def due_at(certificate: Certificate) -> Instant:
+    """Return the time from which a certificate is due for renewal.
+
+    That is 30 days before it expires, or the start of the last third of a shorter lifetime.
+    """
+    lifetime_ns = certificate.not_after - certificate.not_before
+    return certificate.not_after - min(DUE_NS, lifetime_ns // 3)
+
+
+def renewed(certificate: Certificate, begin: Instant, lifetime_ns: Duration) -> Certificate:
+    """Return the renewal of a certificate, which differs only in its validity period.
+
+    It keeps the serial number, so one entry in a revocation list covers a certificate and all of
+    its renewals, even those that the author of the list has never seen.
+    """
+    return msgspec.structs.replace(certificate, not_before=begin, not_after=begin + lifetime_ns)
+
+
+def is_same_grant(one: Certificate, other: Certificate) -> bool:
+    """Return whether two certificates differ at most in their validity periods."""
+    return renewed(one, 0, 0) == renewed(other, 0, 0)
+
+
+def renews(newer: Certificate, older: Certificate) -> bool:
+    """Return whether `newer` grants the same as `older`, and expires later."""
+    return newer.not_after > older.not_after and is_same_grant(newer, older)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from meshd.core import (
@@ -15,7 +16,7 @@ from meshd.core import (
     TimerFired,
     TrustRevoked,
 )
-from meshd.core.trust.certificates import invalid_reason, verify_certificate
+from meshd.core.trust.certificates import invalid_reason, renews, verify_certificate
 from meshd.core.trust.policy import TrustPolicy
 from meshd.orbits.sky.element_schedule import AHEAD_MAX_NS, TICK_NS, elements_of, epoch_error
 from meshd.orbits.sky.elements import check_elements
@@ -116,6 +117,11 @@ class Trust:
         return known is not None and known.serial in self._revoked.get(NodeId(known.operator), ())
 
     @property
+    def certificates(self) -> Mapping[NodeId, Certificate]:
+        """The latest certificate of each known node, including this one and the excluded ones."""
+        return self._certificates
+
+    @property
     def revoked(self) -> dict[NodeId, tuple[int, ...]]:
         """The serial numbers of the revoked certificates known to this node, sorted, by
         operator.
@@ -155,6 +161,9 @@ class Trust:
         return self._next_expiry
 
     def _remember(self, node: NodeId, certificate: Certificate) -> None:
+        known = self._certificates.get(node)
+        if known is not None and renews(known, certificate):
+            certificate = known  # A roster or a delayed statement must not undo a renewal.
         self._certificates[node] = certificate
         self._excluded.pop(node, None)
         if self._next_expiry is None or certificate.not_after < self._next_expiry:
