@@ -342,6 +342,9 @@ class BlobFlows:
         size = fetch.size or 0
         left_bytes = flow.left_bytes
         code = "partial"
+        if not flow.source.blobs.verify(fetch.cid):
+            self._fall_back(flow)
+            return
         # The extra byte absorbs the rounding of rates and times.
         while fetch.gaps and flow.credit_bytes + 1 >= min(CHUNK_BYTES_MAX, left_bytes):
             pieces = max(1, int(flow.credit_bytes + 1) // CHUNK_BYTES_MAX)

@@ -2,29 +2,70 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
+
+from meshd.core.blob_ledger import BlobLedger
 from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.types import Cid
 from sim.engine.repeated_bytes import RepeatedBytes, cid_of_compacted, compacted, has_cid, part_of
 
-PARTIALS_MAX = 256
-"""Maximum number of partially received blobs in one simulated store."""
-
 
 class MemoryBlobStore:
     """An in-memory blob store that implements `ports.BlobPort` for simulated hosts.
 
-    By default a released blob is deleted at once, which is stricter than a daemon's store. With
-    `keeps_released` set, it stays cached, as it does in a daemon's store that has free space. A
-    simulated input file takes almost no memory, whatever its size.
+    A `BlobLedger` decides on the limit, on eviction and on verification, as it does in a daemon.
+    Without a capacity, a released blob is deleted at once, which is stricter than a daemon's store,
+    unless `keeps_released` is set. A simulated input file takes almost no memory, whatever its
+    size.
+
+    Args:
+        bytes_max: The capacity in bytes of disk space, or 0 for no limit.
     """
 
-    def __init__(self) -> None:
+    has_unflushed = False
+
+    def __init__(self, bytes_max: int = 0) -> None:
+        self.ledger = BlobLedger(bytes_max)
         self.keeps_released = False
-        self._blobs: dict[Cid, bytes | RepeatedBytes] = {}
-        self._partials: dict[Cid, PartialMemoryBlob] = {}
         self.full = False
         """Whether the store simulates a full disk, so that `write` refuses all new data."""
+        self.on_damage: Callable[[Cid], None] = lambda cid: None
+        """A callback that gets each blob that was found to be damaged and has been deleted."""
+        self.on_evicted: Callable[[Cid], None] = lambda cid: None
+        """A callback that gets each complete blob just before it is evicted."""
+        self._blobs: dict[Cid, bytes | RepeatedBytes] = {}
+        self._partials: dict[Cid, PartialMemoryBlob] = {}
+        self._flips: dict[Cid, set[int]] = {}
+        """The flipped bits of each blob whose damage has not been found yet."""
+        self._bad_copies: set[Cid] = set()
+
+    @property
+    def bytes_max(self) -> int:
+        """The capacity in bytes of disk space, or 0 for no limit."""
+        return self.ledger.bytes_max
+
+    @bytes_max.setter
+    def bytes_max(self, bytes_max: int) -> None:
+        self.ledger.bytes_max = bytes_max
+
+    @property
+    def bytes_used(self) -> int:
+        """The disk space that the blobs would take, including cached and incomplete ones."""
+        return self.ledger.bytes_used
+
+    @property
+    def flipped(self) -> Mapping[Cid, set[int]]:
+        """The stored blobs whose damage has not been found yet, with their flipped bits."""
+        return self._flips
+
+    def emptied(self) -> MemoryBlobStore:
+        """Return an empty store with the same settings, as after the replacement of the disk."""
+        store = MemoryBlobStore(self.bytes_max)
+        store.keeps_released = self.keeps_released
+        store.on_damage = self.on_damage
+        store.on_evicted = self.on_evicted
+        return store
 
     def cids(self) -> tuple[Cid, ...]:
         return tuple(sorted(self._blobs))
@@ -33,82 +74,184 @@ class MemoryBlobStore:
         blob = self._blobs.get(cid)
         return None if blob is None else len(blob)
 
-    def get(self, cid: Cid) -> bytes | None:
+    def is_pinned(self, cid: Cid) -> bool:
+        """Return whether a blob is stored and has not been released."""
+        return cid in self._blobs and not self.ledger.entries[cid].is_released
+
+    def peek(self, cid: Cid) -> bytes | None:
+        """Return the true content of a stored blob, for an observer that must change nothing."""
         blob = self._blobs.get(cid)
         return None if blob is None else blob[:]
 
-    def put(self, data: bytes | RepeatedBytes) -> Cid:
+    def get(self, cid: Cid) -> bytes | None:
+        """Return the verified content of a blob, or None if it is missing or damaged."""
+        return self.read(cid, 0, self.size(cid) or 0)
+
+    def put(self, data: bytes | RepeatedBytes, *, has_copy: bool = False) -> Cid:
+        """Store a complete blob and return its content id. This repairs a damaged blob.
+
+        Raises:
+            MeshError: "store-full" or "blob-too-large" if the capacity does not allow it.
+        """
         blob = compacted(data)
         cid = cid_of_compacted(blob)
+        self._drop_partial(cid)
+        if cid in self._blobs:
+            self._flips.pop(cid, None)
+            self.retain(cid)
+            return cid
+        space = self.ledger.space_for(len(blob), has_copy=has_copy)
+        if code := self._evict(*self.ledger.room_for(space)):
+            used = f"{self.ledger.bytes_pinned:,} of its {self.bytes_max:,} bytes are in use"
+            raise MeshError(code, f"the store cannot keep a blob of {len(blob):,} bytes: {used}")
         self._blobs[cid] = blob
+        self.ledger.add(cid, len(blob), has_copy=has_copy)
         return cid
-
-    has_unflushed = False
 
     def hold(self, data: bytes) -> Cid:
-        cid = cid_of(data)
-        if (code := self.write(cid, 0, data, len(data))) != "stored":
-            raise MeshError(code, "the blob cannot be kept")
-        return cid
+        if self.full and cid_of(data) not in self._blobs:
+            raise MeshError("store-full", "the blob cannot be kept")
+        return self.put(data, has_copy=True)
 
     def flush(self) -> None:
         """Do nothing, because blobs on a simulated disk are durable immediately."""
 
     def resume(self, cid: Cid) -> tuple[int | None, tuple[tuple[int, int], ...]]:
         part = self._partials.get(cid)
-        return (None, ()) if part is None else (part.size, part.held)
+        if part is None:
+            return None, ()
+        self.ledger.add_partial(cid, part.size)
+        return part.size, part.held
 
     def close(self, cid: Cid, *, keep: bool) -> None:
-        if not keep:
-            self._partials.pop(cid, None)
+        if keep:
+            self.ledger.pause_partial(cid)
+        else:
+            self._drop_partial(cid)
 
     def read(self, cid: Cid, offset: int, length: int) -> bytes | None:
-        blob = self._blobs.get(cid)
-        return None if blob is None else blob[offset : offset + length]
+        """Return a verified range of a blob, or None if the blob is missing or damaged."""
+        if not self._verify_range(cid, offset, length):
+            return None
+        data = self._blobs[cid][offset : offset + length]
+        if cid not in self._flips:
+            return data
+        changed = bytearray(data)
+        for bit in self._flips[cid]:
+            if 0 <= bit // 8 - offset < len(data):
+                changed[bit // 8 - offset] ^= 1 << bit % 8
+        return bytes(changed)
 
     def piece(self, cid: Cid, offset: int, length: int) -> bytes | RepeatedBytes:
-        """Return a range of a blob that is stored here, without expanding repeated data."""
+        """Return a range of a blob that `verify` has accepted, without expanding repeated data."""
         return part_of(self._blobs[cid], offset, length)
+
+    def verify(self, cid: Cid) -> bool:
+        """Return whether a blob is stored and intact. A damaged one is deleted and reported."""
+        return self._verify_range(cid, 0, self.size(cid) or 0)
+
+    def is_lost(self, cid: Cid) -> bool:
+        """Return whether a blob is missing because of recent damage."""
+        return self.ledger.is_lost(cid)
 
     def write(self, cid: Cid, offset: int, data: bytes | RepeatedBytes, size: int) -> str:
         """Store one piece of a blob whose total length is `size`.
 
         Returns:
             "partial" if pieces are still missing, "stored" if the blob is complete and verified, or
-                one of the error codes "bad-piece", "store-full" and "hash-mismatch".
+                one of the codes "bad-piece", "store-full", "blob-too-large" and "hash-mismatch".
         """
-        if cid in self._blobs:
+        if self.verify(cid):
+            self.retain(cid)
             return "stored"
         part = self._partials.get(cid)
         if self.full:
             return "store-full"
         if part is None:
-            if len(self._partials) >= PARTIALS_MAX:
-                return "store-full"
+            if code := self._evict(*self.ledger.room_for_partial(size)):
+                return code
             part = self._partials[cid] = PartialMemoryBlob(size)
+        self.ledger.add_partial(cid, part.size)
         if size != part.size or not part.add(offset, data):
             return "bad-piece"
         if part.missing:
             return "partial"
-        del self._partials[cid]
+        self._drop_partial(cid)
         whole = part.joined()
         if not has_cid(whole, cid):
             return "hash-mismatch"
         self._blobs[cid] = whole
+        self.ledger.add(cid, size)
         return "stored"
 
     def retain(self, cid: Cid) -> int | None:
-        return self.size(cid)  # A released blob that is still here is never evicted.
+        self.ledger.set_released(cid, is_released=False)
+        return self.size(cid)
 
     def release(self, cid: Cid) -> None:
-        self._partials.pop(cid, None)
-        if not self.keeps_released:
-            self._blobs.pop(cid, None)
+        self._drop_partial(cid)
+        if self.keeps_released or self.bytes_max:
+            self.ledger.set_released(cid, is_released=True)
+        else:
+            self._delete(cid)
+
+    def flip(self, cid: Cid, bit: int, *, spares_copy: bool = False) -> bool:
+        """Flip one bit of a stored blob, and return whether there was one to flip.
+
+        Args:
+            bit: The number of the bit, modulo the number of bits in the blob.
+            spares_copy: Whether the second copy of a small blob stays intact, so that the store can
+                repair the blob.
+        """
+        size = self.size(cid)
+        if not size:
+            return False
+        self._flips.setdefault(cid, set()).add(bit % (8 * size))
+        if not spares_copy:
+            self._bad_copies.add(cid)
+        return True
 
     def crash(self) -> None:
         """Simulate a power failure by discarding every second piece of each incomplete blob."""
-        for part in self._partials.values():
+        for cid, part in self._partials.items():
             part.lose_pieces()
+            self.ledger.pause_partial(cid)
+        for entry in self.ledger.entries.values():
+            entry.checksums = None
+
+    def _verify_range(self, cid: Cid, offset: int, length: int) -> bool:
+        entry = self.ledger.touch(cid)
+        if entry is None or cid not in self._blobs:
+            return False
+        low, high = entry.range_to_verify(offset, length)
+        if any(low <= bit // 8 < high for bit in self._flips.get(cid, ())):
+            if not entry.has_copy or cid in self._bad_copies:
+                self._delete(cid)
+                self.ledger.record_loss(cid)
+                self.on_damage(cid)
+                return False
+            del self._flips[cid]
+            self.ledger.repaired_count += 1
+        entry.checksums = b""
+        return True
+
+    def _evict(self, code: str, victims: list[Cid]) -> str:
+        for cid in victims:
+            if cid in self._blobs:
+                self.on_evicted(cid)
+            self._drop_partial(cid)
+            self._delete(cid)
+        return code
+
+    def _delete(self, cid: Cid) -> None:
+        self._blobs.pop(cid, None)
+        self._flips.pop(cid, None)
+        self._bad_copies.discard(cid)
+        self.ledger.remove(cid)
+
+    def _drop_partial(self, cid: Cid) -> None:
+        if self._partials.pop(cid, None) is not None:
+            self.ledger.remove_partial(cid)
 
 
 class PartialMemoryBlob:

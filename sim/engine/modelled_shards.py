@@ -15,8 +15,9 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished
+from meshd.core import BlobDamaged, Event, RunShard, ShardCheckpointed, ShardFinished
 from meshd.core.files import listing_of, output_name
+from meshd.core.storage import DAMAGED
 from meshd.orbits.geometry import Geometry
 from meshd.scheduler.power.radiation import upset_probability, upset_rate_factor
 from protocols.bounds import PUSHED_BYTES_MAX
@@ -25,7 +26,6 @@ from protocols.errors import InputError, MeshError
 from protocols.files import OutputFile
 from protocols.jobspec import JobSpec
 from protocols.types import Cid, Duration, Instant, JobId
-from sim.engine.blob_store import MemoryBlobStore
 from sim.engine.host import Host
 from sim.engine.random_streams import random_fraction
 from sim.engine.repeated_bytes import (
@@ -76,7 +76,8 @@ class ShardBlobs(Protocol):
     `put` raises `MeshError` if the store is full.
     """
 
-    def size(self, cid: Cid) -> int | None: ...
+    def verify(self, cid: Cid) -> bool: ...
+    def is_lost(self, cid: Cid) -> bool: ...
     def read(self, cid: Cid, offset: int, length: int) -> bytes | None: ...
     def put(self, data: bytes) -> Cid: ...
 
@@ -109,12 +110,13 @@ class ModelledWorkers:
         self.runs: dict[str, int] = {}
         """The running shards, each with a serial number that invalidates timers of earlier runs."""
         self._count = 0
+        self._seen: dict[str, _Seen] = {}
 
     def run(self, shard: RunShard) -> None:
-        for cid in shard.cids:
-            if self._blobs.size(cid) is None:
-                self._post(ShardFinished(shard.run, "blob-missing", f"blob {cid}"))
-                return
+        if faulty := [cid for cid in shard.cids if not self._blobs.verify(cid)]:
+            code = DAMAGED if self._blobs.is_lost(faulty[0]) else "blob-missing"
+            self._post(ShardFinished(shard.run, code, f"blob {faulty[0]}"))
+            return
         self._count += 1
         self.runs[shard.run] = number = self._count
         speed = self.speed_of(shard)
@@ -122,6 +124,7 @@ class ModelledWorkers:
         needed_ns = round(max(0, shard.estimate_ns - done_ns) / speed)
         took_ns = min(needed_ns, shard.wall_ns)
         code = "ok" if needed_ns <= shard.wall_ns else "wall-limit"
+        self._seen[shard.run] = self._read(shard)
         self._call_after(took_ns, self._finish, number, shard, took_ns, code)
         if shard.checkpoint_ns:
             self._schedule_checkpoint(number, shard, done_ns, speed)
@@ -142,6 +145,10 @@ class ModelledWorkers:
     def output_of(self, shard: RunShard, took_ns: Duration) -> bytes:
         """Return the output of a shard that has finished after running for `took_ns`."""
         return modelled_output(shard)
+
+    def has_damage(self, shard: RunShard) -> bool:
+        """Return whether one of a shard's blobs has damage that the store has not found."""
+        return False
 
     def listing(self, file: OutputFile) -> bytes:
         """Return the result of a run whose output is to be published as this file."""
@@ -186,18 +193,26 @@ class ModelledWorkers:
         self._schedule_checkpoint(number, shard, done_ns, speed)
 
     def _finish(self, number: int, shard: RunShard, took_ns: Duration, code: str) -> None:
-        if self.runs.get(shard.run) != number:
-            return  # the run was stopped, or the node has crashed
-        del self.runs[shard.run]
-        self._deliver(self._result(shard, took_ns, code))
+        if self.runs.get(shard.run) == number:  # unless it was stopped, or the node has crashed
+            del self.runs[shard.run]
+            self._deliver(self._result(shard, took_ns, code))
+        if shard.run not in self.runs:
+            self._seen.pop(shard.run, None)
 
     def _result(self, shard: RunShard, took_ns: Duration, code: str) -> ShardFinished:
         if code != "ok":
             return ShardFinished(
                 shard.run, code, "the shard exceeded its time limit", wall_ns=took_ns
             )
-        is_urgent = self._is_urgent(shard)
-        output = _sized(self.output_of(shard, took_ns), shard.command, is_urgent)
+        seen = self._seen[shard.run]
+        output = self.output_of(shard, took_ns)
+        if seen.has_damage:
+            output = hashlib.blake2b(output).digest()
+        return self._stored(shard, took_ns, _sized(output, shard.command, seen.is_urgent), seen)
+
+    def _stored(
+        self, shard: RunShard, took_ns: Duration, output: bytes | RepeatedBytes, seen: _Seen
+    ) -> ShardFinished:
         files: tuple[OutputFile, ...] | UnsetType = UNSET
         try:
             cid = self.store(output)
@@ -210,7 +225,7 @@ class ModelledWorkers:
                 shard.run, error.code, error.message, wall_ns=took_ns, to_publish=files
             )
         data = output[:] if len(output) <= PUSHED_BYTES_MAX else None
-        urgent = is_urgent or UNSET
+        urgent = seen.is_urgent or UNSET
         return ShardFinished(
             shard.run,
             "ok",
@@ -223,10 +238,20 @@ class ModelledWorkers:
             to_publish=files,
         )
 
-    def _is_urgent(self, shard: RunShard) -> bool:
-        """Return whether a shard is a filter with urgent results, and has an urgent input."""
+    def _read(self, shard: RunShard) -> _Seen:
+        """Return what a run finds in its blobs, which it reads as it starts."""
         has_urgent = shard.command[:1] == (FILTER,) and int(shard.command[2]) > 0
-        return has_urgent and self._blobs.read(shard.inputs[0], 0, 1) == URGENT_MARK
+        is_urgent = has_urgent and self._blobs.read(shard.inputs[0], 0, 1) == URGENT_MARK
+        return _Seen(is_urgent, self.has_damage(shard))
+
+
+class _Seen(NamedTuple):
+    """What a modelled run has found in its blobs."""
+
+    is_urgent: bool
+    """Whether the run is a filter with urgent results, and has an urgent input."""
+    has_damage: bool
+    """Whether verification has let a flipped bit through, which makes the output wrong."""
 
 
 class HostWorkers(ModelledWorkers):
@@ -256,6 +281,7 @@ class HostWorkers(ModelledWorkers):
         self._geometry = geometry
         self._observe = observe
         self._upsets_per_h = upsets_per_h
+        host.blobs.on_damage = lambda cid: self._post(BlobDamaged(cid))
 
     def _report(self, send: Callable[[Host, Event], None], event: Event) -> None:
         self._observe(self.host, event, self._simulator.now)
@@ -263,9 +289,10 @@ class HostWorkers(ModelledWorkers):
 
     def replace_store(self) -> None:
         """Give the host an empty blob store, as after the loss of its disk."""
-        store = MemoryBlobStore()
-        store.keeps_released = self.host.blobs.keeps_released
-        self._blobs = self.host.blobs = store
+        self._blobs = self.host.blobs = self.host.blobs.emptied()
+
+    def has_damage(self, shard: RunShard) -> bool:
+        return any(cid in self.host.blobs.flipped for cid in shard.cids)
 
     def speed_of(self, shard: RunShard) -> float:
         return self.host.speed * self.host.speed_factor * shard.speed
@@ -273,7 +300,7 @@ class HostWorkers(ModelledWorkers):
     def store(self, data: bytes | RepeatedBytes) -> Cid:
         if self.host.blobs.full:
             raise InputError("store-full", "the blob store is full")
-        return self.host.blobs.put(data)
+        return self.host.blobs.put(data, has_copy=len(data) <= PUSHED_BYTES_MAX)
 
     def output_of(self, shard: RunShard, took_ns: Duration) -> bytes:
         output = modelled_output(shard)

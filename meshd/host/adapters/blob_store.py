@@ -274,6 +274,12 @@ class BlobStore:
         size = self.size(cid)
         return None if size is None else self.read(cid, 0, size)
 
+    def verify(self, cid: Cid) -> bool:
+        return self.has(cid)
+
+    def is_lost(self, cid: Cid) -> bool:
+        return False
+
     def has(self, cid: Cid) -> bool:
         return self._find(cid) is not None
 
