@@ -7,6 +7,8 @@ node that has sent it a packet. No clock is ever adjusted.
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
@@ -23,6 +25,18 @@ Relays report offsets without proof, so this also bounds how far one can extend 
 OFFSETS_MAX = 16_384
 """Maximum number of nodes whose clock offsets a node remembers. The least recent is evicted."""
 
+ERRORS_MAX = 256
+"""Maximum number of neighbours whose clock errors a node remembers. The least recent is evicted."""
+
+
+class ClockError(NamedTuple):
+    """The latest measurement of a neighbour whose clock is beyond the tolerance."""
+
+    ahead_ns: Duration
+    """Time by which this node's clock was ahead of the neighbour's."""
+    at: Instant
+    """The steady time of the measurement."""
+
 
 def correction_ns(ahead_ns: Duration) -> Duration:
     """Return the part of a measured or reported clock offset by which times are translated."""
@@ -36,6 +50,16 @@ class ClockOffsets:
 
     def __init__(self) -> None:
         self._ahead_ns: dict[NodeId, Duration] = {}
+        self.errors: dict[NodeId, ClockError] = {}
+        """The present and past neighbours whose clocks were beyond the tolerance when last seen."""
+
+    def on_measured(self, node: NodeId, ahead_ns: Duration, steady: Instant) -> None:
+        """Remember a neighbour's clock error, or forget it if the two clocks agree."""
+        self.errors.pop(node, None)
+        if abs(ahead_ns) > CORRECTION_MAX_NS:
+            self.errors[node] = ClockError(ahead_ns, steady)
+            if len(self.errors) > ERRORS_MAX:
+                del self.errors[next(iter(self.errors))]
 
     def ahead_ns(self, node: NodeId) -> Duration:
         return self._ahead_ns.get(node, 0)

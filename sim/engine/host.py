@@ -16,12 +16,15 @@ from meshd.node.node import Node, NodeConfig
 from protocols.cipher import Cipher
 from protocols.forward import Authenticator
 from protocols.record import Body, Presence, Record, Signer, Statement, sign
-from protocols.types import Cid, Duration, Instant, LinkId, NodeId
+from protocols.types import HOUR, SECOND, Cid, Duration, Instant, LinkId, NodeId
 from sim.engine.blob_store import MemoryBlobStore
 from sim.engine.medium import Link
 
 MILLION = 1_000_000
 """The denominator of clock drift, which is given in parts per million."""
+
+EARLY_MAX_NS = HOUR
+"""Longest time before the start of a run that a restarted clock rounds up to that start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,9 +63,12 @@ class SkewedClock:
     def restarted(self, now: Instant, start: Instant) -> SkewedClock:
         """Return the clock that a new process finds at `now`, which has no step left to absorb.
 
-        It shows no time before `start`, the start of the run, at which the contact plan begins.
+        A clock that is slightly behind shows no time before `start`, the start of the run, at which
+        the contact plan begins. One that is behind by more than `EARLY_MAX_NS` shows its own date.
         """
-        return SkewedClock(now, self.target(now) - now, self.drift_ppm, start)
+        target = max(self.target(now), SECOND)
+        shown = start if target >= start - EARLY_MAX_NS else None
+        return SkewedClock(now, target - now, self.drift_ppm, shown)
 
 
 @dataclass(slots=True)
@@ -175,6 +181,8 @@ class Host:
     """The true time of the earliest wake-up in the event queue, or None if there is none."""
     clock: SkewedClock | None = None
     """The host's skewed clock, or None if the node reads the true time."""
+    stepped_ns: Duration = 0
+    """The forward steps of the clock of which the running node has not been told yet."""
     clock_error_ns: Duration = 0
     """The offset of the host's clock according to `[truth]`, to which a `skew` fault adds."""
     backlog: EventBacklog | None = None
@@ -235,6 +243,7 @@ class Host:
         self.links.clear()
         self.runs.clear()
         self.backlog = None
+        self.stepped_ns = 0
         self.blobs.crash()
         self.wake_at = self.deadline = None
 

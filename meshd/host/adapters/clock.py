@@ -43,7 +43,8 @@ class MissionClock:
 
     With no epoch and a speed of 1, the clock follows UTC. It follows a forward step at once, and
     absorbs a backward step by running at half speed until UTC has caught up. It does not follow a
-    backward step larger than `SLEW_MAX_NS`, which `is_lost` reports.
+    backward step larger than `SLEW_MAX_NS`, which `is_lost` reports. `stepped_ns` tells a large
+    forward step from time that has passed, also in sleep.
 
     With any other setting, UTC is read once and real time then advances with the monotonic clock.
     Processes that use the same epoch, anchor and speed share the same mission time.
@@ -72,6 +73,7 @@ class MissionClock:
         self._time_ns = time_ns
         self._last_monotonic = monotonic_ns()
         self._last_real = time_ns()
+        self._stepped_ns: Duration = 0
         self.follows_utc = epoch is None and speed == 1
         anchor = self._last_real if anchor_real is None else anchor_real
         self.epoch: Instant = anchor if epoch is None else epoch
@@ -92,11 +94,18 @@ class MissionClock:
         real = self._last_real + passed_ns
         if self.follows_utc:
             utc = self._time_ns()
+            if utc - real > SLEW_MAX_NS:
+                # The process may have been stopped between the two readings.
+                self._stepped_ns += max(0, utc - real - (self._monotonic_ns() - monotonic))
             if real - utc <= SLEW_MAX_NS:
                 real = max(utc, real - passed_ns // 2)
             self._last_monotonic = monotonic
             self._last_real = real
         return real
+
+    def stepped_ns(self) -> Duration:
+        """Return the sum of all forward steps over `SLEW_MAX_NS`, up to the latest reading."""
+        return self._stepped_ns
 
     def ahead_ns(self) -> Duration:
         """Return how far this clock is ahead of the system's UTC, or 0 if it does not

@@ -19,13 +19,16 @@ from meshd.routing.router import Router
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.forward import Hop, Packet
 from protocols.link import Heartbeat, Hello
-from protocols.types import SECOND, Duration, Instant, LinkId, NodeId
+from protocols.types import MINUTE, SECOND, Duration, Instant, LinkId, NodeId
 
 FRESH_NS = SECOND
 """Time for which a measured clock offset is beyond doubt, and the least time between two probes."""
 
 HELD_NS = 5 * SECOND
 """Time that a packet may seem to have spent at a neighbour before their offset is measured anew."""
+
+GROSS_NS = 5 * MINUTE
+"""Apparent age of a hello that no delay on a link explains, but only a wrong clock."""
 
 
 @dataclass(slots=True)
@@ -65,9 +68,20 @@ class LinkClocks:
         elif not least_ns <= known.ahead_ns <= most_ns:
             known.ahead_ns = (least_ns + most_ns) // 2
         self._router.clocks.learn(node, known.ahead_ns)
+        self._compare(node, known.ahead_ns, now)
         ahead_ns = correction_ns(known.ahead_ns)
         is_news = ahead_ns != self._router.outages.ahead_ns(node)
         return known.ahead_ns, [ClockMeasured(node, ahead_ns)] if is_news else []
+
+    def on_hello(self, hello: Hello, now: Instant) -> None:
+        """Note a grossly wrong clock from a hello alone, since the handshake may never complete."""
+        if abs(now - hello.sent_at) > self._router.pace.stretch(GROSS_NS):
+            self._compare(hello.node, now - hello.sent_at, now)
+
+    def _compare(self, node: NodeId, ahead_ns: Duration, now: Instant) -> None:
+        steady = self._router.steady
+        steady.on_neighbour(ahead_ns, now)
+        self._router.clocks.on_measured(node, ahead_ns, steady.read(now))
 
     def end(self, link: LinkId) -> None:
         self._links.pop(link, None)

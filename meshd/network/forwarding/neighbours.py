@@ -477,6 +477,7 @@ class Neighbours:
     def _on_hello(self, neighbour: Neighbour, hello: Hello, now: Instant) -> list[Effect]:
         check_hello(hello, neighbour.node)
         self._trust.check_neighbour(hello.node, hello.certificate, now)
+        self.clocks.on_hello(hello, now)
         check_functions(hello, self.skies.plan_ids[1])
         self._router.check_neighbour((hello.sky, hello.policy))
         if hello.answers == 0:
