@@ -33,14 +33,16 @@ from meshd.core import (
     SkyVersionsHeld,
     TimerFired,
 )
+from meshd.core.clock import ClockStepped
 from meshd.core.commits import split_commit
+from meshd.host.adapters.clock import SLEW_MAX_NS
 from meshd.network.blobs.disk_effects import DISK_EFFECTS, DiskEffect, perform_disk_effects
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky.versions import SkyVersion
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId, PacketId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.event_queue import CalendarQueue, Callback, EventQueue
-from sim.engine.host import Commit, EventBacklog, Host
+from sim.engine.host import Commit, EventBacklog, Host, SkewedClock
 from sim.engine.medium import Link, LinkChannel, Transmission
 from sim.engine.random_streams import random_bits
 from sim.engine.trace import Trace
@@ -262,6 +264,24 @@ class Simulator(ABC):
     def call_after(self, delay_ns: Duration, call: Callback, *arguments: Any) -> None:
         self.schedule(self.now + delay_ns, call, arguments)
 
+    def set_clock(self, host: Host, offset_ns: Duration, drift_ppm: int = 0) -> SkewedClock:
+        """Set a host's clock to the true time plus `offset_ns`, and return the new clock.
+
+        A running node follows as a daemon does. It is told of a large step forwards, and restarts
+        after a large step backwards. A node that is down finds the clock when it starts.
+        """
+        shown = host.local_time(self.now)
+        host.clock = clock = SkewedClock(self.now, offset_ns, drift_ppm, shown)
+        step_ns = self.now + offset_ns - shown
+        if host.node is not None and step_ns < -SLEW_MAX_NS:
+            self.kill(host.name)
+            self.start(host.name)
+        elif host.node is not None and step_ns > SLEW_MAX_NS:
+            host.stepped_ns += step_ns
+            self.post(host, TimerFired())
+        self.schedule_wake(host, host.deadline)
+        return host.clock or clock
+
     def sometimes(self, what: str, times: int = 1) -> None:
         """Count that the run has reached an interesting state, for the fuzzer's coverage report.
 
@@ -314,6 +334,11 @@ class Simulator(ABC):
 
     def handle_event(self, host: Host, event: Event) -> None:
         """Let a node handle an event, execute the resulting effects and reschedule its timer."""
+        if step_ns := host.stepped_ns:
+            host.stepped_ns = 0
+            self.handle_event(host, ClockStepped(step_ns))
+            if host.node is None:  # a failed commit has stopped the node
+                return
         node = host.node
         now = self.now
         checker = self.checker
