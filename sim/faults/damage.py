@@ -30,7 +30,7 @@ def intact_blobs(host: Host, kind: BlobKind, pattern: str = "**") -> list[Cid]:
         cids = (file.cid for file in node.files.view() if matches(pattern, file.name))
     else:
         cids = _programs(node) if kind == "program" else _results(node)
-    return sorted({cid for cid in cids if store.size(cid) and not store.is_damaged(cid)})
+    return sorted({cid for cid in cids if store.size(cid) and cid not in store.flipped})
 
 
 def _programs(node: Node) -> Iterator[Cid]:

@@ -7,7 +7,6 @@ from typing import Any
 
 import protocols
 from meshd.core import SendFrame
-from meshd.host.adapters.clock import SLEW_MAX_NS
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.orbits.sky import parse_duration
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
@@ -17,7 +16,7 @@ from sim.engine.host import EventBacklog, Host, SkewedClock
 from sim.engine.identity import CertificateAuthorities
 from sim.engine.links import LinkLayer
 from sim.engine.medium import Impairment, Medium
-from sim.engine.random_streams import random_stream
+from sim.engine.random_streams import random_bits, random_stream
 from sim.engine.simulator import Simulator
 from sim.faults.byzantine import Liar
 from sim.faults.damage import intact_blobs
@@ -144,24 +143,20 @@ class FaultInjector:
         simulator = self._simulator
         shown = host.local_time(simulator.now)
         offset = host.clock_error_ns + _signed(action.by)
-        host.clock = SkewedClock(simulator.now, offset, round(action.drift_ppm), shown)
         back_ns = shown - simulator.now - offset
         simulator.sometimes("a node's clock ran at half speed after a step back", back_ns > 0)
-        self._judge_clocks(host, host.clock)
-        if back_ns > SLEW_MAX_NS and host.node is not None:  # as a daemon does, see `ClockSetBack`
-            simulator.kill(host.name)
-            simulator.start(host.name)
-        simulator.schedule_wake(host, host.deadline)
+        clock = simulator.set_clock(host, offset, round(action.drift_ppm))
+        self._judge_clocks(host, clock)
         if not host.config.beat_ns and back_ns:
-            self._show_clock(host, host.clock)
+            self._show_clock(host, clock)
 
     def _reboot(self, host: Host, action: Reboot) -> None:
         """Crash a node, set its clock, and start it later. A node that is down stays down."""
         simulator = self._simulator
         was_running = host.node is not None
         simulator.kill(host.name)
-        host.clock = SkewedClock(simulator.now, host.clock_error_ns + _signed(action.by))
-        self._judge_clocks(host, host.clock)
+        clock = simulator.set_clock(host, host.clock_error_ns + _signed(action.by))
+        self._judge_clocks(host, clock)
         if was_running:
             simulator.call_after(parse_duration(action.down), self._boot, host, host.incarnation)
 
@@ -230,8 +225,12 @@ class FaultInjector:
         return cid
 
     def damage(self, host: Host, cid: Cid) -> None:
-        """Flip a bit of a blob that a host stores. Its node learns of that when it is used."""
-        host.blobs.damage(cid)
+        """Flip a bit of a blob that a host stores. Its node learns of that when it is used.
+
+        The second copy of a small blob is damaged too, so the store cannot repair it by itself.
+        """
+        bit = random_bits(self._simulator.seed, "bit", host.name, len(self.damaged))
+        host.blobs.flip(cid, bit)
         self.damaged.append((self._simulator.now, host.name, cid))
 
     def _roll_back(self, host: Host) -> None:

@@ -65,7 +65,7 @@ class SkyAgreement(Invariant):
         self._durable[host.id] = _newest(effect.versions)
         sources = self._sources.setdefault(host.id, {})
         for held in effect.versions:
-            for change in _changes_in(host.blobs.get(held.listed.cid)):
+            for change in _changes_in(host.blobs.peek(held.listed.cid)):
                 source = held.listed.at, _is_entitled(host, held, change.site)
                 self.reached["a change without authority was held"] += not source[1]
                 for fact in _facts_of_change(change):
