@@ -255,7 +255,7 @@ class PassLog:
     def view(self, now: Instant) -> list[PassView]:
         """Return the passes that have begun or have had a link: the finished ones first."""
         done = (*self._finished, *self._vacant)
-        views = [PassView(each, self._outcome(each)) for each in done]
+        views = [PassView(each, self._outcome(each)) for each in done if each.finish <= now]
         for each in self._unfinished(now):
             is_up = each.linked is not None and each.linked[1] == now and each.node in self._links
             is_over = each.finish <= now if each.linked else self._outcome(each) != "missed"
@@ -298,14 +298,15 @@ class PassLog:
         until = min([until, *(each.begin for each in pending[PASSES_MAX:])])
         return SavedPasses(site, self.since, now, until, list(self._finished), pending[:PASSES_MAX])
 
-    def restore(self, saved: SavedPasses) -> None:
+    def restore(self, saved: SavedPasses, *, follows_utc: bool = False) -> None:
         """Continue a saved record, before the first update.
 
-        If the mission clock has been set back, only the passes that are in its past are kept.
+        If the mission clock has been set back, only the passes that are in its past are shown. The
+        others are kept if the clock `follows_utc`, since it may be wrong. Otherwise they recur.
         """
         now = self._updated_at
         self.since = min(saved.since, now)
-        self._finished.extend(each for each in saved.finished if each.finish <= now)
+        self._finished.extend(each for each in saved.finished if follows_utc or each.finish <= now)
         if saved.saved_at <= now:
             self._updated_at = saved.saved_at
             for each in saved.pending:

@@ -196,7 +196,7 @@ class PassWatch:
             return
         if saved is None or saved.site != self._context.site:
             return
-        self.log.restore(saved)
+        self.log.restore(saved, follows_utc=self._context.clock.follows_utc)
         if saved.predicted_until < (now := self._context.started_at):
             span = f"from {format_time(saved.predicted_until)} to {format_time(now)}"
             self.warnings["restore"] = f"no pass is listed {span}: this daemon was not running"

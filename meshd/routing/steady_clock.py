@@ -66,6 +66,8 @@ class ClockRow(msgspec.Struct, frozen=True, array_like=True):
     """The steady time of that correction. Earlier stamps may seem too old by `excess_ns`."""
     witnessed: tuple[_Offset, ...] = ()
     """The recent offsets at which a neighbour's clock has agreed with mission time."""
+    jumped_at: Instant = 0
+    """The mission time at which the present offset began."""
 
 
 clock_rows = msgspec.msgpack.Decoder(ClockRow)
@@ -110,13 +112,13 @@ class SteadyClock:
 
     def mission_time(self, steady: Instant) -> Instant:
         """Return the mission time at which this clock shows `steady`, for a timer or a date."""
-        return steady + self._row.ahead_ns
+        return max(0, steady + self._row.ahead_ns)
 
     def latest(self, steady: Instant) -> Instant:
         """Return the latest true time at which this clock may have shown `steady`."""
         row = self._row
         excess_ns = row.excess_ns if steady < row.excess_until else 0
-        return steady + max(row.ahead_ns, row.trusted_ns) + excess_ns
+        return max(0, steady + max(row.ahead_ns, row.trusted_ns) + excess_ns)
 
     def earliest(self, now: Instant) -> Instant:
         """Return mission time without a forward jump that is still on probation.
@@ -125,9 +127,17 @@ class SteadyClock:
         """
         return now - max(0, self._row.ahead_ns - self._row.settled_ns)
 
-    def surely_at(self, date: Instant) -> Instant:
-        """Return the mission time at which `earliest` reaches a date, to set a timer."""
-        return date + max(0, self._row.ahead_ns - self._row.settled_ns)
+    def surely_at(self, date: Instant, known_since: Instant | None = None) -> Instant:
+        """Return the mission time at which `earliest` reaches a date, to set a timer.
+
+        Args:
+            known_since: The mission time at which this node has learned of the date. If no jump has
+                occurred since, the result is the date itself.
+        """
+        row = self._row
+        if known_since is not None and known_since >= row.jumped_at:
+            return date
+        return date + max(0, row.ahead_ns - row.settled_ns)
 
     def redated(self, date: Instant, ahead_ns: Duration) -> Instant:
         """Return a date that this node derived from its clock, corrected for the jumps since.
@@ -198,7 +208,7 @@ class SteadyClock:
         return Persist(CLOCK_ROW, msgspec.msgpack.encode(self._row))
 
     def _jump(self, by_ns: Duration, now: Instant) -> None:
-        self._row = replace(self._row, ahead_ns=self._row.ahead_ns + by_ns)
+        self._row = replace(self._row, ahead_ns=self._row.ahead_ns + by_ns, jumped_at=now)
         self._row = replace(self._row, settles_at=self.read(now) + PROBATION_NS)
         self.save_at = now
 

@@ -157,7 +157,7 @@ class LettersApi:
                 bytes=len(sending.posted.letter.body),
                 tries=sending.tries,
                 refused=self._letters.outbox.refusals.get(sending.posted.letter.id, ""),
-                expires_at=format_time(sending.posted.letter.expires_at),
+                expires_at=format_time(self._letters.outbox.expires_at(sending.posted)),
             )
             for sending in self._letters.outbox.view()
         ]

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 import msgspec
 
 import protocols
-from meshd.core import ClockMeasured, Effect, SendFrame
-from meshd.routing.clocks import AGREEMENT_NS, correction_ns
+from meshd.core import ClockMeasured, Effect, Note, SendFrame
+from meshd.routing.clocks import AGREEMENT_NS, CORRECTION_MAX_NS, correction_ns
 from meshd.routing.router import Router
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.forward import Hop, Packet
@@ -68,15 +68,25 @@ class LinkClocks:
         elif not least_ns <= known.ahead_ns <= most_ns:
             known.ahead_ns = (least_ns + most_ns) // 2
         self._router.clocks.learn(node, known.ahead_ns)
-        self._compare(node, known.ahead_ns, now)
+        if now - reply.answers <= CORRECTION_MAX_NS:  # A longer round trip may span a step.
+            self._compare(node, known.ahead_ns, now)
         ahead_ns = correction_ns(known.ahead_ns)
         is_news = ahead_ns != self._router.outages.ahead_ns(node)
         return known.ahead_ns, [ClockMeasured(node, ahead_ns)] if is_news else []
 
-    def on_hello(self, hello: Hello, now: Instant) -> None:
-        """Note a grossly wrong clock from a hello alone, since the handshake may never complete."""
-        if abs(now - hello.sent_at) > self._router.pace.stretch(GROSS_NS):
-            self._compare(hello.node, now - hello.sent_at, now)
+    def on_hello(self, node: NodeId, hello: Hello, now: Instant) -> list[Effect]:
+        """Report a known node whose first hello shows that one of the two clocks is far off.
+
+        The handshake may never complete, since certificates and passes depend on the date.
+        """
+        ahead_ns = now - hello.sent_at
+        is_gross = abs(ahead_ns) > self._router.pace.stretch(GROSS_NS)
+        if hello.answers or not is_gross or node not in self._router.directory.members:
+            return []
+        is_news = node not in self._router.clocks.errors
+        self._compare(node, ahead_ns, now)
+        note = Note("clock-differs", {"node": node, "ahead_s": round(ahead_ns / SECOND)})
+        return [note] if is_news else []
 
     def _compare(self, node: NodeId, ahead_ns: Duration, now: Instant) -> None:
         steady = self._router.steady

@@ -545,6 +545,10 @@ class Forwarder:
         """
         packet = custody.packet
         if expiry(packet) <= now:
+            until = self._router.steady.surely_at(expiry(packet), packet.hops[-1].arrived_at)
+            if is_durable_relay(packet) and now < until:  # The clock has jumped, and may be wrong.
+                self._custody.update(Custody(packet, None, until, is_parked=True))
+                return []
             is_congested = custody.is_queued and not packet.durable
             return self._lose(custody, CONGESTED if is_congested else "expired", now)
         if (until := self._circling_until(packet)) > now:

@@ -368,13 +368,14 @@ class Neighbours:
         self._detector.on_frame(link, now)
         if neighbour.ready and type(message) not in _LINK_CONTROL:
             return [MessageReceived(link, neighbour.node, message)]
+        notes = self.clocks.on_hello(neighbour.node, message, now) if type(message) is Hello else []
         try:
             if isinstance(message, Hello):
                 if neighbour.features != message.features:
                     neighbour = self._links[link] = replace(neighbour, features=message.features)
                 if probe := self._rates.by_link.get(link):
                     probe.on_hello(message, len(frame), neighbour.dialled, now)
-                return self._on_hello(neighbour, message, now)
+                return notes + self._on_hello(neighbour, message, now)
             if isinstance(message, Bye):
                 self.refusals.record(neighbour.node, message, now)
                 raise ProtocolError(REFUSED, f"{message.code}: {message.message}")
@@ -383,7 +384,7 @@ class Neighbours:
             if not neighbour.ready:
                 raise ProtocolError("no-hello", "a message came before its sender's hello")
         except ProtocolError as error:
-            return self._refuse_link(neighbour, error, now)
+            return notes + self._refuse_link(neighbour, error, now)
         assert isinstance(message, Heartbeat)
         probe = self._rates.by_link.get(link)
         if probe is None or not probe.on_heartbeat(message, len(frame), now):
@@ -477,7 +478,6 @@ class Neighbours:
     def _on_hello(self, neighbour: Neighbour, hello: Hello, now: Instant) -> list[Effect]:
         check_hello(hello, neighbour.node)
         self._trust.check_neighbour(hello.node, hello.certificate, now)
-        self.clocks.on_hello(hello, now)
         check_functions(hello, self.skies.plan_ids[1])
         self._router.check_neighbour((hello.sky, hello.policy))
         if hello.answers == 0:

@@ -31,7 +31,7 @@ class Letters:
 
     def __init__(self, me: NodeId, router: Router) -> None:
         self.outbox = LetterOutbox(me, router)
-        self.mailbox = Mailbox()
+        self.mailbox = Mailbox(router.steady)
         self._clocks = router.clocks
         self._blocked = ""
         """Error code for why the store cannot accept incoming letters at present; "" if it can."""

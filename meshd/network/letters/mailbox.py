@@ -12,6 +12,7 @@ import msgspec
 from meshd.core import Effect, LetterArrived, Persist
 from meshd.network.letters.quotas import LetterQuotas
 from meshd.routing.clocks import CORRECTION_MAX_NS
+from meshd.routing.steady_clock import SteadyClock
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.letter import Letter
 from protocols.types import Duration, Instant, NodeId, PacketId
@@ -69,7 +70,8 @@ class Mailbox:
     order. A letter that arrives ahead of earlier ones in its stream is held back without a number.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, steady: SteadyClock | None = None) -> None:
+        self._steady = steady or SteadyClock()
         self._unread: dict[int, StoredLetter] = {}
         self._numbers: dict[LetterKey, int] = {}
         self._early: dict[Stream, dict[int, StoredLetter]] = {}
@@ -113,9 +115,9 @@ class Mailbox:
         return MailboxUsage(*self._quotas.total, len(self._taken), len(self._last_read))
 
     def next_deadline(self) -> Instant | None:
-        times = [early[min(early)].letter.gap_until for early in self._early.values()]
+        times = [self._gap_ends_at(early[min(early)]) for early in self._early.values()]
         if self._expiries:
-            times.append(self._expiries[0][0])
+            times.append(self._steady.surely_at(self._expiries[0][0]))
         return min(times, default=None)
 
     # --- changes ----------------------------------------------------------------------------------
@@ -200,7 +202,7 @@ class Mailbox:
         effects: list[Effect] = []
         for stream in list(self._early):
             effects += self._admit_next(stream, now)
-        while self._expiries and self._expiries[0][0] <= now:
+        while self._expiries and self._expiries[0][0] <= self._steady.earliest(now):
             effects += self._forget(heapq.heappop(self._expiries)[1])
         return effects
 
@@ -219,7 +221,8 @@ class Mailbox:
         effects = list[Effect]()
         for number in sorted(early):
             letter = early[number].letter
-            if letter.after > self._last_read.get(stream, 0) and letter.gap_until > now:
+            is_early = letter.after > self._last_read.get(stream, 0)
+            if is_early and self._gap_ends_at(early[number]) > now:
                 break
             stored = early.pop(number)
             self._quotas.remove(stored.source, letter)
@@ -228,6 +231,10 @@ class Mailbox:
         if not early:
             del self._early[stream]
         return effects
+
+    def _gap_ends_at(self, stored: StoredLetter) -> Instant:
+        """Return when the letters before a held-back one have surely expired."""
+        return self._steady.surely_at(stored.letter.gap_until, stored.arrived_at)
 
     def _advance(self, stream: Stream, number: int) -> list[Effect]:
         self._last_read[stream] = number

@@ -80,13 +80,15 @@ COUNT_START_MAX = (1 << 40) - (1 << 34)
 """Highest number that the clock may give. The protocol allows numbers up to 2^40."""
 
 
-class PostedLetter(msgspec.Struct, frozen=True, array_like=True):
+class PostedLetter(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """An outgoing letter as stored on disk, without the ordering fields set at each
     transmission.
     """
 
     destination: NodeId
     letter: Letter
+    ahead_ns: Duration = 0
+    """How far mission time was ahead of the steady clock when the letter was posted."""
 
 
 _rows = msgspec.msgpack.Decoder(PostedLetter)
@@ -152,6 +154,14 @@ class LetterOutbox:
         """
         return "sending" if letter in self._sending else self._settled.get(letter)
 
+    def expires_at(self, posted: PostedLetter) -> Instant:
+        """Return the date from which receivers refuse a letter, corrected for a wrong clock."""
+        return self._router.steady.redated(posted.letter.expires_at, posted.ahead_ns)
+
+    def _ends_at(self, posted: PostedLetter) -> Instant:
+        """Return the mission time at which a letter's lifetime is over by the steady clock."""
+        return self._router.steady.mission_time(posted.letter.expires_at - posted.ahead_ns)
+
     def next_deadline(self) -> Instant | None:
         return min((sending.wake_at for sending in self._sending.values()), default=None)
 
@@ -182,7 +192,7 @@ class LetterOutbox:
             if self._count > self._reserved:
                 self._reserved += COUNT_BLOCK
                 rows.append(Persist(COUNT_ROW, str(self._reserved).encode()))
-        posted = PostedLetter(event.destination, letter)
+        posted = PostedLetter(event.destination, letter, self._router.steady.ahead_ns)
         rows.append(Persist(LETTER_ROW + letter.id, msgspec.msgpack.encode(posted)))
         self._sending[letter.id] = LetterInTransit(posted, None, now)
         self._quotas.add(event.destination, letter)
@@ -229,7 +239,7 @@ class LetterOutbox:
             letter = sending.posted.letter
             is_behind = sending.posted.destination == delivered.posted.destination
             if is_behind and sending.packet is not None and sending.wake_at < now + wait_ns // 2:
-                wake_at = max(sending.wake_at, min(now + wait_ns, letter.expires_at))
+                wake_at = max(sending.wake_at, min(now + wait_ns, self._ends_at(sending.posted)))
                 self._sending[letter.id] = replace(sending, wake_at=wake_at)
 
     def on_packet_lost(self, event: PayloadLost, now: Instant) -> list[Effect]:
@@ -279,11 +289,14 @@ class LetterOutbox:
     def _send(self, sending: LetterInTransit, now: Instant) -> list[Effect]:
         letter = sending.posted.letter
         destination = sending.posted.destination
-        if letter.expires_at <= now < sending.awaited_until:
-            self._sending[letter.id] = replace(sending, wake_at=sending.awaited_until, lost=False)
+        ends_at = self._ends_at(sending.posted)
+        expires_at = self.expires_at(sending.posted)
+        if min(expires_at, ends_at) <= now:
+            # If only the date has passed, the clock has jumped and may yet be set right.
+            if (until := max(ends_at, sending.awaited_until)) <= now:
+                return self._settle(sending, "expired")
+            self._sending[letter.id] = replace(sending, wake_at=until, lost=False)
             return []
-        if letter.expires_at <= now:
-            return self._settle(sending, "expired")
         self._forget_packet(sending)
         packet = self._ids.next(now)
         tries = sending.tries + 1
@@ -292,9 +305,9 @@ class LetterOutbox:
         sending_ns = self._sending_ns(sending.posted, now)
         back += sending_ns
         late_at = back + self._pace.stretch(RECEIPT_BACKOFF.delay_ns(sending.tries))
-        receipt_due = min(late_at, letter.expires_at)
+        receipt_due = min(late_at, ends_at)
         awaited_until = sending.awaited_until
-        if there < letter.expires_at and PROMPT.is_gap(back - now):
+        if there < ends_at and PROMPT.is_gap(back - now):
             awaited_until = max(awaited_until, late_at + PASS_TOLERANCE_NS)
         wake_at = min(receipt_due, now + self._pace.stretch(REVIEW_NS))
         self._sending[letter.id] = LetterInTransit(
@@ -308,7 +321,7 @@ class LetterOutbox:
         )
         self._letter_of_packet[packet] = letter.id
         payload = protocols.LETTER.encode(self._with_order(sending.posted))
-        lifetime_ns = letter.expires_at - now
+        lifetime_ns = expires_at - now
         return [
             PayloadOffered(packet, destination, LETTER_PORT, payload, lifetime_ns, durable=True)
         ]
@@ -333,11 +346,11 @@ class LetterOutbox:
         `after` is the number of the latest unacknowledged earlier letter in the stream, and
         `gap_until` is the time by which all such letters will have expired.
         """
-        letter = posted.letter
+        letter = msgspec.structs.replace(posted.letter, expires_at=self.expires_at(posted))
         if not letter.stream:
             return letter
         earlier = [
-            other.posted.letter
+            other.posted
             for other in self._sending.values()
             if other.posted.destination == posted.destination
             and other.posted.letter.stream == letter.stream
@@ -345,15 +358,15 @@ class LetterOutbox:
         ]
         return msgspec.structs.replace(
             letter,
-            after=max((other.number for other in earlier), default=0),
-            gap_until=max((other.expires_at for other in earlier), default=0),
+            after=max((other.letter.number for other in earlier), default=0),
+            gap_until=max(map(self.expires_at, earlier), default=0),
         )
 
     def _retry_later(self, sending: LetterInTransit, now: Instant) -> list[Effect]:
         """Schedule a letter's retransmission with exponential backoff."""
         self._forget_packet(sending)
         backoff_ns = self._pace.stretch(RETRY_BACKOFF.delay_ns(sending.tries))
-        wake_at = min(now + backoff_ns, sending.posted.letter.expires_at)
+        wake_at = min(now + backoff_ns, self._ends_at(sending.posted))
         if sending.awaited_until:
             wake_at = max(wake_at, now)
         waiting = replace(sending, packet=None, wake_at=wake_at, receipt_due=0)
