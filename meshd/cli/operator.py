@@ -1,7 +1,8 @@
 """The `meshd operator` commands, which manage node certificates and access tokens.
 
 An operator is the certificate authority of a mesh. It is stored as a folder with a private key,
-which never leaves that folder. A daemon is needed only to publish a revocation.
+which never leaves that folder. A daemon is needed only to publish a revocation or, in
+`renew.py`, to deliver a renewal.
 """
 
 from __future__ import annotations
@@ -317,8 +318,9 @@ def revoke(
 ) -> None:
     """Revoke a certificate and publish the revocation.
 
-    The daemon at --home gossips the revocation to the mesh. If no daemon is running, the revocation
-    is only saved in the operator's folder; run the command again later to publish it.
+    The revocation covers the certificate's renewals, and the daemon at --home gossips it to the
+    mesh. If no daemon is running, it is only saved in the operator's folder; run the command again
+    later to publish it.
 
     Example: meshd operator revoke 12D3KooW... --home /tmp/alice
     """

@@ -11,7 +11,7 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
-from meshd.core.trust.certificates import verify_certificate
+from meshd.core.trust.certificates import is_same_grant, verify_certificate
 from meshd.core.trust.policy import TrustPolicy
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.problems import SHOWN_MAX
@@ -20,6 +20,7 @@ from meshd.host.adapters.clock import format_epoch
 from meshd.host.adapters.craft_files import read_craft
 from meshd.host.adapters.processes import replace_process
 from meshd.host.config import PREFIX, RIVALS, Config, load_config, up_command
+from protocols.certificate import decode_certificate
 from protocols.errors import MeshError, ProtocolError
 from protocols.types import NodeId
 
@@ -55,7 +56,10 @@ class Restarter:
             policy = read_trust_policy(config, context.home)
             if (config.site, config.epoch) == (context.config.site, context.config.epoch):
                 now = context.clock.now()
-                check_policy(policy, context.me, context.site, context.verifier, now)
+                known = _is_in_use(policy, context)
+                check_policy(
+                    policy, context.me, context.site, context.verifier, now, any_time=known
+                )
         except MeshError as error:
             error.message = f"the daemon keeps running, because it could not start: {error.message}"
             raise
@@ -75,6 +79,14 @@ class Restarter:
         """Replace this process if a restart was arranged. The daemon must have stopped."""
         if self._command is not None:
             replace_process(self._command, self._environment)
+
+
+def _is_in_use(policy: TrustPolicy, context: DaemonContext) -> bool:
+    """Return whether a policy has the certificate that the node uses, apart from its validity."""
+    own = context.node.trust.certificates.get(context.me)
+    if own is None or policy.certificate is None:
+        return False
+    return is_same_grant(own, decode_certificate(policy.certificate))
 
 
 def _keeps_its_clock(context: DaemonContext, config: Config) -> bool:

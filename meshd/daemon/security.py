@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from meshd.core import Note
 from meshd.core.trust.certificates import invalid_reason, verify_certificate
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.trust import Trust
@@ -11,10 +12,12 @@ from meshd.daemon.accounting import current_submitter
 from meshd.daemon.api.auth import AccessRequest, Capability, Permission
 from meshd.daemon.api.schema import CertificateInfo, OperatorInfo, TrustStatus
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.driver import Notification
 from meshd.daemon.planner import PlanSource
 from meshd.host.adapters.address import validate_address
 from meshd.host.adapters.clock import MissionClock
-from meshd.host.adapters.trust_files import CERTIFICATE, read_trust
+from meshd.host.adapters.threads import run_in_thread
+from meshd.host.adapters.trust_files import CERTIFICATE, read_trust, renew_certificate_file
 from meshd.host.config import Config
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.ledger import Submitter
@@ -33,14 +36,45 @@ def read_trust_policy(config: Config, home: Path) -> TrustPolicy:
     Raises:
         InputError: "bad-trust", "bad-certificate" or "unreadable-file" if a file is unusable.
     """
-    own = Path(config.certificate).expanduser() if config.certificate else home / CERTIFICATE
+    own = _certificate_path(config, home)
     return read_trust(config.trust, own if config.certificate or own.exists() else None)
 
 
+def _certificate_path(config: Config, home: Path) -> Path:
+    return Path(config.certificate).expanduser() if config.certificate else home / CERTIFICATE
+
+
+async def save_renewals(context: DaemonContext) -> None:
+    """Copy each renewal from the store to the certificate file, which earlier releases read."""
+    path = _certificate_path(context.config, context.home)
+    with context.driver.subscribe(_is_renewal) as renewals:
+        while (sealed := context.node.trust.policy.certificate) is not None:
+            try:
+                await run_in_thread(renew_certificate_file, path, sealed)
+            except MeshError as error:
+                context.driver.report(Note("certificate-file-stale", {"message": error.message}))
+            await renewals.next()
+
+
+def _is_renewal(notification: Notification) -> bool:
+    return isinstance(notification, Note) and notification.code == "certificate-renewed"
+
+
 def check_policy(
-    policy: TrustPolicy, me: NodeId, site: str, verifier: Verifier, now: Instant
+    policy: TrustPolicy,
+    me: NodeId,
+    site: str,
+    verifier: Verifier,
+    now: Instant,
+    *,
+    any_time: bool = False,
 ) -> None:
     """Check that other nodes would accept this node's certificate. An open mesh needs none.
+
+    Args:
+        any_time: Whether to accept a certificate that is not valid at `now`. A node that has run
+            before must start in spite of that: its clock may be wrong, its store may hold a
+            renewal, and otherwise it can receive one only while it runs.
 
     Raises:
         MeshError: If the certificate is missing, untrusted, not valid at `now`, or for another
@@ -57,7 +91,7 @@ def check_policy(
         certificate = verify_certificate(policy.certificate, me, policy, verifier)
     except ProtocolError as error:
         raise MeshError(error.code, f"{error.message}; {how}") from None
-    if code := invalid_reason(certificate, now, {}):
+    if not any_time and (code := invalid_reason(certificate, now, {})):
         raise MeshError(code, f"the certificate of this node {_span(certificate)}; {how}")
     if certificate.site != site:
         message = f"this node is certified as {certificate.site!r}, not as {site!r}; {how}"

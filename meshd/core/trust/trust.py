@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import NamedTuple
+from contextlib import suppress
+from dataclasses import replace
+from typing import NamedTuple, Protocol
+
+from msgspec import msgpack
 
 from meshd.core import (
     Effect,
@@ -39,6 +43,29 @@ UNKNOWN = "unknown-author"
 SIGNING_SKEW_NS = MINUTE
 """Time by which a version of the sky may be dated after its manifest, by another clock."""
 
+CERTIFICATE_ROW = "own-certificate"
+"""Key of the stored row that holds the latest renewal of this node's certificate."""
+
+
+class RenewableExpiry(ProtocolError):
+    """A neighbour's certificate has expired, and this node holds a valid `renewal` of it."""
+
+    def __init__(self, message: str, renewal: SignedCertificate) -> None:
+        super().__init__("certificate-expired", message)
+        self.renewal = renewal
+
+
+class ExpiryClock(Protocol):
+    """A clock that ignores unconfirmed steps of mission time, such as the router's steady clock."""
+
+    def earliest(self, now: Instant) -> Instant:
+        """Return the time that has surely been reached when mission time shows `now`."""
+        ...
+
+    def surely_at(self, date: Instant) -> Instant:
+        """Return the mission time at which `earliest` reaches a date."""
+        ...
+
 
 class SkyAuthority(NamedTuple):
     """The part of the sky that the author of a manifest may change."""
@@ -55,9 +82,17 @@ class Trust:
     When a node's certificate expires or is revoked, the node is excluded, and `TrustRevoked` tells
     the other state machines. In an open mesh, which has no trusted operators, whatever a node says
     about itself is accepted.
+
+    Handshakes and statements are checked by mission time. An exclusion deletes a node's statements,
+    so it waits until the `steady` clock has reached the expiry too.
     """
 
-    def __init__(self, me: NodeId, policy: TrustPolicy, verifier: Verifier) -> None:
+    def __init__(
+        self, me: NodeId, policy: TrustPolicy, verifier: Verifier, steady: ExpiryClock | None = None
+    ) -> None:
+        self._steady = steady
+        self.renewals: dict[NodeId, SignedCertificate] = {}
+        """The renewals that this node holds for others, which it offers if it refuses them."""
         self._me = me
         self.policy = policy
         self._verifier = verifier
@@ -75,12 +110,29 @@ class Trust:
 
         Raises:
             ProtocolError: The node is not on the allow-list or has no valid certificate. The code
-                is one of `CERTIFICATE_ERRORS`.
+                is one of `CERTIFICATE_ERRORS`. The error may be a `RenewableExpiry`.
         """
         if self.policy.allow and node not in self.policy.allow:
             raise ProtocolError("not-allowed", f"{node} is not in the allow-list of this daemon")
-        if not self.policy.open:
+        if self.policy.open:
+            return
+        try:
             self._remember(node, self._valid_certificate(sealed, node, now))
+        except ProtocolError as error:
+            renewal = self.renewals.get(node)
+            if error.code != "certificate-expired" or renewal is None:
+                raise
+            if invalid_reason(decode_certificate(renewal), now, self._revoked):
+                raise
+            raise RenewableExpiry(error.message, renewal) from None
+
+    def check_renewal(self, sealed: SignedCertificate, now: Instant) -> Certificate:
+        """Verify a certificate for whichever node it names, and return it decoded.
+
+        Raises:
+            ProtocolError: It is not authentic, is revoked, or is not valid at `now`.
+        """
+        return self._valid_certificate(sealed, decode_certificate(sealed).node, now)
 
     def refusal(self, statement: Statement, now: Instant) -> str:
         """Return the error code for rejecting a correctly signed statement, or "" to accept it.
@@ -103,10 +155,12 @@ class Trust:
         )
 
     def distrust_reason(self, node: NodeId) -> str:
-        """Return the error code if a node's known certificate has expired or been
-        revoked, else "".
+        """Return the error code if a node's known certificate is expired or revoked, or else "".
+
+        A node goes on trusting itself after its own has expired, so that its work continues.
         """
-        return self._excluded.get(node, "")
+        code = self._excluded.get(node, "")
+        return "" if node == self._me and code == "certificate-expired" else code
 
     def is_revoked(self, node: NodeId) -> bool:
         """Return whether the latest known certificate of a node, which may be this one, is revoked.
@@ -114,7 +168,11 @@ class Trust:
         Unlike `distrust_reason`, this also covers a certificate that had expired before.
         """
         known = self._certificates.get(node)
-        return known is not None and known.serial in self._revoked.get(NodeId(known.operator), ())
+        return known is not None and self.has_revoked(known)
+
+    def has_revoked(self, certificate: Certificate) -> bool:
+        """Return whether a certificate is on its operator's revocation list, as known here."""
+        return certificate.serial in self._revoked.get(NodeId(certificate.operator), ())
 
     @property
     def certificates(self) -> Mapping[NodeId, Certificate]:
@@ -147,9 +205,9 @@ class Trust:
             case NodeForgotten(node=node):
                 self._certificates.pop(node, None)
                 self._excluded.pop(node, None)
-            case Started():
+            case Started(rows=rows):
                 if self.policy.certificate is not None:
-                    self._remember(self._me, decode_certificate(self.policy.certificate))
+                    self._restore(decode_certificate(self.policy.certificate), rows)
                 return self._review(now)
             case TimerFired():
                 return self._review(now)
@@ -158,7 +216,24 @@ class Trust:
         return []
 
     def next_deadline(self) -> Instant | None:
-        return self._next_expiry
+        if self._next_expiry is None or self._steady is None:
+            return self._next_expiry
+        return self._steady.surely_at(self._next_expiry)
+
+    def use_certificate(self, sealed: SignedCertificate) -> None:
+        """Present a verified renewal of this node's certificate from here on."""
+        self.policy = replace(self.policy, certificate=sealed)
+        self._remember(self._me, decode_certificate(sealed))
+
+    def _restore(self, configured: Certificate, rows: tuple[tuple[str, bytes], ...]) -> None:
+        """Use the stored renewal, unless the configured certificate is later or a different one."""
+        self._remember(self._me, configured)
+        for value in [value for key, value in rows if key == CERTIFICATE_ROW]:
+            sealed = msgpack.decode(value, type=SignedCertificate)
+            with suppress(ProtocolError):  # Its operator may not be trusted in this run.
+                stored = verify_certificate(sealed, self._me, self.policy, self._verifier)
+                if renews(stored, configured):
+                    self.use_certificate(sealed)
 
     def _remember(self, node: NodeId, certificate: Certificate) -> None:
         known = self._certificates.get(node)
@@ -174,8 +249,9 @@ class Trust:
         each one.
         """
         effects: list[Effect] = []
+        steady = now if self._steady is None else self._steady.earliest(now)
         for node, certificate in sorted(self._certificates.items()):
-            code = invalid_reason(certificate, now, self._revoked)
+            code = invalid_reason(certificate, steady, self._revoked)
             if code in ("", "certificate-not-yet") or node in self._excluded:
                 continue
             self._excluded[node] = code
@@ -205,6 +281,20 @@ class Trust:
             message = f"certificate {certificate.serial} of {node} is not valid: {code}"
             raise ProtocolError(code, message)
         return certificate
+
+    def _embedded_certificate(
+        self, sealed: SignedCertificate | None, node: NodeId, now: Instant
+    ) -> Certificate:
+        """Verify the certificate in a lasting statement, which a known renewal keeps valid.
+
+        Raises:
+            ProtocolError: As for `_valid_certificate`.
+        """
+        known = self._certificates.get(node)
+        embedded = verify_certificate(sealed, node, self.policy, self._verifier)
+        if known and renews(known, embedded) and not invalid_reason(known, now, self._revoked):
+            return known
+        return self._valid_certificate(sealed, node, now)
 
     def _check(self, statement: Statement, now: Instant) -> None:
         author = NodeId(statement.author)
@@ -247,7 +337,7 @@ class Trust:
             raise ProtocolError("bad-time", "an outage schedule has an impossible time")
         if self.policy.open:
             return
-        certificate = self._valid_certificate(schedule.certificate, schedule.node, now)
+        certificate = self._embedded_certificate(schedule.certificate, schedule.node, now)
         if author not in (schedule.node, certificate.operator) or certificate.site != schedule.site:
             message = f"only {schedule.node} itself or its operator may plan its outages"
             raise ProtocolError("not-entitled", message)
@@ -294,7 +384,7 @@ class Trust:
             return
         operator: NodeId | None = author
         if not self.policy.trusts(author):
-            certificate = self._valid_certificate(orbit.certificate, author, now)
+            certificate = self._embedded_certificate(orbit.certificate, author, now)
             entitled = certificate.site == orbit.name or ELEMENTS in certificate.roles
             operator = NodeId(certificate.operator) if entitled else None
         if operator is None or operator != self.policy.owner_of(orbit.name):

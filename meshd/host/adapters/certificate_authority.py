@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import fcntl
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -32,7 +32,10 @@ REVOCATIONS_TTL_NS = 3_650 * 24 * HOUR
 
 
 class IssuedCertificate(msgspec.Struct, frozen=True):
-    """The operator's record of one certificate that it has signed, and whether it is revoked."""
+    """The operator's record of one certificate that it has signed, and whether it is revoked.
+
+    The validity period is that of the renewal which ends last, if there are any.
+    """
 
     serial: int
     node: NodeId
@@ -145,8 +148,34 @@ class CertificateAuthority:
         plain = Certificate(node, self.id, roles, site, begin, begin + lifetime_ns, serial)
         return seal(plain, self._identity.sign), issued
 
+    def renew(self, serials: Mapping[int, Duration], begin: Instant) -> list[SignedCertificate]:
+        """Sign renewals, which keep the serial number, node, site and roles of their certificates.
+
+        The latest end of each is saved to disk before it is signed.
+
+        Args:
+            serials: The lifetime of each renewal, by the serial number of an issued certificate.
+            begin: The time from which the renewals are valid.
+
+        Raises:
+            MeshError: "certificate-revoked" if one of the certificates is revoked.
+        """
+        book = {issued.serial: issued for issued in self.book.certificates}
+        renewals = []
+        for serial, lifetime_ns in serials.items():
+            old = book[serial]
+            if old.revoked:
+                message = f"certificate {serial} of {old.node} is revoked, so it cannot be renewed"
+                raise MeshError("certificate-revoked", message)
+            end = begin + lifetime_ns
+            renewals.append(Certificate(old.node, self.id, old.roles, old.site, begin, end, serial))
+            if end > old.not_after:
+                book[serial] = msgspec.structs.replace(old, not_before=begin, not_after=end)
+        self._keep(msgspec.structs.replace(self.book, certificates=tuple(book.values())))
+        return [seal(each, self._identity.sign) for each in renewals]
+
     def revoke(self, which: str, now: Instant) -> tuple[Record, tuple[IssuedCertificate, ...]]:
-        """Revoke one certificate, or all certificates of a node.
+        """Revoke one certificate, or all certificates of a node, including their renewals.
 
         Args:
             which: A serial number or a node id.
@@ -176,20 +205,20 @@ class CertificateAuthority:
         return self.revocations(now), tuple(matching)
 
     def revocations(self, now: Instant) -> Record:
-        """Sign and return a new revocation list of all revoked certificates that have not expired.
+        """Sign and return a new list of the revoked certificates.
+
+        Those that have expired are listed too while there is room, the latest first. A copy of this
+        folder may have renewed one, and a version of the sky outlives its certificate.
 
         Raises:
-            InputError: "revocations-full" if there are more than `REVOKED_MAX` of them.
+            InputError: "revocations-full" if more than `REVOKED_MAX` of them have not expired.
         """
-        revoked_serials = (
-            issued.serial
-            for issued in self.book.certificates
-            if issued.revoked and now < issued.not_after
-        )
-        serials = tuple(sorted(revoked_serials))
-        if len(serials) > REVOKED_MAX:
-            message = f"{len(serials)} certificates are revoked; the limit is {REVOKED_MAX}"
+        revoked = [issued for issued in self.book.certificates if issued.revoked]
+        if (count := sum(now < issued.not_after for issued in revoked)) > REVOKED_MAX:
+            message = f"{count} certificates are revoked; the limit is {REVOKED_MAX}"
             raise InputError("revocations-full", message)
+        revoked.sort(key=lambda issued: issued.not_after)
+        serials = tuple(sorted(issued.serial for issued in revoked[-REVOKED_MAX:]))
         return self.sign_statements((Revocations(serials),), now, REVOCATIONS_TTL_NS)[0]
 
     def sign_statements(

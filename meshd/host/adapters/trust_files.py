@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import base64
 import binascii
+import os
+import stat
 import tomllib
 from collections.abc import Mapping
 from dataclasses import replace
@@ -11,11 +13,13 @@ from pathlib import Path
 
 import msgspec
 
+from meshd.core.trust.certificates import renews
 from meshd.core.trust.policy import OPERATORS_MAX, Operator, TrustPolicy
 from meshd.host.adapters.address import parse_node_id
+from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
 from meshd.host.adapters.user_files import read_user_settings
 from protocols.certificate import SignedCertificate, decode_certificate
-from protocols.errors import InputError, ProtocolError
+from protocols.errors import InputError, MeshError, ProtocolError
 from protocols.types import NodeId
 
 CERTIFICATE = "node.cert"
@@ -108,6 +112,25 @@ def read_certificate(path: Path) -> SignedCertificate:
     except (ValueError, binascii.Error, msgspec.DecodeError, ProtocolError) as error:
         raise InputError("bad-certificate", f"{path} holds no certificate: {error}") from None
     return sealed
+
+
+def renew_certificate_file(path: Path, sealed: SignedCertificate) -> None:
+    """Replace the certificate in a file if `sealed` renews it, and otherwise leave the file alone.
+
+    Raises:
+        MeshError: "unwritable-file" if the file is read-only, or an error of `read_certificate`.
+    """
+    if not renews(decode_certificate(sealed), decode_certificate(read_certificate(path))):
+        return
+    try:
+        target = path.resolve()
+        mode = stat.S_IMODE(target.stat().st_mode)
+    except OSError as error:
+        raise unwritable_error(path, error) from None
+    if not (mode & stat.S_IWUSR and os.access(target, os.W_OK)):
+        message = f"{path} is read-only, so the renewed certificate is only in the node's store"
+        raise MeshError("unwritable-file", message)
+    write_atomically(target, certificate_text(sealed).encode(), mode)
 
 
 def certificate_text(sealed: SignedCertificate) -> str:

@@ -1,0 +1,63 @@
+"""The records of the requests that list and renew the certificates of nodes."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec import Meta
+
+RENEWALS_AT_ONCE_MAX = 64
+"""Maximum number of renewed certificates in one request."""
+
+
+class RenewalRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """Renewed certificates that the daemon is to deliver to their nodes."""
+
+    certificates: Annotated[list[bytes], Meta(max_length=RENEWALS_AT_ONCE_MAX)]
+    """The certificates, each a `SignedCertificate` in MessagePack, encoded as base64."""
+
+
+class RenewalInfo(msgspec.Struct):
+    """The renewal that a daemon holds for a node."""
+
+    state: Literal["waiting", "refused", "renewed"]
+    """Whether the renewal is on its way, cannot be used by the node, or is on the node's disk."""
+    code: str
+    """The error code of a refusal; empty in the other states."""
+    not_after: str
+    """End of the renewed certificate's validity period."""
+
+
+class NodeCertificate(msgspec.Struct):
+    """What a daemon knows about the certificate of one node."""
+
+    node: str
+    """Id of the node."""
+    name: str
+    """Name of the node, or else of its site, or else its id."""
+    operator: str
+    """Id of the operator that signed the certificate."""
+    serial: int
+    """Serial number of the certificate, which its renewals keep."""
+    not_after: str | None
+    """End of the certificate that the node has; null if the daemon has not seen that one."""
+    revoked: bool
+    """Whether the daemon knows that the certificate is revoked."""
+    renewable: bool
+    """False if the node is known to run release 0.4.0 or earlier, which cannot be renewed."""
+    renewal: RenewalInfo | None
+    """The renewal that this daemon holds for the node; null if it holds none."""
+
+
+class CertificateList(msgspec.Struct):
+    """The certificates that a daemon knows, and the renewals that it holds."""
+
+    now: str
+    """The daemon's mission time."""
+    operators: list[str]
+    """Ids of the operators that the daemon trusts."""
+    revoked: dict[str, list[int]]
+    """Serial numbers of revoked certificates, by operator id."""
+    certificates: list[NodeCertificate]
+    """One entry for each node, sorted by name."""

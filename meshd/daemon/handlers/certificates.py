@@ -1,0 +1,82 @@
+"""API handlers that list the certificates of nodes, and hand renewals to the node."""
+
+from __future__ import annotations
+
+import msgspec
+
+from meshd.core import RenewalWanted
+from meshd.daemon.api.schema.certificates import (
+    CertificateList,
+    NodeCertificate,
+    RenewalInfo,
+    RenewalRequest,
+)
+from meshd.daemon.context import DaemonContext
+from meshd.orbits.sky.timescale import format_time
+from protocols.certificate import SignedCertificate
+from protocols.errors import MALFORMED, InputError
+from protocols.features import V5
+from protocols.types import NodeId
+
+
+class CertificatesApi:
+    """The handlers for `/v1/certificates`."""
+
+    def __init__(self, context: DaemonContext) -> None:
+        self._context = context
+        self._trust = context.node.trust
+        self._renewals = context.node.renewals
+
+    def list_certificates(self) -> CertificateList:
+        """List the certificates of the known nodes, and the state of each renewal."""
+        rows = map(self._row, sorted({*self._trust.certificates, *self._renewals.held}))
+        return CertificateList(
+            now=format_time(self._context.clock.now()),
+            operators=[operator.id for operator in self._trust.policy.operators],
+            revoked={operator: list(serials) for operator, serials in self._trust.revoked.items()},
+            certificates=sorted(rows, key=lambda row: row.name),
+        )
+
+    async def renew(self, request: RenewalRequest) -> CertificateList:
+        """Store renewed certificates, which the daemon then delivers to their nodes.
+
+        Raises:
+            MeshError: "renewals-full", "node-too-old", or the code with which any node would refuse
+                one of the certificates. Those before it in the request are stored.
+        """
+        context = self._context
+        context.check_store()
+        for data in request.certificates:
+            try:
+                sealed = msgspec.msgpack.decode(data, type=SignedCertificate)
+            except MALFORMED as error:
+                message = f"a certificate cannot be read: {error}"
+                raise InputError("bad-certificate", message) from None
+            self._renewals.check(sealed, context.clock.now())
+            await context.driver.submit(RenewalWanted(sealed))
+        return self.list_certificates()
+
+    def _row(self, node: NodeId) -> NodeCertificate:
+        held = self._renewals.held.get(node)
+        shown = self._trust.certificates.get(node)
+        certificate = shown or self._renewals.held[node].certificate
+        ends_at = shown.not_after if shown else None
+        name = self._context.names.name_of(node)
+        renewal = None
+        if held is not None:
+            state, code = self._renewals.state(node)
+            renewal = RenewalInfo(state, code, format_time(held.certificate.not_after))
+            name = held.row.name if name == node else name
+            if state == "renewed":  # The node's answer can overtake its presence.
+                ends_at = max(ends_at or 0, held.certificate.not_after)
+        member = self._context.node.router.directory.members.get(node)
+        return NodeCertificate(
+            node=node,
+            name=certificate.site or name if name == node else name,
+            operator=certificate.operator,
+            serial=certificate.serial,
+            not_after=None if ends_at is None else format_time(ends_at),
+            revoked=self._trust.has_revoked(certificate),
+            renewable=member is None or V5 in member.presence.features,
+            renewal=renewal,
+        )

@@ -1,0 +1,359 @@
+"""Delivers renewed certificates to their nodes, and accepts the renewals of this node's own.
+
+A renewal is soft state. The node to which the operator hands it keeps it on disk until it expires,
+and retransmits it whenever its target does not show it. A target that loses its disk therefore gets
+it again. A target whose certificate has expired has no links, so it gets its renewal in the `Bye`
+with which this node refuses its handshake.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal, TypeAlias
+
+import msgspec
+from msgspec import msgpack
+from msgspec.structs import replace
+
+import protocols
+from meshd.base.waits import Backoff
+from meshd.core import (
+    Effect,
+    Event,
+    LinkReady,
+    NodeLocated,
+    Note,
+    PayloadArrived,
+    PayloadOffered,
+    Persist,
+    Publish,
+    RenewalOffered,
+    RenewalWanted,
+    Started,
+    StatementAccepted,
+    TimerFired,
+)
+from meshd.core.refusals import refusal
+from meshd.core.trust.certificates import is_same_grant, renews
+from meshd.core.trust.trust import CERTIFICATE_ROW, Trust
+from meshd.routing.router import Router
+from meshd.routing.tolerances import PASS_TOLERANCE_NS
+from protocols.certificate import Certificate, SignedCertificate, decode_certificate
+from protocols.errors import MeshError, ProtocolError
+from protocols.features import V5
+from protocols.forward import PacketIds
+from protocols.outage import SCHEDULE_TTL_NS
+from protocols.priority import Priority
+from protocols.record import Presence
+from protocols.renewal import RENEWAL_PORT, Renewal, RenewalAnswer, RenewalMessage
+from protocols.types import HOUR, SECOND, Duration, Instant, NodeId, PacketId
+
+RENEWAL_ROW = "renewal/"
+"""Prefix of the storage key of a `RenewalRow`. The id of its node follows it."""
+
+RENEWALS_MAX = 16_384
+"""Maximum number of nodes for which one node holds renewals that have not expired."""
+
+RETRY_BACKOFF = Backoff(10 * SECOND, 6 * HOUR)
+"""Time, beyond the predicted round trip, to wait for an answer before retransmitting."""
+
+BURST = 32
+"""Number of renewals that are sent in one second, so that a fleet's do not fill the queues."""
+
+RenewalState: TypeAlias = Literal["waiting", "refused", "renewed"]
+"""The progress of a renewal. One that was refused is still retried if the cause can pass."""
+
+
+class RenewalRow(msgspec.Struct, frozen=True, array_like=True):
+    """The persistent record of the renewal that this node holds for a node."""
+
+    certificate: SignedCertificate
+    name: str
+    """The name of the node, which the directory forgets if its certificate expires."""
+    is_delivered: bool = False
+
+
+@dataclass(slots=True)
+class HeldRenewal:
+    """The in-memory state of a renewal that this node holds."""
+
+    row: RenewalRow
+    certificate: Certificate
+    tries: int = 0
+    code: str = ""
+    """The error code in the node's latest answer, or "" if there was none."""
+
+
+def read_renewal_row(value: bytes) -> HeldRenewal:
+    """Decode a stored renewal. This raises one of `UNREADABLE` if the row is invalid."""
+    row = msgpack.decode(value, type=RenewalRow)
+    return HeldRenewal(row, decode_certificate(row.certificate))
+
+
+class Renewals:
+    """The state machine for both ends of a renewal.
+
+    Attributes:
+        held: The renewals that this node holds, by their nodes. Callers must not modify them.
+    """
+
+    def __init__(self, me: NodeId, router: Router, trust: Trust) -> None:
+        self._me = me
+        self._router = router
+        self._trust = trust
+        self._ids = PacketIds(me, "n")
+        self.held: dict[NodeId, HeldRenewal] = {}
+        self._send_at: dict[NodeId, Instant] = {}
+        """The time at which each undelivered renewal is sent next."""
+        self._wake_at: Instant | None = None
+        """A time at or before which the next renewal is due."""
+        self._uncommitted: SignedCertificate | None = None
+        """A renewal of this node's own certificate that may not be on disk yet."""
+        self._barrier: PacketId | None = None
+        """The packet to this node itself whose arrival shows that `_uncommitted` is on disk."""
+
+    def state(self, node: NodeId) -> tuple[RenewalState, str]:
+        """Return the state of a held renewal, and the error code if it is refused."""
+        held = self.held[node]
+        if code := self._obstacle(held.certificate):
+            return "refused", code
+        if held.row.is_delivered:
+            return "renewed", ""
+        return "refused" if held.code else "waiting", held.code
+
+    def check(self, sealed: SignedCertificate, now: Instant) -> None:
+        """Check that this node can undertake to deliver a renewal.
+
+        Raises:
+            MeshError: "renewals-full", "node-too-old" or one of `CERTIFICATE_ERRORS`.
+        """
+        certificate = self._trust.check_renewal(sealed, now)
+        node = certificate.node
+        if code := self._obstacle(certificate):
+            raise MeshError(code, f"{node} would not accept this certificate: {code}")
+        if node not in self.held and len(self.held) - len(self._expired(now)) >= RENEWALS_MAX:
+            message = f"this daemon holds {RENEWALS_MAX} renewals; renew the others at another one"
+            raise MeshError("renewals-full", message)
+
+    def next_deadline(self) -> Instant | None:
+        return self._wake_at
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        match event:
+            case PayloadArrived() if event.port == RENEWAL_PORT:
+                return self._on_payload(event, now)
+            case StatementAccepted(author=node, body=Presence() as presence) if node in self.held:
+                return self._on_presence(node, presence, now)
+            case LinkReady(node=node) if node in self._send_at:
+                self._send_soon(node, now)
+            case RenewalWanted(certificate=sealed):
+                return self._hold(sealed, now)
+            case RenewalOffered(certificate=sealed):
+                return self._on_offer_in_refusal(sealed, now)
+            case Started(rows=rows):
+                for key, value in rows:
+                    if key.startswith(RENEWAL_ROW):
+                        self._enter(read_renewal_row(value), now)
+            case TimerFired():
+                return self._wake(now)
+        return []
+
+    def _on_payload(self, arrived: PayloadArrived, now: Instant) -> list[Effect]:
+        node = arrived.source
+        if node == self._me and not arrived.payload:
+            return self._adopt(now) if arrived.packet == self._barrier else []
+        try:
+            message = protocols.RENEWAL.decode(arrived.payload)
+            if isinstance(message, Renewal):
+                return self._on_renewal(node, message.certificate, now)
+        except ProtocolError as error:
+            return [refusal(node, error)]
+        held = self.held.get(node)
+        if held is None or held.certificate.not_after != message.not_after:
+            return []
+        held.code = message.code
+        return [] if message.code else self._set_delivered(held, now, is_delivered=True)
+
+    def _packet(
+        self, node: NodeId, message: RenewalMessage, now: Instant, margin_ns: Duration = 0
+    ) -> PayloadOffered:
+        """Return a packet that can wait in custody for a round trip, a margin and a late pass."""
+        trip = self._router.round_trip(node, now)
+        lifetime_ns = (trip[1].arrive - now if trip else 0) + margin_ns + PASS_TOLERANCE_NS
+        payload = protocols.RENEWAL.encode(message)
+        return PayloadOffered(
+            self._ids.next(now), node, RENEWAL_PORT, payload, lifetime_ns, priority=Priority.CONTROL
+        )
+
+    # --- the renewals that this node delivers -----------------------------------------------------
+
+    def _hold(self, sealed: SignedCertificate, now: Instant) -> list[Effect]:
+        try:
+            self.check(sealed, now)
+        except MeshError as error:
+            return [Note(error.code, {"message": error.message})]
+        certificate = decode_certificate(sealed)
+        node = certificate.node
+        name = self._router.directory.name_of(node)
+        if name == node and node in self.held:
+            name = self.held[node].row.name
+        held = HeldRenewal(RenewalRow(sealed, name), certificate)
+        effects = self._forget_expired(now) if len(self.held) >= RENEWALS_MAX else []
+        self._enter(held, now)
+        return [*effects, _persist(held)]
+
+    def _enter(self, held: HeldRenewal, now: Instant) -> None:
+        node = held.certificate.node
+        self.held[node] = held
+        self._trust.renewals[node] = held.row.certificate
+        if not held.row.is_delivered:
+            self._send_by(node, now)
+
+    def _obstacle(self, certificate: Certificate) -> str:
+        """Return the error code if a renewal's node is known to be unable to use it, or else ""."""
+        node = certificate.node
+        shown = self._trust.certificates.get(node)
+        member = self._router.directory.members.get(node)
+        if self._trust.has_revoked(certificate):
+            return "certificate-revoked"
+        if shown is not None and not is_same_grant(certificate, shown):
+            return "certificate-mismatch"
+        is_too_old = member is not None and V5 not in member.presence.features
+        return "node-too-old" if is_too_old and (not shown or renews(certificate, shown)) else ""
+
+    def _on_presence(self, node: NodeId, presence: Presence, now: Instant) -> list[Effect]:
+        if presence.certificate is None:
+            return []
+        held = self.held[node]
+        shown = decode_certificate(presence.certificate)
+        is_delivered = shown == held.certificate or renews(shown, held.certificate)
+        return self._set_delivered(held, now, is_delivered=is_delivered)
+
+    def _set_delivered(
+        self, held: HeldRenewal, now: Instant, *, is_delivered: bool
+    ) -> list[Effect]:
+        node = held.certificate.node
+        if is_delivered:
+            self._send_at.pop(node, None)
+            held.tries = 0
+            held.code = ""
+        else:
+            self._send_soon(node, now)
+        if held.row.is_delivered == is_delivered:
+            return []
+        held.row = replace(held.row, is_delivered=is_delivered)
+        notes = [Note("renewal-delivered", {"node": node})] if is_delivered else []
+        return [_persist(held), *notes]
+
+    def _send_soon(self, node: NodeId, now: Instant) -> None:
+        """Retransmit to a node that is in reach, unless a copy in custody is answered first."""
+        self._send_by(node, now + self._router.pace.stretch(RETRY_BACKOFF.first_ns))
+
+    def _send_by(self, node: NodeId, at: Instant) -> None:
+        self._send_at[node] = min(at, self._send_at.get(node, at))
+        self._wake_at = at if self._wake_at is None else min(at, self._wake_at)
+
+    def _wake(self, now: Instant) -> list[Effect]:
+        effects = self._forget_expired(now)
+        due = sorted((at, node) for node, at in self._send_at.items() if at <= now)
+        for _, node in due[:BURST]:
+            effects += self._send(self.held[node], now)
+        earliest = min(self._send_at.values(), default=None)
+        self._wake_at = None if earliest is None else max(earliest, now + SECOND)
+        return effects
+
+    def _send(self, held: HeldRenewal, now: Instant) -> list[Effect]:
+        """Send a renewal and set its timeout. After an obstacle, only a presence resumes this."""
+        node = held.certificate.node
+        if self._obstacle(held.certificate):
+            del self._send_at[node]
+            return []
+        backoff_ns = self._router.pace.stretch(RETRY_BACKOFF.delay_ns(held.tries))
+        held.tries += 1
+        packet = self._packet(node, Renewal(held.row.certificate), now, backoff_ns)
+        self._send_at[node] = now + packet.lifetime_ns - PASS_TOLERANCE_NS
+        return [*self._locate(held.certificate), packet]
+
+    def _locate(self, certificate: Certificate) -> list[Effect]:
+        """Tell a lattice's router the site of a far node, for which the certificate vouches."""
+        router = self._router
+        if router.gossip_hops is None or router.directory.site(certificate.node) is not None:
+            return []
+        site = router.geometry.site_of(certificate.site)
+        return [] if site is None else [NodeLocated(certificate.node, site)]
+
+    def _expired(self, now: Instant) -> list[NodeId]:
+        steady = self._router.steady.earliest(now)
+        return [node for node, held in self.held.items() if held.certificate.not_after <= steady]
+
+    def _forget_expired(self, now: Instant) -> list[Effect]:
+        expired = self._expired(now)
+        for node in expired:
+            del self.held[node], self._trust.renewals[node]
+            self._send_at.pop(node, None)
+        return [Persist(RENEWAL_ROW + node, None) for node in expired]
+
+    # --- this node's own certificate --------------------------------------------------------------
+
+    def _on_renewal(self, source: NodeId, sealed: SignedCertificate, now: Instant) -> list[Effect]:
+        """Store a renewal and answer it. An older one is confirmed too, but changes nothing.
+
+        Raises:
+            ProtocolError: "bad-certificate" if the certificate cannot be decoded.
+        """
+        answer = RenewalAnswer(decode_certificate(sealed).not_after, "")
+        try:
+            effects = self._store(self._later_of(sealed, now), now)
+        except ProtocolError as error:
+            effects = [refusal(source, error)]
+            answer = replace(answer, code=error.code)
+        return [*effects, self._packet(source, answer, now)]
+
+    def _on_offer_in_refusal(self, sealed: SignedCertificate, now: Instant) -> list[Effect]:
+        """Store a renewal that came with a `Bye`, whose sender need not be a member of the mesh."""
+        try:
+            later = self._later_of(sealed, now)
+        except ProtocolError:
+            return []  # The refusal of the link has been noted already.
+        is_known = later in (self._uncommitted, self._trust.policy.certificate)
+        return [] if is_known else self._store(later, now)
+
+    def _later_of(self, sealed: SignedCertificate, now: Instant) -> SignedCertificate:
+        """Return an offered certificate or this node's own, whichever expires later.
+
+        Raises:
+            ProtocolError: The offer is not valid, or grants something else than the node's own.
+        """
+        offered = self._trust.check_renewal(sealed, now)
+        own = self._uncommitted or self._trust.policy.certificate
+        if own is None or not is_same_grant(offered, decode_certificate(own)):
+            message = f"certificate {offered.serial} of {offered.node} does not renew this node's"
+            raise ProtocolError("certificate-mismatch", message)
+        return sealed if renews(offered, decode_certificate(own)) else own
+
+    def _store(self, sealed: SignedCertificate, now: Instant) -> list[Effect]:
+        """Write this node's certificate. A packet that follows the write waits for its commit."""
+        effects: list[Effect] = [Persist(CERTIFICATE_ROW, msgpack.encode(sealed))]
+        if sealed != self._trust.policy.certificate:
+            self._uncommitted = sealed
+            self._barrier = self._ids.next(now)
+            effects.append(PayloadOffered(self._barrier, self._me, RENEWAL_PORT, b"", HOUR))
+        return effects
+
+    def _adopt(self, now: Instant) -> list[Effect]:
+        """Use the renewal that has reached the disk. The node then republishes its presence."""
+        sealed = self._uncommitted
+        assert sealed is not None
+        self._uncommitted = None
+        self._barrier = None
+        self._trust.use_certificate(sealed)
+        effects: list[Effect] = [Note("certificate-renewed", {"node": self._me})]
+        outages = self._router.outages
+        if outages.pending(self._me, now):  # Release 0.4.0 checks the schedule's own certificate.
+            schedule = replace(outages.schedules[self._me], certificate=sealed)
+            effects.append(Publish(schedule, SCHEDULE_TTL_NS))
+        return effects
+
+
+def _persist(held: HeldRenewal) -> Persist:
+    return Persist(RENEWAL_ROW + held.certificate.node, msgpack.encode(held.row))
