@@ -196,12 +196,12 @@ class Trust:
                 self._revoked[author] = frozenset(serials)
                 return self._review(now)
             case StatementAccepted(author=author, body=Presence(certificate=sealed)):
-                if sealed is not None:
+                if sealed is not None and author != self._me:
                     self._remember(author, decode_certificate(sealed))
             case RosterLoaded(roster=roster):
                 for node, member in roster.members.items():
                     if member.presence.certificate is not None:
-                        self._remember(node, decode_certificate(member.presence.certificate))
+                        self._on_listed(node, decode_certificate(member.presence.certificate))
             case NodeForgotten(node=node):
                 self._certificates.pop(node, None)
                 self._excluded.pop(node, None)
@@ -235,10 +235,13 @@ class Trust:
                 if renews(stored, configured):
                     self.use_certificate(sealed)
 
-    def _remember(self, node: NodeId, certificate: Certificate) -> None:
+    def _on_listed(self, node: NodeId, certificate: Certificate) -> None:
+        """Remember a certificate from the roster, unless it has been renewed since the launch."""
         known = self._certificates.get(node)
-        if known is not None and renews(known, certificate):
-            certificate = known  # A roster or a delayed statement must not undo a renewal.
+        if known is None or not renews(known, certificate):
+            self._remember(node, certificate)
+
+    def _remember(self, node: NodeId, certificate: Certificate) -> None:
         self._certificates[node] = certificate
         self._excluded.pop(node, None)
         if self._next_expiry is None or certificate.not_after < self._next_expiry:
