@@ -43,7 +43,10 @@ All other actions involve jobs, letters, disks or Byzantine faults, or check inv
 """
 
 _WORK_CALLS = frozenset(
-    ("submit", "job", "post", "transfer", "letter", "publish", "standing", "next_arrival")
+    (
+        *("submit", "job", "post", "transfer", "letter", "publish", "standing", "next_arrival"),
+        *("flip_bit", "reboot", "renew", "problems", "usage", "work", "is_right"),
+    )
 )
 """The `ExperimentMesh` methods that may involve more than packets, and so need mode `full`."""
 
