@@ -1,7 +1,7 @@
 """The contact plans of simulated nodes, each of which plans from the versions that it holds.
 
-This is the simulator's counterpart of a daemon's planner. Plans take no simulated time to build,
-and reach to the end of the run.
+This is the simulator's counterpart of a daemon's planner. Plans take no simulated time to build.
+They reach to the end of a short run. In a long one they roll, as a daemon's longest plans do.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from meshd.core import HeldVersion, PlanLoaded, RetiredSite, RetirementsChanged,
 from meshd.network.sky.authority import usable_version
 from meshd.orbits.contacts import ContactPlan, LinkPolicy, build_plan
 from meshd.orbits.sky import Sky
+from meshd.orbits.sky.timescale import DAY
 from meshd.orbits.sky.versions import SkyVersion, sky_with_versions
 from meshd.routing.own_rule import check_rule
 from meshd.routing.retirements import retirements_in
@@ -22,6 +23,12 @@ from sim.engine.simulator import Simulator
 
 LOOK_BACK_NS = 2 * HOUR
 """Time before a version from which its plan begins, which is the most that a daemon's does."""
+
+HORIZON_NS = 7 * DAY
+"""Time for which a rolling plan outlasts its day, which is the most that a daemon plans ahead."""
+
+ROLLING_PLANS_MAX = 4
+"""Maximum number of rolling plans that are cached."""
 
 
 class SkyPlans:
@@ -34,16 +41,38 @@ class SkyPlans:
     def __init__(self, policy: LinkPolicy, first: ContactPlan) -> None:
         self.policy = policy
         self._first = first
-        self._plans = {(first.sky_digest, first.start): first}
+        self._plans = {(first.sky_digest, first.start, first.end): first}
+        self._rolling: dict[tuple[str, Instant], ContactPlan] = {}
+        self.rolls = first.end - first.start > DAY + HORIZON_NS
+        """Whether the run is so long that nodes get a new plan every day."""
 
-    def plan_of(self, sky: Sky, since: Instant) -> ContactPlan:
-        """Return the plan of a constellation that is in effect from an instant."""
+    def plan_of(self, sky: Sky, since: Instant, until: Instant | None = None) -> ContactPlan:
+        """Return the plan of a constellation that is in effect from an instant.
+
+        Args:
+            until: The instant at which the next constellation takes effect. In a long run the plan
+                ends soon after it, or the time for planning would grow with the square of the run.
+        """
         end = self._first.end
         start = max(self._first.start, min(since, end) - LOOK_BACK_NS)
-        key = sky.digest, start
+        if self.rolls and since and until is not None:
+            end = min(end, until + LOOK_BACK_NS)
+        key = sky.digest, start, end
         if key not in self._plans:
             self._plans[key] = check_rule(build_plan(sky, self.policy, start, end))
         return self._plans[key]
+
+    def rolling_plan(self, sky: Sky, now: Instant) -> ContactPlan:
+        """Return a constellation's plan for the day that a node's clock shows, right or wrong."""
+        key = sky.digest, now // DAY
+        if key not in self._rolling:
+            midnight = now - now % DAY
+            window = midnight - LOOK_BACK_NS, midnight + DAY + HORIZON_NS
+            yesterday = self._rolling.get((sky.digest, now // DAY - 1))
+            self._rolling[key] = check_rule(build_plan(sky, self.policy, *window, yesterday))
+            if len(self._rolling) > ROLLING_PLANS_MAX:
+                del self._rolling[next(iter(self._rolling))]
+        return self._rolling[key]
 
 
 @dataclass(slots=True)
@@ -53,6 +82,8 @@ class _Planner:
     held: tuple[HeldVersion, ...] = ()
     retired: tuple[RetiredSite, ...] = ()
     plan: ContactPlan | None = None
+    day: int = 0
+    """The day of a rolling plan, counted from the Unix epoch."""
     wake_at: Instant | None = None
 
 
@@ -77,6 +108,12 @@ class NodePlanners:
     def on_start(self, host: Host) -> None:
         """Forget what a host's previous node has held."""
         self._planners[host.index] = _Planner()
+        self.on_clock_set(host)
+
+    def on_clock_set(self, host: Host) -> None:
+        """Let a node's rolling plan follow its clock, which may show another day."""
+        if self._plans.rolls and host.index in self._planners:
+            self._wake_at(host, self._simulator.now)
 
     def on_held(self, host: Host, effect: SkyVersionsHeld) -> None:
         """Decode the versions that a node holds, and schedule the plan that they call for."""
@@ -108,9 +145,14 @@ class NodePlanners:
         if key not in self._skies:
             self._skies[key] = sky_with_versions(files, self.versions_of(host), now)
         sky = self._skies[key]
-        if planner.plan is None or planner.plan.sky_digest != sky.digest:
+        is_outdated = planner.plan is None or planner.plan.sky_digest != sky.digest
+        if self._plans.rolls and (is_outdated or planner.day != now // DAY):
+            planner.day = now // DAY
+            planner.plan = self._medium.beliefs[host.index] = self._plans.rolling_plan(sky, now)
+        elif is_outdated:
             since = max([since, *(held.listed.at for held in due)])
             planner.plan = self._medium.beliefs[host.index] = self._plans.plan_of(sky, since)
+        assert planner.plan is not None
         return planner.plan
 
     def _wake_at(self, host: Host, at: Instant) -> None:
@@ -119,13 +161,16 @@ class NodePlanners:
         self._simulator.schedule(at, self._follow, (host, planner, at))
 
     def _follow(self, host: Host, planner: _Planner, at: Instant) -> None:
-        """Give a node its plan if that has changed, and wait for its next pending version."""
+        """Give a node its plan if that has changed, and wait for its next version or day."""
         if host.node is None or self._planners[host.index] is not planner or planner.wake_at != at:
             return
         before = planner.plan
         plan = self.plan_of(host)
         now = host.local_time(at)
-        if pending := [held.listed.at for held in planner.held if held.listed.at > now]:
+        pending = [held.listed.at for held in planner.held if held.listed.at > now]
+        if self._plans.rolls:
+            pending.append(now - now % DAY + DAY)
+        if pending:
             due_at = host.clock.true_time_of(min(pending)) if host.clock else min(pending)
             self._wake_at(host, max(due_at, at + 1))
         if plan is not before:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from itertools import zip_longest
 from typing import NamedTuple
 
 from meshd.core import Event, PlanLoaded, TimerFired
@@ -99,18 +98,35 @@ class PassLog:
         self._since: dict[NodeId, dict[NodeId, Instant]] = {}
         self._heard: dict[tuple[NodeId, NodeId], list[tuple[Instant, Instant]]] = {}
         self._starts: dict[NodeId, list[Instant]] = {}
-        self._plans: dict[NodeId, list[tuple[Instant, ContactPlan]]] = {}
-        """The different plans that each node has had, each with the time at which it got it."""
+        self._plans: dict[NodeId, tuple[Instant, ContactPlan]] = {}
+        """The latest plan of each node, with the time at which the node got it."""
+        self._digests: set[str] = set()
+        self._former: dict[tuple[NodeId, str], list[tuple[Instant, Instant]]] = {}
+        """The passes of each site that a node's earlier plans predicted while it had them.
+
+        The plans themselves are not kept, because a long run has a new one every day.
+        """
 
     def on_setup(self, host: Host, event: Event, now: Instant) -> None:
         """Record that a node has started, or has been given a plan."""
         if isinstance(event, PlanLoaded):
-            plans = self._plans.setdefault(host.id, [])
-            if not plans or plans[-1][1] is not event.plan:
-                plans.append((now, event.plan))
+            self._digests.add(event.plan.digest)
+            since, plan = self._plans.setdefault(host.id, (now, event.plan))
+            if plan is not event.plan:
+                self._plans[host.id] = now, event.plan
+                self._keep_passes(host, plan, since, now)
         else:
             self._since[host.id] = {}
             self._starts.setdefault(host.id, []).append(now)
+
+    def _keep_passes(self, host: Host, plan: ContactPlan, since: Instant, until: Instant) -> None:
+        site = plan.site_of(host.config.site)
+        for peer in {each.peer for each in plan.contacts_of(site)} if site is not None else ():
+            self._former.setdefault((host.id, plan.names[peer]), []).extend(
+                (max(begin, since), min(finish, until))
+                for begin, finish in _passes(plan, site, peer)
+                if since < finish and begin < until
+            )
 
     def on_links_changed(self, host: Host, now: Instant) -> None:
         since = self._since[host.id]
@@ -123,7 +139,7 @@ class PassLog:
     def missed(self, hosts: Mapping[NodeId, Host]) -> Iterator[MissedPass]:
         """Yield the missed passes of the whole plan, which include those still to come."""
         witness = next(host for host in hosts.values() if host.node is not None)
-        is_shared = len({plan for own in self._plans.values() for _, plan in own}) <= 1
+        is_shared = len(self._digests) <= 1
         for listener in hosts:
             for peer in hosts:
                 streak = 0
@@ -141,11 +157,12 @@ class PassLog:
 
     def _expected(self, listener: Host, peer: Host) -> Iterator[tuple[Instant, Instant]]:
         """Yield the passes of a peer, as far as a node had the plan that predicted them."""
-        plans = self._plans.get(listener.id, [])
-        for (since, plan), later in zip_longest(plans, plans[1:]):
+        yield from self._former.get((listener.id, peer.config.site), ())
+        if listener.id in self._plans:
+            since, plan = self._plans[listener.id]
             for begin, finish in predicted_passes(plan, listener.config.site, peer.config.site):
-                if since < finish and (later is None or begin < later[0]):
-                    yield max(begin, since), min(finish, later[0]) if later else finish
+                if since < finish:
+                    yield max(begin, since), finish
 
     def _was_heard(self, listener: NodeId, peer: NodeId, begin: Instant, finish: Instant) -> bool:
         """Return whether a link worked in a pass's window, and no restart made a node forget it."""

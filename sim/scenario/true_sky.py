@@ -123,7 +123,11 @@ class TrueSky:
     @cached_property
     def plan(self) -> ContactPlan:
         """The contacts of each period, between the sites of `union`."""
-        parts = [(since, sky, self.plans.plan_of(sky, since)) for since, sky in self.periods]
+        ends = [*(since for since, _ in self.periods[1:]), None]
+        parts = [
+            (since, sky, self.plans.plan_of(sky, since, until))
+            for (since, sky), until in zip(self.periods, ends, strict=True)
+        ]
         return spliced_plan(self.union, parts)
 
     @cached_property
