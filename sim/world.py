@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from functools import partial
 from typing import ClassVar
 
@@ -48,6 +49,7 @@ from meshd.core import (
     StopShard,
 )
 from meshd.core.roster import Roster, roster_of
+from meshd.core.storage import KEEP_ALL, Retention
 from meshd.network.forwarding.custody import Custody
 from meshd.node.node import Node, NodeConfig
 from meshd.orbits.contacts.access_profile import AccessLink
@@ -79,6 +81,7 @@ from sim.engine.blob_flows import BlobFlows, FlowNode
 from sim.engine.event_queue import EventQueue
 from sim.engine.host import Host, SkewedClock, prelaunch_records
 from sim.engine.identity import (
+    NO_EXPIRY,
     CertificateAuthorities,
     authenticator_of,
     cipher_of,
@@ -175,7 +178,7 @@ class World(Simulator):
         """The nodes that start late or with an empty disk, and are then told their links."""
         self._shared_ids: set[JobId] = set()
         """The identities that jobs of several origins share, as bare ids can."""
-        self.authorities = CertificateAuthorities(seed, options.signatures, options.operators)
+        self.authorities = self._new_authorities()
         self.medium = self._new_medium()
         self.links = self.link_layer_type(self, self.medium, options.heartbeat_ns)
         self.flows = BlobFlows(self, self.medium) if options.has_flows else None
@@ -207,6 +210,12 @@ class World(Simulator):
     def stop_run(self, host: Host, run: str) -> None:
         """End a shard that is running on a host, as if its process had been killed."""
         self._executors[host.index].stop(run)
+
+    def _new_authorities(self) -> CertificateAuthorities:
+        options = self.options
+        lifetime_ns = options.certificate_lifetime_ns
+        ends = self.now + lifetime_ns if lifetime_ns else NO_EXPIRY
+        return CertificateAuthorities(self.seed, options.signatures, options.operators, ends)
 
     def _new_medium(self) -> Medium:
         resends = not self.options.drops_lost_frames
@@ -256,6 +265,12 @@ class World(Simulator):
         if bounds:
             bounds.check_planned(self.now)
             bounds.check_losses()
+
+    def set_clock(self, host: Host, offset_ns: Duration, drift_ppm: int = 0) -> SkewedClock:
+        clock = super().set_clock(host, offset_ns, drift_ppm)
+        if self.planners:
+            self.planners.on_clock_set(host)
+        return clock
 
     # --- nodes ----------------------------------------------------------------------------------
 
@@ -315,6 +330,19 @@ class World(Simulator):
         for name, kind in zip(self.plan.names, self.plan.kinds, strict=True):
             self.add(name, name, satellite if kind == "satellite" else ground)
 
+    def set_storage(
+        self, name: str, bytes_max: int, files: Retention = KEEP_ALL, results: Retention = KEEP_ALL
+    ) -> None:
+        """Set the size of a host's blob store, or 0 for no limit, and its two retentions.
+
+        A node that is running learns of them when it restarts.
+        """
+        host = self.hosts[name]
+        host.blobs.bytes_max = bytes_max
+        host.config = replace(
+            host.config, store_bytes=bytes_max, file_retention=files, result_retention=results
+        )
+
     def node(self, name: str) -> Node:
         """Return the `Node` with this name, to inspect its state. The node must be running."""
         node = self.hosts[name].node
@@ -353,7 +381,9 @@ class World(Simulator):
                     self.hold_until_first_commit(host)
 
     def _first_events(self, host: Host, rows: tuple[tuple[str, bytes], ...]) -> Iterator[Event]:
-        yield Started(rows, host.blobs.cids(), (host.address,))
+        cids = host.blobs.cids()
+        sizes = tuple(host.blobs.size(cid) or 0 for cid in cids)
+        yield Started(rows, cids, (host.address,), sizes or UNSET)
         if host.name in self._unconfigured:
             yield from self._standing_links.get(host.name, ())
         if self.plan is None:

@@ -70,3 +70,5 @@ class WorldOptions:
     """The contacts that links follow, if they are not those of the plan that nodes are given."""
     clock_errors_ns: Mapping[str, Duration] = field(default_factory=dict)
     """The time by which each node's clock is ahead of the true time, by node name."""
+    certificate_lifetime_ns: Duration = 0
+    """Time after the start at which the nodes' first certificates expire; 0 for never."""

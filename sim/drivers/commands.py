@@ -92,7 +92,7 @@ class SubmitJob(Command[Instant | None], frozen=True):
 
 
 class StoreAndRequest(Command[bool], frozen=True):
-    """Publishes a file or starts a standing job. The reply is False if the daemon is down."""
+    """Publishes a file or starts a standing job. A daemon that is down or full replies False."""
 
     action: Publish | Standing
 

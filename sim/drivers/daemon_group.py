@@ -27,9 +27,11 @@ from meshd.demo.fleet import DaemonFleet
 from meshd.host.config import MEMORY_MB_MAX, Config
 from meshd.scheduler.jobs.states import JobView
 from meshd.scheduler.power.solar_supply import PowerTotals
+from protocols.errors import MeshError
+from protocols.files import OutputFile
 from protocols.letter import INBOX
 from protocols.record import Record
-from protocols.types import Cid, Instant, PacketId
+from protocols.types import SECOND, Cid, Instant, PacketId
 from sim.drivers.commands import (
     A,
     AnnounceOutage,
@@ -61,8 +63,9 @@ from sim.engine.simulator import LETTER_READ_DELAY_NS
 from sim.outcomes.power import PowerLog
 from sim.outcomes.recorder import letter_payload, packets_held_by, predicted_arrival
 from sim.outcomes.samples import NodeSnapshot, planned_pairs, snapshot_nodes
+from sim.scenario.actions import Publish
 from sim.scenario.craft import craft_of
-from sim.scenario.hardware import computers_of
+from sim.scenario.hardware import Storage, computers_of
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
 from sim.scenario.workload import stored_job, stored_request
@@ -155,6 +158,7 @@ class LocalDaemonGroup:
             slots=computer.slots,
             memory=computer.memory_mb or MEMORY_MB_MAX,  # No run depends on this machine's size.
             craft="none" if craft is None else craft.name,
+            **_storage_settings(computer.storage),
         )
         if isinstance(self._environment, RealEnvironment):
             # Loopback works at all times, but this driver's true passes are those of the plan.
@@ -278,7 +282,16 @@ class LocalDaemonGroup:
             return False
         seed = self._environment.run_seed
         store = partial(_store, daemon)
-        event = stored_request(seed, command.action, store, self._ids.__getitem__, self.now)
+        if isinstance(action := command.action, Publish):
+            file = OutputFile(action.name, Cid(""), action.size_bytes)
+            if not daemon.node.files.has_room([file]):
+                return False
+        try:
+            event = stored_request(seed, action, store, self._ids.__getitem__, self.now)
+        except MeshError as error:
+            if error.code not in ("store-full", "disk-full", "blob-too-large"):
+                raise
+            return False
         daemon.driver.post(event)
         return True
 
@@ -311,6 +324,15 @@ def _held_by(daemon: Daemon) -> tuple[PacketId, ...]:
     """Return the ids of the packets in a daemon's custody, and of those offered in its inbox."""
     offers = (each for each in daemon.driver.unhandled if isinstance(each, PayloadOffered))
     return (*packets_held_by(daemon.node), *(offer.packet for offer in offers))
+
+
+def _storage_settings(storage: Storage) -> dict[str, Any]:
+    """Return the settings of a daemon for the limits that a scenario gives its storage."""
+    settings: dict[str, Any] = {"blobs_max_mb": storage.blobs_max_bytes >> 20 or None}
+    for kind, kept in (("files", storage.file_retention), ("results", storage.result_retention)):
+        settings[f"{kind}_max_age"] = f"{kept.age_ns / SECOND:f}s" if kept.age_ns else ""
+        settings[f"{kind}_max_mb"] = kept.size_bytes >> 20 or None
+    return settings
 
 
 def _store(daemon: Daemon, data: Content) -> Cid:

@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any, TypeVar, get_args
 
 import msgspec
 
-from meshd.core import StandingJobWanted
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.node.node import work_at
 from meshd.orbits.sky import parse_duration
 from protocols.errors import InputError
 from protocols.outage import PlannedOutage
 from protocols.types import Instant, JobId
+from sim.drivers.file_client import FileClient
 from sim.drivers.history_clients import HistoryClients
 from sim.drivers.job_client import JobClient
 from sim.drivers.mesh import Mesh
@@ -75,7 +75,7 @@ from sim.scenario.actions import (
 from sim.scenario.craft import craft_of
 from sim.scenario.dishes import dishes_of
 from sim.scenario.errors import ScenarioError
-from sim.scenario.hardware import computers_of, default_computer
+from sim.scenario.hardware import Storage, computers_of, default_computer
 from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.modes import TRAFFIC, can_fail
 from sim.scenario.node_selection import as_names, select_nodes
@@ -83,7 +83,7 @@ from sim.scenario.schedule import schedule_of
 from sim.scenario.schema import WHOLE_MODES, Mode, Scenario
 from sim.scenario.script_actions import may_do
 from sim.scenario.topology import PLAN_MARGIN_NS, Topology, roster_of, with_truth
-from sim.scenario.workload import busiest_holder, modelled_service_turn, stored_request
+from sim.scenario.workload import busiest_holder, modelled_service_turn
 from sim.world import World, WorldOptions, post_letter
 
 if TYPE_CHECKING:
@@ -121,6 +121,7 @@ class NodeMesh:
         self._traffic = _traffic_of(world, scenario)
         self._out: set[str] = set()
         self._job_client = JobClient(world)
+        self.file_client = FileClient(world)
         self._operator = MeshOperator(world)
         self._table: dict[type, Callable[[Any], str | None]] = {
             Send: self._send,
@@ -129,8 +130,8 @@ class NodeMesh:
             **self._job_client.table,
             **self._operator.table,
             Serve: self._serve,
-            Publish: self._store_and_request,
-            Standing: self._store_and_request,
+            Publish: self.file_client.perform,
+            Standing: self.file_client.perform,
             **({PublishSky: self._publish_sky} if self.sky_operator else {}),
             Start: lambda action: self.world.start(*as_names(action.nodes)),
             Kill: self._kill,
@@ -265,18 +266,6 @@ class NodeMesh:
         rhythm = (parse_duration(action.every), action.turns)
         self.world.serve(action.source, action.name, turn, program, *rhythm)
         self._service_nodes.add(action.source)
-
-    def _store_and_request(self, action: Publish | Standing) -> str:
-        world = self.world
-        host = world.host(action.source)
-        world.run_until(self.now)  # The node may be due to start at this instant.
-        if host.node is None or host.blobs.full:
-            return ""
-        store = partial(world.store, host.name)
-        event = stored_request(self.seed, action, store, lambda n: world.host(n).id, self.now)
-        world.introduce(host, event.nodes if isinstance(event, StandingJobWanted) else ())
-        world.inject(host, event)
-        return action.name
 
     def _publish_sky(self, action: PublishSky) -> None:
         world = self.world
@@ -455,14 +444,12 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
         has_flows=mode == "flows",
         truth=setting.truth,
         clock_errors_ns=setting.clock_errors_ns,
+        certificate_lifetime_ns=node.certificate_lifetime_ns,
     )
     known = setting.selectable
     asleep = set(select_nodes(known, node.asleep, "node.asleep")) if node.asleep else set()
-    if setting.is_lazy and _has_applications(scenario, setting):
-        raise ScenarioError(f"streams and served models need {ALL_WHOLE}", "node.whole")
-    if setting.is_lazy and scenario.hardware:
-        raise ScenarioError(f"unequal nodes need {ALL_WHOLE}", "hardware[0]")
     if setting.is_lazy:
+        _check_lazy(scenario, setting)
         flying = default_computer(node, "satellite").work_policy(craft_of(scenario, setting.folder))
         grounded = default_computer(node, "ground").work_policy()
         span = scenario.start, scenario.end + PLAN_MARGIN_NS
@@ -483,6 +470,16 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
     return world
 
 
+def _check_lazy(scenario: Scenario, setting: Topology) -> None:
+    """Refuse what a lattice cannot have if its nodes are created only when they are reached."""
+    if _has_applications(scenario, setting):
+        raise ScenarioError(f"streams and served models need {ALL_WHOLE}", "node.whole")
+    if scenario.hardware:
+        raise ScenarioError(f"unequal nodes need {ALL_WHOLE}", "hardware[0]")
+    if Storage().with_keys_of(scenario.node) != Storage():
+        raise ScenarioError(f"limits on storage need {ALL_WHOLE}", "node.whole")
+
+
 def _add_hosts(world: World, scenario: Scenario, setting: Topology) -> None:
     """Add a host for each node of a topology that the world does not have yet."""
     craft = craft_of(scenario, setting.folder)
@@ -493,6 +490,7 @@ def _add_hosts(world: World, scenario: Scenario, setting: Topology) -> None:
             work = work_at(setting.lattice, name, work)
         if name not in world.hosts:
             world.add(name, name if setting.is_site(name) else "", work, computers[name].speed)
+            world.set_storage(name, *computers[name].storage)
 
 
 def _world_type(scenario: Scenario, setting: Topology, mode: Mode) -> type[World]:

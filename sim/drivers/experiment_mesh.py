@@ -19,9 +19,13 @@ from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky import parse_duration
 from meshd.orbits.sky.regions import RADIUS_KM
 from protocols.bounds import LETTER_BYTES_MAX
+from protocols.errors import InputError
 from protocols.types import SECOND, Instant, JobId, PacketId
+from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.scenario_runner import ScenarioRunner, calling_line
+from sim.engine.host import Host
 from sim.engine.random_streams import random_stream
+from sim.outcomes.node_usage import NodeUsage, usage_of
 from sim.outcomes.outcome import Arrival, JobOutcome, LetterOutcome, PacketOutcome
 from sim.scenario.actions import (
     ACTIONS,
@@ -38,6 +42,7 @@ from sim.scenario.actions import (
 from sim.scenario.draws import DRAWN_PLANE
 from sim.scenario.errors import ScenarioError, UnknownId, at_key
 from sim.scenario.files import action_from_mapping
+from sim.scenario.node_selection import select_nodes
 from sim.scenario.regions import satellites_over
 from sim.scenario.schedule import HOLDER, ScheduledAction, steps_of
 
@@ -274,6 +279,29 @@ class ExperimentMesh:
         """
         await self._do_to("skew", nodes, {"by": by, **keys})
 
+    async def reboot(self, *nodes: str, by: TimeSpan, **keys: Any) -> None:
+        """Crash nodes and restart them with a wrong clock. With `lasting`, it is set right later.
+
+        Args:
+            nodes: Names or patterns of the nodes.
+            by: The offset from the true time. With "-400d" the clocks are 400 days behind.
+        """
+        await self._do_to("reboot", nodes, {"by": by, **keys})
+
+    async def flip_bit(self, *nodes: str, **keys: Any) -> None:
+        """Flip one bit of a stored blob on each node, which the keys `blob` and `name` select."""
+        await self._do_to("flip-bit", nodes, keys)
+
+    async def renew(self, source: str, *nodes: str, **keys: Any) -> None:
+        """Renew the certificates of nodes over the mesh, as `meshd operator renew` does.
+
+        Args:
+            source: Name of the node at which the operator loads the new certificates.
+            nodes: Names or patterns of the nodes whose certificates are renewed.
+            keys: Other keys of the action `renew`, such as `lifetime`.
+        """
+        await self._do_to("renew", nodes, {"source": source, **keys})
+
     async def send(
         self,
         source: str,
@@ -401,7 +429,8 @@ class ExperimentMesh:
             urgent: Make the result of a standing job with `urgent_bytes` urgent for this file.
 
         Returns:
-            False if the file does not exist, because the node is down or its disk is full.
+            False if the file does not exist, because the node is down or has no room for it. A
+                camera would keep the file and offer it again later.
 
         Raises:
             ScenarioError: If `node` matches no node, or the name or size is invalid.
@@ -434,7 +463,8 @@ class ExperimentMesh:
             pattern: Selects files by their names, such as `images/*`.
             on: Names or patterns of the nodes that run the job on their own files. They may be left
                 out if `spec` has a region in `over`.
-            spec: Other keys of the action `standing`, such as `estimate_s` and `urgent_bytes`.
+            spec: Other keys of the action `standing`, such as `estimate_s`, `urgent_bytes` and
+                `remove_files`. With `replace=True`, the job of this name gets a new program.
 
         Returns:
             The job's name, which its arrivals carry, or "" if `source` is down or its disk is full.
@@ -488,6 +518,45 @@ class ExperimentMesh:
         """
         _find(self._mesh.recorder.jobs, name, "job", "`submit`")
         return await self._mesh.job(JobId(name))
+
+    def is_right(self, result: Arrival) -> bool:
+        """Return whether a standing job's result is what its version makes of the published file.
+
+        A result with an error code is never right.
+
+        Raises:
+            InputError: "unsupported-action" under any driver but `heap`.
+        """
+        return self._modelled("is_right").file_client.is_right(result)
+
+    async def usage(self, node: str) -> NodeUsage:
+        """Return the sizes of a node's database, of its blob store and of its tables in memory.
+
+        Raises:
+            ScenarioError: If `node` matches no node.
+            InputError: "unsupported-action" under any driver but `heap`.
+        """
+        return usage_of(self._host(node, "usage"))
+
+    async def work(self) -> int:
+        """Return the number of events and effects of all nodes so far, which every rerun repeats.
+
+        Raises:
+            InputError: "unsupported-action" under any driver but `heap`.
+        """
+        return self._modelled("work").world.trace.count
+
+    def _modelled(self, call: str) -> NodeMesh:
+        """Return the mesh of the `heap` driver, for a call that reads the state of its nodes."""
+        if not isinstance(self._mesh, NodeMesh):
+            reason = "it needs the state of modelled nodes; use the heap driver"
+            message = f"the {self._mesh.driver} driver cannot answer `{call}`: {reason}"
+            raise InputError("unsupported-action", message)
+        return self._mesh
+
+    def _host(self, name: str, call: str) -> Host:
+        world = self._modelled(call).world
+        return world.host(select_nodes(self._runner.setting.selectable, name, "")[0])
 
     def measure(self, name: str, value: float | None) -> None:
         """Record a custom metric, which is reported with the run and can be used in `expect`.

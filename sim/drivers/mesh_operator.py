@@ -1,4 +1,4 @@
-"""The simulated operator who configures, drains and revokes nodes under the `heap` driver."""
+"""The simulated operator who drains, renews and revokes nodes under the `heap` driver."""
 
 from __future__ import annotations
 
@@ -6,12 +6,13 @@ from collections.abc import Callable
 from typing import Any
 
 from meshd.core import BootstrapAddressChanged, DrainChanged, Draining, RecordsLoaded
+from meshd.orbits.sky import parse_duration
 from protocols.certificate import Revocations, decode_certificate
 from protocols.record import Record, Statement, sign
 from protocols.types import HOUR, SECOND, Instant, NodeId
 from sim.engine.host import Host
 from sim.engine.identity import signer_of
-from sim.scenario.actions import Bootstrap, Drain, Revoke, Undrain
+from sim.scenario.actions import Bootstrap, Drain, Renew, Revoke, Undrain
 from sim.scenario.errors import ScenarioError
 from sim.scenario.node_selection import as_names
 from sim.world import World
@@ -24,7 +25,7 @@ REVOCATIONS_TTL_NS = 24_000 * HOUR
 
 
 class MeshOperator:
-    """Performs the timeline actions `bootstrap`, `drain`, `undrain` and `revoke`."""
+    """Performs the timeline actions `bootstrap`, `drain`, `undrain`, `renew` and `revoke`."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -38,6 +39,7 @@ class MeshOperator:
             Bootstrap: self._bootstrap,
             Drain: self._drain,
             Undrain: self._undrain,
+            Renew: self._renew,
             Revoke: self._revoke,
         }
         """The handler of each action type that the operator can perform."""
@@ -73,6 +75,15 @@ class MeshOperator:
         for name in as_names(action.nodes):
             self._drained.pop(name, None)
             self._world.inject(self._world.host(name), DrainChanged(drained=False))
+
+    def _renew(self, action: Renew) -> None:
+        world = self._world
+        lifetime_ns = parse_duration(action.lifetime)
+        for host in map(world.host, as_names(action.nodes)):
+            if host.config.trust.certificate is None:
+                raise ScenarioError("only certified nodes can be renewed: set node.operators")
+            renewal = world.authorities.renewal(host.config.trust, world.now, lifetime_ns)
+            world.inject(world.host(action.source), renewal)
 
     def _revoke(self, action: Revoke) -> None:
         world = self._world

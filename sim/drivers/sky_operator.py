@@ -151,5 +151,5 @@ class SkyOperator:
         )
         for data in made.blobs.values():
             world.store(host.name, data)
-        manifest = SkyManifest(made.versions, host.config.trust.certificate)
+        manifest = SkyManifest(made.versions, host.running.trust.policy.certificate)
         world.inject(host, Publish(manifest, SKY_TTL_NS))

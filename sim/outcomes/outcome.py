@@ -116,6 +116,10 @@ class Arrival(msgspec.Struct, frozen=True):
     """Whether this is a standing job's result that its program has marked as urgent."""
     code: str = "ok"
     """The error code of a standing job's run that has failed; "ok" for all else."""
+    version: int = 0
+    """The version of the standing job's program that made the result, from 1; 0 for all else."""
+    content: str = ""
+    """The content id of the output in a standing job's result; empty for all else."""
 
 
 class StreamOutcome(msgspec.Struct):

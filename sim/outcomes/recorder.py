@@ -199,8 +199,9 @@ class OutcomeRecorder:
     def _result_arrived(self, fields: Mapping[str, str | float], now: Instant) -> None:
         job, node, file, code = (str(fields[key]) for key in ("job", "node", "file", "code"))
         ends = self.name_of(NodeId(node)), self.standing.get(job, "")
+        made = int(fields.get("version", 1)), str(fields.get("output", ""))
         self.results.append(
-            Arrival(now, "result", job, *ends, None, file, bool(fields["urgent"]), code)
+            Arrival(now, "result", job, *ends, None, file, bool(fields["urgent"]), code, *made)
         )
         self._add(self.results[-1])
 

@@ -1,0 +1,87 @@
+"""The simulated user who publishes files and starts standing jobs under the `heap` driver."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec import msgpack
+
+from meshd.core import FilePublished
+from meshd.core.health import ProblemOccurred
+from protocols.errors import MeshError
+from protocols.files import OutputFile
+from protocols.jobspec import JobSpec
+from protocols.types import Cid
+from sim.engine.host import Host
+from sim.engine.modelled_shards import ShardInputs, modelled_output
+from sim.engine.repeated_bytes import PATTERN_BYTES, cid_of_compacted, modelled_bytes
+from sim.outcomes.outcome import Arrival
+from sim.scenario.actions import Publish, Standing
+from sim.scenario.workload import stored_request
+from sim.world import World
+
+
+class FileClient:
+    """Performs the actions `publish` and `standing`, and knows which results they should give."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._contents: dict[tuple[str, str], list[tuple[Cid, bool]]] = {}
+        """The content and the urgency of each file that a node has published under a name."""
+        self._programs: dict[str, list[JobSpec]] = {}
+        """The versions of the program of each standing job, oldest first."""
+
+    def perform(self, action: Publish | Standing) -> str:
+        """Return the action's name, or "" if its node is down or has no room."""
+        world = self._world
+        host = world.host(action.source)
+        world.run_until(world.now)  # The node may be due to start at this instant.
+        if host.node is None or host.blobs.full:
+            return ""
+        if isinstance(action, Publish):
+            file = OutputFile(action.name, Cid(""), action.size_bytes)
+            if not host.node.files.has_room([file]):
+                return self._refuse(host, action, "files-full")
+        store = partial(world.store, host.name)
+        try:
+            event = stored_request(world.seed, action, store, lambda n: world.host(n).id, world.now)
+        except MeshError as error:
+            if error.code not in ("store-full", "blob-too-large"):
+                raise
+            return self._refuse(host, action, error.code)
+        if isinstance(event, FilePublished):
+            content = event.cid, isinstance(action, Publish) and action.urgent
+            self._contents.setdefault((host.name, event.name), []).append(content)
+        else:
+            world.introduce(host, event.nodes)
+            versions = self._programs.setdefault(event.name, [])
+            if not versions or (isinstance(action, Standing) and action.replace):
+                versions.append(msgpack.decode(event.spec, type=JobSpec))
+        world.inject(host, event)
+        return action.name
+
+    def _refuse(self, host: Host, action: Publish | Standing, code: str) -> str:
+        """Let a node report a refused file to the ground, as a daemon does."""
+        if isinstance(action, Publish):
+            self._world.inject(host, ProblemOccurred("file-refused", f"{action.name}: {code}"))
+        return ""
+
+    def is_right(self, result: Arrival) -> bool:
+        """Return whether a result is what its version of the program makes of its file."""
+        versions = self._programs.get(result.name, ())
+        if not 1 <= result.version <= len(versions):
+            return False
+        spec = versions[result.version - 1]
+        return any(
+            result.content == _expected_output(spec, cid, is_urgent=is_urgent)
+            for cid, is_urgent in self._contents.get((result.source, result.file), ())
+        )
+
+
+def _expected_output(spec: JobSpec, file: Cid, *, is_urgent: bool) -> Cid:
+    """Return the output of a modelled filter for a file, in the size that its command sets."""
+    command = spec.shards[0].command
+    output = modelled_output(ShardInputs(spec.kind, spec.model, (file,), command))
+    routine_bytes, urgent_bytes = map(int, command[1:])
+    size = urgent_bytes if is_urgent and urgent_bytes else routine_bytes
+    return cid_of_compacted(modelled_bytes(output[:PATTERN_BYTES], size))
