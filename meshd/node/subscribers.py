@@ -261,7 +261,7 @@ def _transport_subscribers() -> _Subscribers:
         **dict.fromkeys((BlobWanted, BlobPushed, BlobUnwanted), (Part.BLOBS,)),
         BlobStored: (Part.BLOBS, Part.SCHEDULER),
         BlobFailed: (Part.SCHEDULER,),
-        BlobDamaged: (),
+        BlobDamaged: (Part.BLOBS,),
     }
 
 
