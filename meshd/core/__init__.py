@@ -24,6 +24,7 @@ from __future__ import annotations
 
 from typing import Protocol, TypeAlias
 
+from meshd.core.clock import ClockStepped
 from meshd.core.effects import (
     CloseBlob,
     CloseLink,
@@ -171,6 +172,7 @@ Event: TypeAlias = (
     | BlobKept
     | BlobRejected
     | BlobDamaged
+    | ClockStepped
     | FilePublished
     | FileRemoved
     | FileAdded

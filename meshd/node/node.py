@@ -19,6 +19,7 @@ from meshd.base.waits import Pace
 from meshd.core import (
     AddressesChanged,
     BlobFailed,
+    ClockStepped,
     DrainChanged,
     Effect,
     Event,
@@ -266,7 +267,7 @@ class Node:
         """Choose the machines that receive events and have timers, before the first event."""
         self._subscribers = subscribers_among(parts)
         self._deadlines = [_NEVER] * len(self._machines)
-        self._touched = sum(1 << part for part in parts)
+        self._touched = self._in_use = sum(1 << part for part in parts)
         """A bit for each machine that has handled an event since its deadline was last read."""
 
     def add_observer(self, observer: Machine, kinds: tuple[type, ...]) -> None:
@@ -345,18 +346,36 @@ class Node:
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Process one event at mission time `now`, and return the effects to perform, in order."""
         self._commits = False
+        steady = self.router.steady
         if type(event) is TimerFired:
             effects = self._wake(event, now)
         elif type(event) is Started:
             rows, moves, self.set_aside = check_rows(event.rows)
+            instance = self.config.instance
+            steady.restore(rows, now, is_chosen=instance is not None and instance.anchor != 0)
             effects = moves + self._deliver(replace(event, rows=rows), now)
+        elif type(event) is ClockStepped:
+            steady.on_step(event.by_ns, now)
+            self._touched |= self._in_use
+            effects = self._deliver(event, now)
         else:
             effects = self._deliver(event, now)
         if type(event) in _CHANGE_PRESENCE:
             effects += self._publish_presence(cast(_PresenceChange, event), now)
         elif self._commits and not self._has_had_files and self.files.count:
             effects += self._publish_presence(None, now)  # A job has published the first file.
+        if now >= steady.save_at or (self._commits and now >= steady.stale_at):
+            effects.append(self._save_clock(now))
         return worker_orders_first(effects) if self._commits else effects
+
+    def _save_clock(self, now: Instant) -> Persist:
+        """Return the write of the steady clock, and reread all deadlines if its probation ends."""
+        steady = self.router.steady
+        earliest = steady.earliest(now)
+        row = steady.save(now)
+        if steady.earliest(now) != earliest:
+            self._touched |= self._in_use
+        return row
 
     def _publish_presence(self, event: _PresenceChange | None, now: Instant) -> list[Effect]:
         if isinstance(event, SkyRulesChanged):

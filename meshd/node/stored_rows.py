@@ -31,6 +31,7 @@ from meshd.network.letters.mailbox import EARLY_ROW, MAIL_ROW, STREAM_ROW, TAKEN
 from meshd.network.letters.outbox import COUNT_ROW, LETTER_ROW, PostedLetter
 from meshd.network.sky.manifests import ADOPTED_ROW, adopted_rows
 from meshd.routing.node_sites import SITE_ROW
+from meshd.routing.steady_clock import CLOCK_ROW, clock_rows
 from meshd.scheduler.jobs.departed import DEPARTED_ROW
 from meshd.scheduler.jobs.publications import PUBLICATION_ROW, publication_rows
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, RecordCheck
@@ -86,6 +87,7 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     ),
     **dict.fromkeys((STANDING_ROW, BOOTSTRAP_ROW, OLDER_ROW, CALLER_ROW), bytes.decode),
     ADOPTED_ROW: adopted_rows.decode,
+    CLOCK_ROW: clock_rows.decode,
     JOINED_ROW: partial(_decode, type=JoinRecord),
 }
 """The decoder of a row's value for each key prefix. A decoder raises if the value is invalid."""

@@ -23,6 +23,7 @@ from meshd.core import (
     BlobWanted,
     BootstrapAddressChanged,
     ClockMeasured,
+    ClockStepped,
     DrainChanged,
     Draining,
     FileAdded,
@@ -185,6 +186,7 @@ def _lifecycle_subscribers() -> _Subscribers:
         AddressesChanged: (Part.NEIGHBOURS,),
         SkyRulesChanged: (Part.NEIGHBOURS,),
         ModelsChanged: (),  # only changes the presence, which the node republishes
+        ClockStepped: (),  # only changes the steady clock, which the node keeps
         StoreChanged: (Part.LETTERS,),
         **dict.fromkeys((Draining, DrainChanged), (Part.FORWARDER, Part.SCHEDULER)),
         Leaving: (Part.MEMBERSHIP,),

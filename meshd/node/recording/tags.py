@@ -43,6 +43,7 @@ TAGS: dict[type, str] = {
     core.ReplicaLoadChanged: "ReplicaLoadChanged",
     core.Leaving: "Leaving",
     core.ClockMeasured: "ClockMeasured",
+    core.ClockStepped: "ClockStepped",
     core.OutagesChanged: "OutagesChanged",
     core.ShardFinished: "ShardFinished",
     core.ShardLogged: "ShardSaid",
