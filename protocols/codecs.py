@@ -26,6 +26,7 @@ from protocols.forward import (
 )
 from protocols.gossip import Ask, Digest, Have, Listing, Records
 from protocols.guard import GuardMessage
+from protocols.health import HealthNotice
 from protocols.job import JobMessage
 from protocols.letter import LetterMessage
 from protocols.link import Bye, Heartbeat, Hello, Instance
@@ -182,6 +183,9 @@ CHILD: Codec[ChildMessage] = Codec(ChildMessage)
 
 STANDING: Codec[StandingMessage] = Codec(StandingMessage)
 """The codec for payloads on the packet ports "standing.order" and "standing.outcome"."""
+
+HEALTH: Codec[HealthNotice] = Codec(HealthNotice)
+"""The codec for payloads on packet port "lattice.health", which report a node's problems."""
 
 REPORT: Codec[Undelivered | Backlog] = Codec(Undelivered | Backlog)
 """The codec for payloads on packet port "report", which report undeliverable packets."""

@@ -86,6 +86,7 @@ from meshd.core.events import (
     TimerFired,
 )
 from meshd.core.files import FileAdded, FilePublished, FileRemoved, FilesWanted
+from meshd.core.health import ProblemNoted, ProblemOccurred, ProblemsFound
 from meshd.core.paths import FindPath, LivenessHinted, NodeLocated, PathFound
 from meshd.core.signals import (
     BlobFailed,
@@ -171,6 +172,9 @@ Event: TypeAlias = (
     | PieceWritten
     | BlobKept
     | BlobRejected
+    | ProblemsFound
+    | ProblemOccurred
+    | ProblemNoted
     | BlobDamaged
     | ClockStepped
     | FilePublished

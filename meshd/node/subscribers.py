@@ -58,6 +58,9 @@ from meshd.core import (
     PieceWritten,
     PlanLoaded,
     PresenceCarried,
+    ProblemNoted,
+    ProblemOccurred,
+    ProblemsFound,
     Publish,
     RecordsLoaded,
     ReplicaLoadChanged,
@@ -190,6 +193,7 @@ def _lifecycle_subscribers() -> _Subscribers:
         StoreChanged: (Part.LETTERS,),
         **dict.fromkeys((Draining, DrainChanged), (Part.FORWARDER, Part.SCHEDULER)),
         Leaving: (Part.MEMBERSHIP,),
+        **dict.fromkeys((ProblemsFound, ProblemOccurred, ProblemNoted), ()),
     }
 
 
