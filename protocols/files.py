@@ -9,7 +9,7 @@ with the feature "v5".
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, ClassVar, Literal, TypeAlias
 
 import msgspec
 from msgspec import Meta
@@ -46,16 +46,25 @@ FileName: TypeAlias = Annotated[str, Meta(max_length=FILE_NAME_MAX, pattern=FILE
 class PublishedFile(LastFieldOptional, frozen=True, gc=False):
     """A blob that a node keeps under a name, so that jobs can use it as an input."""
 
+    optional_items: ClassVar[int] = 2
+
     name: FileName
     cid: Cid_
     size: Count
     published_at: Nanoseconds
-    """Mission time of the publication, which increases strictly from file to file on one node."""
+    """Time of the publication on its node's steady clock. It increases from file to file."""
     copy: Literal[1, 2] | None = None
     """The number of this copy of a job's output, or None for another file. It is in no checksum.
 
     Outputs that have the same name are the same file, whichever nodes hold them.
     """
+    dated_at: Nanoseconds | None = None
+    """Mission time of the publication, or None if that is `published_at`. It is in no checksum."""
+
+    @property
+    def date(self) -> int:
+        """The mission time of the publication, as the node's clock showed it."""
+        return self.published_at if self.dated_at is None else self.dated_at
 
 
 class ListFiles(msgspec.Struct, frozen=True, array_like=True, tag="list-files"):
@@ -65,7 +74,7 @@ class ListFiles(msgspec.Struct, frozen=True, array_like=True, tag="list-files"):
     """The `until` of the previous reply, or 0 to ask for all files."""
 
 
-class FileChanges(msgspec.Struct, frozen=True, array_like=True, tag="file-changes"):
+class FileChanges(LastFieldOptional, frozen=True, tag="file-changes"):
     """The reply to `ListFiles`: the changes later than `after`, up to and including `until`."""
 
     after: Nanoseconds
@@ -75,6 +84,11 @@ class FileChanges(msgspec.Struct, frozen=True, array_like=True, tag="file-change
     removed: Annotated[tuple[FileName, ...], Meta(max_length=CHANGES_MAX)]
     checksum: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)] | None
     """The checksum of all of the publisher's files, or None if further changes follow."""
+    oldest: Nanoseconds | None = None
+    """The time before which all files have been removed, whether or not `removed` names them.
+
+    It is None in a reply to a node without "v5", and from such a node.
+    """
 
 
 class OutputFile(msgspec.Struct, frozen=True, array_like=True, gc=False):

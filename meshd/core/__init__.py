@@ -85,7 +85,14 @@ from meshd.core.events import (
     StoreChanged,
     TimerFired,
 )
-from meshd.core.files import FileAdded, FilePublished, FileRemoved, FilesWanted
+from meshd.core.files import (
+    FileAdded,
+    FileExpected,
+    FilePublished,
+    FileRemoved,
+    FilesWanted,
+    OriginalsChanged,
+)
 from meshd.core.health import ProblemNoted, ProblemOccurred, ProblemsFound
 from meshd.core.paths import FindPath, LivenessHinted, NodeLocated, PathFound
 from meshd.core.signals import (
@@ -178,6 +185,8 @@ Event: TypeAlias = (
     | BlobDamaged
     | ClockStepped
     | FilePublished
+    | FileExpected
+    | OriginalsChanged
     | FileRemoved
     | FileAdded
     | FilesWanted

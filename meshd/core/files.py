@@ -5,12 +5,34 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+import msgspec
+from msgspec import UNSET, UnsetType
+
 from meshd.core.effects import RunShard
 from protocols.files import OutputFile, PublishedFile
 from protocols.types import Cid, NodeId
 
 LISTING_HEAD = b"# published files: name, bytes, CID\n"
 """The first line of the result of a shard that has published its outputs."""
+
+
+class Original(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The version of a file in a watched folder that has been published.
+
+    The record outlives the published file, so that the version is not published a second time.
+    """
+
+    size: int
+    modified_ns: int
+    changed_ns: int
+    """The file's ctime. Like `inode`, it only shows whether the content has to be compared."""
+    inode: int
+    cid: Cid | None
+    """The content, or None if the record comes from release 0.4.0 and it is not known yet."""
+    repairs: int = 0
+    """Number of times that the stored copy has been replaced because it was damaged."""
+    is_lost: bool = False
+    """Whether the published file was dropped because of damage, and has to be published again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +45,26 @@ class FilePublished:
     name: str
     cid: Cid
     size: int
+    original: Original | UnsetType = UNSET
+    """The file in a watched folder that this is a copy of. It is stored in the same commit."""
+
+
+@dataclass(frozen=True, slots=True)
+class FileExpected:
+    """Notice of a file that is about to be stored and published.
+
+    A node whose retention has a size removes its oldest files to make room for it.
+    """
+
+    name: str
+    size: int
+
+
+@dataclass(frozen=True, slots=True)
+class OriginalsChanged:
+    """A request to replace some records of files in watched folders, or to delete them (None)."""
+
+    by_name: tuple[tuple[str, Original | None], ...]
 
 
 @dataclass(frozen=True, slots=True)

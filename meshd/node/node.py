@@ -235,7 +235,9 @@ class Node:
             me, rng, signer, verifier, self.trust, health, scope, self.router.clocks
         )
         self.blobs = self.blobs_type(me, self.router)
-        self.files = PublishedFiles(me, self.blobs.pins, config.store_bytes)
+        self.files = PublishedFiles(
+            me, self.router, self.blobs, config.store_bytes, config.file_retention
+        )
         self.listings = FileListings(me, self.router, self.files)
         self.sky = SkyVersions(me, self.router, self.trust, self.blobs, self._is_neighbour)
         self.membership = Membership(me, self.router, SkySwitch(self.sky, self.router.pace))

@@ -17,7 +17,7 @@ import protocols
 from meshd.core import Effect, Note, Persist
 from meshd.core.roster import decode_entry
 from meshd.network.files.listings import LISTED_ROW, LISTING_ROW
-from meshd.network.files.published import FILE_ROW
+from meshd.network.files.published import FILE_ROW, ORIGINAL_ROW, original_rows
 from meshd.network.files.table import file_rows
 from meshd.network.forwarding.callers import CALLER_ROW
 from meshd.network.forwarding.custody import CUSTODY_ROW
@@ -79,6 +79,7 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     **dict.fromkeys(
         (LISTING_ROW, FIRST_MANIFEST_ROW), partial(msgspec.json.decode, type=Nanoseconds)
     ),
+    ORIGINAL_ROW: original_rows.decode,
     LETTER_ROW: partial(_decode, type=PostedLetter),
     **dict.fromkeys((TAKEN_ROW, DEPARTED_ROW), partial(msgspec.json.decode, type=Nanoseconds)),
     **dict.fromkeys((MAIL_ROW, EARLY_ROW), partial(_decode, type=StoredLetter)),

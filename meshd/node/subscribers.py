@@ -27,6 +27,7 @@ from meshd.core import (
     DrainChanged,
     Draining,
     FileAdded,
+    FileExpected,
     FilePublished,
     FileRemoved,
     FilesWanted,
@@ -48,6 +49,7 @@ from meshd.core import (
     ModelsChanged,
     NodeForgotten,
     NodeLocated,
+    OriginalsChanged,
     OutagesChanged,
     PassMissed,
     PathFound,
@@ -148,6 +150,8 @@ def subscribers_among(parts: tuple[Part, ...]) -> Mapping[type, tuple[int, ...]]
         table[kind] = (*table.get(kind, ()), Part.SKY)
     for kind in (Started, PayloadArrived, BlobStored, BlobFailed, BlobUnwanted):
         table[kind] = (*table[kind], Part.PUBLICATIONS)
+    for kind in (BlobStored, BlobDamaged):
+        table[kind] = (*table[kind], Part.FILES)
     for kind, machines in _standing_subscribers().items():
         table[kind] = (*table.get(kind, ()), *machines)
     return {
@@ -288,6 +292,7 @@ def _file_subscribers() -> _Subscribers:
     """Return the subscribers to the events of published files."""
     return {
         **dict.fromkeys((FilePublished, FileRemoved), (Part.FILES,)),
+        **dict.fromkeys((FileExpected, OriginalsChanged), (Part.FILES,)),
         FileAdded: (),
         FilesWanted: (Part.LISTINGS,),
     }

@@ -185,6 +185,7 @@ def test_the_invariant_notices_a_list_that_is_not_checked(monkeypatch):
     monkeypatch.setattr("meshd.network.files.table._hash", lambda value: 0)
     monkeypatch.setattr(published, "REMOVALS_MAX", 0)
     world = line()
+    publish(world, "c", "older")
     publish(world, "c", "first")
     world.run_for(2 * POLL_NS)
     world.inject(world.host("c"), FileRemoved("first"))
@@ -208,9 +209,9 @@ def test_a_full_follower_keeps_its_old_list_and_shows_its_age(monkeypatch):
 def test_a_node_whose_list_never_adds_up_is_not_asked_in_a_loop(sent, monkeypatch):
     real = published.PublishedFiles.changes
 
-    def wrong(*arguments):
+    def wrong(*arguments, **options):
         assert len(sent) < 30
-        changes = real(*arguments)
+        changes = real(*arguments, **options)
         return FileChanges(changes.after, changes.until, changes.added[:1], (), changes.checksum)
 
     monkeypatch.setattr(published.PublishedFiles, "changes", wrong)

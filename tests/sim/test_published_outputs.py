@@ -162,7 +162,7 @@ def test_a_follower_of_an_earlier_release_gets_a_list_without_second_copies():
     files.put_output(OutputFile("first", cid_of(b""), 0), FIRST_COPY, world.now)
     alone = files.changes(0, world.now)
     files.put_output(OutputFile("second", cid_of(b""), 0), SECOND_COPY, world.now)
-    shown = files.without_copies(files.changes(0, world.now))
+    shown = files.changes(0, world.now, is_earlier=True)
     assert (shown.added, shown.checksum) == (alone.added, alone.checksum)
     assert alone.added == (PublishedFile("first", cid_of(b""), 0, world.now, FIRST_COPY),)
 

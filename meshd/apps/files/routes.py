@@ -120,8 +120,10 @@ class FilesApi(Application):
         asked = [listings[node] for node in named or listings if node in listings]
         await context.driver.wait_until(lambda: not any(a.is_awaited for a in asked), REFRESH_S)
         now = context.clock.now()
+        date_of = context.node.router.steady.mission_time
         known = {context.me: (now, context.node.files.view())} | {
-            node: (each.as_of, tuple(each.table.files.values())) for node, each in listings.items()
+            node: (each.as_of and date_of(each.as_of), tuple(each.table.files.values()))
+            for node, each in listings.items()
         }
         nodes = [node for node in named or sorted(known) if node in known]
         holders = [self._holder(node, known[node][0], now) for node in nodes]
@@ -191,7 +193,7 @@ def _matching(
 
 
 def _info(node: str, node_name: str, file: PublishedFile) -> FileInfo:
-    published_at = format_time(file.published_at)
+    published_at = format_time(file.date)
     return FileInfo(file.name, file.cid, file.size, published_at, node, node_name, file.copy)
 
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from itertools import takewhile
 
 from meshd.core import (
     Effect,
@@ -67,11 +68,16 @@ class FileListing:
 
     table: FileTable
     as_of: Instant = 0
-    """The latest time at which the copy is known to have been right, or 0 if there is none."""
+    """The latest time at which the copy is known to have been right, or 0 if there is none.
+
+    It is on this node's steady clock, whereas `cursor` is on the publisher's.
+    """
     cursor: Instant = 0
     """The time up to which changes have been applied, and after which the next are asked for."""
     ask_at: Instant = 0
     """The time of the next request. Until then, an earlier one may still be on its way."""
+    asked_at: Instant = 0
+    """The steady time of the first request since the last complete reply, or 0 if there is none."""
     is_awaited: bool = False
     """Whether a node that is in contact has been asked, and has not replied in full yet."""
     unconfirmed: set[str] = field(default_factory=set)
@@ -127,10 +133,12 @@ class FileListings:
                 files[NodeId(key.split("/")[1])].append(value)
             elif key.startswith(LISTING_ROW):
                 listing = self._listing(NodeId(key.removeprefix(LISTING_ROW)))
-                listing.as_of = listing.cursor = int(value)
+                listing.as_of = int(value)
         for node, values in files.items():
-            self._listing(node).table.restore(values)
-            self._note_outputs(node, self._listing(node).table.files.values())
+            listing = self._listing(node)
+            listing.table.restore(values)
+            listing.cursor = max(file.published_at for file in listing.table.files.values())
+            self._note_outputs(node, listing.table.files.values())
 
     # --- the nodes that have files ----------------------------------------------------------------
 
@@ -188,12 +196,14 @@ class FileListings:
     def _ask(self, node: NodeId, now: Instant) -> list[Effect]:
         """Send a request that waits for the next contact, and schedule the one after it."""
         listing = self._listings[node]
+        steady = self._router.steady.read(now)
         trip = self._router.round_trip(node, now)
         listing.is_awaited = trip is not None and self._router.is_reachable(node, now, PLACEMENT)
         if trip is None:
             listing.ask_at = now + self._poll_ns
-            return self._forget(node) if 0 < listing.as_of < now - SILENT_NS else []
+            return self._forget(node) if 0 < listing.as_of < steady - SILENT_NS else []
         there, back = trip
+        listing.asked_at = listing.asked_at or steady
         listing.ask_at = back.arrive + self._poll_ns
         return [self._send(node, ListFiles(listing.cursor), there.arrive, now)]
 
@@ -229,10 +239,9 @@ class FileListings:
         return self._on_changes(node, message, now)
 
     def _changes_for(self, node: NodeId, after: Instant, now: Instant) -> FileChanges:
-        changes = self._own.changes(after, now)
         member = self._router.directory.members.get(node)
         is_earlier = member is not None and V5 not in member.presence.features
-        return self._own.without_copies(changes) if is_earlier else changes
+        return self._own.changes(after, now, is_earlier=is_earlier)
 
     def _note_outputs(self, node: NodeId, files: Iterable[PublishedFile]) -> None:
         """Tell placement who holds the outputs of jobs, so that one copy can stand for another."""
@@ -243,7 +252,7 @@ class FileListings:
     def _has_room(self, listing: FileListing, changes: FileChanges) -> bool:
         files = listing.table.files
         growth = sum(file.name not in files for file in changes.added)
-        growth -= sum(name in files for name in changes.removed)
+        growth -= len(_removed_by(changes, listing.table))
         total = sum(len(each.table.files) for each in self._listings.values())
         # Until a copy is complete, it may hold all files that were removed beside all new ones.
         return total + growth <= LISTED_MAX and len(files) + growth <= 2 * PUBLISHED_MAX
@@ -254,7 +263,7 @@ class FileListings:
         listing.cursor = changes.until
         self._note_outputs(node, changes.added)
         listing.unconfirmed -= {file.name for file in changes.added}
-        removed = [*changes.removed]
+        removed = _removed_by(changes, table)
         if changes.checksum is not None:
             removed += sorted(listing.unconfirmed)
             listing.unconfirmed.clear()
@@ -270,9 +279,19 @@ class FileListings:
             listing.unconfirmed = set(table.files)
             # If even the whole list was wrong, the next attempt waits for the next poll.
             return effects if was_wrong else [*self._ask(node, now), *effects]
-        listing.as_of = changes.until
+        # The publisher's clock may be wrong, but it replied between the request and now.
+        steady = self._router.steady.read(now)
+        listing.as_of = min(steady, max(changes.until, listing.asked_at, listing.as_of))
+        listing.asked_at = 0
         if not table.files and not self._says_it_has_files(node):
             return [*effects, *self._forget(node)]
         if effects or changes.added:  # A reply without news is not worth a commit.
             effects.append(Persist(LISTING_ROW + node, b"%d" % listing.as_of))
         return effects
+
+
+def _removed_by(changes: FileChanges, table: FileTable) -> list[str]:
+    """Return the names of the files in a copy that a reply removes, by their age or by name."""
+    oldest = changes.oldest or 0
+    old = (file.name for file in takewhile(lambda f: f.published_at < oldest, table.after(-1)))
+    return list(dict.fromkeys([*old, *(name for name in changes.removed if name in table.files)]))

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from itertools import takewhile
-from typing import Literal
+from collections import Counter, OrderedDict
+from collections.abc import Collection, Iterable, Mapping
+from itertools import islice, takewhile
+from typing import Literal, NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from meshd.core import (
+    BlobDamaged,
+    BlobStored,
     BlobUnwanted,
     BlobWanted,
     Effect,
@@ -17,16 +21,29 @@ from meshd.core import (
     FilePublished,
     FileRemoved,
     Note,
+    Persist,
     Started,
+    TimerFired,
 )
-from meshd.network.blobs.pins import PinSet
+from meshd.core.blob_ledger import footprint
+from meshd.core.files import FileExpected, Original, OriginalsChanged
+from meshd.core.storage import KEEP_ALL, Retention
+from meshd.network.blobs.blobs import Blobs
 from meshd.network.files.names import name_fault
 from meshd.network.files.table import FileTable
+from meshd.routing.router import Router
+from protocols.bounds import BLOB_BYTES_MAX
 from protocols.files import CHANGES_MAX, SECOND_COPY, FileChanges, OutputFile, PublishedFile
-from protocols.types import Instant, NodeId
+from protocols.types import SECOND, Cid, Instant, NodeId
 
 FILE_ROW = "file/"
 """Key prefix of the stored rows of this node's published files."""
+
+ORIGINAL_ROW = "original/"
+"""Key prefix of the stored row of an `Original`. The name of its published file follows."""
+
+original_rows = msgspec.msgpack.Decoder(Original)
+"""The decoder of an `Original`'s stored row."""
 
 PUBLISHED_MAX = 50_000
 """Maximum number of files that one node publishes at a time. More fail with "files-full"."""
@@ -40,29 +57,63 @@ The rest is left for the programs and results of the jobs that process them.
 REMOVALS_MAX = 4_096
 """Number of removals that a node remembers, in memory, in order to report them to its followers.
 
-A follower that has missed a removal finds that the checksum differs, and asks for all files.
+A follower that has missed a removal finds that the checksum differs, and asks for all files. That
+does not happen while files are removed oldest first, or before any follower has been told of them.
 """
+
+
+REPAIR_WAIT_NS = 20 * SECOND
+"""Time for which a file whose blob is damaged stays listed, so that it can be stored again."""
+
+
+class _Removal(NamedTuple):
+    """A tombstone: the record of a file that followers may still list."""
+
+    at: Instant
+    published_at: Instant
 
 
 class PublishedFiles:
     """Keeps this node's published files on disk, and pins the blob of each until it is removed.
 
+    All of its times are on the steady clock, so a step of the mission clock removes no file.
+
     Args:
-        stored: The complete blobs on this node, which this machine only reads.
+        blobs: The node's blobs, which this machine only reads.
         store_bytes: The capacity of the node's blob store, or 0 if it has no limit.
+        retention: The limits beyond which the oldest files are removed. Only a retention with a
+            size makes room for a new file.
     """
 
-    def __init__(self, me: NodeId, stored: PinSet, store_bytes: int = 0) -> None:
-        self._bytes_max = int(STORE_SHARE_MAX * store_bytes)
+    def __init__(
+        self,
+        me: NodeId,
+        router: Router,
+        blobs: Blobs,
+        store_bytes: int = 0,
+        retention: Retention = KEEP_ALL,
+    ) -> None:
+        limits = (int(STORE_SHARE_MAX * store_bytes), retention.size_bytes)
+        self.bytes_max = min(filter(None, limits), default=0)
+        """The disk space that the files may take, or 0 if there is no limit."""
+        self.retention = retention
         self.in_doubt: set[PublishedFile] = set()
         """The outputs of jobs that may yet be withdrawn. `Publications` maintains this set."""
         self._me = me
-        self._stored = stored
+        self._router = router
+        self._blobs = blobs
         self._table = FileTable(FILE_ROW)
-        self._removals: dict[str, Instant] = {}
-        """The time at which each file was removed, oldest first."""
+        self._originals: dict[str, Original] = {}
+        self._removals: OrderedDict[str, _Removal] = OrderedDict()
+        """The removed and replaced files that have been reported to a follower, oldest first."""
         self._stamp: Instant = 0
         """The latest time that a change or a reply has used. The next change gets a later one."""
+        self._reported: Instant = 0
+        """The time up to which a follower may know this node's files."""
+        self._damaged: OrderedDict[Cid, Instant] = OrderedDict()
+        """The time until which each damaged blob may be stored again, earliest first."""
+        self._unpinned: Counter[Cid] = Counter()
+        """For each blob that was gone at the start, the number of files without a reference."""
 
     @property
     def count(self) -> int:
@@ -73,6 +124,21 @@ class PublishedFiles:
         """The total size of the files."""
         return self._table.size_bytes
 
+    @property
+    def disk_bytes(self) -> int:
+        """The disk space that the files take, which `bytes_max` limits."""
+        return self._table.disk_bytes
+
+    @property
+    def originals(self) -> Mapping[str, Original]:
+        """The files that were taken from watched folders, by the name that each was given."""
+        return self._originals
+
+    @property
+    def damaged(self) -> Collection[Cid]:
+        """The damaged blobs whose files, if there are any, are waiting for a repair."""
+        return self._damaged.keys()
+
     def get(self, name: str) -> PublishedFile | None:
         return self._table.files.get(name)
 
@@ -82,113 +148,254 @@ class PublishedFiles:
 
     def after(self, at: Instant) -> list[PublishedFile]:
         """Return the files that were published later than `at`, oldest first."""
-        newest = reversed(self._table.files.values())
-        return list(takewhile(lambda file: file.published_at > at, newest))[::-1]
-
-    def changes(self, after: Instant, now: Instant) -> FileChanges:
-        """Return the oldest changes later than `after`, as many as fit in one reply."""
-        files = self.after(after)[: CHANGES_MAX + 1]
-        removals = list(takewhile(lambda each: each[1] > after, reversed(self._removals.items())))
-        times = sorted([file.published_at for file in files] + [at for _, at in removals])
-        is_complete = len(times) <= CHANGES_MAX
-        self._stamp = max(self._stamp, now)
-        until = self._stamp if is_complete else times[CHANGES_MAX - 1]
-        return FileChanges(
-            after=after,
-            until=until,
-            added=tuple(file for file in files if file.published_at <= until),
-            removed=tuple(name for name, at in removals if at <= until),
-            checksum=self._table.checksum if is_complete else None,
-        )
-
-    def without_copies(self, changes: FileChanges) -> FileChanges:
-        """Return changes for a follower of release 0.4.0, which would take a copy for a file."""
-        checksum = changes.checksum
-        return replace(
-            changes,
-            added=tuple(file for file in changes.added if file.copy != SECOND_COPY),
-            checksum=None if checksum is None else checksum ^ self._table.copies_checksum,
-        )
-
-    def handle(self, event: Event, now: Instant) -> list[Effect]:
-        match event:
-            case FilePublished():
-                return self._publish(event, now)
-            case FileRemoved(name=name):
-                return self._remove(name, now)
-            case _:
-                assert isinstance(event, Started)
-                return self._restore(event)
-
-    def next_deadline(self) -> Instant | None:
-        return None
-
-    def _restore(self, started: Started) -> list[Effect]:
-        """Pin the stored files again, and drop those whose blobs are not on the disk any more."""
-        self._table.restore(value for key, value in started.rows if key.startswith(FILE_ROW))
-        effects: list[Effect] = []
-        for file in self.view():
-            self._stamp = file.published_at
-            if file.cid in self._stored:
-                effects.append(BlobWanted(file.cid, self._me, 0))
-            else:
-                lost = Note("file-lost", {"name": file.name, "cid": file.cid})
-                effects += [self._table.remove(file.name), lost]
-        return effects
-
-    def _publish(self, event: FilePublished, now: Instant) -> list[Effect]:
-        earlier = self.get(event.name)
-        if earlier is not None and earlier.cid == event.cid:
-            return []
-        if code := self._refusal(event):
-            return [Note("file-refused", {"name": ascii(event.name), "code": code})]
-        file = PublishedFile(event.name, event.cid, event.size, self._next_stamp(now))
-        return [*self._put(file), FileAdded(file)]
+        return list(self._table.after(at))
 
     def is_final(self, file: PublishedFile) -> bool:
         """Return whether a file is one for standing jobs: neither in doubt nor a second copy."""
         return file.copy != SECOND_COPY and file not in self.in_doubt
 
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        steady = self._router.steady.read(now)
+        match event:
+            case BlobStored(cid=cid):
+                return self._on_repaired(cid) if cid in self._damaged else []
+            case FilePublished():
+                return self._publish(event, now)
+            case FileRemoved(name=name):
+                return self._remove(name, steady)
+            case FileExpected(name=name, size=size):
+                return [] if self.refusal(name, size) else self._make_room(name, size, steady)
+            case OriginalsChanged(by_name=changes):
+                return [self._record(name, original) for name, original in changes]
+            case BlobDamaged(cid=cid):
+                if self.count or self._originals:
+                    self._await_repair(cid, steady)
+                return []
+            case Started():
+                return self._restore(event, steady)
+            case _:
+                assert isinstance(event, TimerFired)
+                return [*self._drop_unrepaired(steady), *self._remove_expired(steady)]
+
+    def next_deadline(self) -> Instant | None:
+        oldest = self._table.oldest()
+        expiry = None if oldest is None else self.retention.expiry(oldest.published_at)
+        times = [at for at in (expiry, next(iter(self._damaged.values()), None)) if at is not None]
+        return self._router.steady.mission_time(min(times)) if times else None
+
+    def _restore(self, started: Started, steady: Instant) -> list[Effect]:
+        """Pin the stored files again, and await the repair of those whose blobs are gone."""
+        self._table.restore(value for key, value in started.rows if key.startswith(FILE_ROW))
+        for key, value in started.rows:
+            if key.startswith(ORIGINAL_ROW):
+                self._originals[key.removeprefix(ORIGINAL_ROW)] = original_rows.decode(value)
+        effects: list[Effect] = []
+        for file in self.view():
+            self._stamp = self._reported = file.published_at
+            if file.cid in self._blobs.pins:
+                effects.append(BlobWanted(file.cid, self._me, 0))
+            else:
+                self._unpinned[file.cid] += 1
+                self._await_repair(file.cid, steady)
+        return effects + self._make_room("", None, steady)  # The retention may be a new one.
+
+    # --- limits -----------------------------------------------------------------------------------
+
+    def refusal(self, name: str, size: int) -> str:
+        """Return the code with which a new file of this name and size would be refused, or ""."""
+        if name_fault(name):
+            return "bad-file-name"
+        if size > BLOB_BYTES_MAX:
+            return "blob-too-large"
+        return "" if self._can_add({name: size}) else "files-full"
+
     def has_room(self, files: Iterable[OutputFile]) -> bool:
-        """Return whether these files can be added within the limits on number and total size."""
-        count = self.count
-        size_bytes = self.size_bytes
-        for file in files:
-            earlier = self.get(file.name)
-            count += earlier is None
-            size_bytes += file.size - (earlier.size if earlier else 0)
-        return count <= PUBLISHED_MAX and size_bytes <= (self._bytes_max or size_bytes)
+        """Return whether these files can be added within the limits on number and disk space."""
+        return self._can_add({file.name: file.size for file in files})
+
+    def displaces(self, name: str, size: int) -> bool:
+        """Return whether the retention would remove other files to make room for this one."""
+        return bool(self.retention.size_bytes) and not self._fits({name: size})
+
+    def _can_add(self, sizes: Mapping[str, int]) -> bool:
+        if self.retention.size_bytes:
+            return self._is_within(len(sizes), sum(map(footprint, sizes.values())))
+        return self._fits(sizes)
+
+    def _fits(self, sizes: Mapping[str, int]) -> bool:
+        """Return whether files of these names and sizes fit beside those that they leave."""
+        replaced = [file.size for file in map(self.get, sizes) if file is not None]
+        growth = sum(map(footprint, sizes.values())) - sum(map(footprint, replaced))
+        return self._is_within(self.count + len(sizes) - len(replaced), self.disk_bytes + growth)
+
+    def _is_within(self, count: int, disk_bytes: int) -> bool:
+        return count <= PUBLISHED_MAX and not 0 < self.bytes_max < disk_bytes
+
+    def _make_room(self, name: str, size: int | None, steady: Instant) -> list[Effect]:
+        """Remove the oldest files until the rest fit, with a new one if `size` is given."""
+        sizes = {} if size is None else {name: size}
+        effects: list[Effect] = []
+        while self.retention.size_bytes and not self._fits(sizes):
+            # The file that is about to be replaced stays until its successor is stored.
+            victim = next((file for file in self._table.after(-1) if file.name != name), None)
+            if victim is None:
+                break
+            effects += self._remove(victim.name, steady)
+        return effects
+
+    def _remove_expired(self, steady: Instant) -> list[Effect]:
+        effects: list[Effect] = []
+        while (file := self._table.oldest()) and self.retention.is_exceeded(
+            file.published_at, 0, steady
+        ):
+            effects += self._remove(file.name, steady)
+        return effects
+
+    # --- changes ----------------------------------------------------------------------------------
+
+    def _publish(self, event: FilePublished, now: Instant) -> list[Effect]:
+        name = event.name
+        earlier = self.get(name)
+        is_new = earlier is None or earlier.cid != event.cid
+        code = self.refusal(name, event.size) if is_new else ""
+        if not code and event.cid not in self._blobs.pins:
+            code = "blob-missing"
+        if code:
+            return self._refuse(event, code)
+        effects: list[Effect] = []
+        if event.original is not msgspec.UNSET:
+            effects.append(self._record(name, event.original))
+        if not is_new:
+            return effects + self._on_repaired(event.cid)
+        file = self._stamped(event, None, now)
+        return [*effects, *self._put(file, now), FileAdded(file)]
+
+    def _refuse(self, event: FilePublished, code: str) -> list[Effect]:
+        """Report a refusal, and free the file's blob at once if nothing else needs it."""
+        effects: list[Effect] = [Note("file-refused", {"name": ascii(event.name), "code": code})]
+        if self._blobs.pins.counts.get(event.cid) == 0:
+            effects += [BlobWanted(event.cid, self._me, 0), BlobUnwanted(event.cid)]
+        return effects
 
     def put_output(self, file: OutputFile, copy: Literal[1, 2], now: Instant) -> list[Effect]:
         """Publish a stored output of a job. The caller signals `FileAdded` once it is final."""
-        return self._put(PublishedFile(file.name, file.cid, file.size, self._next_stamp(now), copy))
+        return self._put(self._stamped(file, copy, now), now)
 
-    def _put(self, file: PublishedFile) -> list[Effect]:
+    def _stamped(
+        self, file: FilePublished | OutputFile, copy: Literal[1, 2] | None, now: Instant
+    ) -> PublishedFile:
+        stamp = self._next_stamp(self._router.steady.read(now))
+        dated_at = now if abs(now - stamp) >= SECOND else None
+        return PublishedFile(file.name, file.cid, file.size, stamp, copy, dated_at)
+
+    def _put(self, file: PublishedFile, now: Instant) -> list[Effect]:
+        """Add a file. Its blob is pinned first, since a file that it displaces may share it."""
+        steady = self._router.steady.read(now)
         earlier = self.get(file.name)
-        self._removals.pop(file.name, None)
-        return [
-            BlobWanted(file.cid, self._me, 0),
-            self._table.put(file),
-            *([] if earlier is None else [BlobUnwanted(earlier.cid)]),
-        ]
+        effects: list[Effect] = [BlobWanted(file.cid, self._me, 0), self._table.put(file)]
+        if earlier is not None:
+            self._bury(earlier, steady)
+            effects += self._unpin(earlier.cid)
+        return effects + self._make_room(file.name, None, steady)
 
-    def _refusal(self, event: FilePublished) -> str:
-        if name_fault(event.name):
-            return "bad-file-name"
-        if event.cid not in self._stored:
-            return "blob-missing"
-        is_new = self.get(event.name) is None
-        return "files-full" if is_new and self.count >= PUBLISHED_MAX else ""
-
-    def _remove(self, name: str, now: Instant) -> list[Effect]:
+    def _remove(self, name: str, steady: Instant) -> list[Effect]:
         file = self.get(name)
         if file is None:
             return []
-        self._removals[name] = self._next_stamp(now)
-        if len(self._removals) > REMOVALS_MAX:
-            del self._removals[next(iter(self._removals))]
-        return [self._table.remove(name), BlobUnwanted(file.cid)]
+        self._bury(file, steady)
+        return [self._table.remove(name), *self._unpin(file.cid)]
 
-    def _next_stamp(self, now: Instant) -> Instant:
-        self._stamp = max(now, self._stamp + 1)
+    def _unpin(self, cid: Cid) -> list[Effect]:
+        if not self._unpinned[cid]:
+            return [BlobUnwanted(cid)]
+        self._unpinned[cid] -= 1
+        return []
+
+    def _record(self, name: str, original: Original | None) -> Persist:
+        if original is None:
+            self._originals.pop(name, None)
+            return Persist(ORIGINAL_ROW + name, None)
+        self._originals[name] = original
+        return Persist(ORIGINAL_ROW + name, msgspec.msgpack.encode(original))
+
+    def _next_stamp(self, steady: Instant) -> Instant:
+        self._stamp = max(steady, self._stamp + 1)
         return self._stamp
+
+    # --- damage -----------------------------------------------------------------------------------
+
+    def _await_repair(self, cid: Cid, steady: Instant) -> None:
+        self._damaged[cid] = steady + self._router.pace.stretch(REPAIR_WAIT_NS)
+        self._damaged.move_to_end(cid)
+
+    def _on_repaired(self, cid: Cid) -> list[Effect]:
+        """Stop waiting for a blob. The references from before its damage pin it again."""
+        self._damaged.pop(cid, None)
+        return [BlobWanted(cid, self._me, 0)] * self._unpinned.pop(cid, 0)
+
+    def _drop_unrepaired(self, steady: Instant) -> list[Effect]:
+        """Drop the files whose blobs have not come back in time, and are not being fetched."""
+        effects: list[Effect] = []
+        lost: set[Cid] = set()
+        for cid, _ in list(takewhile(lambda each: each[1] <= steady, self._damaged.items())):
+            if cid in self._blobs.pins:
+                effects += self._on_repaired(cid)
+            elif self._blobs.progress(cid) is not None:
+                self._await_repair(cid, steady)
+            else:
+                lost.add(cid)
+        for file in [file for file in self.view() if file.cid in lost] if lost else ():
+            effects += self._drop(file, steady)
+        for cid in sorted(lost):
+            del self._damaged[cid]
+            self._unpinned.pop(cid, None)
+        return effects
+
+    def _drop(self, file: PublishedFile, steady: Instant) -> list[Effect]:
+        effects = self._remove(file.name, steady)
+        original = self._originals.get(file.name)
+        if original is not None and original.cid == file.cid:
+            effects.append(self._record(file.name, replace(original, is_lost=True)))
+        return [*effects, Note("file-lost", {"name": file.name, "cid": file.cid})]
+
+    # --- followers --------------------------------------------------------------------------------
+
+    def _bury(self, file: PublishedFile, steady: Instant) -> None:
+        """Leave a tombstone, unless no follower has been told of any file of this name."""
+        if self._removals.pop(file.name, None) or file.published_at <= self._reported:
+            self._removals[file.name] = _Removal(self._next_stamp(steady), file.published_at)
+            if len(self._removals) > REMOVALS_MAX:
+                self._removals.popitem(last=False)
+
+    def changes(self, after: Instant, now: Instant, *, is_earlier: bool = False) -> FileChanges:
+        """Return the oldest changes later than `after`, as many as fit in one reply.
+
+        Args:
+            is_earlier: Whether the follower runs release 0.4.0, which needs the name of every
+                removed file, and would take a second copy for a file.
+        """
+        self._stamp = max(self._stamp, self._router.steady.read(now))
+        first = self._table.oldest()
+        oldest = self._stamp + 1 if first is None else first.published_at
+        files = list(islice(self._table.after(after), CHANGES_MAX + 1))
+        removals = [
+            (name, removal.at)
+            for name, removal in takewhile(
+                lambda each: each[1].at > after, reversed(self._removals.items())
+            )
+            if self.get(name) is None and (is_earlier or removal.published_at >= oldest)
+        ]
+        times = sorted([file.published_at for file in files] + [at for _, at in removals])
+        is_complete = len(times) <= CHANGES_MAX
+        until = self._stamp if is_complete else times[CHANGES_MAX - 1]
+        self._reported = max(self._reported, until)
+        added = (file for file in files if file.published_at <= until)
+        checksum = self._table.checksum ^ (self._table.copies_checksum if is_earlier else 0)
+        return FileChanges(
+            after=after,
+            until=until,
+            added=tuple(file for file in added if not is_earlier or file.copy != SECOND_COPY),
+            removed=tuple(name for name, at in removals if at <= until),
+            checksum=checksum if is_complete else None,
+            oldest=None if is_earlier else oldest,
+        )

@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from bisect import bisect_right, insort
+from collections.abc import Iterable, Iterator
 from hashlib import sha256
+from operator import attrgetter
 
 import msgspec
 
 from meshd.core import Persist
+from meshd.core.blob_ledger import footprint
 from protocols.appended import shortened
 from protocols.files import SECOND_COPY, PublishedFile
+from protocols.types import Instant
 
 file_rows = msgspec.msgpack.Decoder(PublishedFile)
 """The decoder of a file's stored row."""
+
+_published_at = attrgetter("published_at")
 
 
 class FileTable:
@@ -31,11 +37,30 @@ class FileTable:
         self.copies_checksum = 0
         """The part of `checksum` that comes from second copies of the outputs of jobs."""
         self.size_bytes = 0
+        self.disk_bytes = 0
+        """The disk space that the files take, counting each name as a blob of its own."""
+        self._by_time: list[PublishedFile] = []
+        """The files by time of publication, among removed ones that are deleted lazily."""
+        self._first = 0
+        """The index in `_by_time` before which all files have been removed."""
 
     def restore(self, values: Iterable[bytes]) -> None:
         """Add the files of stored rows, oldest first."""
-        for file in sorted(map(file_rows.decode, values), key=lambda file: file.published_at):
+        for file in sorted(map(file_rows.decode, values), key=_published_at):
             self.put(file)
+
+    def after(self, at: Instant) -> Iterator[PublishedFile]:
+        """Yield the files that were published later than `at`, oldest first.
+
+        The table must not change during the iteration.
+        """
+        first = bisect_right(self._by_time, at, self._first, key=_published_at)
+        later = map(self._by_time.__getitem__, range(first, len(self._by_time)))
+        return filter(self._is_present, later)
+
+    def oldest(self) -> PublishedFile | None:
+        """Return the file that was published first, in constant time."""
+        return self._by_time[self._first] if self.files else None
 
     def put(self, file: PublishedFile) -> Persist:
         """Add a file, which replaces any other of its name."""
@@ -43,13 +68,28 @@ class FileTable:
         self.files[file.name] = file
         self._toggle(file)
         self.size_bytes += file.size
+        self.disk_bytes += footprint(file.size)
+        insort(self._by_time, file, self._first, key=_published_at)
         return Persist(self._prefix + file.name, msgspec.msgpack.encode(shortened(file)))
 
     def remove(self, name: str) -> Persist:
         if (file := self.files.pop(name, None)) is not None:
             self._toggle(file)
             self.size_bytes -= file.size
+            self.disk_bytes -= footprint(file.size)
+            self._prune()
         return Persist(self._prefix + name, None)
+
+    def _is_present(self, file: PublishedFile) -> bool:
+        return self.files.get(file.name) is file
+
+    def _prune(self) -> None:
+        """Skip the removed files at the front, and delete them all once they are the majority."""
+        if len(self._by_time) > 2 * len(self.files):
+            self._by_time = list(filter(self._is_present, self._by_time))
+            self._first = 0
+        while self.files and not self._is_present(self._by_time[self._first]):
+            self._first += 1
 
     def _toggle(self, file: PublishedFile) -> None:
         """Add a file to the checksums or take it out, by the fields that all releases know."""

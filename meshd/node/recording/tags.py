@@ -57,6 +57,8 @@ TAGS: dict[type, str] = {
     core.ProblemNoted: "ProblemNoted",
     core.BlobDamaged: "BlobDamaged",
     core.FilePublished: "FilePublished",
+    core.FileExpected: "FileExpected",
+    core.OriginalsChanged: "OriginalsChanged",
     core.FileRemoved: "FileRemoved",
     core.FileAdded: "FileAdded",
     core.FilesWanted: "FilesWanted",
