@@ -21,6 +21,7 @@ docs/reference/protocol.md.
 | packet port "lattice.zone" | RollCall, RollReport, PagesWanted, Pages, TalliesWanted, Tallies|
 | port "lattice.child"       | StartChild, PollChild, EndChild, ChildReport                    |
 | ports "standing.*"         | StandingOrder, StandingStop, StandingReport, ResultsCollected   |
+| port "node.certificate"    | Renewal, RenewalAnswer                                          |
 | packet port "report"       | Undelivered, Backlog                                            |
 | packet port "parcel"       | Parcel, which batches payloads for several ports                |
 | packet port "ping"         | Any payload, which is echoed unchanged on port "pong"           |
@@ -50,6 +51,7 @@ __all__ = [
     "LETTER",
     "LINK",
     "PARCEL",
+    "RENEWAL",
     "REPORT",
     "STANDING",
     "ZONE",
@@ -70,6 +72,7 @@ if TYPE_CHECKING:
         LETTER,
         LINK,
         PARCEL,
+        RENEWAL,
         REPORT,
         STANDING,
         ZONE,

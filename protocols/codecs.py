@@ -30,6 +30,7 @@ from protocols.health import HealthNotice
 from protocols.job import JobMessage
 from protocols.letter import LetterMessage
 from protocols.link import Bye, Heartbeat, Hello, Instance
+from protocols.renewal import RenewalMessage
 from protocols.standing import StandingMessage
 from protocols.zones import ZoneMessage
 
@@ -111,7 +112,7 @@ class LinkCodec(Codec[LinkMessage]):
     def encode(self, message: LinkMessage) -> bytes:
         if type(message) is Accepted and message.reply is None:  # `shortened` is much slower
             return self._encoder.encode((_ACCEPTED_TAG, message.packet, message.hop))
-        if type(message) is Hello:
+        if type(message) is Hello or type(message) is Bye:
             return super().encode(message)
         if type(message) is not ExtendedPacket:
             return self._encoder.encode(message)
@@ -186,6 +187,9 @@ STANDING: Codec[StandingMessage] = Codec(StandingMessage)
 
 HEALTH: Codec[HealthNotice] = Codec(HealthNotice)
 """The codec for payloads on packet port "lattice.health", which report a node's problems."""
+
+RENEWAL: Codec[RenewalMessage] = Codec(RenewalMessage)
+"""The codec for payloads on packet port "node.certificate", which renew certificates."""
 
 REPORT: Codec[Undelivered | Backlog] = Codec(Undelivered | Backlog)
 """The codec for payloads on packet port "report", which report undeliverable packets."""

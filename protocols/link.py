@@ -56,7 +56,7 @@ class Hello(LastFieldOptional, frozen=True, tag="hello"):
     """Time for which the sender's plan still expects this link, in an answer to another sky."""
 
 
-class Bye(msgspec.Struct, frozen=True, array_like=True, tag="bye"):
+class Bye(LastFieldOptional, frozen=True, tag="bye"):
     """The last frame on a link that the sender refuses, which tells the other end the reason.
 
     The sender will refuse a new link too. It is sent only to nodes that advertise the feature
@@ -65,6 +65,8 @@ class Bye(msgspec.Struct, frozen=True, array_like=True, tag="bye"):
 
     code: Code
     message: Text
+    renewal: SignedCertificate | None = None
+    """A renewal of the receiver's expired certificate, with which a new link will be accepted."""
 
 
 class Instance(msgspec.Struct, frozen=True, array_like=True, tag="instance"):

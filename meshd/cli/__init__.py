@@ -269,6 +269,8 @@ GROUPS = {
         "operator.init",
         "invite.invite",
         "operator.sign",
+        "renew.renew",
+        "renew.renewals",
         "operator.revoke",
         "operator.grant",
         "operator.admit",

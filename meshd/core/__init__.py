@@ -95,6 +95,7 @@ from meshd.core.files import (
 )
 from meshd.core.health import ProblemNoted, ProblemOccurred, ProblemsFound
 from meshd.core.paths import FindPath, LivenessHinted, NodeLocated, PathFound
+from meshd.core.renewals import RenewalOffered, RenewalWanted
 from meshd.core.signals import (
     BlobFailed,
     BlobPushed,
@@ -141,6 +142,8 @@ Event: TypeAlias = (
     | FrameReceived
     | RecordsLoaded
     | RosterLoaded
+    | RenewalWanted
+    | RenewalOffered
     | BootstrapAddressChanged
     | PlanLoaded
     | RetirementsChanged
@@ -200,6 +203,8 @@ Effect: TypeAlias = (
     | SendFrame
     | Persist
     | FindPath
+    | NodeLocated
+    | RenewalOffered
     | LivenessHinted
     | ZonesWanted
     | RunShard

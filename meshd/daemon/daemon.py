@@ -55,6 +55,7 @@ from meshd.daemon.security import (
     check_policy,
     check_satellite_owners,
     read_trust_policy,
+    save_renewals,
 )
 from meshd.daemon.sky_rules import features_with, follow_sky_rules, restore_since
 from meshd.daemon.upset_injector import UpsetInjector, upset_strength
@@ -361,7 +362,9 @@ class Daemon:
         me = self.identity.node_id
         clock = self.shared.clock
         trust = read_trust_policy(config, self.home)
-        check_policy(trust, me, self.site, self.shared.verifier.verify, self.started_at)
+        verify = self.shared.verifier.verify
+        has_run = (self.home / STORE).exists()
+        check_policy(trust, me, self.site, verify, self.started_at, any_time=has_run)
         check_satellite_owners(trust, self.plan_source)
         work = WorkPolicy(
             config.slots,
@@ -442,6 +445,7 @@ class Daemon:
             await api.elements.versions.refresh()  # the first plan needs the stored versions
             nursery.start_soon(api.elements.versions.run)
             nursery.start_soon(follow_sky_rules, self.context)
+            nursery.start_soon(save_renewals, self.context)
             if self.lattice is None:
                 await nursery.start(self._load_plans)
                 nursery.start_soon(follow_plan_demand, self.context)

@@ -15,6 +15,7 @@ from meshd.daemon.applications.loader import INSTALLED, Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.element_updates import ElementUpdater
 from meshd.daemon.handlers.blobs import BlobsApi
+from meshd.daemon.handlers.certificates import CertificatesApi
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.invitations import INVITATIONS_MAX, InvitationsApi
 from meshd.daemon.handlers.job_placement import PlacementApi
@@ -67,6 +68,7 @@ class DaemonApi:
         )
         self.links = LinksApi(context)
         self.records = RecordsApi(context)
+        self.certificates = CertificatesApi(context)
         self.outages = OutagesApi(context)
         self.routes = RoutesApi(context)
         self.zones = ZonesApi(context)
@@ -412,6 +414,18 @@ OPERATIONS: tuple[Operation, ...] = (
         "/v1/drain",
         "Stop accepting work, then finish or hand back the work in progress",
         Shutdown.drain,
+    ),
+    Operation(
+        "GET",
+        "/v1/certificates",
+        "List the nodes' certificates and the state of their renewals",
+        CertificatesApi.list_certificates,
+    ),
+    Operation(
+        "POST",
+        "/v1/certificates",
+        "Deliver renewed certificates to their nodes",
+        CertificatesApi.renew,
     ),
     Operation("GET", "/v1/outages", "List the planned outages", OutagesApi.list_outages),
     Operation("POST", "/v1/outages", "Plan an outage of a node", OutagesApi.add),

@@ -55,6 +55,7 @@ from meshd.network.gossip.gossip import Gossip
 from meshd.network.gossip.scope import scope_of
 from meshd.network.letters.letters import Letters
 from meshd.network.membership.membership import PRESENCE_TTL_NS, Membership
+from meshd.network.membership.renewals import Renewals
 from meshd.network.membership.sky_switch import SkySwitch
 from meshd.network.sky.versions import SkyVersions
 from meshd.node.stored_rows import check_rows
@@ -81,13 +82,14 @@ from protocols.files import FILE_PORT
 from protocols.forward import Authenticator
 from protocols.link import Instance
 from protocols.record import Presence, Signer, Verifier
+from protocols.renewal import RENEWAL_PORT
 from protocols.standing import ORDER_PORT, OUTCOME_PORT
 from protocols.types import Duration, Instant, NodeId
 from protocols.zones import ZONE_PORT
 
 RESERVED_PORTS = (
     *("job", "guard", "blob", "letter", "parcel", "ping", "report"),
-    *(ZONE_PORT, CHILD_PORT, FILE_PORT, ORDER_PORT, OUTCOME_PORT),
+    *(ZONE_PORT, CHILD_PORT, FILE_PORT, ORDER_PORT, OUTCOME_PORT, RENEWAL_PORT),
 )
 """The ports that the node's own machines use. Payloads for any other port go to applications."""
 
@@ -224,7 +226,8 @@ class Node:
         me = config.node
         keys = SourceKeys(signer, verifier, lambda: self.gossip.presence(me))
         self.router, self.roll_calls = self._new_router(keys, rng)
-        self.trust = Trust(me, config.trust, verifier)
+        self.trust = Trust(me, config.trust, verifier, self.router.steady)
+        self.renewals = Renewals(me, self.router, self.trust)
         self.neighbours = self._new_neighbours(config)
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
         encryption = self._new_encryption(authenticator, cipher)
@@ -304,6 +307,7 @@ class Node:
             self.standing_member,
             self.sky,
             self.publications,
+            self.renewals,
             *([self.roll_calls] if self.roll_calls else []),
         )
 
@@ -362,6 +366,9 @@ class Node:
             effects = self._deliver(event, now)
         else:
             effects = self._deliver(event, now)
+        if self.trust.policy is not self.config.trust:  # The certificate has been renewed.
+            self.config = replace(self.config, trust=self.trust.policy)
+            effects += [] if type(event) is Started else self._announce(now)
         if type(event) in _CHANGE_PRESENCE:
             effects += self._publish_presence(cast(_PresenceChange, event), now)
         elif self._commits and not self._has_had_files and self.files.count:
@@ -393,6 +400,10 @@ class Node:
                 return []
         else:
             self._addresses = event.addresses[:ADDRESSES_MAX]
+        return self._announce(now)
+
+    def _announce(self, now: Instant) -> list[Effect]:
+        """Publish the presence that describes the node as it is."""
         self._has_had_files |= self.files.count > 0
         features = self.config.features + self._models
         if self._has_had_files and FILES not in features:

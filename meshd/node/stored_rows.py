@@ -16,6 +16,7 @@ import msgspec
 import protocols
 from meshd.core import Effect, Note, Persist
 from meshd.core.roster import decode_entry
+from meshd.core.trust.trust import CERTIFICATE_ROW
 from meshd.network.files.listings import LISTED_ROW, LISTING_ROW
 from meshd.network.files.published import FILE_ROW, ORIGINAL_ROW, original_rows
 from meshd.network.files.table import file_rows
@@ -29,6 +30,7 @@ from meshd.network.gossip.saved_statements import SAVED_ROW
 from meshd.network.gossip.sky_manifests import FIRST_MANIFEST_ROW
 from meshd.network.letters.mailbox import EARLY_ROW, MAIL_ROW, STREAM_ROW, TAKEN_ROW, StoredLetter
 from meshd.network.letters.outbox import COUNT_ROW, LETTER_ROW, PostedLetter
+from meshd.network.membership.renewals import RENEWAL_ROW, read_renewal_row
 from meshd.network.sky.manifests import ADOPTED_ROW, adopted_rows
 from meshd.routing.node_sites import SITE_ROW
 from meshd.routing.steady_clock import CLOCK_ROW, clock_rows
@@ -51,6 +53,7 @@ from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import hard_states
 from meshd.scheduler.standing import member, origin
 from protocols.bounds import TEXT_MAX, Count, Nanoseconds
+from protocols.certificate import SignedCertificate
 from protocols.errors import UNREADABLE
 from protocols.record import Record
 
@@ -88,6 +91,8 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     ),
     **dict.fromkeys((STANDING_ROW, BOOTSTRAP_ROW, OLDER_ROW, CALLER_ROW), bytes.decode),
     ADOPTED_ROW: adopted_rows.decode,
+    CERTIFICATE_ROW: partial(_decode, type=SignedCertificate),
+    RENEWAL_ROW: read_renewal_row,
     CLOCK_ROW: clock_rows.decode,
     JOINED_ROW: partial(_decode, type=JoinRecord),
 }

@@ -65,6 +65,8 @@ from meshd.core import (
     ProblemsFound,
     Publish,
     RecordsLoaded,
+    RenewalOffered,
+    RenewalWanted,
     ReplicaLoadChanged,
     ReportJob,
     RetirementsChanged,
@@ -118,7 +120,8 @@ class Part(IntEnum):
     STANDING_MEMBER = 16
     SKY = 17
     PUBLICATIONS = 18
-    ROLL_CALLS = 19
+    RENEWALS = 19
+    ROLL_CALLS = 20
     """This machine comes last, because only some nodes have it."""
 
 
@@ -152,6 +155,9 @@ def subscribers_among(parts: tuple[Part, ...]) -> Mapping[type, tuple[int, ...]]
         table[kind] = (*table[kind], Part.PUBLICATIONS)
     for kind in (BlobStored, BlobDamaged):
         table[kind] = (*table[kind], Part.FILES)
+    renewals = (RenewalWanted, RenewalOffered)
+    for kind in (*renewals, Started, PayloadArrived, StatementAccepted, LinkReady):
+        table[kind] = (*table.get(kind, ()), Part.RENEWALS)
     for kind, machines in _standing_subscribers().items():
         table[kind] = (*table.get(kind, ()), *machines)
     return {

@@ -260,8 +260,8 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Ask the operator for a new certificate.",
         ),
         "certificate-mismatch": (
-            "The certificate belongs to another node.",
-            "Ask the operator to sign this node's id.",
+            "The certificate belongs to another node, or renews one that the node does not use.",
+            "Ask the operator to sign this node's id, or to renew the certificate that it shows.",
         ),
         "not-trusted": (
             "The certificate was signed by an operator that the verifying node does not trust.",
@@ -274,7 +274,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         "certificate-not-yet": ("The certificate is not valid yet.", "Check the clock, or wait."),
         "certificate-expired": (
             "The certificate has expired.",
-            "Ask the operator for a new certificate.",
+            "Check the clock, or ask the operator to run `meshd operator renew`.",
         ),
         "certificate-revoked": (
             "The operator has revoked the certificate.",
@@ -316,6 +316,10 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         "unknown-certificate": (
             "The operator has not issued such a certificate.",
             "List the certificates with `meshd operator show`.",
+        ),
+        "renewals-full": (
+            "The daemon holds as many renewals as it can.",
+            "Renew the other nodes at another daemon.",
         ),
         "revocations-full": (
             "The operator's revocation list is full.",

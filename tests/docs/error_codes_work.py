@@ -417,7 +417,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Start the target server.",
         ),
         "node-too-old": (
-            "The other node runs a release that lacks streams, or a feature of a chat request.",
+            "The other node runs a release that lacks streams, renewals or a chat feature.",
             "Upgrade that node. Relays need no upgrade.",
         ),
         "stream-closed": ("The other end closed the stream.", "Reconnect."),

@@ -247,6 +247,17 @@ TUNNELS = (
 OPERATORS = (
     Limit("operators that one daemon trusts", "meshd.core.trust:OPERATORS_MAX", "", "bad-trust"),
     Limit("revoked certificates of one operator", "protocols:REVOKED_MAX", "", "revocations-full"),
+    Limit(
+        "nodes for which one daemon holds renewals",
+        "meshd.network.membership:RENEWALS_MAX",
+        "",
+        "renewals-full",
+    ),
+    Limit(
+        "renewals in one request",
+        "meshd.daemon.api.schema.certificates:RENEWALS_AT_ONCE_MAX",
+        "",
+    ),
     Limit("length of a capability token", "protocols:CAPABILITY_CHARS_MAX", "characters"),
 )
 """The rows of the limits page for operators."""

@@ -30,7 +30,7 @@ from meshd.host.adapters.identity import Identity, verify
 from meshd.host.adapters.packet_auth import KeyAgreement, PairwiseMac
 from meshd.host.adapters.packet_cipher import PairwiseCipher
 from protocols import certificate as certificates
-from protocols import client, files, join, receipt, record, serve, standing, stream
+from protocols import client, files, join, receipt, record, renewal, serve, standing, stream
 from protocols.certificate import Certificate, SignedCertificate, decode_certificate
 from protocols.cipher import encrypt_packet
 from protocols.forward import MAC_BYTES, Backlog, Packet, covered, is_authentic
@@ -59,6 +59,7 @@ CODECS = (
     ),
     *(protocols.JOB_STREAM, protocols.BLOB_STREAM, stream.STREAM, serve.SERVE),
     *(join.JOIN_STREAM, protocols.ZONE, protocols.CHILD, protocols.FILE, protocols.STANDING),
+    protocols.RENEWAL,
 )
 """The codecs of all channels that the specification describes."""
 
@@ -110,6 +111,7 @@ def kinds() -> dict[str, Any]:
             protocols.ZoneMessage,
             protocols.ChildMessage,
             standing.StandingMessage,
+            renewal.RenewalMessage,
             files.FileMessage,
         ),
         *(stream.StreamMessage, serve.ServeMessage, join.JoinStreamMessage),

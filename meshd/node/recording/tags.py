@@ -17,6 +17,8 @@ TAGS: dict[type, str] = {
     core.FrameReceived: "FrameReceived",
     core.RecordsLoaded: "RecordsLoaded",
     core.RosterLoaded: "RosterLoaded",
+    core.RenewalWanted: "RenewalWanted",
+    core.RenewalOffered: "RenewalOffered",
     core.BootstrapAddressChanged: "BootstrapWanted",
     core.PlanLoaded: "PlanLoaded",
     core.RetirementsChanged: "RetirementsChanged",
