@@ -34,6 +34,7 @@ from protocols.bounds import (
 )
 from protocols.certificate import Revocations, SignedCertificate
 from protocols.errors import MALFORMED, BrokenProtocol, ProtocolError
+from protocols.health import HealthReport
 from protocols.outage import OutageSchedule
 from protocols.sky import SkyHoldings, SkyManifest
 from protocols.tag import Tag
@@ -264,6 +265,7 @@ Body: TypeAlias = (
     | PassReport
     | SkyManifest
     | SkyHoldings
+    | HealthReport
 )
 """The content of any gossip statement that this release understands."""
 
@@ -279,6 +281,7 @@ KINDS: dict[type, str] = {
     PassReport: "passes",
     SkyManifest: "sky",
     SkyHoldings: "sky-held",
+    HealthReport: "health",
 }
 """The name of each kind of statement, which is also its wire tag, by the type of its body."""
 

@@ -42,7 +42,7 @@ from meshd.network.gossip.anti_entropy import AntiEntropy
 from meshd.network.gossip.digest_schedule import DigestSchedule
 from meshd.network.gossip.link_state_pacing import LinkStatePacing
 from meshd.network.gossip.peer import BEACON_WAIT_MAX_NS, FLUSH_NS, GossipPeer
-from meshd.network.gossip.pending_statements import PendingStatement, PendingStatements
+from meshd.network.gossip.pending_statements import REFUSED_NS, PendingStatement, PendingStatements
 from meshd.network.gossip.saved_statements import SavedStatements
 from meshd.network.gossip.scope import WHOLE_MESH, GossipScope
 from meshd.network.gossip.sky_manifests import SkyManifests, merged
@@ -50,6 +50,7 @@ from meshd.network.gossip.table import StatementTable
 from meshd.network.gossip.want_list import WantList
 from meshd.routing.clocks import ClockOffsets
 from meshd.routing.local_health import LocalHealth
+from meshd.routing.steady_clock import SteadyClock
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols import LinkMessage
 from protocols.bounds import HOPS_EVERYWHERE
@@ -57,6 +58,7 @@ from protocols.certificate import Revocations
 from protocols.errors import ProtocolError
 from protocols.features import CARRY
 from protocols.gossip import Ask, Digest, Have, Held, Listing, Records
+from protocols.health import HealthReport
 from protocols.outage import OutageSchedule
 from protocols.record import (
     KINDS,
@@ -108,7 +110,10 @@ SEQUENCE_ROW = "sequence"
 _OWN_KINDS = sorted(kind for body, kind in KINDS.items() if body is not SkyManifest)
 """The kinds of statement for which a node's present state overrides what it signed earlier."""
 
-_NEED_CARRY = (UnknownBody, OutageSchedule, Bookings, PassReport, SkyManifest, SkyHoldings)
+_LATE_OWN = (SkyHoldings, HealthReport)
+"""The kinds of its own statements that a node must not push to release 0.1.0 on a new link."""
+
+_NEED_CARRY = (UnknownBody, OutageSchedule, Bookings, PassReport, SkyManifest, *_LATE_OWN)
 """The kinds of statement that release 0.1.0 does not know."""
 
 
@@ -140,6 +145,7 @@ class Gossip:
         local_health: LocalHealth,
         scope: GossipScope = WHOLE_MESH,
         clocks: ClockOffsets | None = None,
+        steady: SteadyClock | None = None,
     ) -> None:
         self._clocks = clocks or ClockOffsets()
         self._scope = scope
@@ -151,7 +157,7 @@ class Gossip:
         self._trust = trust
         self._local_health = local_health
         self._pending = PendingStatements()
-        self._saved = SavedStatements(me)
+        self._saved = SavedStatements(me, steady)
         self._rows: list[Effect] = []
         """Writes and notes produced while handling the current event.
 
@@ -165,6 +171,9 @@ class Gossip:
         self._pacing = LinkStatePacing()
         self._sequence = self._reserved = self._first_sequence = 0
         self._duplicate_after: Instant = 0
+        self._started_at: Instant = 0
+        self._is_restoring = False
+        """Whether the statements at hand come from this node's own store."""
         self._overtaken: set[int] = set()
         """Tags of our own statements that a received statement has superseded since startup."""
         self._digests = DigestSchedule(self._table, self._peers, rng)
@@ -176,6 +185,10 @@ class Gossip:
     def view(self) -> tuple[Statement, ...]:
         """Return all known statements, including the roster's, sorted by author and kind."""
         return tuple(entry.statement for entry in self._table.all())
+
+    @property
+    def scope(self) -> GossipScope:
+        return self._scope
 
     def presence(self, author: NodeId) -> tuple[Record, ...]:
         """Return a node's signed presence record as a 1-tuple for building a roster, or () if
@@ -210,14 +223,7 @@ class Gossip:
             case TimerFired():
                 return self._wake(now)
             case Started(rows=rows):
-                self._sequence = max((int(v) for k, v in rows if k == SEQUENCE_ROW), default=0)
-                self._first_sequence = self._sequence
-                self._duplicate_after = now
-                self._digests.start(now)
-                self._manifests.restore(rows)
-                records, outdated = self._saved.restore(rows, now)
-                self._rows += outdated
-                return [*self._reserve(), *self._receive(self._me, records, now)]
+                return self._restore(rows, now)
             case Publish():
                 return self._publish(event, now)
             case LinkReady():
@@ -236,6 +242,20 @@ class Gossip:
             case _:
                 assert isinstance(event, TrustRevoked)
                 return self._revoke(event.node)
+
+    def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
+        self._sequence = max((int(v) for k, v in rows if k == SEQUENCE_ROW), default=0)
+        self._first_sequence = self._sequence
+        self._duplicate_after = self._started_at = now
+        self._digests.start(now)
+        self._manifests.restore(rows)
+        entries, outdated = self._saved.restore(rows, now)
+        self._rows += outdated
+        records = tuple(entry.record for entry in entries)
+        self._is_restoring = True
+        effects = [*self._reserve(), *self._receive(self._me, records, now)]
+        self._is_restoring = False
+        return effects
 
     def _on_message(self, node: NodeId, message: LinkMessage, now: Instant) -> list[Effect]:
         if type(message) is Records:
@@ -268,6 +288,7 @@ class Gossip:
             self._wants.next_deadline(),
             self._anti_entropy.next_deadline(),
             self._digests.check_at,
+            self._saved.next_deadline(),
         ]
         for peer in self._peers.values():
             times.append(peer.due_at)
@@ -281,7 +302,7 @@ class Gossip:
         return self._digests.round_at(self._renew_at, self._table.earliest_expiry)
 
     def _wake(self, now: Instant) -> list[Effect]:
-        effects: list[Effect] = []
+        effects = self._receive(self._me, self._saved.take_due(now), now)
         for _, peer in sorted(self._peers.items()):
             effects += peer.due(self._table, now)
         chosen = []
@@ -294,14 +315,15 @@ class Gossip:
         return [*effects, *self._ask(now)]
 
     def _forget_expired(self, now: Instant) -> None:
-        for entry in self._table.forget_expired(now):
+        expired = self._table.forget_expired(now)
+        for entry in expired:
             if isinstance(entry.statement.body, LinkState):
                 self._pacing.change(entry.statement.author, None)
             elif isinstance(body := entry.statement.body, OutageSchedule):
                 self._schedules.pop(body.node, None)
             if self._scope.is_local and entry.statement.author != self._me:
                 self._rows[:0] = _withdrawn(entry.statement, now)
-            self._rows += self._saved.forget(entry)
+        self._rows += self._saved.expire(expired, now)
 
     # --- our own statements -----------------------------------------------------------------------
 
@@ -394,14 +416,14 @@ class Gossip:
     def _renewable(self) -> list[StatementEntry]:
         """Return this node's statements that gossip keeps alive.
 
-        Statements in the roster are left out because they never expire, and beacons because their
-        publisher renews them itself.
+        Statements in the roster are left out because they never expire, and beacons and health
+        reports because their publishers renew them.
         """
         return [
             entry
             for entry in self._table.received(self._own_tags)
             if not self._table.roster.holds(self._me, entry.statement.body)
-            and not isinstance(entry.statement.body, Beacon)
+            and not isinstance(entry.statement.body, Beacon | HealthReport)
         ]
 
     def _own_entries(self) -> list[StatementEntry]:
@@ -496,12 +518,10 @@ class Gossip:
         is_runaway = entry.tag == self._manifest_tag and statement.sequence > OWN_SEQUENCE_MAX
         if statement.author == self._me and (entry.tag in self._own_tags or is_runaway):
             return self._on_own(statement, known, node, now)
-        if statement.issued_at > now + FUTURE_MAX_NS:
-            return [Note("record-from-future", {"author": statement.author, "via": node})]
         if ahead_ns := self._clocks.ahead_ns(statement.author):
             entry = replace(entry, ahead_ns=ahead_ns)
-        if entry.expired(now):
-            return []
+        if (rejection := self._check_dates(node, entry, now)) is not None:
+            return rejection
         if known is None and len(self._table) >= TABLE_MAX:
             return [Note("gossip-table-full", {"author": statement.author, "max": TABLE_MAX})]
         code = self._refusal(statement, now)
@@ -513,6 +533,17 @@ class Gossip:
         if entry.tag == self._manifest_tag:
             return self._on_own_manifest(entry, known, now)
         return self._on_stored(entry, now)
+
+    def _check_dates(self, via: NodeId, entry: StatementEntry, now: Instant) -> list[Effect] | None:
+        """Return the effects of rejecting a statement for its dates, or None if it is current."""
+        statement = entry.statement
+        if self._is_restoring and isinstance(statement.body, Revocations | SkyManifest):
+            return None  # This node has once accepted their dates, and its clock may be wrong.
+        if statement.issued_at <= now + FUTURE_MAX_NS:
+            return [] if entry.expired(now) else None
+        if statement.issued_at > now + FUTURE_MAX_NS + REFUSED_NS:
+            self._pending.postpone(entry, now)
+        return [Note("record-from-future", {"author": statement.author, "via": via})]
 
     def _refusal(self, statement: Statement, now: Instant) -> str:
         return self._trust.refusal(statement, now) or self._manifests.refusal(statement)
@@ -558,6 +589,8 @@ class Gossip:
                 self._rows.append(Note("duplicate-key", {"node": self._me, "via": via}))
             self._overtaken.add(known.tag)
         self._sequence = max(self._sequence, statement.sequence)
+        if statement.issued_at > now + FUTURE_MAX_NS:  # It was signed under a wrong clock.
+            statement = replace(statement, issued_at=max(0, self._started_at - 1))
         restored = _accepted(statement)
         return self._reserve() + (self._publish_again(known, now) if known else [restored])
 
@@ -606,7 +639,7 @@ class Gossip:
         self._table.put(entry)
         if not isinstance(body, self._scope.kinds):
             self._digests.on_change(now)
-        if author == self._me and not is_beacon:
+        if author == self._me and not isinstance(body, Beacon | HealthReport):
             self._renew_at = min(_half_life_at(entry), self._renew_at or _half_life_at(entry))
         if isinstance(body, OutageSchedule):
             self._schedules[body.node] = entry.tag
@@ -659,8 +692,8 @@ class Gossip:
         schedules = [e for e in map(self._table.get, tags) if e and self._may_have(node, e)]
         for entry in (*self._own_entries(), *nearby, *schedules):
             is_listed = entry is self._table.roster.entries.get(entry.tag)
-            is_holdings = isinstance(entry.statement.body, SkyHoldings)
-            if not is_listed and (not is_holdings or self._may_have(node, entry)):
+            is_late = isinstance(entry.statement.body, _LATE_OWN)
+            if not is_listed and (not is_late or self._may_have(node, entry)):
                 peer.to_send[entry.tag] = None
         # A digest may take many round trips to find a manifest, which a short pass does not have.
         peer.to_announce.update(self._manifests.tags)

@@ -54,11 +54,15 @@ class PendingStatements:
         if code == UNKNOWN:
             _put_bounded(self._waiting, entry.tag, waiting, WAITING_MAX)
             return []
+        self.postpone(entry, now)
+        author, kind = entry.key
+        return [Note(code, {"author": author, "kind": kind, "via": waiting.via})]
+
+    def postpone(self, entry: StatementEntry, now: Instant) -> None:
+        """Have a rejected statement not requested again for `REFUSED_NS`."""
         _put_bounded(
             self._refused, entry.tag, (entry.statement.sequence, now + REFUSED_NS), REFUSED_MAX
         )
-        author, kind = entry.key
-        return [Note(code, {"author": author, "kind": kind, "via": waiting.via})]
 
     def has(self, tag: int, sequence: int, now: Instant) -> bool:
         """Return whether requesting an announced statement is pointless.

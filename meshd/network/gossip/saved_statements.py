@@ -5,14 +5,21 @@
 - Presences of neighbours are stored so that their addresses can be dialled after a restart.
 - This node's own link state and suspicions are stored, because it may be the only node close enough
   to a dead node to know of the failure.
+
+A wrong clock deletes none of them. A row stays until its statement has surely expired, and a
+statement that is dated in the future is held back until the clock reaches it.
 """
 
 from __future__ import annotations
+
+from collections.abc import Iterable
 
 import msgspec
 
 from meshd.core import Effect, Persist
 from meshd.core.roster import StatementEntry, decode_entry
+from meshd.routing.steady_clock import SteadyClock
+from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols.certificate import Revocations
 from protocols.outage import OutageSchedule
 from protocols.record import LinkState, Orbit, Presence, Record, SuspicionReport
@@ -36,31 +43,68 @@ def restore_records(rows: tuple[tuple[str, bytes], ...]) -> tuple[Record, ...]:
 class SavedStatements:
     """Decides which gossiped statements to write to disk and when to delete them."""
 
-    def __init__(self, me: NodeId) -> None:
+    def __init__(self, me: NodeId, steady: SteadyClock | None = None) -> None:
         self._me = me
+        self._steady = steady or SteadyClock()
         self._neighbours: dict[int, None] = {}
+        self._early: dict[int, StatementEntry] = {}
+        """The saved statements that were dated in the future at the start, by tag."""
+        self._doubtful: dict[int, StatementEntry] = {}
+        """The saved statements that have expired only if a jump of the clock was right, by tag."""
 
     def restore(
         self, rows: tuple[tuple[str, bytes], ...], now: Instant
-    ) -> tuple[tuple[Record, ...], list[Effect]]:
+    ) -> tuple[list[StatementEntry], list[Effect]]:
         """Load the saved statements at startup.
 
         Returns:
-            The signed records, which the caller must verify again, and the effects that delete
-                expired rows. Presences come first, because the other records depend on them.
+            The statements to use, which the caller must verify again, and the effects that delete
+                expired rows. Presences come first, because the other statements depend on them.
         """
-        presences: list[Record] = []
-        others: list[Record] = []
-        outdated: list[Effect] = []
+        entries = []
         for entry in map(decode_entry, restore_records(rows)):
-            if isinstance(entry.statement.body, Presence):
+            body = entry.statement.body
+            if isinstance(body, Presence):
                 self._neighbours[entry.tag] = None
-                presences.append(entry.record)
-            elif entry.expired(now):
-                outdated += self.forget(entry)
+            if entry.expired(now) and not isinstance(body, Presence | Revocations | SkyManifest):
+                self._doubtful[entry.tag] = entry
+            elif _usable_at(entry) > now and self._must_wait(entry):
+                self._early[entry.tag] = entry
             else:
-                others.append(entry.record)
-        return (*presences, *others), outdated
+                entries.append(entry)
+        return sorted(entries, key=_needs_presence), self.expire((), now)
+
+    def _must_wait(self, entry: StatementEntry) -> bool:
+        """Return whether a statement that is dated in the future is held back.
+
+        Revocations and the manifests of others must hold whatever the clock shows, and this node
+        has once accepted their dates. Its own manifest may have been signed under a wrong clock.
+        Its link state and suspicions only tell it what to correct.
+        """
+        body = entry.statement.body
+        if entry.statement.author == self._me:
+            return not isinstance(body, LinkState | SuspicionReport)
+        return not isinstance(body, Revocations | SkyManifest)
+
+    def next_deadline(self) -> Instant | None:
+        """Return the time at which the next statement that is held back can be used, or None."""
+        return min(map(_usable_at, self._early.values())) if self._early else None
+
+    def take_due(self, now: Instant) -> tuple[Record, ...]:
+        """Return the statements that were held back until now, presences first."""
+        due = [entry for entry in self._early.values() if _usable_at(entry) <= now]
+        for entry in due:
+            del self._early[entry.tag]
+        return tuple(entry.record for entry in sorted(due, key=_needs_presence))
+
+    def expire(self, expired: Iterable[StatementEntry], now: Instant) -> list[Effect]:
+        """Return the effects that delete these and earlier statements, if they surely expired."""
+        self._doubtful |= {entry.tag: entry for entry in expired if self._is_deleted(entry)}
+        sure = self._steady.earliest(now)
+        over = [entry for entry in self._doubtful.values() if entry.expired(sure)]
+        for entry in over:
+            del self._doubtful[entry.tag]
+        return [effect for entry in over for effect in self.forget(entry)]
 
     def keep(self, entry: StatementEntry | None, *, neighbour: bool) -> list[Effect]:
         """Return the effects that persist an accepted statement, if it is of a kind that is saved.
@@ -70,6 +114,8 @@ class SavedStatements:
         """
         if entry is None:
             return []
+        self._early.pop(entry.tag, None)
+        self._doubtful.pop(entry.tag, None)
         match entry.statement.body:
             case Revocations() | Orbit() | OutageSchedule() | SkyManifest():
                 return [_row(entry)]
@@ -87,10 +133,14 @@ class SavedStatements:
 
         Revocation lists stay on disk, and so do presences, whose addresses remain useful.
         """
+        return [Persist(f"{SAVED_ROW}{entry.tag}", None)] if self._is_deleted(entry) else []
+
+    def _is_deleted(self, entry: StatementEntry) -> bool:
+        """Return whether a statement may have a row that ends with it."""
         body = entry.statement.body
-        if isinstance(body, Orbit | OutageSchedule | SkyManifest | SuspicionReport | LinkState):
-            return [Persist(f"{SAVED_ROW}{entry.tag}", None)]
-        return []
+        if isinstance(body, SuspicionReport | LinkState):
+            return entry.statement.author == self._me
+        return isinstance(body, Orbit | OutageSchedule | SkyManifest)
 
     def _drop_oldest(self) -> list[Effect]:
         if len(self._neighbours) <= NEIGHBOURS_MAX:
@@ -98,6 +148,15 @@ class SavedStatements:
         oldest = next(iter(self._neighbours))
         del self._neighbours[oldest]
         return [Persist(f"{SAVED_ROW}{oldest}", None)]
+
+
+def _usable_at(entry: StatementEntry) -> Instant:
+    """Return the time from which a statement does not count as dated in the future."""
+    return entry.statement.issued_at - CLOCK_TOLERANCE_NS
+
+
+def _needs_presence(entry: StatementEntry) -> bool:
+    return not isinstance(entry.statement.body, Presence)
 
 
 def _row(entry: StatementEntry) -> Persist:

@@ -8,6 +8,7 @@ from functools import partial
 
 from meshd.routing.router import Router
 from protocols.bounds import HOPS_EVERYWHERE
+from protocols.health import HealthReport
 from protocols.outage import OutageSchedule
 from protocols.record import Beacon, Body, LinkState, Presence, SuspicionReport
 from protocols.types import MINUTE, Duration, NodeId
@@ -69,7 +70,7 @@ def scope_of(router: Router) -> GossipScope:
     """Return the scope of gossip that gives a router what it needs to know."""
     if router.gossip_hops is None:
         return GossipScope(relays_beacon=partial(_relays_beacon, router))
-    kinds = (Beacon, Presence, LinkState, SuspicionReport, OutageSchedule)
+    kinds = (Beacon, Presence, LinkState, SuspicionReport, OutageSchedule, HealthReport)
     ttl_ns = router.pace.stretch(NEIGHBOURHOOD_TTL_NS)
     return GossipScope(kinds, router.gossip_hops, ttl_ns, router.is_transit)
 
