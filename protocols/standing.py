@@ -42,6 +42,10 @@ class StandingOrder(msgspec.Struct, frozen=True, array_like=True, tag="stand"):
     """Mission time from which published files count, even if the order arrives later."""
     spec: JobSpec
     """A job of one shard, which gets a file as its input. The origin has the job's blobs."""
+    version: Count = 1
+    """The number of the program. A member replaces its program by one with a higher number."""
+    removes_files: bool = False
+    """Whether the member removes each file that has a result and that no other job needs."""
 
 
 class StandingStop(msgspec.Struct, frozen=True, array_like=True, tag="halt"):
@@ -61,6 +65,7 @@ class FileOutcome(msgspec.Struct, frozen=True, array_like=True):
     input: Cid_
     """The CID of the file, which stays on the member."""
     published_at: Nanoseconds
+    """The time of the file's publication on the member's steady clock."""
     finished_at: Nanoseconds = 0
     code: Code = ""
     """The code "ok" or an error code. It is "" only in the member's store, before the run ends."""
@@ -68,6 +73,10 @@ class FileOutcome(msgspec.Struct, frozen=True, array_like=True):
     output: Cid_ | None = None
     out_files: OutFiles = ()
     urgent: bool = False
+    version: Count = 0
+    """The version of the program that made the outcome, or 0 from a node of release 0.4.0."""
+    dated_at: Nanoseconds = 0
+    """The mission time of the file's publication, or 0 if that is `published_at`."""
 
     @property
     def cids(self) -> tuple[Cid, ...]:
@@ -88,6 +97,12 @@ class StandingReport(msgspec.Struct, frozen=True, array_like=True, tag="outcomes
     skipped: Count = 0
     """Number of files that got no run, because the member's backlog was full."""
     outcomes: Annotated[tuple[FileOutcome, ...], Meta(max_length=OUTCOMES_MAX)] = ()
+    ordered: Count = 1
+    """The version of the latest order that the member has received."""
+    version: Count = 0
+    """The version of the program that runs, or 0 if the member has none or does not say."""
+    oldest_at: Nanoseconds = 0
+    """Time of the oldest file whose result the member may still announce, or 0 if not given."""
 
 
 class ResultsCollected(msgspec.Struct, frozen=True, array_like=True, tag="collected"):

@@ -68,6 +68,20 @@ Nodes = Annotated[
 Existing = Annotated[
     bool, typer.Option("--existing", help="Include the files that are already published.")
 ]
+RemoveFiles = Annotated[
+    bool,
+    typer.Option(
+        "--remove-files",
+        help="Remove each file from its node once it has a result, and no other job needs it.",
+    ),
+]
+Replace = Annotated[
+    bool,
+    typer.Option(
+        "--replace",
+        help="Give the running job of this name a new program. No file is missed or repeated.",
+    ),
+]
 Model = Annotated[
     Path | None,
     typer.Option("--model", help="ONNX model (.onnx) or WebAssembly module to run on each file."),
@@ -98,6 +112,8 @@ def run(
     nodes: Nodes,
     command: Command = None,
     existing: Existing = False,
+    remove_files: RemoveFiles = False,
+    replace: Replace = False,
     image: ImageOption = None,
     user: UserOption = None,
     entrypoint: Entrypoint = None,
@@ -127,19 +143,31 @@ def run(
     keys = job_keys(env, 1, False, retries, time_limit, memory, output_size, cores)
     del keys["shards"], keys["keep_going"]
     keys |= container_keys(image, user, entrypoint, shm_size, network)
-    if model is None:
-        keys |= program_keys(command, image, file)
-    else:
-        keys |= {"kind": "onnx" if model.suffix == ".onnx" else "wasm", "model": str(model)}
-        keys |= {"command": command or [], "image": image or "", "files": file or []}
+    keys |= (
+        _model_keys(model, command, image, file) if model else program_keys(command, image, file)
+    )
     client = Client(home)
     client.get("/v1/id")  # Fail before reading any files if no daemon is running.
     job = build_standing(with_possible_time_limit(client, keys), name, print_warning)
-    answer = start_standing(client, name, job, pattern, nodes, existing)
+    options = {"remove_files": remove_files, "replace": replace}
+    _print_start(start_standing(client, name, job, pattern, nodes, existing, **options), json)
+
+
+def _model_keys(
+    model: Path, command: list[str] | None, image: str | None, files: list[str] | None
+) -> dict[str, Any]:
+    kind = "onnx" if model.suffix == ".onnx" else "wasm"
+    given = {"command": command or [], "image": image or "", "files": files or []}
+    return {"kind": kind, "model": str(model), **given}
+
+
+def _print_start(answer: dict[str, Any], json: bool) -> None:
     for warning in answer.get("warnings", ()):
         print_warning(warning)
+    name = answer["name"]
+    what = f"version {answer['version']} of {name}" if answer.get("version", 1) > 1 else name
     count = format_count(len(answer["nodes"]), "node")
-    text = f"{name} is on its way to {count}; its results: meshd standing follow {name}"
+    text = f"{what} is on its way to {count}; its results: meshd standing follow {name}"
     print_outcome(answer, text, json)
 
 
@@ -178,6 +206,7 @@ def show(name: Name, home: Home = None, json: Json = False) -> None:
     columns: Columns = {
         "NODE": "node_name",
         "STATE": "state",
+        "VERSION": lambda node: node.get("version"),
         "AS OF": "heard_at",
         "FILES WAITING": "waiting",
         "RESULTS WAITING": "uncollected",
@@ -202,7 +231,8 @@ def follow(
 
     Example: meshd standing follow sizes --out results
     """
-    for row in islice(follow_results(Client(home), name, after, folder), count):
+    results = follow_results(Client(home), name, after, folder, warn=print_warning)
+    for row in islice(results, count):
         print_result(row, _line(row), json)
 
 
@@ -210,6 +240,8 @@ def _line(row: dict[str, Any]) -> str:
     what = format_bytes(row["bytes"]) + ", urgent" * row["urgent"]
     if row["code"] != "ok":
         what = f"failed [{row['code']}] {' '.join(row['message'].split())}".rstrip()
+    if (row.get("version") or 1) > 1:
+        what += f"  (version {row['version']})"
     return f"{row['number']}  {row['arrived_at']}  {row['node_name']}  {row['file']}  {what}"
 
 

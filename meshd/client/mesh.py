@@ -440,7 +440,15 @@ class Mesh:
     # --- standing jobs --------------------------------------------------------------------------
 
     def start_standing(
-        self, name: str, job: Job, pattern: str, nodes: Iterable[str], *, existing: bool = False
+        self,
+        name: str,
+        job: Job,
+        pattern: str,
+        nodes: Iterable[str],
+        *,
+        existing: bool = False,
+        remove_files: bool = False,
+        replace: bool = False,
     ) -> dict[str, Any]:
         """Run a job's program on each file that some nodes publish, even out of contact.
 
@@ -450,6 +458,8 @@ class Mesh:
             pattern: Pattern of the names of the files, such as "images/*.png".
             nodes: Names or ids of the nodes, or patterns of names such as "sat-*".
             existing: Whether the program also runs on the files that are already published.
+            remove_files: Whether a node removes each file that has a result.
+            replace: Whether this is a new program for the running job of that name.
 
         Returns:
             A `StandingSummary` record.
@@ -463,7 +473,8 @@ class Mesh:
             built = build_standing(job.to_document(), name, _log.warning)
         else:
             built = _built(self._client, job, None, 1)
-        return start_standing(self._client, name, built, pattern, nodes, existing)
+        options = {"remove_files": remove_files, "replace": replace}
+        return start_standing(self._client, name, built, pattern, nodes, existing, **options)
 
     def follow(
         self, name: str, folder: Path | str | None = None, *, after: int | None = None
@@ -483,10 +494,8 @@ class Mesh:
         Raises:
             NotFound: "unknown-job" if the daemon has no such standing job.
         """
-        for row in follow_results(self._client, name, after, Path(folder) if folder else None):
-            if not folder:
-                row["data"] = None if row["bytes"] is None else self._client.blob(row["cid"])
-            yield row
+        path = Path(folder) if folder else None
+        return follow_results(self._client, name, after, path, with_data=True)
 
     def stop_standing(self, name: str) -> dict[str, Any]:
         """Stop a standing job on each node at its next contact. Finished results still arrive.

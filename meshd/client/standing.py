@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import logging
 import re
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
@@ -20,10 +21,18 @@ from meshd.host.jobfiles.parser import JobDocument
 from meshd.host.jobfiles.published import HeldFile
 from meshd.host.jobfiles.read import check_job
 from protocols.cid import cid_of
-from protocols.errors import InputError
+from protocols.errors import InputError, MeshError
 
 POLL_S = 60.0
 """Duration of one long poll for results, after which the client sends another."""
+
+DOWNLOAD_RETRIES = 3
+"""Number of times that a follower asks again for a result that was damaged or had expired."""
+
+_REPAIRED = ("blob-damaged", "blob-missing")
+"""The codes of a failed download after which the daemon repairs the result or gives it up."""
+
+_log = logging.getLogger("meshd")
 
 
 def standing_path(name: str, more: str = "") -> str:
@@ -45,16 +54,33 @@ def build_standing(keys: dict[str, Any], name: str, warn: Callable[[str], None])
 
 
 def start_standing(
-    client: Client, name: str, job: BuiltJob, pattern: str, nodes: Iterable[str], existing: bool
+    client: Client,
+    name: str,
+    job: BuiltJob,
+    pattern: str,
+    nodes: Iterable[str],
+    existing: bool,
+    *,
+    remove_files: bool = False,
+    replace: bool = False,
 ) -> dict[str, Any]:
     """Upload a program's files, start a standing job, and return its `StandingSummary` record."""
     upload(client, job.blobs)
     body = {"name": name, "pattern": pattern, "nodes": list(nodes), "existing": existing}
+    # A daemon of release 0.4.0 refuses these keys, so they are sent only when they are used.
+    options = {"remove_files": remove_files, "replace": replace}
+    body |= {key: True for key, is_used in options.items() if is_used}
     return dict(client.post("/v1/standing", spec=job.spec, **body))
 
 
 def follow_results(
-    client: Client, name: str, after: int | None = None, folder: Path | None = None
+    client: Client,
+    name: str,
+    after: int | None = None,
+    folder: Path | None = None,
+    *,
+    with_data: bool = False,
+    warn: Callable[[str], None] = _log.warning,
 ) -> Iterator[dict[str, Any]]:
     """Yield the `StandingResult` records of a job as they arrive, until it has stopped everywhere.
 
@@ -63,23 +89,47 @@ def follow_results(
 
     Args:
         after: The number of the last result to skip. By default, the last that was released.
+        with_data: Whether each record gets the key "data", with its output or None.
+        warn: Called with a message when results have been deleted before they were read.
 
     Raises:
         InputError: "usage" if both `after` and `folder` are given.
     """
     if folder is not None and after is not None:
         raise InputError("usage", "results cannot be skipped while they are moved to a folder")
+    failures = 0
     while True:
         query = {"after": None if after is None else str(after), "wait_s": str(POLL_S)}
         page = client.get(standing_path(name, "/results"), query)
+        if deleted := page.get("deleted"):
+            warn(f"the daemon has already deleted {deleted:,} of the results of {name}")
         for row in page["results"]:
+            try:
+                _download(client, name, row, folder, with_data)
+            except MeshError as error:
+                failures += 1
+                if error.code not in _REPAIRED or failures > DOWNLOAD_RETRIES:
+                    raise
+                after = row["number"] - 1
+                break  # The next page has the result repaired, or the error that replaces it.
+            failures = 0
             after = row["number"]
-            if folder is not None:
-                row["path"] = str(_save(client, row, folder))
-                client.post(standing_path(name, "/release"), through=after)
             yield row
-        if page["ended"]:
-            return
+        else:
+            after = page.get("through", after)
+            if page["ended"]:
+                return
+
+
+def _download(
+    client: Client, name: str, row: dict[str, Any], folder: Path | None, with_data: bool
+) -> None:
+    """Move a result to a folder and add its "path" to its record, or else add its "data"."""
+    if folder is not None:
+        row["path"] = str(_save(client, row, folder))
+        client.post(standing_path(name, "/release"), through=row["number"])
+    elif with_data:
+        row["data"] = None if row["bytes"] is None else client.blob(row["cid"])
 
 
 def _save(client: Client, row: dict[str, Any], folder: Path) -> Path:

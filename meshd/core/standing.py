@@ -18,6 +18,13 @@ class StandingJobWanted:
     nodes: tuple[NodeId, ...]
     takes_existing: bool = False
     """Whether the program also runs on the files that were published before this request."""
+    removes_files: bool = False
+    """Whether each node removes a file once it has a result, and no other job there needs it."""
+    replaces: bool = False
+    """Whether this is a new program for the running job of that name, which keeps its pattern.
+
+    The job then runs on its present nodes and on `nodes`.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -262,9 +262,11 @@ class Node:
     def _add_users_of_jobs(self, me: NodeId) -> None:
         """Create the machines that build on the scheduler."""
         self.services = Services(me, self.router, self.scheduler, self.trust)
-        self.standing = StandingOrigin(me, self.router, self.trust)
+        self.standing = StandingOrigin(
+            me, self.router, self.trust, self.blobs.pins, self.config.result_retention
+        )
         self.standing_member = StandingMember(
-            me, self.router, self.scheduler, self.trust, self.files
+            me, self.router, self.scheduler, self.trust, self.files, self.blobs
         )
         self.publications = Publications(me, self.router, self.scheduler, self.files)
 

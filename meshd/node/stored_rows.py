@@ -51,7 +51,8 @@ from meshd.scheduler.jobs.states import (
 from meshd.scheduler.power.energy_model import PowerState
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import hard_states
-from meshd.scheduler.standing import member, origin
+from meshd.scheduler.standing import duty, origin_rows
+from meshd.scheduler.standing.removals import PROCESSED_ROW
 from protocols.bounds import TEXT_MAX, Count, Nanoseconds
 from protocols.certificate import SignedCertificate
 from protocols.errors import UNREADABLE
@@ -70,17 +71,18 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     RESULT_ROW: result_rows.decode,
     PUBLICATION_ROW: publication_rows.decode,
     SERVICE_ROW: service_rows.decode,
-    member.ORDER_ROW: partial(_decode, type=member.OrderRow),
-    member.TASK_ROW: partial(_decode, type=member.TaskRow),
-    origin.STANDING_JOB_ROW: partial(_decode, type=origin.StandingRow),
-    origin.MEMBER_ROW: partial(_decode, type=origin.MemberRow),
-    origin.COLLECTED_ROW: partial(_decode, type=origin.CollectedResult),
+    duty.ORDER_ROW: partial(_decode, type=duty.OrderRow),
+    duty.TASK_ROW: partial(_decode, type=duty.TaskRow),
+    origin_rows.STANDING_JOB_ROW: partial(_decode, type=origin_rows.StandingRow),
+    origin_rows.MEMBER_ROW: partial(_decode, type=origin_rows.MemberRow),
+    origin_rows.COLLECTED_ROW: partial(_decode, type=origin_rows.CollectedResult),
     CRAFT_ROW: partial(_decode, type=PowerState),
     CUSTODY_ROW: protocols.LINK.decode,
     SAVED_ROW: lambda value: decode_entry(_decode(value, type=Record)),
     **dict.fromkeys((FILE_ROW, LISTED_ROW), file_rows.decode),
     **dict.fromkeys(
-        (LISTING_ROW, FIRST_MANIFEST_ROW), partial(msgspec.json.decode, type=Nanoseconds)
+        (LISTING_ROW, FIRST_MANIFEST_ROW, PROCESSED_ROW),
+        partial(msgspec.json.decode, type=Nanoseconds),
     ),
     ORIGINAL_ROW: original_rows.decode,
     LETTER_ROW: partial(_decode, type=PostedLetter),

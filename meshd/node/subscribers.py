@@ -310,7 +310,8 @@ def _standing_subscribers() -> _Subscribers:
     member = Part.STANDING_MEMBER
     commands = (StandingJobWanted, StandingJobStopped, StandingJobRemoved)
     return {
-        **dict.fromkeys((Started, PayloadArrived, BlobStored, BlobFailed), (origin, member)),
+        **dict.fromkeys((Started, PayloadArrived), (origin, member)),
+        **dict.fromkeys((BlobStored, BlobFailed, BlobDamaged), (origin, member)),
         **dict.fromkeys((*commands, StandingResultsReleased, StatementAccepted), (origin,)),
         **dict.fromkeys((FileAdded, ReportJob, LinkReady, TrustRevoked), (member,)),
     }

@@ -6,8 +6,8 @@ from msgspec import msgpack
 
 from meshd.core import Effect, Note, Persist, Started
 from meshd.network.files.names import matches
-from meshd.scheduler.standing.member import TASK_ROW, Duty, TaskRow
-from meshd.scheduler.standing.origin import COLLECTED_ROW, CollectedResult
+from meshd.scheduler.standing.duty import TASK_ROW, Duty, TaskRow
+from meshd.scheduler.standing.origin_rows import COLLECTED_ROW, CollectedResult
 from protocols.files import SECOND_COPY, PublishedFile
 from protocols.types import Instant, JobId, NodeId
 from sim.engine.disk_loss import DiskLoss
@@ -73,21 +73,23 @@ class StandingResults(Invariant):
         order = duty.row.order
         key = (host.index, *duty.key)
         files = host.running.files
-        new = files.after(self._checked.get(key, order.since - 1))
-        if new:
-            self._checked[key] = new[-1].published_at
+        steady = host.running.router.steady
+        is_first = key not in self._checked
+        new = files.after(self._checked.get(key, -1))
+        self._checked[key] = new[-1].published_at if new else self._checked.get(key, -1)
+        if is_first:  # Only the files that were there before the order are chosen by their dates.
+            new = [file for file in new if steady.latest(file.published_at) >= order.since]
         kept = [file for file in self._in_doubt.pop(key, ()) if files.get(file.name) == file]
         for file in (*kept, *new):
-            is_due = file.published_at >= order.since and matches(order.pattern, file.name)
-            if not is_due or duty.row.stopped or duty.row.skipped:
+            if not matches(order.pattern, file.name) or duty.row.stopped or duty.row.skipped:
                 continue
-            tasks = sum(task.published_at == file.published_at for task in duty.tasks)
+            has_task = duty.task_id(host.id, file) in duty.published
             if file in files.in_doubt or file.copy == SECOND_COPY:
-                require(not tasks, "a standing job takes only settled outputs", host.name, file)
+                require(not has_task, "a standing job takes only settled outputs", host.name, file)
                 if file.copy != SECOND_COPY:
                     self._in_doubt.setdefault(key, []).append(file)
             else:
-                require(tasks == 1, "a standing job skips no file", host.name, file)
+                require(has_task, "a standing job skips no file", host.name, file)
 
     def _check_collected(self, host: Host, task: JobId) -> None:
         invariant = "a member deletes only results that are on the origin's disk"

@@ -28,8 +28,8 @@ from meshd.core import (
 )
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs.shard_runner import WorkPolicy
-from meshd.scheduler.standing import member, origin
-from meshd.scheduler.standing.origin import CollectedResult, StandingJob
+from meshd.scheduler.standing import member, origin, origin_rows, tasks
+from meshd.scheduler.standing.origin_rows import CollectedResult, StandingJob
 from protocols.certificate import Revocations
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
@@ -55,7 +55,7 @@ def runs(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     modelled = HostWorkers._result
 
     def result(self: HostWorkers, shard: RunShard, took_ns: Duration, code: str) -> ShardFinished:
-        name = shard.options.env.get(member.FILE_VARIABLE, "")
+        name = shard.options.env.get(tasks.FILE_VARIABLE, "")
         names.append(name)
         if "bad" in name:
             return ShardFinished(shard.run, "command-failed", "it is blurred", wall_ns=took_ns)
@@ -289,7 +289,7 @@ def test_the_urgent_result_of_an_ordinary_job_is_fetched_as_such() -> None:
     places = {"sink": world.host("c").id, "placement": PlacementSpec(nodes=(world.host("b").id,))}
     jobs = [
         world.submit(
-            "a", JobSpec(name, "onnx", (ShardSpec(),), env={member.FILE_VARIABLE: name}, **places)
+            "a", JobSpec(name, "onnx", (ShardSpec(),), env={tasks.FILE_VARIABLE: name}, **places)
         )
         for name in ("fire", "clouds")
     ]
@@ -324,18 +324,23 @@ def test_a_node_without_room_for_the_program_says_so_and_catches_up() -> None:
 
 
 @pytest.mark.long
-def test_every_file_and_result_that_a_disk_has_lost_is_reported() -> None:
+def test_every_file_that_a_disk_has_lost_is_reported_and_a_lost_result_is_made_again() -> None:
     world = running()
     publish(world, *(f"images/{number}" for number in range(300)))
     world.run_for(2 * SECOND)
     (duty,) = world.node(SATELLITE).standing_member.view()
     lost = set(duty.pins) - set(duty.program)
+    finished = {result.file for result in duty.results}
+    assert finished
     world.kill(SATELLITE)
     for cid in lost:
         world.host(SATELLITE).blobs.release(cid)
     world.restart(SATELLITE)
     until(world, 106)
-    assert [each.outcome.code for each in results(world)] == ["blob-missing"] * 300
+    names = [f"images/{number}" for number in range(300)]
+    assert sorted((each.outcome.file, each.outcome.code) for each in results(world)) == sorted(
+        (name, "ok" if name in finished else "blob-missing") for name in names
+    )
 
 
 @pytest.mark.parametrize(
@@ -420,7 +425,7 @@ def test_a_job_whose_origin_is_gone_for_good_ends(monkeypatch: pytest.MonkeyPatc
 
 
 def test_a_full_backlog_is_reported_to_the_origin(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(member, "BACKLOG_MAX", 2)
+    monkeypatch.setattr(tasks, "BACKLOG_MAX", 2)
     world = running()
     publish(world, "images/a", "images/b", "images/c")
     until(world, 106)
@@ -440,7 +445,7 @@ def test_limits_on_the_number_of_standing_jobs(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_results_wait_on_board_while_the_origin_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(origin, "COLLECTED_MAX", 2)
+    monkeypatch.setattr(origin_rows, "COLLECTED_MAX", 2)
     world = running()
     publish(world, "images/a", "images/b", "images/c")
     until(world, 106)
@@ -499,7 +504,7 @@ def test_the_invariant_notices_a_task_that_a_restart_forgets(
 ) -> None:
     world = running()
     publish(world, "images/a")
-    monkeypatch.setattr(member.StandingMember, "_restore_task", lambda *_: None)
+    monkeypatch.setattr(tasks.Tasks, "_restore_task", lambda *_: [])
     world.kill(SATELLITE)
     world.restart(SATELLITE)
     with pytest.raises(Violation, match="survive a restart"):
@@ -513,7 +518,7 @@ def test_the_invariant_notices_a_result_that_is_collected_twice(
     publish(world, "images/a")
     monkeypatch.setattr(member.StandingMember, "_on_collected", lambda *_: [])
     until(world, 105 + 1 / 60)
-    job(world).numbers.clear()
+    job(world).members[world.host(SATELLITE).id].numbers.clear()
     with pytest.raises(Violation, match="one result"):
         until(world, 106)
 

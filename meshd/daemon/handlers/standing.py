@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from fnmatch import fnmatchcase
+from itertools import islice
 
 import msgspec
 from msgspec import UNSET
@@ -15,6 +16,7 @@ from meshd.core import (
     StandingJobWanted,
     StandingResultsReleased,
 )
+from meshd.core.storage import DAMAGED
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.api.schema.standing import (
     ReleaseResultsRequest,
@@ -32,8 +34,8 @@ from meshd.network.files.names import name_fault
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.placement.constraints import advertised_by, image_refusal, missing_features
 from meshd.scheduler.standing.member import is_standing_spec
-from meshd.scheduler.standing.origin import (
-    STANDING_JOBS_MAX,
+from meshd.scheduler.standing.origin import STANDING_JOBS_MAX
+from meshd.scheduler.standing.origin_rows import (
     CollectedResult,
     MemberProgress,
     StandingJob,
@@ -41,12 +43,15 @@ from meshd.scheduler.standing.origin import (
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.errors import InputError, MeshError, NotFound
-from protocols.features import V4, features_of
+from protocols.features import V4, V5, features_of
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import NodeId
 
 PAGE_RESULTS = 256
 """Largest number of results in one response."""
+
+NAMES_SHOWN = 10
+"""Largest number of nodes that a warning names."""
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,23}", re.ASCII)
 """Pattern of a valid name of a standing job."""
@@ -68,7 +73,8 @@ class StandingApi:
     def get(self, name: str) -> StandingSummary:
         """Return the state of a standing job, and what each of its nodes has last reported."""
         job = self._find(name)
-        nodes = sorted(map(self._node, job.members.values()), key=lambda each: each.node_name)
+        nodes = [self._node(job, member) for member in job.members.values()]
+        nodes.sort(key=lambda each: each.node_name)
         return StandingSummary(
             name=name,
             status="stopped" if job.has_ended else "stopping" if job.row.stopped else "running",
@@ -78,15 +84,19 @@ class StandingApi:
             failed=sum(each.outcome.code != "ok" for each in job.results.values()),
             released=job.row.released,
             nodes=nodes,
+            version=job.row.order.version,
+            remove_files=job.row.order.removes_files,
+            expired=job.row.expired,
         )
 
     async def start(self, request: StartStandingRequest) -> StandingSummary:
-        """Start a standing job. Each node gets the order and the program at its next contact.
+        """Start a standing job or replace its program. Each node gets it at its next contact.
 
         Raises:
             InputError: "bad-job" if the name, the pattern or the shape of the job is invalid.
-            MeshError: "job-exists" if the name is in use, "standing-full" at the limit of standing
-                jobs, "no-candidates" if a node's release is too old, or an error of job admission.
+            MeshError: "job-exists" if the name is in use, "unknown-job" if there is no job to
+                replace, "standing-full" at the limit of standing jobs, "no-candidates" if a node's
+                release is too old, or an error of job admission.
         """
         name = request.name
         self._context.check_store()
@@ -95,41 +105,74 @@ class StandingApi:
         if fault := _fault(request, spec, len(data)):
             raise InputError("bad-job", fault)
         nodes = tuple(dict.fromkeys(node for text in request.nodes for node in self._nodes(text)))
-        self._check_releases(nodes, spec)
-        warnings = self._check_sizes(nodes, spec)
+        kept = self._check_replacement(request, nodes) if request.replace else ()
+        known = (node for node in kept if node in self._context.node.router.directory.members)
+        checked = (*nodes, *known)
+        self._check_releases(checked, spec, request)
+        warnings = self._check_sizes(checked, spec)
+        if not request.replace:
+            self._check_is_new(name)
+        if kept:
+            names = ", ".join(sorted(map(self._names.name_of, kept))[:NAMES_SHOWN])
+            warnings.append(f"the job's {len(kept):,} other nodes get this program too: {names}")
+        pattern = request.pattern.rstrip("/")
+        reclaim_blobs(self._context, spec.cids)
+        options = (request.existing, request.remove_files, request.replace)
+        await self._driver.submit(StandingJobWanted(name, data, pattern, nodes, *options))
+        warnings += retirement_warnings(self._context, "no later result is collected", None)
+        return replace(self.get(name), warnings=warnings)
+
+    def _check_is_new(self, name: str) -> None:
         if name in self._jobs:
-            advice = "stop it and remove it with meshd standing rm, or choose another name"
+            advice = "give it a new program with --replace, or choose another name"
+            if self._jobs[name].row.stopped:
+                advice = "remove it with meshd standing rm, or choose another name"
             raise MeshError("job-exists", f"a standing job {name} exists; {advice}")
         if len(self._jobs) >= STANDING_JOBS_MAX:
             message = f"this daemon has {STANDING_JOBS_MAX} standing jobs already"
             raise MeshError("standing-full", f"{message}; remove one with: meshd standing rm NAME")
-        pattern = request.pattern.rstrip("/")
-        reclaim_blobs(self._context, spec.cids)
-        await self._driver.submit(StandingJobWanted(name, data, pattern, nodes, request.existing))
-        warnings += retirement_warnings(self._context, "no later result is collected", None)
-        return replace(self.get(name), warnings=warnings)
+
+    def _check_replacement(
+        self, request: StartStandingRequest, nodes: tuple[NodeId, ...]
+    ) -> tuple[NodeId, ...]:
+        """Check that a request changes only a job's program, and return its unnamed nodes."""
+        job = self._find(request.name)
+        order = job.row.order
+        if job.row.stopped:
+            fault = "it has been stopped; remove it with meshd standing rm, and start it again"
+        elif request.pattern.rstrip("/") != order.pattern:
+            fault = f"it runs on {order.pattern!r}; for other files, start another job"
+        elif request.existing and order.since:
+            fault = "it was started without --existing; for earlier files, start another job"
+        else:
+            return tuple(sorted(job.members.keys() - set(nodes)))
+        raise InputError("bad-job", f"cannot replace the program of {job.name}: {fault}")
 
     async def results(self, name: str, request: StandingResultsRequest) -> StandingResults:
-        """Return the results that follow a cursor, and wait for one if there is none yet."""
+        """Return the results that follow a cursor, and wait for one if there is none yet.
+
+        A result that is being repaired holds back the later ones.
+        """
         job = self._find(name)
-        after = job.row.released if request.after is None else request.after
+        after = job.row.released - job.row.expired if request.after is None else request.after
         if after > job.last:
             raise InputError("bad-request", f"{name} has only {job.last} results, not {after}")
 
-        def has_news() -> bool:
-            return job.last > after or job.has_ended or self._jobs.get(name) is not job
+        def has_ended() -> bool:
+            return self._jobs.get(name) is not job or (job.has_ended and not job.repairing)
 
-        await self._driver.wait_until(has_news, request.wait_s)
-        first = max(after + 1, next(iter(job.results), 1))
-        numbers = range(first, first + PAGE_RESULTS)
-        page = [self._result(job.results[each]) for each in numbers if each in job.results]
-        ended = self._jobs.get(name) is not job or (job.has_ended and job.last < numbers.stop)
+        await self._driver.wait_until(lambda: job.readable > after or has_ended(), request.wait_s)
+        start = max(after, job.row.released if job.row.expired else 0)
+        kept = filter(job.results.__contains__, _numbers(job, start))
+        page = [self._result(job.results[each]) for each in islice(kept, PAGE_RESULTS)]
+        through = page[-1].number if page else start
+        ended = self._jobs.get(name) is not job or (has_ended() and through == job.last)
         # After a crash, the number of a result that was not on disk would go to another result.
         await self._driver.wait_for_commits()
-        return StandingResults(page, ended)
+        return StandingResults(page, ended, through - after - len(page), through)
 
     async def release(self, name: str, request: ReleaseResultsRequest) -> StandingSummary:
-        """Free the disk space of results that the client has saved. Their records remain."""
+        """Free the disk space of results that the client has saved."""
         await self._driver.submit(StandingResultsReleased(self._find(name).name, request.through))
         return self.get(name)
 
@@ -183,7 +226,9 @@ class StandingApi:
             raise NotFound("unknown-node", f"no known node has a name that matches {text!r}")
         return nodes
 
-    def _check_releases(self, nodes: tuple[NodeId, ...], spec: JobSpec) -> None:
+    def _check_releases(
+        self, nodes: tuple[NodeId, ...], spec: JobSpec, request: StartStandingRequest
+    ) -> None:
         """Raise "no-candidates" if a node would ignore the order, or could not run the program."""
         router = self._context.node.router
         for node in nodes:
@@ -191,6 +236,10 @@ class StandingApi:
             if lacking := missing_features(router, node, features_of(spec) | {V4}):
                 why = f"it lacks {', '.join(sorted(lacking))}"
                 why = "its release is older than 0.4.0" if V4 in lacking else why
+            elif (request.replace or request.remove_files) and V5 not in advertised_by(
+                router, node
+            ):
+                why = "--replace and --remove-files need release 0.5.0 or later"
             if why:
                 message = f"{self._names.name_of(node)} cannot run this standing job: {why}"
                 raise MeshError("no-candidates", message)
@@ -207,7 +256,7 @@ class StandingApi:
                 warnings += size_warnings(self._context, spec, beacons)
         return warnings[:1]
 
-    def _node(self, member: MemberProgress) -> StandingNode:
+    def _node(self, job: StandingJob, member: MemberProgress) -> StandingNode:
         return StandingNode(
             node=member.row.node,
             node_name=self._names.name_of(member.row.node),
@@ -216,17 +265,19 @@ class StandingApi:
             waiting=member.waiting,
             uncollected=member.uncollected,
             skipped=member.row.skipped,
-            code=self._problem(member),
+            code=self._problem(job, member),
+            version=member.row.version or None,
         )
 
-    def _problem(self, member: MemberProgress) -> str:
+    def _problem(self, job: StandingJob, member: MemberProgress) -> str:
         """Return why a member's results do not arrive, which its last report cannot say, or ""."""
         if member.state != "stopped":
             if self._context.node.trust.is_revoked(member.row.node):
                 return "certificate-revoked"
             if self._context.node.router.directory.is_gone(member.row.node):
                 return "holder-gone"
-        return member.code
+        is_lost = not (job.lacking - job.repairing).isdisjoint(job.row.order.spec.cids)
+        return DAMAGED if is_lost and member.state not in ("running", "stopped") else member.code
 
     def _result(self, result: CollectedResult) -> StandingResult:
         outcome = result.outcome
@@ -242,10 +293,16 @@ class StandingApi:
             cid=outcome.output,
             bytes=None if outcome.output is None else self._context.blobs.size(outcome.output),
             files_cid=next(iter(outcome.out_files), None),
-            published_at=format_time(outcome.published_at),
+            published_at=format_time(outcome.dated_at or outcome.published_at),
             finished_at=format_time(outcome.finished_at),
             arrived_at=format_time(result.arrived_at),
+            version=outcome.version or None,
         )
+
+
+def _numbers(job: StandingJob, after: int) -> range:
+    """Return the numbers above `after` under which a job may have results that can be read."""
+    return range(max(after + 1, next(iter(job.results), 1)), job.readable + 1)
 
 
 def _fault(request: StartStandingRequest, spec: JobSpec, spec_bytes: int) -> str:

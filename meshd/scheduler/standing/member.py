@@ -1,23 +1,20 @@
 """The side of standing jobs that runs where the files are, and needs no contact to do so.
 
-Each matching file becomes a task, whose row is written in the commit that publishes the file. A
-task runs as an ordinary job whose coordinator, holder and sink are all this node. When that job
-ends, its outcome replaces the task's row and the job is forgotten. A result that waits for a pass
-therefore costs a row and a blob, but no lease and no timer.
+A member takes orders from origins, fetches their programs and announces their results. `tasks.py`
+runs the files, and `removals.py` removes those that have been processed.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from hashlib import blake2b
-from itertools import islice
+from collections import defaultdict
 
-import msgspec
 from msgspec import UNSET, msgpack
 from msgspec.structs import replace
 
 import protocols
+from meshd.base.waits import Backoff
 from meshd.core import (
+    BlobDamaged,
     BlobFailed,
     BlobStored,
     BlobUnwanted,
@@ -26,8 +23,6 @@ from meshd.core import (
     Event,
     FileAdded,
     JobCancelled,
-    JobForgotten,
-    JobSubmitted,
     LinkReady,
     Note,
     PayloadArrived,
@@ -39,168 +34,57 @@ from meshd.core import (
 )
 from meshd.core.refusals import refusal
 from meshd.core.trust.trust import Trust
+from meshd.network.blobs.blobs import Blobs
 from meshd.network.blobs.server import PUSHED_BYTES_MIN
 from meshd.network.files.names import matches
 from meshd.network.files.published import PublishedFiles
 from meshd.routing.route_rates import THIN_BPS
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PROMPT
+from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, PROMPT
 from meshd.scheduler.jobs.child_host import PUSH_LEAD_NS
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.sink import FETCH_NS
-from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.jobs.store import persist_first
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.standing.courier import Courier, answer_due
-from protocols.bounds import DEADLINE_S_MAX, PUSHED_BYTES_MAX
+from meshd.scheduler.standing.duty import ORDER_ROW, TASK_ROW, Duty, OrderRow, TaskRow, is_task
+from meshd.scheduler.standing.removals import Removals
+from meshd.scheduler.standing.tasks import ENDS, START_RETRY_NS, Tasks
+from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.errors import ProtocolError
 from protocols.files import PublishedFile
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.platforms import image_for
 from protocols.standing import (
-    MESSAGE_CHARS_MAX,
     ORDER_PORT,
     OUTCOME_PORT,
-    OUTCOMES_MAX,
-    FileOutcome,
     ResultsCollected,
     StandingOrder,
     StandingReport,
     StandingStop,
 )
-from protocols.types import HOUR, MILLISECOND, MINUTE, Cid, Instant, JobId, NodeId
-
-ORDER_ROW = "standing-order/"
-"""Prefix of the storage key of an `OrderRow`. The origin and the job's identity follow it."""
-
-TASK_ROW = "standing-task/"
-"""Prefix of the storage key of a `TaskRow`. The task's id follows it."""
-
-FILE_VARIABLE = "MESHD_FILE"
-"""The environment variable that tells a standing job's program the name of its input."""
+from protocols.types import HOUR, MINUTE, SECOND, Cid, Instant, JobId, NodeId
 
 ORDERS_MAX = 64
 """Maximum number of standing jobs that one node runs. More are refused with "standing-full"."""
 
-BACKLOG_MAX = 65_536
-"""Maximum number of files and uncollected results of one standing job on one node.
-
-Further files are skipped, and the origin is told their number.
-"""
-
 ORPHANED_NS = 30 * 24 * HOUR
 """Time without a message from its origin after which a standing job is deleted with its results."""
 
-START_RETRY_NS = MINUTE
-"""Interval at which a node that cannot start a standing job's runs tries again."""
+ORDER_AGE_NS = 24 * HOUR
+"""Time for which an order is assumed to have travelled if this node's clock cannot tell."""
+
+FETCH_BACKOFF = Backoff(MINUTE, 6 * HOUR)
+"""Delay before a program is requested again after its fetch has failed."""
+
+RELEASE_NS = SECOND
+"""Time in which the store frees a collected result, after which a run that lacked room is tried."""
 
 CONFIRMATION_BYTES = 64
 """Bytes with which the origin confirms one result in a batch.
 
 A result is pushed only if it takes no longer than its confirmation, which then still sets the pace.
 """
-
-TASK_DEADLINE_S = 604_800.0
-"""Shortest deadline of the job for one file, which is a week, since it may wait for power."""
-
-
-class OrderRow(msgspec.Struct, frozen=True, array_like=True):
-    """The persistent record of a standing job on one of its members."""
-
-    origin: NodeId
-    order: StandingOrder
-    stopped: bool = False
-    skipped: int = 0
-
-
-class TaskRow(msgspec.Struct, frozen=True, array_like=True):
-    """The persistent record of one file of a standing job, until its result is collected."""
-
-    origin: NodeId
-    job: JobId
-    outcome: FileOutcome
-
-
-@dataclass(slots=True)
-class Duty:
-    """The in-memory state of a standing job on one of its members."""
-
-    row: OrderRow
-    heard_at: Instant
-    """Time of the origin's latest message, or of this node's start."""
-    queued: dict[JobId, FileOutcome] = field(default_factory=dict)
-    running: dict[JobId, FileOutcome] = field(default_factory=dict)
-    urgent: dict[JobId, FileOutcome] = field(default_factory=dict)
-    """The urgent results that the origin has not collected, oldest first."""
-    routine: dict[JobId, FileOutcome] = field(default_factory=dict)
-    """The other results that the origin has not collected, oldest first."""
-    announced: set[JobId] = field(default_factory=set)
-    """The results that have been announced since the last timeout or new link."""
-    pushed: set[JobId] = field(default_factory=set)
-    """The uncollected results that have been offered to the origin unrequested."""
-    announce_at: Instant | None = None
-    """Time at which the report follows the results that have been pushed ahead of it."""
-    missing: set[Cid] = field(default_factory=set)
-    """The blobs of the program that have not arrived."""
-    unfetched: set[Cid] = field(default_factory=set)
-    """The missing blobs whose fetch has failed, and is retried with the next report."""
-    fetch_code: str = ""
-    """The reason why a fetch of the program has last failed, or "" if none has."""
-    report_at: Instant | None = None
-    fresh_until: Instant = 0
-    """Time until which a new link repeats no report, because the last one is waiting for it."""
-    start_at: Instant | None = None
-    tries: int = 0
-    """Number of consecutive reports after which the origin has collected nothing."""
-
-    @property
-    def key(self) -> tuple[NodeId, JobId]:
-        return self.row.origin, self.row.order.job
-
-    @property
-    def priority(self) -> int:
-        return self.row.order.spec.priority
-
-    @property
-    def program(self) -> tuple[Cid, ...]:
-        """The blobs that every run needs."""
-        return tuple(dict.fromkeys(self.row.order.spec.cids))
-
-    @property
-    def waiting(self) -> int:
-        return len(self.queued) + len(self.running)
-
-    @property
-    def uncollected(self) -> int:
-        return len(self.urgent) + len(self.routine)
-
-    @property
-    def tasks(self) -> tuple[FileOutcome, ...]:
-        """All files whose results the origin has not collected, whether or not they have run."""
-        tables = (self.queued, self.running, self.urgent, self.routine)
-        return tuple(task for table in tables for task in table.values())
-
-    @property
-    def is_over(self) -> bool:
-        """Whether the job has been stopped, and its origin has all of its outcomes."""
-        return self.row.stopped and not self.waiting and not self.uncollected
-
-    @property
-    def pins(self) -> list[Cid]:
-        """The blobs that this job has pinned or is fetching, once for each reference."""
-        own = (task.cids if task.code else (task.input,) for task in self.tasks)
-        program = (cid for cid in self.program if cid not in self.unfetched)
-        return [*program, *(cid for cids in own for cid in cids)]
-
-    def add_result(self, outcome: FileOutcome) -> None:
-        (self.urgent if outcome.urgent else self.routine)[outcome.task] = outcome
-
-    def unannounced(self) -> tuple[FileOutcome, ...]:
-        """Return the results to announce next. Each class of result has its own sliding window."""
-        windows = (islice(each.values(), OUTCOMES_MAX // 2) for each in (self.urgent, self.routine))
-        return tuple(
-            each for window in windows for each in window if each.task not in self.announced
-        )
 
 
 class StandingMember:
@@ -213,27 +97,33 @@ class StandingMember:
         scheduler: Scheduler,
         trust: Trust,
         files: PublishedFiles,
+        blobs: Blobs,
     ) -> None:
         self._me = me
         self._router = router
         self._scheduler = scheduler
         self._trust = trust
         self._files = files
+        self._stored = blobs.pins
         self._pace = router.pace
         self._courier = Courier(me, "n", OUTCOME_PORT, router)
         self._duties: dict[tuple[NodeId, JobId], Duty] = {}
+        self._removals = Removals(me, files, scheduler, self._duties.values)
+        self._tasks = Tasks(me, router, scheduler, blobs, self._removals)
 
     def view(self) -> tuple[Duty, ...]:
         """Return the standing jobs that this node runs. The caller must not modify them."""
         return tuple(self._duties.values())
 
     def next_deadline(self) -> Instant | None:
-        times = (
-            at
-            for duty in self._duties.values()
-            for at in (duty.report_at, duty.announce_at, duty.start_at, duty.heard_at + ORPHANED_NS)
-        )
+        times: list[Instant | None] = []
+        for duty in self._duties.values():
+            times += (duty.report_at, duty.announce_at, duty.start_at, self._orphaned_at(duty))
+            times += (repair.until for repair in duty.repairing.values())
         return min((at for at in times if at is not None), default=None)
+
+    def _orphaned_at(self, duty: Duty) -> Instant:
+        return self._router.steady.mission_time(duty.heard_at + ORPHANED_NS)
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
@@ -241,23 +131,26 @@ class StandingMember:
                 return self._on_payload(event, now) if event.port == ORDER_PORT else []
             case Started():
                 return self._restore(event, now)
+            case ReportJob(job=job, what=what) if what in ENDS and not is_task(job):
+                return self._removals.review_all()
         effects = [each for duty in self.view() for each in self._on_event(duty, event, now)]
         return persist_first(effects)
 
     def _on_event(self, duty: Duty, event: Event, now: Instant) -> list[Effect]:
         match event:
             case FileAdded(file=file):
-                return [*self._enqueue(duty, file), *self._start(duty, now)]
-            case ReportJob(job=task) if task in duty.running:
+                return [*self._enqueue(duty, file, now), *self._start(duty, now)]
+            case ReportJob(job=job) if job in duty.running:
                 return self._on_job_report(duty, event, now)
-            case BlobStored(cid=cid) if cid in duty.missing - duty.unfetched:
-                duty.missing.remove(cid)
-                duty.report_at = duty.report_at if duty.missing else now
-                return self._start(duty, now)
-            case BlobFailed(cid=cid) if cid in duty.missing:
+            case BlobStored(cid=cid) if cid in duty.missing or duty.repairing:
+                return self._on_stored(duty, cid, now)
+            case BlobFailed(cid=cid) if cid in duty.missing - duty.unfetched:
                 duty.unfetched.add(cid)
                 duty.fetch_code = event.code
-                duty.report_at = duty.report_at or now + START_RETRY_NS
+                duty.report_at = duty.report_at or now + FETCH_BACKOFF.delay_ns(duty.fetch_failures)
+                duty.fetch_failures += 1
+            case BlobDamaged(cid=cid):
+                return self._on_damaged(duty, cid, now)
             case LinkReady() if duty.report_at is not None and now >= duty.fresh_until:
                 duty.report_at = now
                 duty.tries = 0
@@ -270,51 +163,45 @@ class StandingMember:
     def _wake(self, duty: Duty, now: Instant) -> list[Effect]:
         if self._trust.is_revoked(duty.row.origin):
             return self._discard(duty, "revoked")
-        if duty.heard_at + ORPHANED_NS <= now:
+        if self._orphaned_at(duty) <= now:
             return self._discard(duty, "orphaned")
-        effects = self._start(duty, now) if duty.start_at and duty.start_at <= now else []
+        effects = self._tasks.review_repairs(duty, now)
+        has_news = bool(effects and duty.unannounced())
+        if effects or (duty.start_at is not None and duty.start_at <= now):
+            effects += self._start(duty, now)
         if duty.announce_at is not None and duty.announce_at <= now:
             effects += self._announce(duty, now)
         elif duty.report_at is not None and duty.report_at <= now:
             duty.announced.clear()
             effects += self._report(duty, now)
             duty.tries += 1
+        elif has_news:
+            effects += self._report(duty, now)
         return effects
 
     def _restore(self, started: Started, now: Instant) -> list[Effect]:
-        """Reload the jobs and their tasks. The coordinator has already resumed the running ones."""
-        tasks: list[TaskRow] = []
+        """Reload the jobs and their tasks, and pin their blobs again."""
+        tasks: dict[tuple[NodeId, JobId], list[TaskRow]] = defaultdict(list)
+        heard_at = self._router.steady.read(now)
         for key, value in started.rows:
             if key.startswith(ORDER_ROW):
-                duty = Duty(msgpack.decode(value, type=OrderRow), now, report_at=now)
+                duty = Duty(msgpack.decode(value, type=OrderRow), heard_at, report_at=now)
                 self._duties[duty.key] = duty
             elif key.startswith(TASK_ROW):
-                tasks.append(msgpack.decode(value, type=TaskRow))
-        stored = set(started.blobs) if self._duties else set()
-        for row in sorted(tasks, key=lambda row: row.outcome.published_at):
-            if (known := self._duties.get((row.origin, row.job))) is not None:
-                self._restore_task(known, row.outcome, stored)
+                row = msgpack.decode(value, type=TaskRow)
+                tasks[row.origin, row.job].append(row)
         effects: list[Effect] = []
         for duty in self.view():
-            duty.missing = set(duty.program) - stored
+            duty.missing = {cid for cid in duty.program if cid not in self._stored}
             duty.unfetched = set(duty.missing)
             effects += [BlobWanted(cid, self._me, FETCH_NS) for cid in duty.pins]
-            for task in list(duty.running):
-                effects += self._settle(duty, task, now)
-            effects += self._start(duty, now)
-        return effects
-
-    def _restore_task(self, duty: Duty, task: FileOutcome, stored: set[Cid]) -> None:
-        if not task.code:
-            is_running = task.task in self._scheduler.coordinator.names()
-            (duty.running if is_running else duty.queued)[task.task] = task
-        elif stored.issuperset(task.cids):
-            duty.add_result(task)
-        else:
-            message = "the result was lost from the node's disk"
-            duty.add_result(
-                replace(task, code="blob-missing", message=message, output=None, out_files=())
-            )
+        # A run that has ended may remove its file, so all jobs must know their tasks by then.
+        self._removals.restore(started.rows)
+        for duty in self.view():
+            effects += self._tasks.restore(duty, tasks[duty.key], now)
+        for duty in self.view():
+            effects += [*self._tasks.settle_ended(duty, now), *self._start(duty, now)]
+        return [*effects, *self._removals.review_all()]
 
     # --- messages from origins ------------------------------------------------------------------
 
@@ -331,15 +218,21 @@ class StandingMember:
             is_stop = isinstance(message, StandingStop) and not message.discard
             stopped = StandingReport(message.job, "stopped")
             return [self._courier.send(origin, stopped, now)] if is_stop else []
-        duty.heard_at = now
+        duty.heard_at = self._router.steady.read(now)
+        effects: list[Effect] = []
         match message:
             case StandingStop(discard=True):
                 return self._discard(duty, "removed")
-            case StandingStop():
-                return self._stop(duty, now)
+            case StandingStop() if not duty.row.stopped:
+                effects += self._set_row(duty, replace(duty.row, stopped=True, successor=None))
+                effects += self._tasks.cancel(duty, now)
             case ResultsCollected(tasks=tasks):
                 return self._on_collected(duty, tasks, now)
-        return [_persist(duty), *self._report(duty, now)]  # The answer waits for the first write.
+            case StandingOrder() if message.version > duty.latest_order.version:
+                effects += self._replace(duty, message, now)
+        # The answer waits for the first write. Cancelled jobs come last, as they may end the duty.
+        effects = [duty.persist(), *effects, *self._report(duty, now)]
+        return persist_first(sorted(effects, key=lambda each: isinstance(each, JobCancelled)))
 
     def _accept(self, origin: NodeId, order: StandingOrder, now: Instant) -> list[Effect]:
         """Take on a standing job, with the matching files that were published while it travelled.
@@ -349,21 +242,32 @@ class StandingMember:
         code = self._scheduler.runner.child_refusal(origin) or self._refusal(origin, order.spec)
         if not code and len(self._duties) >= ORDERS_MAX:
             code = "standing-full"
-        if code:
-            return [self._courier.send(origin, StandingReport(order.job, code), now)]
-        if order.spec.image:
-            order = replace(
-                order, spec=_for_platform(order.spec, advertised_by(self._router, self._me))
-            )
-        order = replace(order, since=self._router.clocks.local_time(origin, order.since))
-        duty = Duty(OrderRow(origin, order), now)
+        if code := code or self._trust.distrust_reason(origin):
+            refused = StandingReport(order.job, code, ordered=order.version)
+            return [self._courier.send(origin, refused, now)]
+        steady = self._router.steady
+        since = self._router.clocks.local_time(origin, order.since)
+        if since > steady.latest(steady.read(now)) + CLOCK_TOLERANCE_NS:
+            since = max(0, now - ORDER_AGE_NS)
+        row = OrderRow(origin, replace(self._for_this_node(order), since=since))
+        duty = Duty(row, steady.read(now))
         self._duties[duty.key] = duty
         duty.missing = set(duty.program)
         duty.unfetched = set(duty.program)
-        effects: list[Effect] = [_persist(duty)]
+        effects: list[Effect] = [duty.persist()]
         for file in filter(self._files.is_final, self._files.view()):
-            effects += self._enqueue(duty, file)
+            if steady.latest(file.published_at) >= since:
+                effects += self._enqueue(duty, file, now)
         return persist_first([*effects, *self._start(duty, now), *self._report(duty, now)])
+
+    def _for_this_node(self, order: StandingOrder) -> StandingOrder:
+        """Return an order without the layers of its image that this node does not need."""
+        spec = order.spec
+        image = spec.image and image_for(spec.image, advertised_by(self._router, self._me))
+        if not image:
+            return order
+        own = replace(spec, image=image, parts=UNSET)
+        return replace(order, spec=replace(own, parts=spec.parts_of(own.cids) or UNSET))
 
     def _refusal(self, origin: NodeId, spec: JobSpec) -> str:
         """Return the code with which this node now refuses a standing job's work, or ""."""
@@ -376,117 +280,121 @@ class StandingMember:
             return "kind-not-allowed"
         if not is_standing_spec(spec):
             return "bad-job"
-        return "no-slots" if policy.slots == 0 else self._trust.distrust_reason(origin)
-
-    def _stop(self, duty: Duty, now: Instant) -> list[Effect]:
-        """Take no further files. Each file without a result gets the outcome "cancelled"."""
-        duty.row = replace(duty.row, stopped=True)
-        effects: list[Effect] = [_persist(duty)]
-        for task in duty.queued.values():
-            effects += self._finish(duty, replace(task, code="cancelled"), now)
-        duty.queued.clear()
-        cancelled = [JobCancelled(task) for task in duty.running]
-        return persist_first([*effects, *self._report(duty, now), *cancelled])
+        return "no-slots" if policy.slots == 0 else ""
 
     def _on_collected(self, duty: Duty, tasks: tuple[JobId, ...], now: Instant) -> list[Effect]:
         effects: list[Effect] = []
         for task in tasks:
-            result = duty.urgent.pop(task, None) or duty.routine.pop(task, None)
-            if result is not None:
-                duty.announced.discard(task)
-                duty.pushed.discard(task)
+            if (result := duty.take_result(task)) is not None:
                 duty.tries = 0
-                effects += [Persist(TASK_ROW + task, None), *map(BlobUnwanted, result.cids)]
+                effects += [duty.forget(task), *map(BlobUnwanted, result.cids)]
+        for each in self._duties.values() if effects else ():
+            if each.room_code:
+                each.room_failures = 0
+                soon = now + self._pace.stretch(RELEASE_NS)
+                each.start_at = min(each.start_at or soon, soon)
         if effects and (duty.unannounced() or duty.is_over):
             effects += self._report(duty, now)
-        elif effects and not duty.uncollected:
+        elif effects and not duty.uncollected and not duty.unfetched:
             duty.report_at = None
         return persist_first(effects)
 
     def _discard(self, duty: Duty, reason: str) -> list[Effect]:
         """Delete a standing job with its runs and results."""
         del self._duties[duty.key]
-        effects: list[Effect] = [Persist(_order_key(duty), None)]
-        effects += [Persist(TASK_ROW + task.task, None) for task in duty.tasks]
-        for task in duty.running:
-            effects += [JobCancelled(task), JobForgotten(task)]
-        note = Note("standing-ended", {"job": duty.row.order.job, "reason": reason})
-        return [*effects, *map(BlobUnwanted, duty.pins), note]
+        effects = [Persist(duty.row_key, None), *self._tasks.discard(duty)]
+        effects += [*map(BlobUnwanted, duty.pins), *self._removals.review_all()]
+        return [*effects, Note("standing-ended", {"job": duty.row.order.job, "reason": reason})]
+
+    # --- programs -------------------------------------------------------------------------------
+
+    def _replace(self, duty: Duty, order: StandingOrder, now: Instant) -> list[Effect]:
+        """Take a new program. The old one goes on running until the new one has arrived."""
+        if duty.row.stopped:
+            return []
+        old = duty.row.order
+        successor = replace(self._for_this_node(order), pattern=old.pattern, since=old.since)
+        duty.fetch_code = ""
+        duty.fetch_failures = 0
+        effects = self._set_row(duty, replace(duty.row, successor=successor))
+        return [*effects, *self._start(duty, now)]
+
+    def _set_row(self, duty: Duty, row: OrderRow) -> list[Effect]:
+        """Change a job's orders, and drop the blobs that neither of its programs needs."""
+        before = set(duty.program)
+        duty.row = row
+        dropped = before.difference(duty.program)
+        added = set(duty.program) - before
+        effects: list[Effect] = [BlobUnwanted(cid) for cid in sorted(dropped - duty.unfetched)]
+        duty.missing = (duty.missing - dropped) | added
+        duty.unfetched = (duty.unfetched - dropped) | added
+        return [duty.persist(), *effects]
+
+    def _promote(self, duty: Duty, now: Instant) -> list[Effect]:
+        """Let a successor take over if it can run, or if the old program is incomplete too."""
+        successor = duty.row.successor
+        if successor is None or self._refusal(duty.row.origin, successor.spec):
+            return []
+        missing = duty.missing
+        if missing.isdisjoint(duty.row.order.spec.cids) and missing:
+            return []
+        duty.report_at = now
+        return self._set_row(duty, replace(duty.row, order=successor, successor=None))
+
+    def _on_stored(self, duty: Duty, cid: Cid, now: Instant) -> list[Effect]:
+        effects = self._tasks.review_repairs(duty, now)
+        if cid in duty.unfetched:  # It has come by other means, and the reference repeats this.
+            duty.unfetched.remove(cid)
+            return [*effects, BlobWanted(cid, self._me, FETCH_NS)]
+        if cid in duty.missing:
+            duty.missing.remove(cid)
+            if not duty.missing:
+                duty.report_at = now
+                duty.fetch_code = ""
+                duty.fetch_failures = 0
+        elif effects and duty.unannounced():
+            duty.report_at = now
+        return [*effects, *self._start(duty, now)]
+
+    def _on_damaged(self, duty: Duty, cid: Cid, now: Instant) -> list[Effect]:
+        """Repeat the tasks that a damaged blob affects, and fetch it again if it is a program's."""
+        effects = self._tasks.on_damaged(duty, cid, now)
+        if cid in duty.program and cid not in duty.missing:
+            duty.missing.add(cid)
+            duty.unfetched.add(cid)
+            effects.append(BlobUnwanted(cid))
+        if effects:
+            duty.report_at = now
+        return effects
 
     # --- one file after another -----------------------------------------------------------------
 
-    def _enqueue(self, duty: Duty, file: PublishedFile) -> list[Effect]:
-        order = duty.row.order
-        is_new = not duty.row.stopped and file.published_at >= order.since
-        if not is_new or not matches(order.pattern, file.name):
-            return []
-        if duty.waiting + duty.uncollected >= BACKLOG_MAX:
-            duty.row = replace(duty.row, skipped=duty.row.skipped + 1)
-            fields = {"job": duty.row.order.job, "file": file.name}
-            return [_persist(duty), Note("standing-full", dict(fields))]
-        identity = msgpack.encode((*duty.key, self._me, file.name, file.cid, file.published_at))
-        name = JobId(f"standing-{blake2b(identity, digest_size=12).hexdigest()}")
-        if any(name in each for each in (duty.queued, duty.running, duty.urgent, duty.routine)):
-            return []
-        task = duty.queued[name] = FileOutcome(name, file.name, file.cid, file.published_at)
-        return [_persist_task(duty, task), BlobWanted(file.cid, self._me, FETCH_NS)]
+    def _enqueue(self, duty: Duty, file: PublishedFile, now: Instant) -> list[Effect]:
+        """Take a matching file. Its date does not matter, because a clock may be wrong."""
+        is_due = not duty.row.stopped and matches(duty.row.order.pattern, file.name)
+        return self._tasks.enqueue(duty, file, now) if is_due else []
 
     def _start(self, duty: Duty, now: Instant) -> list[Effect]:
-        """Submit the jobs for the oldest queued files, at most one for each of the node's slots."""
+        """Start the runs of queued files, unless they must wait for the program or for room."""
+        effects = self._promote(duty, now)
+        if duty.room_code and duty.start_at is not None and now < duty.start_at:
+            return effects
         duty.start_at = None
-        if duty.missing or not duty.queued:
-            return []
-        if self._refusal(duty.row.origin, duty.row.order.spec):
+        order = duty.row.order
+        if not duty.queued or not duty.missing.isdisjoint(order.spec.cids):
+            return effects
+        if self._refusal(duty.row.origin, order.spec):
             duty.start_at = now + START_RETRY_NS
-            return []
-        room = max(0, self._scheduler.runner.policy.slots - len(duty.running))
-        effects: list[Effect] = []
-        for name in list(islice(duty.queued, room)):
-            task = duty.running[name] = duty.queued.pop(name)
-            spec = _job_for(duty.row.order.spec, task, self._me)
-            effects.append(JobSubmitted(name, msgpack.encode(spec), (task.file,)))
-        return effects
+            return effects
+        return [*effects, *self._tasks.start(duty)]
 
     def _on_job_report(self, duty: Duty, report: ReportJob, now: Instant) -> list[Effect]:
-        """Handle the end of a task's job, or the news that the node cannot run it at present."""
-        match report.what:
-            case "refused":
-                duty.queued[report.job] = duty.running.pop(report.job)
-                duty.start_at = now + START_RETRY_NS
-            case "starved":
-                return self._report(duty, now)
-            case "completed" | "failed" | "cancelled":
-                effects = self._settle(duty, report.job, now)
-                if duty.unannounced():
-                    effects += self._report(duty, now)
-                if report.what == "completed":
-                    return [*effects, *self._start(duty, now)]
-                # A job can fail as it is submitted, and a queue of those must not recurse.
-                duty.start_at = now + MILLISECOND
-                return effects
-        return []
-
-    def _settle(self, duty: Duty, name: JobId, now: Instant) -> list[Effect]:
-        """Record the outcome of a running task if its job has ended, and forget that job."""
-        view = self._scheduler.coordinator.find(name)
-        if view is None or view.row.status is JobStatus.RUNNING:
-            return []
-        task = duty.running.pop(name)
-        result = self._scheduler.sink.rows.get((name, 0))
-        if result is None:
-            code = view.row.code or "blob-missing"
-            task = replace(task, code=code, message=view.rows[0].message[-MESSAGE_CHARS_MAX:])
-        else:
-            made = {"output": result.output, "out_files": result.out_files or ()}
-            task = replace(task, code="ok", urgent=bool(result.urgent), **made)
-        return [*self._finish(duty, task, now), JobForgotten(name)]
-
-    def _finish(self, duty: Duty, task: FileOutcome, now: Instant) -> list[Effect]:
-        """Store a task's outcome, which pins its result in place of its file."""
-        outcome = replace(task, finished_at=now)
-        duty.add_result(outcome)
-        pins = [BlobWanted(cid, self._me, FETCH_NS) for cid in outcome.cids]
-        return [_persist_task(duty, outcome), *pins, BlobUnwanted(task.input)]
+        problem = duty.problem
+        effects = self._tasks.on_report(duty, report, now)
+        has_news = bool(effects and duty.unannounced()) or duty.problem != problem
+        if has_news or report.what == "starved":
+            effects += self._report(duty, now)
+        return [*effects, *self._start(duty, now)] if report.what == "completed" else effects
 
     # --- reports --------------------------------------------------------------------------------
 
@@ -535,8 +443,17 @@ class StandingMember:
         duty.announce_at = None
         outcomes = duty.unannounced()
         duty.announced.update(outcome.task for outcome in outcomes)
-        counts = (duty.waiting, duty.uncollected, row.skipped)
-        report = StandingReport(row.order.job, self._state(duty), *counts, outcomes)
+        report = StandingReport(
+            job=row.order.job,
+            state=self._state(duty),
+            waiting=duty.waiting,
+            uncollected=duty.uncollected,
+            skipped=row.skipped,
+            outcomes=outcomes,
+            ordered=duty.latest_order.version,
+            version=row.order.version,
+            oldest_at=next(iter(duty.published.values()), 0),
+        )
         sent = self._courier.send(row.origin, report, now, duty.tries)
         if duty.is_over:
             return [*self._discard(duty, "stopped"), sent]
@@ -551,10 +468,10 @@ class StandingMember:
     def _state(self, duty: Duty) -> str:
         if duty.row.stopped:
             return "stopped" if duty.is_over else "stopping"
-        if code := self._refusal(duty.row.origin, duty.row.order.spec):
+        if code := self._refusal(duty.row.origin, duty.latest_order.spec):
             return code
-        if duty.missing:
-            return duty.fetch_code or "fetching"
+        if duty.problem or duty.missing:
+            return duty.problem or "fetching"
         views = map(self._scheduler.coordinator.find, duty.running)
         return "no-candidates" if any(view and view.unplaceable for view in views) else "running"
 
@@ -568,35 +485,3 @@ def is_standing_spec(spec: JobSpec) -> bool:
     is_plain = spec.shards == (ShardSpec(command=spec.shards[0].command),) and not spec.stages
     is_local = spec.verify == "none" and not spec.piped and spec.placement == PlacementSpec()
     return is_plain and is_local and len(spec.env or ()) < 64
-
-
-def _for_platform(spec: JobSpec, features: tuple[str, ...]) -> JobSpec:
-    """Return a job without the layers that a node with these features does not need."""
-    own = replace(spec, image=image_for(spec.image or {}, features), parts=UNSET)
-    return replace(own, parts=spec.parts_of(own.cids) or UNSET)
-
-
-def _job_for(spec: JobSpec, task: FileOutcome, me: NodeId) -> JobSpec:
-    """Build the job that runs a standing job's program on one file, entirely on this node."""
-    return replace(
-        spec,
-        shards=(replace(spec.shards[0], input=task.input),),
-        env={**(spec.env or {}), FILE_VARIABLE: task.file},
-        sink=me,
-        placement=PlacementSpec(nodes=(me,)),
-        guardians=1,
-        deadline_s=max(TASK_DEADLINE_S, min(3 * spec.limits.wall_s, DEADLINE_S_MAX)),
-        live_output=UNSET,
-    )
-
-
-def _order_key(duty: Duty) -> str:
-    return ORDER_ROW + "/".join(duty.key)
-
-
-def _persist(duty: Duty) -> Persist:
-    return Persist(_order_key(duty), msgpack.encode(duty.row))
-
-
-def _persist_task(duty: Duty, task: FileOutcome) -> Persist:
-    return Persist(TASK_ROW + task.task, msgpack.encode(TaskRow(*duty.key, task)))

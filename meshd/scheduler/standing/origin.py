@@ -8,14 +8,12 @@ Results are numbered in the order of their arrival, which gives readers a cursor
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-
-import msgspec
 from msgspec import msgpack
 from msgspec.structs import replace
 
 import protocols
 from meshd.core import (
+    BlobDamaged,
     BlobFailed,
     BlobStored,
     BlobUnwanted,
@@ -34,7 +32,9 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.core.refusals import refusal
+from meshd.core.storage import Retention
 from meshd.core.trust.trust import Trust
+from meshd.network.blobs.pins import PinSet
 from meshd.routing.route_rates import THIN_BPS
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.identity import identity_of, untagged
@@ -42,7 +42,18 @@ from meshd.scheduler.jobs.sink import FETCH_NS
 from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.store import persist_first
 from meshd.scheduler.placement.constraints import advertised_by
+from meshd.scheduler.standing.collection import Collection
 from meshd.scheduler.standing.courier import Courier, answer_due
+from meshd.scheduler.standing.origin_rows import (
+    COLLECTED_ROW,
+    MEMBER_ROW,
+    STANDING_JOB_ROW,
+    CollectedResult,
+    MemberProgress,
+    MemberRow,
+    StandingJob,
+    StandingRow,
+)
 from protocols.errors import ProtocolError
 from protocols.features import V5
 from protocols.job import URGENT_PRIORITY
@@ -58,25 +69,10 @@ from protocols.standing import (
     StandingReport,
     StandingStop,
 )
-from protocols.types import HOUR, SECOND, Cid, Instant, JobId, NodeId
-
-STANDING_JOB_ROW = "standing-job/"
-"""Prefix of the storage key of a `StandingRow`. The job's name follows it."""
-
-MEMBER_ROW = "standing-member/"
-"""Prefix of the storage key of a `MemberRow`. The job's name and the node follow it."""
-
-COLLECTED_ROW = "standing-result/"
-"""Prefix of the storage key of a `CollectedResult`. The job's name and the number follow it."""
+from protocols.types import HOUR, SECOND, Instant, JobId, NodeId
 
 STANDING_JOBS_MAX = 64
 """Maximum number of standing jobs, running or stopped, of which one node is the origin."""
-
-COLLECTED_MAX = 100_000
-"""Maximum number of results that an origin keeps for one standing job.
-
-The oldest is then forgotten if it has been released. Otherwise new results wait on their members.
-"""
 
 FETCH_WINDOW = 4
 """Number of urgent results, or else of routine results, that are fetched from a member at once."""
@@ -91,101 +87,6 @@ REFRESH_NS = 6 * HOUR
 """Interval at which an order that has been answered is repeated, to show that its origin lives."""
 
 
-class StandingRow(msgspec.Struct, frozen=True, array_like=True):
-    """The persistent record of a standing job on its origin."""
-
-    order: StandingOrder
-    begun_at: Instant
-    stopped: bool = False
-    released: int = 0
-    """The number of the last result whose blobs the user has released."""
-
-
-class MemberRow(msgspec.Struct, frozen=True, array_like=True):
-    """The persistent record of a node that is to run a standing job."""
-
-    job: str
-    node: NodeId
-    state: str = "ordered"
-    """The state in the node's latest report, or "ordered" before the first."""
-    skipped: int = 0
-
-
-class CollectedResult(msgspec.Struct, frozen=True, array_like=True):
-    """The persistent record of one file's result, or of its failure, on the job's origin."""
-
-    job: str
-    number: int
-    """The position of the result in the order of arrival, counted from 1."""
-    node: NodeId
-    arrived_at: Instant
-    outcome: FileOutcome
-
-
-@dataclass(slots=True, eq=False)
-class MemberProgress:
-    """An origin's view of one node that runs a standing job."""
-
-    row: MemberRow
-    order_at: Instant | None
-    """Time at which the order or the stop is sent next, or None if the stop is confirmed."""
-    tries: int = 0
-    heard_at: Instant | None = None
-    waiting: int = 0
-    """Number of files whose runs had not ended at the latest report."""
-    uncollected: int = 0
-    """Number of results that the node still holds, as far as its latest report tells."""
-    code: str = ""
-    """The reason why the latest result could not be collected, or "" if it was."""
-    announced: dict[JobId, FileOutcome] = field(default_factory=dict)
-    """The results that the node has announced and that are not collected yet, oldest first."""
-    fetching: dict[JobId, set[Cid]] = field(default_factory=dict)
-    """The blobs that each result which is being fetched still lacks."""
-    unconfirmed: list[JobId] = field(default_factory=list)
-    """The stored results whose confirmation waits for further ones."""
-
-    @property
-    def state(self) -> str:
-        return self.row.state
-
-
-@dataclass(slots=True)
-class StandingJob:
-    """The in-memory state of a standing job on its origin."""
-
-    name: str
-    row: StandingRow
-    members: dict[NodeId, MemberProgress] = field(default_factory=dict)
-    results: dict[int, CollectedResult] = field(default_factory=dict)
-    """The results by number, in ascending order and without gaps."""
-    numbers: dict[tuple[NodeId, JobId], int] = field(default_factory=dict)
-    """The number of each result by its node and task, which identifies a repeated announcement."""
-
-    @property
-    def last(self) -> int:
-        """The number of the latest result, or 0 if there is none."""
-        return next(reversed(self.results), 0)
-
-    @property
-    def pins(self) -> list[Cid]:
-        """The blobs of the program and of the unreleased results, once for each reference."""
-        kept = (each for each in self.results.values() if each.number > self.row.released)
-        return [*self.row.order.spec.cids, *(cid for each in kept for cid in each.outcome.cids)]
-
-    @property
-    def has_ended(self) -> bool:
-        """Whether the job is stopped on all members, so that no further result will arrive."""
-        return self.row.stopped and all(each.state == "stopped" for each in self.members.values())
-
-    @property
-    def is_full(self) -> bool:
-        return self.last - self.row.released >= COLLECTED_MAX
-
-    def add(self, result: CollectedResult) -> None:
-        self.results[result.number] = result
-        self.numbers[result.node, result.outcome.task] = result.number
-
-
 class StandingOrigin:
     """Manages the standing jobs that were started on this node, and stores their results.
 
@@ -193,12 +94,15 @@ class StandingOrigin:
         jobs: The jobs by name, including stopped ones. Callers must not modify them.
     """
 
-    def __init__(self, me: NodeId, router: Router, trust: Trust) -> None:
+    def __init__(
+        self, me: NodeId, router: Router, trust: Trust, stored: PinSet, retention: Retention
+    ) -> None:
         self._me = me
         self._router = router
         self._trust = trust
         self._pace = router.pace
         self._courier = Courier(me, "q", ORDER_PORT, router)
+        self._collection = Collection(me, router, stored, retention)
         self.jobs: dict[str, StandingJob] = {}
         self._fetching: dict[MemberProgress, None] = {}
         """The members from which results are being fetched."""
@@ -208,7 +112,8 @@ class StandingOrigin:
         """A time at or before which the next order is due."""
 
     def next_deadline(self) -> Instant | None:
-        times = (self._order_at, *self._confirm_at.values())
+        expiries = map(self._collection.next_expiry, self.jobs.values())
+        times = (self._order_at, *self._confirm_at.values(), *expiries)
         return min((at for at in times if at is not None), default=None)
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
@@ -216,68 +121,98 @@ class StandingOrigin:
             case PayloadArrived() if event.port == OUTCOME_PORT:
                 return persist_first(self._on_payload(event, now))
             case StatementAccepted(author=node, body=Presence()):
-                for job in self.jobs.values():  # The node may have restarted with other settings.
-                    if node in job.members and job.members[node].order_at is not None:
-                        self._order_by(job.members[node], now)
+                self._on_presence(node, now)
             case BlobStored() | BlobFailed():
-                members = list(self._fetching)
-                return persist_first(
-                    [e for each in members for e in self._on_blob(each, event, now)]
-                )
+                return persist_first(self._on_blob_event(event, now))
+            case BlobDamaged(cid=cid):
+                jobs = self.jobs.values()
+                return [e for job in jobs for e in self._collection.on_damaged(job, cid)]
             case StandingJobWanted():
                 return self._begin(event, now)
             case StandingJobStopped(name=name) if name in self.jobs:
                 return self._stop(self.jobs[name], now)
             case StandingResultsReleased(name=name, through=through) if name in self.jobs:
-                return self._release(self.jobs[name], through)
+                return self._collection.release(self.jobs[name], through)
             case StandingJobRemoved(name=name) if name in self.jobs:
                 return self._remove(self.jobs[name], now)
             case Started(rows=rows):
                 return self._restore(rows, now)
             case TimerFired():
-                due = [member for member, at in self._confirm_at.items() if at <= now]
-                confirmations = [e for member in due for e in self._confirm(member, now)]
-                return [*self._send_orders(now), *confirmations]
+                return self._wake(now)
         return []
+
+    def _on_presence(self, node: NodeId, now: Instant) -> None:
+        """Repeat the orders of a node that may have restarted with other settings."""
+        for job in self.jobs.values():
+            if node in job.members and job.members[node].order_at is not None:
+                self._order_by(job.members[node], now)
+
+    def _on_blob_event(self, event: BlobStored | BlobFailed, now: Instant) -> list[Effect]:
+        jobs = [job for job in self.jobs.values() if event.cid in job.lacking]
+        effects = [each for job in jobs for each in self._collection.on_repaired(job, event)]
+        members = list(self._fetching)
+        return effects + [each for member in members for each in self._on_blob(member, event, now)]
+
+    def _wake(self, now: Instant) -> list[Effect]:
+        due = [member for member, at in self._confirm_at.items() if at <= now]
+        confirmations = [effect for member in due for effect in self._confirm(member, now)]
+        expired = [each for job in self.jobs.values() for each in self._collection.expire(job, now)]
+        return [*self._send_orders(now), *confirmations, *expired]
 
     # --- commands -------------------------------------------------------------------------------
 
     def _begin(self, wanted: StandingJobWanted, now: Instant) -> list[Effect]:
         name = wanted.name
+        if wanted.replaces:
+            is_running = name in self.jobs and not self.jobs[name].row.stopped
+            unknown = Note("unknown-job", {"job": name})
+            return self._replace(self.jobs[name], wanted, now) if is_running else [unknown]
         if name in self.jobs or len(self.jobs) >= STANDING_JOBS_MAX:
             return [Note("job-exists" if name in self.jobs else "standing-full", {"job": name})]
         identity = identity_of(JobId(name), self._me, now)
         since = 0 if wanted.takes_existing else now
-        order = StandingOrder(identity, wanted.pattern, since, job_specs.decode(wanted.spec))
+        spec = job_specs.decode(wanted.spec)
+        order = StandingOrder(identity, wanted.pattern, since, spec, 1, wanted.removes_files)
         job = self.jobs[name] = StandingJob(name, StandingRow(order, now))
         job.members = {node: MemberProgress(MemberRow(name, node), now) for node in wanted.nodes}
         self._order_at = now
-        rows = [_persist(job), *(_persist_member(member) for member in job.members.values())]
-        return [*rows, *self._pin(job)]
+        rows = [job.persist(), *(member.persist() for member in job.members.values())]
+        return [*rows, *self._collection.pin(job)]
+
+    def _replace(self, job: StandingJob, wanted: StandingJobWanted, now: Instant) -> list[Effect]:
+        """Give a job a new program, and any new nodes. An unchanged program keeps its version."""
+        old = job.row.order
+        spec = job_specs.decode(wanted.spec)
+        order = replace(old, spec=spec, removes_files=wanted.removes_files)
+        # After this node is restored from a backup, its members may know later versions.
+        highest = max((member.ordered for member in job.members.values()), default=0)
+        if order != old or highest > old.version:
+            order = replace(order, version=max(old.version, highest) + 1)
+        effects = self._collection.set_order(job, order)
+        for node in wanted.nodes:
+            job.members.setdefault(node, MemberProgress(MemberRow(job.name, node), now))
+        for member in job.members.values():
+            self._order_by(member, now)
+            if order.version != old.version:
+                member.row = replace(member.row, state="ordered")
+        return [*(member.persist() for member in job.members.values()), *effects]
 
     def _stop(self, job: StandingJob, now: Instant) -> list[Effect]:
         job.row = replace(job.row, stopped=True)
         for member in job.members.values():
             self._order_by(member, now)
-        return [_persist(job)]
-
-    def _release(self, job: StandingJob, through: int) -> list[Effect]:
-        numbers = range(job.row.released + 1, min(through, job.last) + 1)
-        job.row = replace(job.row, released=max(numbers, default=job.row.released))
-        released = (job.results[number] for number in numbers if number in job.results)
-        cids = (cid for result in released for cid in result.outcome.cids)
-        return [_persist(job), *map(BlobUnwanted, cids)]
+        return [job.persist()]
 
     def _remove(self, job: StandingJob, now: Instant) -> list[Effect]:
         """Delete a job. A member that misses the message learns it from its next report."""
         del self.jobs[job.name]
-        keys = [STANDING_JOB_ROW + job.name, *map(_result_key, job.results.values())]
+        keys = [STANDING_JOB_ROW + job.name, *(each.key for each in job.results.values())]
         effects: list[Effect] = [Persist(key, None) for key in keys]
         for node, member in job.members.items():
             self._fetching.pop(member, None)
             self._confirm_at.pop(member, None)
             cids = (cid for task in member.fetching for cid in member.announced[task].cids)
-            effects += [Persist(_member_key(member), None), *map(BlobUnwanted, cids)]
+            effects += [Persist(member.key, None), *map(BlobUnwanted, cids)]
             effects.append(self._courier.send(node, StandingStop(job.row.order.job, True), now))
         return persist_first([*effects, *map(BlobUnwanted, job.pins)])
 
@@ -298,11 +233,11 @@ class StandingOrigin:
                     self.jobs[row.job].members[row.node] = MemberProgress(row, order_at)
         for result in sorted(results, key=lambda result: result.number):
             if result.job in self.jobs:
-                self.jobs[result.job].add(result)
-        return [effect for job in self.jobs.values() for effect in self._pin(job)]
+                self.jobs[result.job].add(result, self._collection.size_of(result.outcome))
+        return [effect for job in self.jobs.values() for effect in self._take_up(job, now)]
 
-    def _pin(self, job: StandingJob) -> list[Effect]:
-        return [BlobWanted(cid, self._me, FETCH_NS) for cid in job.pins]
+    def _take_up(self, job: StandingJob, now: Instant) -> list[Effect]:
+        return [*self._collection.pin(job), *self._collection.expire(job, now)]
 
     # --- orders ---------------------------------------------------------------------------------
 
@@ -353,9 +288,9 @@ class StandingOrigin:
         effects = self._on_state(job, member, report, now)
         known: list[JobId] = []
         for outcome in report.outcomes:
-            if number := job.numbers.get((node, outcome.task)):
+            if number := member.numbers.get(outcome.task):
                 # Rewriting the row makes the confirmation wait until the first write is on disk.
-                effects.append(_persist_result(job.results[number]))
+                effects.append(job.results[number].persist())
                 known.append(outcome.task)
             elif len(member.announced) < 2 * OUTCOMES_MAX:
                 member.announced.setdefault(outcome.task, outcome)
@@ -363,6 +298,7 @@ class StandingOrigin:
             effects.append(
                 self._courier.send(node, ResultsCollected(report.job, tuple(known)), now)
             )
+        effects += self._collection.forget_confirmed(job, member, report, now)
         return [*effects, *self._fetch(job, member, now)]
 
     def _on_state(
@@ -372,18 +308,21 @@ class StandingOrigin:
         member.heard_at = now
         member.waiting = report.waiting
         member.uncollected = report.uncollected
+        member.ordered = max(member.ordered, report.ordered)
+        is_behind = report.ordered < job.row.order.version and not job.row.stopped
+        state = "ordered" if is_behind else report.state
         if job.row.stopped and report.state == "stopped":
             member.order_at = None
         elif job.row.stopped and member.order_at is None:  # A delayed order has revived the job.
             self._order_by(member, now)
-        elif not job.row.stopped and member.tries and report.state != "fetching":
+        elif not job.row.stopped and member.tries and state not in ("ordered", "fetching"):
             self._order_by(member, now + REFRESH_NS)
-        row = replace(member.row, state=report.state, skipped=report.skipped)
+        row = replace(member.row, state=state, skipped=report.skipped, version=report.version)
         if row == member.row:
             return []
         member.row = row
         fields = {"job": job.name, "node": row.node, "state": row.state}
-        return [_persist_member(member), Note("standing-state", dict(fields))]
+        return [member.persist(), Note("standing-state", dict(fields))]
 
     def _fetch(self, job: StandingJob, member: MemberProgress, now: Instant) -> list[Effect]:
         """Start to fetch a member's announced results. Routine ones wait for the urgent ones."""
@@ -420,7 +359,7 @@ class StandingOrigin:
         job = self.jobs[member.row.job]
         effects: list[Effect] = []
         if self._confirm_at.pop(member, None) is not None:  # This waits for the earlier writes.
-            effects.append(_persist_member(member))
+            effects.append(member.persist())
         for first in range(0, len(tasks), OUTCOMES_MAX):
             collected = ResultsCollected(
                 job.row.order.job, tuple(tasks[first : first + OUTCOMES_MAX])
@@ -460,12 +399,10 @@ class StandingOrigin:
             return list(map(BlobUnwanted, outcome.cids))
         member.code = ""
         member.uncollected = max(0, member.uncollected - 1)
-        result = CollectedResult(job.name, job.last + 1, member.row.node, now, outcome)
-        job.add(result)
-        effects: list[Effect] = [_persist_result(result)]
-        if (oldest := job.results.pop(result.number - COLLECTED_MAX, None)) is not None:
-            del job.numbers[oldest.node, oldest.outcome.task]
-            effects.append(Persist(_result_key(oldest), None))
+        steady = self._router.steady.read(now)
+        steady_at = None if steady == now else steady
+        result = CollectedResult(job.name, job.last + 1, member.row.node, now, outcome, steady_at)
+        effects = self._collection.add(job, result)
         fields: dict[str, str | int | float] = {
             "job": job.name,
             "number": result.number,
@@ -473,26 +410,8 @@ class StandingOrigin:
             "file": outcome.file,
             "code": outcome.code,
             "urgent": int(outcome.urgent),
+            "version": outcome.version,
+            "output": outcome.output or "",
         }
         member.unconfirmed.append(outcome.task)
-        return [*effects, Note("standing-result", fields)]
-
-
-def _persist(job: StandingJob) -> Persist:
-    return Persist(STANDING_JOB_ROW + job.name, msgpack.encode(job.row))
-
-
-def _member_key(member: MemberProgress) -> str:
-    return f"{MEMBER_ROW}{member.row.job}/{member.row.node}"
-
-
-def _persist_member(member: MemberProgress) -> Persist:
-    return Persist(_member_key(member), msgpack.encode(member.row))
-
-
-def _result_key(result: CollectedResult) -> str:
-    return f"{COLLECTED_ROW}{result.job}/{result.number}"
-
-
-def _persist_result(result: CollectedResult) -> Persist:
-    return Persist(_result_key(result), msgpack.encode(result))
+        return [*effects, Note("standing-result", fields), *self._collection.expire(job, now)]

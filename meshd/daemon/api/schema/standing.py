@@ -23,6 +23,10 @@ class StartStandingRequest(Request, frozen=True):
     """A `JobSpec` of one shard without an input, whose blobs are stored on this daemon."""
     existing: bool = False
     """Whether the program also runs on the files that were published before this request."""
+    remove_files: bool = False
+    """Whether each node removes a file once it has a result, and no other job there needs it."""
+    replace: bool = False
+    """Whether this is a new program for the running job of that name, with the same pattern."""
 
 
 class StandingNode(msgspec.Struct):
@@ -33,8 +37,8 @@ class StandingNode(msgspec.Struct):
     node_name: str
     """The node's name."""
     state: str
-    """`ordered` until the node has answered, then `fetching` (the program), `running`, `stopping`
-    or `stopped`, or the error code with which the node refuses the job.
+    """`ordered` until the node has the latest order, then `fetching` (the program), `running`,
+    `stopping` or `stopped`, or the error code with which the node refuses the job or waits.
     """
     heard_at: str | None
     """Time of the node's latest report; null if none has arrived since this daemon started."""
@@ -46,6 +50,8 @@ class StandingNode(msgspec.Struct):
     """Number of files that got no run, because the node's backlog was full."""
     code: str
     """The reason why the node's results cannot be collected, such as `holder-gone`, or empty."""
+    version: int | None
+    """The version of the program that the node runs; null if it has not said."""
 
 
 class StandingSummary(msgspec.Struct):
@@ -67,6 +73,12 @@ class StandingSummary(msgspec.Struct):
     """Number of the last result whose blobs have been released."""
     nodes: list[StandingNode]
     """The nodes that are to run the job, sorted by name."""
+    version: int
+    """The version of the latest program, which is 1 until the program is replaced."""
+    remove_files: bool
+    """Whether the nodes remove the files that have a result."""
+    expired: int
+    """Number of results up to `released` that the retention has deleted since the last release."""
     warnings: list[str] = []
     """Warnings for the user. Only the answer to the start has any."""
 
@@ -75,7 +87,7 @@ class StandingResultsRequest(Request, frozen=True):
     """Query for long polling the results of a standing job."""
 
     after: Annotated[int, Meta(ge=0)] | None = None
-    """Number of the last result that the client has. By default, the last that was released."""
+    """Number of the last result that the client has. By default, the last that it released."""
     wait_s: Annotated[float, Meta(ge=0, le=170)] = 0.0
     """Maximum time to wait for a result, from 0 to 170 seconds."""
 
@@ -111,6 +123,8 @@ class StandingResult(msgspec.Struct):
     """Time at which the run ended."""
     arrived_at: str
     """Time at which the result was complete on this daemon."""
+    version: int | None
+    """The version of the program that made the result; null if its node runs release 0.4.0."""
 
 
 class StandingResults(msgspec.Struct):
@@ -120,6 +134,10 @@ class StandingResults(msgspec.Struct):
     """Up to 256 results in the order of arrival; empty if none arrived in time."""
     ended: bool
     """Whether the job has stopped on all nodes and these are its last results."""
+    deleted: int = 0
+    """Number of results after the cursor that are left out, because they have been deleted."""
+    through: int = 0
+    """The cursor for the next request: the number of the last result that is listed or deleted."""
 
 
 class ReleaseResultsRequest(Request, frozen=True):

@@ -1,0 +1,177 @@
+"""Keeps the program and the collected results of a standing job on its origin's disk.
+
+A result's blobs stay until a user or the retention releases them. Its record stays longer, because
+the origin recognises a repeated announcement by it.
+"""
+
+from __future__ import annotations
+
+from itertools import takewhile
+
+from msgspec.structs import replace
+
+from meshd.core import BlobFailed, BlobStored, BlobUnwanted, BlobWanted, Effect, Note
+from meshd.core.storage import DAMAGED, Retention
+from meshd.network.blobs.pins import PinSet
+from meshd.routing.router import Router
+from meshd.scheduler.jobs.sink import FETCH_NS
+from meshd.scheduler.standing import origin_rows
+from meshd.scheduler.standing.origin_rows import CollectedResult, MemberProgress, StandingJob
+from protocols.standing import FileOutcome, StandingOrder, StandingReport
+from protocols.types import HOUR, Cid, Instant, NodeId
+
+RECORD_NS = 7 * 24 * HOUR
+"""Shortest time for which the record of a result is kept, which no delayed report outlives."""
+
+SOURCES_MAX = 8
+"""Maximum number of members that are asked for a damaged blob."""
+
+
+class Collection:
+    """Pins, repairs, releases and forgets what the standing jobs of an origin have stored."""
+
+    def __init__(self, me: NodeId, router: Router, stored: PinSet, retention: Retention) -> None:
+        self._me = me
+        self._router = router
+        self._stored = stored
+        self._retention = retention
+
+    def size_of(self, outcome: FileOutcome) -> int:
+        return sum(self._stored.sizes.get(cid, 0) for cid in outcome.cids)
+
+    def pin(self, job: StandingJob) -> list[Effect]:
+        """Pin the blobs of a new or restored job, and repair those that are not on the disk."""
+        job.lacking = {cid for cid in job.cids if cid not in self._stored}
+        pins = [self._pin(cid) for cid in job.pins]
+        return [
+            *pins,
+            *(effect for cid in sorted(job.lacking) for effect in self._repair(job, cid)),
+        ]
+
+    def _pin(self, cid: Cid) -> BlobWanted:
+        return BlobWanted(cid, self._me, FETCH_NS)
+
+    def set_order(self, job: StandingJob, order: StandingOrder) -> list[Effect]:
+        """Store a job's new order, whose program takes the place of the old one."""
+        unpinned = [BlobUnwanted(cid) for cid in job.row.order.spec.cids if cid not in job.lacking]
+        job.row = replace(job.row, order=order)
+        pinned = [self._pin(cid) for cid in order.spec.cids if cid not in job.lacking]
+        job.lacking &= job.repairing.union(job.cids) if job.lacking else set()
+        return [job.persist(), *pinned, *unpinned]
+
+    def add(self, job: StandingJob, result: CollectedResult) -> list[Effect]:
+        """Store a result, which takes over the references with which its blobs were fetched."""
+        job.add(result, self.size_of(result.outcome))
+        oldest = result.number - origin_rows.COLLECTED_MAX
+        return [result.persist(), *([job.forget(oldest)] if oldest in job.results else [])]
+
+    # --- releasing and forgetting ---------------------------------------------------------------
+
+    def release(self, job: StandingJob, through: int) -> list[Effect]:
+        """Release the results up to a number, which a user has saved."""
+        through = min(through, job.last)
+        effects = self._release(job, through)
+        expired = min(job.row.expired, job.row.released - through)
+        job.row = replace(job.row, expired=expired)
+        return [job.persist(), *effects]
+
+    def _release(self, job: StandingJob, through: int) -> list[Effect]:
+        effects: list[Effect] = []
+        for number in list(takewhile(lambda each: each <= through, job.sizes)):
+            job.size_bytes -= job.sizes.pop(number)
+            cids = job.results[number].outcome.cids
+            effects += [BlobUnwanted(cid) for cid in cids if cid not in job.lacking]
+        job.row = replace(job.row, released=max(job.row.released, through))
+        return effects
+
+    def next_expiry(self, job: StandingJob) -> Instant | None:
+        """Return when the retention next deletes one of a job's results, or None."""
+        if not self._retention or not job.sizes:
+            return None
+        expiry = self._retention.expiry(job.results[next(iter(job.sizes))].stored_at)
+        return None if expiry is None else self._router.steady.mission_time(expiry)
+
+    def expire(self, job: StandingJob, now: Instant) -> list[Effect]:
+        """Release the results beyond the retention. Its limit on size spares the newest."""
+        steady = self._router.steady.read(now)
+        before = job.row.released
+        effects: list[Effect] = []
+        while self._retention and job.sizes:
+            oldest = job.results[next(iter(job.sizes))]
+            size_bytes = job.size_bytes if len(job.sizes) > 1 else 0
+            if not self._retention.is_exceeded(oldest.stored_at, size_bytes, steady):
+                break
+            effects += self._release(job, oldest.number)
+        if job.row.released == before:
+            return []
+        job.row = replace(job.row, expired=job.row.expired + job.row.released - before)
+        return [job.persist(), *effects]
+
+    def forget_confirmed(
+        self, job: StandingJob, member: MemberProgress, report: StandingReport, now: Instant
+    ) -> list[Effect]:
+        """Forget old released results of which a report proves that the member has deleted them.
+
+        This needs a retention, or a job that removes its files. The latest result always stays,
+        because the next one takes its number from it.
+        """
+        if not self._retention and not job.row.order.removes_files:
+            return []
+        is_idle = not report.waiting and not report.uncollected
+        arrived_by = self._router.steady.read(now) - RECORD_NS
+
+        def is_needless(number: int) -> bool:
+            result = job.results[number]
+            is_deleted = is_idle or result.outcome.published_at < report.oldest_at
+            is_old = result.stored_at <= arrived_by and number < job.last
+            return is_deleted and is_old and number <= job.row.released
+
+        return [job.forget(each) for each in list(takewhile(is_needless, member.numbers.values()))]
+
+    # --- damage ---------------------------------------------------------------------------------
+
+    def on_damaged(self, job: StandingJob, cid: Cid) -> list[Effect]:
+        """Ask the members for a damaged blob of the program or of an unreleased result."""
+        uses = 0 if cid in job.lacking else job.cids.count(cid)
+        if not uses:
+            return []
+        job.lacking.add(cid)
+        return [*self._repair(job, cid), *[BlobUnwanted(cid)] * uses]
+
+    def _repair(self, job: StandingJob, cid: Cid) -> list[Effect]:
+        """Fetch a blob again. A member keeps a collected result until it needs the space."""
+        makers = [each.node for each in job.unreleased if cid in each.outcome.cids]
+        runners = [node for node, each in job.members.items() if each.state == "running"]
+        nodes = [node for node in dict.fromkeys(makers or runners) if node != self._me]
+        if not nodes:
+            return self._give_up(job, cid)
+        job.repairing.add(cid)
+        wait_ns = self._router.pace.stretch(FETCH_NS)
+        return [BlobWanted(cid, nodes[0], wait_ns, fallbacks=tuple(nodes[1:SOURCES_MAX]))]
+
+    def on_repaired(self, job: StandingJob, event: BlobStored | BlobFailed) -> list[Effect]:
+        """Pin a lacking blob that is stored again, or give it up if its fetch has failed."""
+        cid = event.cid
+        was_fetched = cid in job.repairing
+        job.repairing.discard(cid)
+        if isinstance(event, BlobFailed):
+            return self._give_up(job, cid) if was_fetched else []
+        job.lacking.remove(cid)
+        return [*[self._pin(cid)] * job.cids.count(cid), *[BlobUnwanted(cid)] * was_fetched]
+
+    def _give_up(self, job: StandingJob, cid: Cid) -> list[Effect]:
+        """Turn the results that need a lost blob into errors. A user can store a program again."""
+        effects: list[Effect] = []
+        message = "the result was damaged on the disk of the job's origin, and had no other copy"
+        for result in [each for each in job.unreleased if cid in each.outcome.cids]:
+            outcome = result.outcome
+            failure = replace(outcome, code=DAMAGED, message=message, output=None, out_files=())
+            job.results[result.number] = lost = replace(result, outcome=failure)
+            job.size_bytes -= job.sizes[result.number]
+            job.sizes[result.number] = 0
+            note = Note("standing-result-lost", {"job": job.name, "number": result.number})
+            others = (BlobUnwanted(each) for each in outcome.cids if each not in job.lacking)
+            effects += [lost.persist(), *others, note]
+        if cid not in job.row.order.spec.cids:
+            job.lacking.discard(cid)
+        return effects

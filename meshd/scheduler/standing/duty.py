@@ -1,0 +1,206 @@
+"""The state of a standing job on one of its members, in memory and in the store."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, OrderedDict
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from itertools import islice
+
+import msgspec
+from msgspec import msgpack
+
+from meshd.core import Persist
+from protocols.files import PublishedFile
+from protocols.standing import OUTCOMES_MAX, FileOutcome, StandingOrder
+from protocols.types import Cid, Instant, JobId, NodeId
+
+ORDER_ROW = "standing-order/"
+"""Prefix of the storage key of an `OrderRow`. The origin and the job's identity follow it."""
+
+TASK_ROW = "standing-task/"
+"""Prefix of the storage key of a `TaskRow`. The task's id follows it."""
+
+_TASK = re.compile(r"standing-[0-9a-f]{24}(-r[0-9]+)?")
+"""Pattern of the id of a job that runs a task: the task's id, and the number of a repeated run."""
+
+
+class OrderRow(msgspec.Struct, frozen=True, array_like=True):
+    """The persistent record of a standing job on one of its members."""
+
+    origin: NodeId
+    order: StandingOrder
+    """The order whose program runs."""
+    stopped: bool = False
+    skipped: int = 0
+    successor: StandingOrder | None = None
+    """A later order, which takes over once all blobs of its program have arrived."""
+
+
+class TaskRow(msgspec.Struct, frozen=True, array_like=True):
+    """The persistent record of one file of a standing job, until its result is collected."""
+
+    origin: NodeId
+    job: JobId
+    outcome: FileOutcome
+    starts: int = 0
+    """Number of jobs that had been submitted for the task when the row was written."""
+
+
+@dataclass(slots=True)
+class Repair:
+    """A task that waits for its file to be stored again. It has no reference to the file."""
+
+    failure: FileOutcome
+    """The task's outcome if the file does not return."""
+    until: Instant
+
+
+@dataclass(slots=True)
+class Duty:
+    """The in-memory state of a standing job on one of its members."""
+
+    row: OrderRow
+    heard_at: Instant
+    """Steady time of the origin's latest message, or of this node's start."""
+    published: dict[JobId, Instant] = field(default_factory=dict)
+    """The time of each task's file, oldest first, until the origin has collected its result."""
+    queued: OrderedDict[JobId, FileOutcome] = field(default_factory=OrderedDict)
+    running: dict[JobId, FileOutcome] = field(default_factory=dict)
+    """The tasks that are running, by the ids of their jobs."""
+    repairing: dict[JobId, Repair] = field(default_factory=dict)
+    urgent: dict[JobId, FileOutcome] = field(default_factory=dict)
+    """The urgent results that the origin has not collected, oldest first."""
+    routine: dict[JobId, FileOutcome] = field(default_factory=dict)
+    """The other results that the origin has not collected, oldest first."""
+    starts: Counter[JobId] = field(default_factory=Counter)
+    """Number of jobs that have been submitted for each task."""
+    damages: Counter[JobId] = field(default_factory=Counter)
+    """Number of times that damage has cost each task a run or its result."""
+    announced: set[JobId] = field(default_factory=set)
+    """The results that have been announced since the last timeout or new link."""
+    pushed: set[JobId] = field(default_factory=set)
+    """The uncollected results that have been offered to the origin unrequested."""
+    announce_at: Instant | None = None
+    """Time at which the report follows the results that have been pushed ahead of it."""
+    missing: set[Cid] = field(default_factory=set)
+    """The blobs of the programs that have not arrived, or were damaged."""
+    unfetched: set[Cid] = field(default_factory=set)
+    """The missing blobs that are not being fetched. They are requested with the next report."""
+    fetch_code: str = ""
+    """The reason why a fetch of a missing blob has last failed, or "" if none has."""
+    fetch_failures: int = 0
+    room_code: str = ""
+    """The reason why the latest run could not store its result, or "" if it could."""
+    room_failures: int = 0
+    """Number of consecutive runs that could not store their results."""
+    report_at: Instant | None = None
+    fresh_until: Instant = 0
+    """Time until which a new link repeats no report, because the last one is waiting for it."""
+    start_at: Instant | None = None
+    tries: int = 0
+    """Number of consecutive reports after which the origin has collected nothing."""
+
+    @property
+    def key(self) -> tuple[NodeId, JobId]:
+        return self.row.origin, self.row.order.job
+
+    @property
+    def priority(self) -> int:
+        return self.row.order.spec.priority
+
+    @property
+    def latest_order(self) -> StandingOrder:
+        return self.row.successor or self.row.order
+
+    @property
+    def program(self) -> tuple[Cid, ...]:
+        """The blobs of the program that runs, and of its successor."""
+        return tuple(dict.fromkeys((*self.row.order.spec.cids, *self.latest_order.spec.cids)))
+
+    @property
+    def problem(self) -> str:
+        """The error code of what keeps files or a new program from running, or ""."""
+        return self.room_code or (self.fetch_code if self.missing else "")
+
+    @property
+    def waiting(self) -> int:
+        return len(self.queued) + len(self.running) + len(self.repairing)
+
+    @property
+    def uncollected(self) -> int:
+        return len(self.urgent) + len(self.routine)
+
+    @property
+    def results(self) -> tuple[FileOutcome, ...]:
+        return *self.urgent.values(), *self.routine.values()
+
+    @property
+    def tasks(self) -> tuple[FileOutcome, ...]:
+        """All files whose results the origin has not collected, whether or not they have run."""
+        repairing = (each.failure for each in self.repairing.values())
+        return *self.queued.values(), *self.running.values(), *repairing, *self.results
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the job has been stopped, and its origin has all of its outcomes."""
+        return self.row.stopped and not self.published
+
+    @property
+    def pins(self) -> list[Cid]:
+        """The blobs that this job has pinned or is fetching, once for each reference."""
+        program = (cid for cid in self.program if cid not in self.unfetched)
+        inputs = (task.input for task in (*self.queued.values(), *self.running.values()))
+        return [*program, *inputs, *(cid for result in self.results for cid in result.cids)]
+
+    def task_id(self, me: NodeId, file: PublishedFile) -> JobId:
+        """Return the id of this job's task for a file of the node `me`."""
+        identity = msgpack.encode((*self.key, me, file.name, file.cid, file.published_at))
+        return JobId(f"standing-{blake2b(identity, digest_size=12).hexdigest()}")
+
+    def is_unfinished(self, task: JobId) -> bool:
+        return task in self.published and task not in self.urgent and task not in self.routine
+
+    def add_task(self, task: FileOutcome) -> None:
+        is_late = task.published_at < next(reversed(self.published.values()), 0)
+        self.published[task.task] = task.published_at
+        if is_late:  # The output of a job is taken only when it is settled.
+            self.published = dict(sorted(self.published.items(), key=lambda each: each[1]))
+
+    def add_result(self, outcome: FileOutcome) -> None:
+        (self.urgent if outcome.urgent else self.routine)[outcome.task] = outcome
+
+    def take_result(self, task: JobId) -> FileOutcome | None:
+        """Remove and return a task's result, or return None if it has none."""
+        self.announced.discard(task)
+        self.pushed.discard(task)
+        return self.urgent.pop(task, None) or self.routine.pop(task, None)
+
+    def forget(self, task: JobId) -> Persist:
+        """Forget a task whose result has been taken, and return the deletion of its row."""
+        del self.published[task], self.starts[task], self.damages[task]
+        return Persist(TASK_ROW + task, None)
+
+    def unannounced(self) -> tuple[FileOutcome, ...]:
+        """Return the results to announce next. Each class of result has its own sliding window."""
+        windows = (islice(each.values(), OUTCOMES_MAX // 2) for each in (self.urgent, self.routine))
+        return tuple(
+            each for window in windows for each in window if each.task not in self.announced
+        )
+
+    @property
+    def row_key(self) -> str:
+        return ORDER_ROW + "/".join(self.key)
+
+    def persist(self) -> Persist:
+        return Persist(self.row_key, msgpack.encode(self.row))
+
+    def persist_task(self, task: FileOutcome) -> Persist:
+        row = TaskRow(*self.key, task, self.starts[task.task])
+        return Persist(TASK_ROW + task.task, msgpack.encode(row))
+
+
+def is_task(job: JobId) -> bool:
+    """Return whether a job's id has the form of one that runs a task of a standing job."""
+    return _TASK.fullmatch(job) is not None
