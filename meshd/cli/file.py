@@ -49,7 +49,7 @@ def publish(
 ) -> None:
     """Publish a file on this node, so that jobs can use it as an input.
 
-    The daemon keeps a copy until you remove it, and sends it nowhere unless a job needs it there. A
+    The daemon keeps a copy until it is removed, and sends it nowhere unless a job needs it there. A
     published file of the same name is replaced.
 
     Example: meshd file publish image.png --name camera/0001.png
@@ -217,10 +217,14 @@ def _print_watches(rows: list[dict[str, Any]]) -> None:
         "no folder is watched; watch one with: meshd file watch FOLDER",
     )
     pending = [
-        (str(Path(row["folder"], each["path"])), f"{each['message']} [{each['code']}]")
+        (
+            str(Path(row["folder"], each["path"])),
+            format_duration(each["waited_s"]) if "waited_s" in each else "",
+            f"{each['message']} [{each['code']}]",
+        )
         for row in rows
         for each in row["pending"]
     ]
     if pending:
         print_line("")
-        print_table(("PENDING", "WHY"), pending, "")
+        print_table(("PENDING", "FOR", "WHY"), pending, "")

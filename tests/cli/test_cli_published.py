@@ -105,9 +105,9 @@ def test_a_watch_and_its_files_survive_a_restart(tmp_path):
     up(home)
     try:
         assert meshd("file", "watch", str(camera), "--settle", "0.1", home=home).code == 0
-        until(lambda: '"removed"' in (home / "watches.json").read_text(), WITHIN_S)
+        until(lambda: "camera/removed" in names(home), WITHIN_S)
         assert "camera/link" in meshd("file", "watch", home=home).out
-        assert "camera/link is pending" in str(Mesh(home).status()["problems"])
+        until(lambda: "camera/link is pending" in str(Mesh(home).status()["problems"]), WITHIN_S)
         Mesh(home).unpublish("camera/removed")
         assert meshd("down", home=home).code == 0
         (camera / "new").write_text("taken while the daemon was down")

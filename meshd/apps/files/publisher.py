@@ -3,16 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import suppress
 
-from meshd.core import FilePublished
+import trio
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from meshd.core import FileExpected, FilePublished, Note
+from meshd.core.blob_ledger import footprint
+from meshd.core.files import Original
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.network.files.names import name_fault
-from meshd.network.files.published import PUBLISHED_MAX, STORE_SHARE_MAX
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import InputError, MeshError
 from protocols.files import PublishedFile
 from protocols.types import Cid
+
+NO_ROOM = ("files-full", "store-full", "disk-full")
+"""The error codes of a file that can be published once other data has been removed."""
+
+RELEASE_S = 1.0
+"""Time allowed for the store to release the blobs of files that have been removed to make room."""
 
 
 def check_name(name: str, noun: str = "name") -> None:
@@ -28,26 +41,71 @@ def check_room(context: DaemonContext, name: str, size: int) -> None:
         MeshError: "blob-too-large" or "files-full".
     """
     files = context.node.files
-    earlier = files.get(name)
-    if size > BLOB_BYTES_MAX:
+    code = files.refusal(name, size)
+    if code == "blob-too-large":
         message = f"{name} has more than {BLOB_BYTES_MAX:,} bytes; publish it in several pieces"
-        raise InputError("blob-too-large", message)
-    if earlier is None and files.count >= PUBLISHED_MAX:
-        message = f"no room for {name}: this node has {PUBLISHED_MAX:,} published files"
-        raise MeshError("files-full", f"{message}; remove some (meshd file rm)")
-    allowed = int(STORE_SHARE_MAX * context.blobs.bytes_max)
-    if files.size_bytes - (earlier.size if earlier else 0) + size > allowed:
-        raise MeshError(
-            "files-full",
-            f"no room for {name}: published files take {files.size_bytes:,} of the {allowed:,} "
-            "bytes that they may; remove some (meshd file rm), or raise --blobs-max-mb",
+        raise InputError(code, message)
+    if code != "files-full":
+        return
+    if 0 < files.bytes_max < footprint(size):
+        limit = "files" if files.bytes_max == files.retention.size_bytes else "blobs"
+        why = f"all published files may take {files.bytes_max:,} bytes; raise --{limit}-max-mb"
+    elif 0 < files.bytes_max < files.disk_bytes + footprint(size):
+        why = (
+            f"published files take {files.disk_bytes:,} of the {files.bytes_max:,} bytes that they "
+            "may; remove some (meshd file rm), set --files-max-mb, or raise --blobs-max-mb"
         )
+    else:
+        why = (
+            f"this node has {files.count:,} published files; remove some (meshd file rm), or set "
+            "--files-max-mb"
+        )
+    raise MeshError(code, f"no room for {name}: {why}")
+
+
+def name_taken(name: str) -> MeshError:
+    """Return the error for a file that may not replace the published file of its name."""
+    message = f"another file is published as {name}; remove that one (meshd file rm)"
+    return MeshError("name-taken", message)
+
+
+async def make_room(context: DaemonContext, name: str, size: int) -> None:
+    """Make room in the store for a new file.
+
+    The node applies its retention when the file is published. It is asked to do so beforehand only
+    if the store cannot hold the new file beside the old ones.
+
+    Raises:
+        MeshError: "store-full", or an error of `check_room`.
+    """
+    check_room(context, name, size)
+    if context.node.files.displaces(name, size) and not _store_has_room(context, size):
+        await context.driver.submit(FileExpected(name, size))
+        with trio.move_on_after(RELEASE_S):
+            while not _store_has_room(context, size):  # noqa: ASYNC110 - no event marks a release
+                await trio.sleep(RELEASE_S / 100)
+    context.blobs.make_room(size)
+
+
+def _store_has_room(context: DaemonContext, size: int) -> bool:
+    with suppress(MeshError):
+        context.blobs.make_room(size)
+        return True
+    return False
 
 
 async def publish(
-    context: DaemonContext, name: str, chunks: AsyncIterator[bytes], *, may_replace: bool = True
+    context: DaemonContext,
+    name: str,
+    chunks: AsyncIterator[bytes],
+    *,
+    may_replace: bool = True,
+    original: Original | None = None,
 ) -> PublishedFile:
     """Publish a stream of bytes as a file, and return once the file is on disk.
+
+    Args:
+        original: The file of a watched folder that the bytes come from. Its CID is filled in.
 
     Raises:
         MeshError: "bad-file-name"; "name-taken" if another file has the name and may not be
@@ -60,19 +118,39 @@ async def publish(
             size += len(chunk)
             check_room(context, name, size)
             yield chunk
+        if original is None and context.node.files.displaces(name, size):
+            with suppress(MeshError):  # The store decides, and it may have this content already.
+                await make_room(context, name, size)
 
     check_name(name)
     context.check_store()
     blob = await BlobsApi(context).put(within_limits())
-    check_room(context, name, blob.bytes)
+    cid = Cid(blob.cid)
     file = context.node.files.get(name)
-    if file is not None and file.cid != blob.cid and not may_replace:
-        message = f"another file is published as {name}; remove that one (meshd file rm)"
-        raise MeshError("name-taken", message)
-    with context.blobs.using(cid := Cid(blob.cid)):
-        await context.driver.submit(FilePublished(name, cid, blob.bytes))
-        context.blobs.retain(cid)  # A job with the same blob may have released it meanwhile.
+    if file is not None and file.cid != cid and not may_replace:
+        raise name_taken(name)
+    copied = UNSET if original is None else replace(original, cid=cid)
+    await _submit(context, FilePublished(name, cid, blob.bytes, copied))
     file = context.node.files.get(name)
-    if file is None or file.cid != cid:
-        raise MeshError("name-taken", f"another request has just changed {name}; try again")
+    if file is None or file.cid != cid:  # A standing job or another request has been quick.
+        return PublishedFile(name, cid, blob.bytes, context.clock.now())
     return file
+
+
+async def _submit(context: DaemonContext, request: FilePublished) -> None:
+    """Ask the node to publish a stored blob, and raise its refusal as an error."""
+    name = request.name
+
+    def is_refusal(note: Notification) -> bool:
+        if not isinstance(note, Note) or note.code != "file-refused":
+            return False
+        return note.fields.get("name") == ascii(name)
+
+    with context.blobs.using(request.cid), context.driver.subscribe(is_refusal) as refusals:
+        await context.driver.submit(request)
+        if request.cid in context.node.blobs.pins:
+            context.blobs.retain(request.cid)  # A job with the same blob may have released it.
+    for note in refusals.drain():
+        assert isinstance(note, Note)
+        check_room(context, name, request.size)
+        raise MeshError(str(note.fields["code"]), f"{name} was not published; try again")

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from meshd.apps.files.publisher import check_name, publish
+from meshd.apps.files.publisher import NO_ROOM, check_name, publish
 from meshd.apps.files.schema import (
     FileHolder,
     FileInfo,
@@ -22,6 +22,7 @@ from meshd.apps.files.schema import (
     WatchFolderRequest,
 )
 from meshd.core import FileRemoved, FilesWanted
+from meshd.core.health import ProblemOccurred
 from meshd.daemon.api.routes import Operation
 from meshd.daemon.applications.loader import Application
 from meshd.network.files.names import matches
@@ -84,7 +85,14 @@ class FilesApi(Application):
         Raises:
             MeshError: "bad-file-name", "blob-too-large", "files-full", "store-full" or "disk-full".
         """
-        return self._own_info(await publish(self._context, request.name, chunks))
+        try:
+            return self._own_info(await publish(self._context, request.name, chunks))
+        except MeshError as error:
+            if error.code in (*NO_ROOM, "blob-too-large", "store-failed"):
+                # The client may be a program on board, whose errors nobody reads.
+                detail = f"{request.name} [{error.code}]"
+                self._context.driver.post(ProblemOccurred("file-refused", detail))
+            raise
 
     async def remove(self, request: PatternRequest) -> list[FileInfo]:
         """Remove the file of this name, or else all that match it as a pattern, and list them.

@@ -107,6 +107,8 @@ class PendingFile(msgspec.Struct):
     """`being-written`, `temporary-name`, or the code of the error that prevents publishing it."""
     message: str
     """Human-readable form of the reason."""
+    waited_s: float = 0.0
+    """Real time for which the entry has been pending, counted at most from the daemon's start."""
 
 
 class WatchedFolder(msgspec.Struct):

@@ -6,27 +6,25 @@ down. Each entry is either published or pending with a reason, and a refused fil
 
 from __future__ import annotations
 
+import math
 import os
-from collections.abc import AsyncIterator, Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
 import trio
 from msgspec.structs import replace
 
-from meshd.apps.files.publisher import check_name, check_room, publish
+from meshd.apps.files.originals import FolderOriginals
+from meshd.apps.files.publisher import NO_ROOM, check_name
 from meshd.apps.files.schema import PendingFile, WatchedFolder, WatchFolderRequest
-from meshd.core import Note
+from meshd.core import Note, OriginalsChanged
+from meshd.core.health import ProblemsFound
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.saved_files import SavedFile
-from meshd.host.adapters.watched_folder import (
-    BEING_WRITTEN,
-    FileVersion,
-    delete_version,
-    read_complete,
-    scan_folder,
-)
+from meshd.host.adapters.watched_folder import BEING_WRITTEN, FileVersion, scan_folder
 from protocols.errors import InputError, MeshError, NotFound
 
 WATCHES_MAX = 16
@@ -38,8 +36,23 @@ SCAN_S = 1.0
 SCAN_SHARE = 0.05
 """Largest share of time spent scanning one folder. A large one is scanned less often."""
 
+SCAN_PAUSE_MAX_S = 60.0
+"""Longest pause after a scan, which may have taken hours if a file server was down."""
+
+LATE_S = 60.0
+"""Time beyond the settling time after which an unchanged, unpublished file is a problem."""
+
+CHANGING_LATE_S = 3_600.0
+"""Time beyond the settling time after which a file that keeps changing is a problem."""
+
+REPORT_S = 10.0
+"""Minimum interval between two updates of a folder's problem, unless its kind changes."""
+
 RETRY_S = 10.0
-"""Delay before a file that could not be published is tried again."""
+"""Delay before a file that could not be published is tried again.
+
+A file that only lacks room, or is being written, is tried at every scan.
+"""
 
 TEMPORARY_NAME = "temporary-name"
 """The code of a file whose name says that its writer will rename it when it is complete."""
@@ -52,8 +65,11 @@ class SavedWatch(msgspec.Struct):
     """The part of a folder's watch that survives a restart."""
 
     settings: WatchFolderRequest
-    taken: dict[str, FileVersion] = {}
-    """The published version of each file in the folder, which is not published a second time."""
+    taken: dict[str, tuple[int, int]] = {}
+    """The size and time of each published file in the folder, as release 0.4.0 keeps them.
+
+    They are moved into the node's store at the start, and written here as the daemon stops.
+    """
 
 
 class FolderWatches:
@@ -64,6 +80,8 @@ class FolderWatches:
         self._nursery = nursery
         self._saved = SavedFile(path, list[SavedWatch], context.restore_failures)
         self._watchers: dict[str, FolderWatcher] = {}
+        self._reported: tuple[tuple[str, str], ...] = ()
+        """The problems that the node has last been given for its health report."""
 
     def view(self) -> list[WatchedFolder]:
         return [watcher.view() for _, watcher in sorted(self._watchers.items())]
@@ -72,6 +90,17 @@ class FolderWatches:
         advice = "watch the folders again with `meshd file watch FOLDER`"
         for saved in self._saved.restore("no folder is watched", advice) or ():
             self._start(saved)
+        self._nursery.start_soon(self._save_at_exit)
+
+    async def _save_at_exit(self) -> None:
+        """Leave the published versions where release 0.4.0 reads them, in case it starts next."""
+        try:
+            await trio.sleep_forever()
+        finally:
+            watches = [watcher.with_taken() for watcher in self._watchers.values()]
+            if any(watch.taken for watch in watches):
+                with suppress(MeshError):
+                    self._saved.write(watches)
 
     def add(self, request: WatchFolderRequest) -> None:
         """Start to watch a folder, or change the settings of its watch.
@@ -94,6 +123,8 @@ class FolderWatches:
             _check_apart(saved.settings, other.settings)
         self._saved.write([*others.values(), saved])
         self._stop(str(folder))
+        if earlier is not None and earlier.settings.prefix != prefix:
+            self._forget_unwatched()
         self._start(saved)
 
     def remove(self, folder: str) -> None:
@@ -108,6 +139,15 @@ class FolderWatches:
             raise NotFound("not-watched", f"{folder} is not watched; see `meshd file watch`")
         self._saved.write([each.saved for key, each in self._watchers.items() if key != folder])
         self._stop(folder)
+        self._forget_unwatched()
+
+    def _forget_unwatched(self) -> None:
+        """Delete the node's records of the files that belong to no watched folder."""
+        prefixes = tuple(watcher.originals.prefix for watcher in self._watchers.values())
+        names = [
+            name for name in self._context.node.files.originals if not name.startswith(prefixes)
+        ]
+        self._context.driver.post(OriginalsChanged(tuple((name, None) for name in names)))
 
     def _checked_folder(self, text: str) -> Path:
         # `Path.is_dir` raises for a name that is too long or may not be read.
@@ -121,14 +161,26 @@ class FolderWatches:
 
     def _start(self, saved: SavedWatch) -> None:
         watcher = self._watchers[saved.settings.folder] = FolderWatcher(self._context, saved)
-        self._nursery.start_soon(watcher.run, self._save)
+        self._nursery.start_soon(watcher.run, self._save, self._report)
 
     def _stop(self, folder: str) -> None:
         if watcher := self._watchers.pop(folder, None):
             watcher.stop()
+            self._report()
 
     def _save(self) -> None:
         self._saved.write([watcher.saved for watcher in self._watchers.values()])
+
+    def _report(self) -> None:
+        """Give the node the problems of all folders, which it reports to the ground."""
+        details: dict[str, list[str]] = {}
+        for _, watcher in sorted(self._watchers.items()):
+            for code, detail in watcher.problems.items():
+                details.setdefault(code, []).append(detail)
+        problems = tuple((code, "; ".join(details[code])) for code in sorted(details))
+        if problems != self._reported:
+            self._reported = problems
+            self._context.driver.post(ProblemsFound("watch", problems))
 
 
 def _overlap(one: Path, other: Path) -> bool:
@@ -144,117 +196,190 @@ def _check_apart(new: WatchFolderRequest, other: WatchFolderRequest) -> None:
         raise InputError("bad-folder", f"{message} {other.prefix!r}; choose another --prefix")
 
 
+@dataclass(slots=True)
+class _Pending:
+    """An entry of a folder that is not published. Its times are on trio's monotonic clock."""
+
+    reason: MeshError
+    since: float
+    """Time at which the entry was first seen unpublished."""
+    version: FileVersion | None = None
+    changed_at: float = 0.0
+    """Time at which `version` was first seen."""
+    try_at: float = 0.0
+
+
 class FolderWatcher:
     """Scans one folder, and publishes each file once it has stopped changing."""
 
     def __init__(self, context: DaemonContext, saved: SavedWatch) -> None:
         self._context = context
         self.saved = saved
+        self.originals = FolderOriginals(context, saved.settings)
+        self.problems: dict[str, str] = {}
+        """The description of each kind of problem for the node's health report, by its code."""
         self._settings = saved.settings
         self._folder = Path(saved.settings.folder)
         self._life = trio.CancelScope()
-        self._due: dict[str, tuple[FileVersion, float]] = {}
-        """The latest version of each unpublished file, and the time at which it is tried."""
-        self._pending: dict[str, MeshError] = {}
-        """The reason why each entry is not published."""
-        self._problem = ""
+        self._pending: dict[str, _Pending] = {}
+        self._scanning_since = math.inf
+        self._shown_at = -math.inf
 
     def view(self) -> WatchedFolder:
         settings = self._settings
-        reasons = sorted(self._pending.items())
-        pending = [PendingFile(_text(path), why.code, why.message) for path, why in reasons]
+        now = trio.current_time()
+        pending = [
+            PendingFile(_text(path), it.reason.code, it.reason.message, round(now - it.since, 1))
+            for path, it in sorted(self._pending.items())
+        ]
         prefix = settings.prefix or ""
         return WatchedFolder(settings.folder, prefix, settings.move, settings.settle_s, pending)
+
+    def with_taken(self) -> SavedWatch:
+        """Return the saved form of the watch, with the versions that have been published."""
+        return replace(self.saved, taken=self.originals.taken() | self.saved.taken)
 
     def stop(self) -> None:
         self._life.cancel()
         self._context.restore_failures.clear(self._folder)
 
-    async def run(self, save: Callable[[], None]) -> None:
-        """Watch the folder until `stop`, and call `save` whenever `saved` has changed."""
-        stored = dict(self.saved.taken)
-        with self._life:
-            while True:
-                began = trio.current_time()
-                entries = await trio.to_thread.run_sync(scan_folder, self._folder)
-                scan_s = trio.current_time() - began
-                await self._take_all(entries)
-                if self.saved.taken != stored:
-                    # Until this succeeds, a restart would only publish some files a second time.
-                    with suppress(MeshError):
-                        save()
-                        stored = dict(self.saved.taken)
-                self._show_problem()
-                await trio.sleep(max(min(SCAN_S, self._settings.settle_s), scan_s / SCAN_SHARE))
+    async def run(self, save: Callable[[], None], report: Callable[[], None]) -> None:
+        """Watch the folder until `stop`.
 
-    async def _take_all(self, entries: dict[str, FileVersion | MeshError]) -> None:
+        Args:
+            save: A function to call when `saved` has changed.
+            report: A function to call when `problems` has changed.
+        """
+        with self._life:
+            if self.saved.taken:
+                with suppress(MeshError):  # A blocked store gets the records when it recovers.
+                    await self.originals.adopt(self.saved.taken)
+                self.saved.taken = {}
+                with suppress(MeshError):
+                    save()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._supervise, report)
+                while True:
+                    pause_s = await self._scan()
+                    await trio.sleep(pause_s)
+
+    async def _supervise(self, report: Callable[[], None]) -> None:
+        """Repair damage and show problems, neither of which may wait for a long scan."""
+        while True:
+            await trio.sleep(min(SCAN_S, self._settings.settle_s))
+            await self.originals.repair()
+            if trio.current_time() - self._scanning_since > LATE_S:
+                self._set_pending(".", InputError("unreadable-file", "listing it does not end"))
+            if self._show_problems():
+                report()
+
+    async def _scan(self) -> float:
+        """List the folder, publish the files that are ready, and return the pause that follows."""
+        self._scanning_since = trio.current_time()
+        entries = await trio.to_thread.run_sync(scan_folder, self._folder, abandon_on_cancel=True)
+        scan_s = trio.current_time() - self._scanning_since
+        self._scanning_since = math.inf
+        self.originals.on_scanned(entries.keys())
+        await self._take_all(self._ready_among(entries))
+        return min(max(min(SCAN_S, self._settings.settle_s), scan_s / SCAN_SHARE), SCAN_PAUSE_MAX_S)
+
+    def _ready_among(
+        self, entries: dict[str, FileVersion | MeshError]
+    ) -> list[tuple[str, FileVersion]]:
+        """Note why each entry is pending, and return the files to try now, oldest first."""
         now = trio.current_time()
-        if "." not in entries:  # The files of a folder that is missing for a while stay taken.
-            self.saved.taken = {k: v for k, v in self.saved.taken.items() if k in entries}
-        self._due = {path: due for path, due in self._due.items() if path in entries}
-        self._pending = {path: why for path, why in self._pending.items() if path in entries}
+        self._pending = {path: each for path, each in self._pending.items() if path in entries}
         ready = []
         for path, entry in entries.items():
+            pending = self._pending.get(path)
             if isinstance(entry, MeshError):
-                self._set_pending(path, entry)
-            elif self.saved.taken.get(path) == entry and not self._settings.move:
+                self._set_pending(path, entry).version = None
+            elif self.originals.is_taken(path, entry) and not self._settings.move:
                 self._pending.pop(path, None)
-            elif path.endswith(TEMPORARY_SUFFIXES) or "/." in f"/{path}":
-                self._set_pending(path, MeshError(TEMPORARY_NAME, "it has a temporary name"))
-            elif path not in self._due or self._due[path][0] != entry:
-                self._due[path] = (entry, now + self._settings.settle_s)
-                self._set_pending(path, MeshError(BEING_WRITTEN, "it has changed lately"))
-            elif self._due[path][1] <= now:
-                ready.append((entry.modified_ns, path, entry))
-        for _, path, version in sorted(ready):
+            elif pending is None or pending.version != entry:
+                is_temporary = path.endswith(TEMPORARY_SUFFIXES) or "/." in f"/{path}"
+                if is_temporary:
+                    reason = MeshError(TEMPORARY_NAME, "it has a temporary name")
+                else:
+                    reason = MeshError(BEING_WRITTEN, "it has changed lately, or awaits its turn")
+                pending = self._set_pending(path, reason)
+                pending.version = entry
+                pending.changed_at = now
+                pending.try_at = math.inf if is_temporary else now + self._settings.settle_s
+            elif pending.try_at <= now:
+                ready.append((path, entry))
+        return sorted(ready, key=lambda each: (each[1].modified_ns, each[0]))
+
+    async def _take_all(self, ready: Iterable[tuple[str, FileVersion]]) -> None:
+        """Publish files. Once one lacks room, those that need as much are not even tried."""
+        refused_bytes = math.inf
+        no_room: MeshError | None = None
+        for path, version in ready:
+            if no_room and version.size >= refused_bytes and self.originals.is_new(path):
+                self._set_pending(path, no_room)
+                continue
             try:
-                await self._take(path, version)
-                del self._due[path], self._pending[path]
+                await self.originals.take(path, version)
+                del self._pending[path]
             except MeshError as error:
-                delay_s = 0 if error.code == BEING_WRITTEN else RETRY_S
-                self._due[path] = (version, trio.current_time() + delay_s)
-                self._set_pending(path, error)
+                pending = self._set_pending(path, error)
+                if error.code in NO_ROOM:
+                    refused_bytes = min(refused_bytes, version.size)
+                    no_room = MeshError(error.code, "there is no room for it or for an older file")
+                elif error.code != BEING_WRITTEN:
+                    pending.try_at = trio.current_time() + RETRY_S
 
-    async def _take(self, path: str, version: FileVersion) -> None:
-        """Publish one version of a file, and then delete it if the watch moves its files."""
-        context = self._context
-        move = self._settings.move
-        name = f"{self._settings.prefix}/{path}".removeprefix("/")
-
-        async def chunks() -> AsyncIterator[bytes]:
-            while chunk := await trio.to_thread.run_sync(next, content, b""):
-                yield chunk
-
-        if self.saved.taken.get(path) != version:
-            check_name(name)
-            check_room(context, name, version.size)
-            context.blobs.make_room(version.size)
-            with closing(read_complete(self._folder / path, version)) as content:
-                # The published copy of a file that was moved is the only one.
-                await publish(context, name, chunks(), may_replace=not move)
-            self.saved.taken[path] = version
-        if move:
-            await trio.to_thread.run_sync(delete_version, self._folder / path, version)
-            del self.saved.taken[path]
-
-    def _set_pending(self, path: str, reason: MeshError) -> None:
+    def _set_pending(self, path: str, reason: MeshError) -> _Pending:
         """Record why an entry is not published, and log an error unless it has been logged."""
+        reason = reason.with_traceback(None)  # Its frames would keep a chunk of the file alive.
         earlier = self._pending.get(path)
-        self._pending[path] = reason
-        if _is_error(reason) and (earlier is None or earlier.code != reason.code):
+        if _is_error(reason) and (earlier is None or earlier.reason.code != reason.code):
             fields = {"path": _text(self._folder / path), "code": reason.code}
             self._context.driver.report(Note("file-skipped", {**fields, "message": reason.message}))
+        pending = self._pending[path] = earlier or _Pending(reason, trio.current_time())
+        pending.reason = reason
+        return pending
 
-    def _show_problem(self) -> None:
-        """Make `meshd status` show a problem for as long as errors keep files unpublished."""
-        path = min((path for path, why in self._pending.items() if _is_error(why)), default="")
-        if not path:
+    def _is_problem(self, pending: _Pending, now: float) -> bool:
+        late_at = min(pending.changed_at + LATE_S, pending.since + CHANGING_LATE_S)
+        return _is_error(pending.reason) or late_at + self._settings.settle_s <= now
+
+    def _show_problems(self) -> bool:
+        """Show the unpublished files in `meshd status`, and return whether `problems` changed."""
+        now = trio.current_time()
+        stuck = [path for path, each in self._pending.items() if self._is_problem(each, now)]
+        groups: dict[str, list[str]] = {}
+        for path in stuck:
+            lacks_room = self._pending[path].reason.code in NO_ROOM
+            groups.setdefault("files-full" if lacks_room else "file-unpublished", []).append(path)
+        problems = {code: self._describe(paths) for code, paths in groups.items()}
+        is_similar = problems.keys() == self.problems.keys() and now < self._shown_at + REPORT_S
+        if is_similar or problems == self.problems:
+            return False
+        self.problems = problems
+        self._shown_at = now
+        if not stuck:
             self._context.restore_failures.clear(self._folder)
-        elif path != self._problem:
-            message = f"{_text(self._folder / path)} is pending: {self._pending[path].message}"
-            advice = "`meshd file watch` lists all such files, and they are retried"
-            self._context.restore_failures.add(self._folder, "files-skipped", message, advice)
-        self._problem = path
+            return True
+        path = self._first_of(stuck)
+        message = f"{_text(self._folder / path)} is pending: {self._pending[path].reason.message}"
+        advice = "`meshd file watch` lists all such files, and they are retried"
+        self._context.restore_failures.add(self._folder, "files-skipped", message, advice)
+        return True
+
+    def _describe(self, paths: list[str]) -> str:
+        first = self._first_of(paths)
+        others = f" and {len(paths) - 1:,} more" if paths[1:] else ""
+        return f"{_text(self._folder / first)} [{self._pending[first].reason.code}]{others}"
+
+    def _first_of(self, paths: list[str]) -> str:
+        """Return the entry that has waited longest, or else the oldest file among those."""
+
+        def rank(path: str) -> tuple[float, int, str]:
+            pending = self._pending[path]
+            return pending.changed_at, pending.version.modified_ns if pending.version else 0, path
+
+        return min(paths, key=rank)
 
 
 def _is_error(reason: MeshError) -> bool:

@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import errno
+import json
 import os
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+import trio
 
-from meshd.apps.files import watcher
+from meshd.apps.files import originals, watcher
 from meshd.apps.files.publisher import publish
 from meshd.apps.files.routes import FilesApi
-from meshd.apps.files.schema import PatternRequest, WatchFolderRequest
+from meshd.apps.files.schema import FolderRequest, PatternRequest, WatchFolderRequest
 from meshd.daemon.daemon import Daemon
-from meshd.host.adapters import blob_store
+from meshd.host.adapters import blob_store, watched_folder
 from meshd.host.adapters.watched_folder import FileVersion, read_complete
 from meshd.host.config import Config
+from meshd.network.files import published
+from protocols.cid import cid_of
 from protocols.errors import MeshError
+from protocols.types import SECOND
 from tests.daemon.conftest import group, until  # noqa: F401 - `group` is a fixture
 
 
@@ -46,6 +52,33 @@ def contents(daemon: Daemon) -> dict[str, bytes | None]:
 
 def pending(daemon: Daemon) -> dict[str, str]:
     return {each.path: each.code for each in api(daemon).watched()[0].pending}
+
+
+def take(folder: Path, name: str, data: bytes) -> None:
+    """Rename a new file into a folder, with the date of a camera whose clock stands still."""
+    (folder / ".new").write_bytes(data)
+    os.utime(folder / ".new", (1_700_000_000, 1_700_000_000))
+    (folder / ".new").replace(folder / name)
+
+
+async def after_scans(daemon: Daemon, folder: Path) -> dict[str, bytes | None]:
+    """Return the published files once the watch has dealt with all that is in the folder now."""
+    (folder / "marker").write_bytes(os.urandom(8))
+    await until(lambda: "marker" in contents(daemon) and not pending(daemon))
+    await api(daemon).remove(PatternRequest("marker"))
+    return contents(daemon)
+
+
+async def damage(daemon: Daemon, data: bytes) -> None:
+    """Overwrite the stored copy of some content, and make the store notice."""
+    (daemon.blobs.folder / cid_of(data)).write_bytes(bytes(len(data)))
+    count = daemon.node.blobs.pins.damaged_count
+    assert not await trio.to_thread.run_sync(daemon.blobs.verify, cid_of(data))
+    await until(lambda: daemon.node.blobs.pins.damaged_count > count)
+
+
+def is_stored(daemon: Daemon, data: bytes) -> bool:
+    return cid_of(data) in daemon.node.blobs.pins and daemon.blobs.get(cid_of(data)) == data
 
 
 async def stream(data: bytes) -> AsyncIterator[bytes]:
@@ -142,3 +175,174 @@ async def test_watches_may_not_overlap_or_be_too_many(daemon, camera, monkeypatc
     monkeypatch.setattr(watcher, "WATCHES_MAX", 1)
     with pytest.raises(MeshError, match="stop one first"):
         watch(daemon, camera / "c", "c")
+
+
+# --- each version exactly once --------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("is_renamed", [True, False])
+async def test_a_file_with_the_size_and_date_of_its_predecessor_is_new(daemon, camera, is_renamed):
+    take(camera, "picture", b"first")
+    watch(daemon, camera)
+    await until(lambda: contents(daemon) == {"picture": b"first"})
+    if is_renamed:
+        take(camera, "picture", b"other")
+    else:
+        (camera / "picture").write_bytes(b"other")
+        os.utime(camera / "picture", (1_700_000_000, 1_700_000_000))
+    await until(lambda: contents(daemon) == {"picture": b"other"})
+
+
+@pytest.mark.long
+async def test_a_folder_that_was_empty_over_a_restart_repeats_nothing(daemon, group, camera):  # noqa: F811
+    take(camera, "picture", b"first")
+    watch(daemon, camera)
+    await until(lambda: "picture" in contents(daemon))
+    await api(daemon).remove(PatternRequest("picture"))
+    (camera / "picture").unlink()
+    assert await after_scans(daemon, camera) == {}
+    saved = daemon.context.home / "watches.json"
+    before = saved.read_bytes()
+    await group.kill("sat")
+    saved.write_bytes(before)  # A daemon that loses power writes nothing at its end.
+    daemon = await group.up("sat")
+    assert await after_scans(daemon, camera) == {}
+    take(camera, "picture", b"first")  # It has another inode and ctime, as after a remount.
+    assert await after_scans(daemon, camera) == {}
+
+
+@pytest.mark.long
+async def test_the_records_of_release_0_4_0_are_read_and_left_for_it(daemon, group, camera):  # noqa: F811
+    take(camera, "old", b"first")
+    take(camera, "new", b"other")
+    saved = daemon.context.home / "watches.json"
+    await group.kill("sat")
+    settings = {"folder": str(camera), "prefix": "", "settle_s": 0.1}
+    version = [5, 1_700_000_000 * SECOND]
+    saved.write_text(json.dumps([{"settings": settings, "taken": {"old": version}}]))
+    daemon = await group.up("sat")
+    await until(lambda: "new" in contents(daemon) and not pending(daemon))
+    assert contents(daemon) == {"new": b"other"}
+    await group.kill("sat")
+    assert json.loads(saved.read_text())[0]["taken"] == {"old": version, "new": version}
+
+
+async def test_a_file_whose_deletion_failed_is_not_published_again(daemon, camera, monkeypatch):
+    take(camera, "picture", b"first")
+    with monkeypatch.context() as patch:
+        patch.setattr(watched_folder.os, "access", lambda path, mode: False)
+        watch(daemon, camera, move=True)
+        await until(lambda: pending(daemon) == {"picture": "unwritable-file"})
+        await api(daemon).remove(PatternRequest("picture"))
+    await until(lambda: not any(camera.iterdir()) and not daemon.node.files.originals)
+    assert contents(daemon) == {}
+
+
+@pytest.mark.long
+async def test_a_watch_forgets_files_that_have_left_but_only_for_new_ones(
+    daemon, camera, monkeypatch
+):
+    monkeypatch.setattr(originals, "ABSENT_MAX", 2)
+    monkeypatch.setattr(originals, "ABSENT_S", 0)
+    records = daemon.node.files.originals
+    watch(daemon, camera)
+    for batch in range(4):
+        names = [f"{batch}-{number}" for number in range(5)]
+        for name in names:
+            take(camera, name, name.encode())
+        await until(lambda names=names: all(name in records for name in names))
+        for name in names:
+            (camera / name).unlink()
+        await trio.sleep(0.3)
+        assert set(names) <= set(records) and len(records) <= 7
+    api(daemon).unwatch(FolderRequest(str(camera)))
+    await until(lambda: not records)
+
+
+# --- files that wait ------------------------------------------------------------------------------
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has leases")
+def test_a_refused_lease_on_nfs_is_not_taken_for_a_writer(tmp_path, monkeypatch):
+    def refuse(*arguments):
+        raise BlockingIOError(errno.EAGAIN, "no delegation")
+
+    monkeypatch.setattr(watched_folder.fcntl, "fcntl", refuse)
+    monkeypatch.setattr(watched_folder, "_file_system_type", lambda file: 0x6969)
+    path = tmp_path / "picture"
+    path.write_bytes(b"whole")
+    version = FileVersion.of(path.stat())
+    assert list(read_complete(path, version)) == [b"whole"]
+    with path.open("ab"), pytest.raises(MeshError, match="open for writing"):
+        list(read_complete(path, version))
+
+
+async def test_a_file_that_stays_unpublished_is_a_problem(daemon, camera, monkeypatch):
+    monkeypatch.setattr(watcher, "LATE_S", 0.3)
+    (camera / "a.part").write_bytes(b"abandoned")
+    watch(daemon, camera)
+    await until(lambda: "a.part is pending" in str(list(daemon.context.restore_failures)))
+    assert api(daemon).watched()[0].pending[0].waited_s >= 0.3
+    (camera / "a.part").unlink()
+    await until(lambda: not list(daemon.context.restore_failures))
+
+
+async def test_a_retention_makes_room_in_a_store_that_holds_only_one_file(group, camera):  # noqa: F811
+    daemon = await group.up("sat", Config(name="sat", blobs_max_mb=1, files_max_mb=1))
+    await publish(daemon.context, "a", stream(b"a" * 600_000))
+    await publish(daemon.context, "b", stream(b"b" * 600_000))
+    assert list(contents(daemon)) == ["b"]
+    with pytest.raises(MeshError, match="all published files may take"):
+        await publish(daemon.context, "huge", stream(b"h" * 1_000_000))
+    assert list(contents(daemon)) == ["b"]
+    take(camera, "c", b"c" * 600_000)
+    watch(daemon, camera)
+    await until(lambda: list(contents(daemon)) == ["c"])
+
+
+# --- damage ---------------------------------------------------------------------------------------
+
+PICTURE = bytes(range(256)) * 800
+
+
+@pytest.mark.long
+async def test_a_damaged_copy_is_replaced_from_the_folder_but_not_for_ever(
+    daemon, camera, monkeypatch
+):
+    monkeypatch.setattr(originals, "REPAIRS_MAX", 2)
+    take(camera, "picture", PICTURE)
+    watch(daemon, camera)
+    await until(lambda: "picture" in contents(daemon))
+    file = daemon.node.files.get("picture")
+    for repairs in (1, 2):
+        await damage(daemon, PICTURE)
+        await until(lambda n=repairs: daemon.node.files.originals["picture"].repairs == n)
+        assert is_stored(daemon, PICTURE) and daemon.node.files.get("picture") is file
+    monkeypatch.setattr(published, "REPAIR_WAIT_NS", SECOND // 4)
+    await damage(daemon, PICTURE)
+    await until(lambda: pending(daemon) == {"picture": "blob-damaged"})
+    assert contents(daemon) == {}
+
+
+async def test_a_file_that_was_lost_while_its_folder_was_away_is_published_again(
+    daemon, camera, monkeypatch
+):
+    monkeypatch.setattr(published, "REPAIR_WAIT_NS", SECOND // 10)
+    take(camera, "picture", PICTURE)
+    watch(daemon, camera)
+    await until(lambda: "picture" in contents(daemon))
+    away = camera.rename(camera.with_suffix(".away"))
+    await damage(daemon, PICTURE)
+    await until(lambda: not contents(daemon))
+    away.rename(camera)
+    await until(lambda: contents(daemon) == {"picture": PICTURE})
+
+
+async def test_a_moved_file_is_deleted_only_after_its_copy_is_verified(daemon, camera):
+    take(camera, "picture", PICTURE)
+    watch(daemon, camera)
+    await until(lambda: "picture" in contents(daemon))
+    (daemon.blobs.folder / cid_of(PICTURE)).write_bytes(bytes(len(PICTURE)))
+    watch(daemon, camera, move=True)
+    await until(lambda: not any(camera.iterdir()))
+    assert is_stored(daemon, PICTURE)
