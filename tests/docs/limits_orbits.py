@@ -15,6 +15,10 @@ CONSTELLATIONS = (
         "meshd.network:THIN_RATES_MAX",
     ),
     Limit("nodes whose clock offsets are remembered", "meshd.routing:OFFSETS_MAX", ""),
+    Limit("neighbours whose wrong clocks are remembered", "meshd.routing:ERRORS_MAX", ""),
+    Limit("dates for which a neighbour's agreement is kept", "meshd.routing:WITNESSED_MAX", ""),
+    Limit("gap over a restart that counts as downtime", "meshd.routing:DOWNTIME_MAX_NS", "ns"),
+    Limit("jump of the clock that may have been downtime", "meshd.routing:ABSENCE_MAX_NS", "ns"),
     Limit(
         "period of a screening",
         "meshd.queries.conjunctions:SCREENING_DAYS_MAX",
