@@ -5,12 +5,16 @@ There is one each for the clock, the links, the key-value store, the blob store 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 
 from meshd.core import RunShard
 from protocols.errors import MeshError
 from protocols.priority import Priority
 from protocols.types import Cid, Instant, LinkId, NodeId
+
+SET_ASIDE_ROW = "set-aside/"
+"""The prefix added to the key of a quarantined row. No release decodes rows under this prefix."""
 
 
 class ClockPort(Protocol):
@@ -39,7 +43,15 @@ class LinkPort(Protocol):
 class StoreBlocked(MeshError):
     """A temporary failure of a commit, which has written nothing and can be retried.
 
-    The code is "disk-full" or "store-locked".
+    The code is "disk-full", "store-locked", or "store-unavailable" if the process lacks memory or
+    file descriptors or a read has failed.
+    """
+
+
+class BlobUnreadable(MeshError):
+    """A failure to read a blob that says nothing about its content, so the blob stays stored.
+
+    The code is "store-failed". A lack of file descriptors is a typical cause.
     """
 
 
@@ -49,14 +61,24 @@ class StorePort(Protocol):
     `load` returns all rows. `commit` returns once its rows are on disk, or raises `StoreBlocked`.
     """
 
+    damaged_keys: list[str]
+    """The keys of the rows that the latest `load` has set aside, because they were damaged."""
+
     def load(self) -> tuple[tuple[str, bytes], ...]: ...
     async def commit(self, rows: list[tuple[str, bytes | None]]) -> None: ...
 
 
 class BlobPort(Protocol):
-    """A content-addressed store of limited size, which verifies each blob once it is complete.
+    """A content-addressed store of limited size, which verifies blobs as they come and go.
 
-    Methods that read, write or hash may block, so a driver calls them in a thread.
+    Methods that read, write or hash may block, so a driver calls them in a thread. Those that read
+    raise `BlobUnreadable` if they cannot.
+    """
+
+    on_damage: Callable[[Cid], None]
+    """A callback that gets each blob that was damaged or had vanished, once it is deleted.
+
+    It is called in the thread that found the damage, before that thread's call returns.
     """
 
     def resume(self, cid: Cid) -> tuple[int | None, tuple[tuple[int, int], ...]]:
@@ -70,7 +92,14 @@ class BlobPort(Protocol):
         """End the download of a blob. With `keep`, its pieces stay until space is needed."""
         ...
 
-    def read(self, cid: Cid, offset: int, length: int) -> bytes | None: ...
+    def read(self, cid: Cid, offset: int, length: int) -> bytes | None:
+        """Return a verified range of a blob, or None if the blob is missing or damaged."""
+        ...
+
+    def verify(self, cid: Cid) -> bool:
+        """Return whether a blob is stored and intact."""
+        ...
+
     def write(self, cid: Cid, offset: int, data: bytes, size: int) -> str:
         """Store a piece of a blob whose total length is `size`.
 

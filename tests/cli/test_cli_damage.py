@@ -31,7 +31,7 @@ def test_a_lost_store_is_made_anew_only_on_request(tmp_path: Path) -> None:
     assert meshd("down", home=tmp_path).code == 0
     assert (tmp_path / "store.db.old-1").read_bytes() == b"garbage" * 999
     with closing(sqlite3.connect(tmp_path / "store.db")) as store, store:
-        store.execute("INSERT INTO rows VALUES ('guard/j/end', 'text')")
+        store.execute("INSERT INTO rows (key, value) VALUES ('guard/j/end', 'text')")
     (tmp_path / "identity.key").unlink()
     started = meshd("up", "-d", home=tmp_path)
     found = meshd("doctor", home=tmp_path)

@@ -4,19 +4,23 @@ The database uses a write-ahead log with synchronous=FULL. With NORMAL, acknowle
 missing from 88 of 304 simulated crash images of the disk, a loss that kill -9 alone does not
 reveal. The store uses group commit: all commits that arrive while a transaction is being written
 share the next transaction.
+
+Each row has a CRC-32 of its key and value, because SQLite does not notice a flipped bit in a row.
+Earlier releases ignore that column, and a trigger clears it when they change the value.
 """
 
 from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import Iterable
+import zlib
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 import trio
 
-from meshd.core.ports import StoreBlocked
+from meshd.core.ports import SET_ASIDE_ROW, StoreBlocked
 from meshd.host.adapters.disk_space import disk_full
 from meshd.host.adapters.lost_store import RESTORE_ADVICE
 from meshd.host.adapters.threads import run_in_thread
@@ -31,6 +35,20 @@ _VARIABLES_MAX = 128
 _APPLICATION = 0x6D657368
 """The SQLite `application_id` that marks a database as meshd's. It is "mesh" in ASCII."""
 
+_CHECKSUM_TRIGGER = """
+    CREATE TRIGGER clear_checksum AFTER UPDATE OF key, value ON rows
+    WHEN NEW.checksum IS OLD.checksum AND (NEW.value IS NOT OLD.value OR NEW.key IS NOT OLD.key)
+    BEGIN UPDATE rows SET checksum = NULL WHERE rowid = NEW.rowid; END
+"""
+"""The trigger that marks a row as unchecked when a program changes it but not its checksum."""
+
+_PASSING_ERRORS = (
+    *("SQLITE_CANTOPEN", "SQLITE_NOMEM", "SQLITE_INTERRUPT", "SQLITE_PROTOCOL", "SQLITE_LOCKED"),
+    *("SQLITE_IOERR_NOMEM", "SQLITE_IOERR_READ", "SQLITE_IOERR_FSTAT", "SQLITE_IOERR_ACCESS"),
+    *("SQLITE_IOERR_LOCK", "SQLITE_IOERR_RDLOCK", "SQLITE_IOERR_SHMOPEN", "SQLITE_IOERR_SHMMAP"),
+)
+"""The prefixes of SQLite's errors for a lack of resources or a failed read, which allow a retry."""
+
 
 class Store:
     """A `StorePort` backed by one SQLite file. It must be used from a single trio event loop."""
@@ -44,6 +62,8 @@ class Store:
 
         Once this is set, the store refuses all further commits.
         """
+        self.damaged_keys: list[str] = []
+        """The keys of the rows that the latest `load` has set aside."""
         self._connection: sqlite3.Connection | None = None
         self._writing = trio.Lock()
         self._next_batch = _Batch()
@@ -61,7 +81,7 @@ class Store:
             self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             os.close(os.open(self.path, os.O_CREAT | os.O_RDWR, 0o600))
             self._connection = _connect(self.path)
-        except (sqlite3.Error, OSError) as error:
+        except (sqlite3.Error, OSError, UnicodeDecodeError) as error:
             raise MeshError(
                 "store-failed", f"cannot open {self.path}: {_advised(error)}"
             ) from error
@@ -69,19 +89,20 @@ class Store:
     def load(self) -> tuple[tuple[str, bytes], ...]:
         """Return all rows as (key, value) pairs, sorted by key.
 
+        A row that does not match its checksum is set aside: its key gets `SET_ASIDE_ROW` in front.
+
         Raises:
             MeshError: "store-failed" if the database cannot be read, or any error of `open`.
         """
         self.open()
         assert self._connection is not None
         try:
-            query = "SELECT CAST(key AS TEXT), CAST(value AS BLOB) FROM rows ORDER BY key"
-            rows = self._connection.execute(query).fetchall()
-        except sqlite3.Error as error:
+            self.damaged_keys = []
+            return _checked_rows(self._connection, self.damaged_keys)
+        except (sqlite3.Error, UnicodeDecodeError) as error:
             raise MeshError(
                 "store-failed", f"cannot read {self.path}: {_advised(error)}"
             ) from error
-        return tuple((key, bytes(value)) for key, value in rows)
 
     async def commit(self, rows: list[tuple[str, bytes | None]]) -> None:
         """Write rows atomically, and return once they are on disk.
@@ -131,7 +152,7 @@ class Store:
             _change(connection, dict(batch.rows))
             connection.execute("COMMIT")
             self.transactions += 1
-        except (sqlite3.Error, OSError) as error:
+        except (sqlite3.Error, OSError, MemoryError) as error:
             batch.blocked = self._temporary_failure(error)
             if batch.blocked is not None:
                 with suppress(sqlite3.Error):  # SQLite may have rolled back already
@@ -145,7 +166,7 @@ class Store:
 
     def _temporary_failure(self, error: Exception) -> StoreBlocked | None:
         """Return a `StoreBlocked` for a SQLite error that is safe to retry, otherwise None."""
-        name = getattr(error, "sqlite_errorname", "")
+        name = error_name(error)
         if name.startswith("SQLITE_BUSY"):
             message = f"another program holds a lock on {self.path}; let it finish, or end it"
             return StoreBlocked("store-locked", message)
@@ -154,6 +175,9 @@ class Store:
         if name == "SQLITE_IOERR_WRITE":  # includes quotas; a write, unlike fsync, can be retried
             message = f"{self.path} cannot be written; check the quota of this user, and the disk"
             return StoreBlocked("disk-full", message)
+        if name.startswith(_PASSING_ERRORS):
+            advice = "check the daemon's memory, its limit of open files and the disk"
+            return StoreBlocked("store-unavailable", f"{self.path} fails with {name}; {advice}")
         return None
 
 
@@ -172,25 +196,101 @@ def _change(connection: sqlite3.Connection, rows: dict[str, bytes | None]) -> No
     for at in range(0, len(deleted), _VARIABLES_MAX):
         keys = deleted[at : at + _VARIABLES_MAX]
         connection.execute(f"DELETE FROM rows WHERE key IN ({','.join('?' * len(keys))})", keys)
-    upsert(connection, "rows", [row for row in rows.items() if row[1] is not None])
+    written = [(key, value) for key, value in rows.items() if value is not None]
+    checked = [(key, value, _checksum(key.encode(), value)) for key, value in written]
+    upsert(connection, "rows", checked, ("value", "checksum"))
 
 
-def upsert(connection: sqlite3.Connection, table: str, rows: Iterable[tuple[str, object]]) -> None:
-    """Insert or update rows in a table with the columns `key` and `value`, many per statement."""
+def upsert(
+    connection: sqlite3.Connection,
+    table: str,
+    rows: Iterable[Sequence[object]],
+    columns: Sequence[str] = ("value",),
+) -> None:
+    """Insert or update rows that consist of a `key` and the given columns, many per statement."""
     items = [item for row in rows for item in row]
-    for at in range(0, len(items), _VARIABLES_MAX):
-        values = items[at : at + _VARIABLES_MAX]
+    width = 1 + len(columns)
+    step = _VARIABLES_MAX // width * width
+    changes = ", ".join(f"{column} = excluded.{column}" for column in columns)
+    for at in range(0, len(items), step):
+        values = items[at : at + step]
+        marks = ",".join([f"({','.join('?' * width)})"] * (len(values) // width))
         connection.execute(
-            f"INSERT INTO {table} (key, value) VALUES {','.join(['(?, ?)'] * (len(values) // 2))}"
-            " ON CONFLICT (key) DO UPDATE SET value = excluded.value",
+            f"INSERT INTO {table} (key, {', '.join(columns)}) VALUES {marks}"
+            f" ON CONFLICT (key) DO UPDATE SET {changes}",
             values,
         )
 
 
+def _checksum(key: bytes, value: bytes) -> int:
+    return zlib.crc32(value, zlib.crc32(b"%d:%b" % (len(key), key)))
+
+
+def _checked_rows(
+    connection: sqlite3.Connection, damaged: list[str]
+) -> tuple[tuple[str, bytes], ...]:
+    """Read all rows, set the damaged ones aside, and give a checksum to those that have none.
+
+    Args:
+        damaged: An empty list, which receives the keys of the damaged rows.
+    """
+    rows: dict[str, bytes] = {}
+    unchecked: dict[str, bytes | None] = {}
+    keys = []
+    connection.execute("BEGIN")
+    try:
+        query = "SELECT CAST(key AS BLOB), CAST(value AS BLOB), CAST(checksum AS INTEGER) FROM rows"
+        for stored_key, value, checksum in connection.execute(f"{query} ORDER BY rowid"):
+            keys.append(stored_key := stored_key or b"")
+            key = stored_key.decode(errors="backslashreplace")
+            if value is None or checksum not in (None, _checksum(stored_key, value)):
+                damaged.append(key)
+                key = SET_ASIDE_ROW + key.removeprefix(SET_ASIDE_ROW)
+            elif checksum is None:
+                unchecked[key] = value
+            rows[key] = value or b""
+        indexed = connection.execute("SELECT CAST(key AS BLOB) FROM rows ORDER BY key").fetchall()
+    finally:
+        connection.rollback()
+    is_indexed = len(rows) == len(keys) and [key for (key,) in indexed] == sorted(keys)
+    is_damaged = bool(damaged) or not is_indexed
+    if is_damaged or unchecked:
+        _rewrite(connection, dict(rows) if is_damaged else unchecked, is_whole=is_damaged)
+    return tuple(sorted(rows.items()))
+
+
+def _rewrite(
+    connection: sqlite3.Connection, rows: dict[str, bytes | None], *, is_whole: bool
+) -> None:
+    """Write rows again. If they are the whole table, this also rebuilds a damaged index."""
+    try:
+        connection.execute("BEGIN IMMEDIATE")
+        if is_whole:
+            connection.execute("DELETE FROM rows")
+        _change(connection, rows)
+        connection.execute("COMMIT")
+    except sqlite3.OperationalError:  # The disk is full or locked, so the next start does this.
+        connection.rollback()
+
+
+def error_name(error: Exception) -> str:
+    """Return the name of SQLite's extended result code for an error, or "" if it has none."""
+    if isinstance(error, MemoryError):
+        return "SQLITE_NOMEM"
+    return str(getattr(error, "sqlite_errorname", ""))
+
+
+def is_corruption(error: Exception) -> bool:
+    """Return whether an error proves that a database is damaged, unlike a lock or a failed read."""
+    is_garbled = isinstance(error, UnicodeDecodeError)  # SQLite's message quotes a damaged schema.
+    return is_garbled or error_name(error).startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB"))
+
+
 def _advised(error: Exception) -> str:
-    """Return the text of a database error, with advice on recovery if the file is corrupt."""
-    is_damaged = getattr(error, "sqlite_errorname", "") in ("SQLITE_CORRUPT", "SQLITE_NOTADB")
-    return f"{error}; {RESTORE_ADVICE}" if is_damaged else str(error)
+    """Return the text of a database error, with advice if the file is corrupt or locked."""
+    if error_name(error).startswith("SQLITE_BUSY"):
+        return f"{error}; another program has it open, so let that finish, or end it"
+    return f"{error}; {RESTORE_ADVICE}" if is_corruption(error) else str(error)
 
 
 def _connect(path: Path) -> sqlite3.Connection:
@@ -208,16 +308,27 @@ def _connect(path: Path) -> sqlite3.Connection:
             connection.execute(f"PRAGMA application_id = {_APPLICATION}")
             connection.execute(f"PRAGMA user_version = {SCHEMA}")
             connection.execute("COMMIT")
+        _add_checksums(connection)
     except BaseException:
         connection.close()
         raise
     return connection
 
 
+def _add_checksums(connection: sqlite3.Connection) -> None:
+    """Add the column of checksums, but keep the schema's version, which earlier releases know."""
+    columns = connection.execute("PRAGMA table_info(rows)").fetchall()
+    if all(name != "checksum" for _, name, *_ in columns):
+        connection.execute("BEGIN IMMEDIATE")
+        connection.execute("ALTER TABLE rows ADD COLUMN checksum INTEGER")
+        connection.execute(_CHECKSUM_TRIGGER)
+        connection.execute("COMMIT")
+
+
 def _check_schema(path: Path, connection: sqlite3.Connection) -> int:
     schema = _setting(connection, "user_version")
     application = _setting(connection, "application_id")
-    tables = connection.execute("SELECT count(*) FROM sqlite_schema").fetchone()[0]
+    tables = connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
     if application != _APPLICATION and (application or tables):
         message = f"{path} is another program's database: choose another home"
         raise MeshError("bad-home", message)

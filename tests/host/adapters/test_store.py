@@ -9,6 +9,7 @@ import sqlite3
 import subprocess
 import sys
 import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -129,6 +130,82 @@ async def test_every_commit_of_a_failed_group_fails(path: Path) -> None:
         for key in "abc":
             nursery.start_soon(commit, key)
     assert codes == ["store-failed"] * 3
+
+
+def flip(path: Path, text: bytes, occurrence: int = 0) -> None:
+    """Flip a bit in the last byte of one occurrence of `text` in a closed database's file."""
+    data = bytearray(path.read_bytes())
+    starts = [at for at in range(len(data)) if data.startswith(text, at)]
+    data[starts[occurrence] + len(text) - 1] ^= 1
+    path.write_bytes(data)
+
+
+async def stored(path: Path) -> None:
+    store = Store(path)
+    await store.commit([("job/one", b"echo 10"), ("job/two", b"sound")])
+    store.close()
+
+
+def loaded(path: Path) -> tuple[dict[str, bytes], list[str]]:
+    with closing(Store(path)) as store:
+        return dict(store.load()), store.damaged_keys
+
+
+@pytest.mark.parametrize(
+    ("text", "key", "value"),
+    [(b"echo 10", "job/one", b"echo 11"), (b"job/one", "job/ond", b"echo 10")],
+)
+async def test_a_row_with_a_flipped_bit_is_set_aside_and_reported_once(
+    path: Path, text: bytes, key: str, value: bytes
+) -> None:
+    await stored(path)
+    flip(path, text)
+    rows = {"job/two": b"sound", f"set-aside/{key}": value}
+    assert loaded(path) == (rows, [key])
+    assert loaded(path) == (rows, [])
+
+
+async def test_a_flipped_bit_in_the_index_does_not_keep_a_deleted_row_alive(path: Path) -> None:
+    await stored(path)
+    flip(path, b"job/one", occurrence=1)
+    with closing(Store(path)) as store:
+        assert dict(store.load()) == {"job/one": b"echo 10", "job/two": b"sound"}
+        await store.commit([("job/one", None)])
+    assert loaded(path) == ({"job/two": b"sound"}, [])
+
+
+async def test_rows_that_an_earlier_release_writes_are_accepted_and_then_checked(
+    path: Path,
+) -> None:
+    await stored(path)
+    with closing(sqlite3.connect(path)) as earlier, earlier:
+        assert earlier.execute("PRAGMA user_version").fetchone() == (1,)
+        earlier.execute(  # This is the statement of release 0.4.0.
+            "INSERT INTO rows (key, value) VALUES (?, ?),(?, ?)"
+            " ON CONFLICT (key) DO UPDATE SET value = excluded.value",
+            ("job/one", b"changed", "job/new", b"added"),
+        )
+    assert loaded(path) == ({"job/new": b"added", "job/one": b"changed", "job/two": b"sound"}, [])
+    flip(path, b"changed")
+    flip(path, b"added")
+    assert loaded(path)[1] == ["job/one", "job/new"]
+
+
+@pytest.mark.parametrize("name", ["SQLITE_CANTOPEN", "SQLITE_IOERR_READ", "SQLITE_NOMEM"])
+async def test_a_commit_that_lacks_a_resource_can_be_retried(
+    path: Path, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*arguments: object) -> None:
+        error = sqlite3.OperationalError(name)
+        error.sqlite_errorname = name
+        raise MemoryError if name == "SQLITE_NOMEM" else error
+
+    store = Store(path)
+    with monkeypatch.context() as patch, pytest.raises(StoreBlocked, match=name):
+        patch.setattr("meshd.host.adapters.store.upsert", fail)
+        await store.commit([("a", b"1")])
+    await store.commit([("a", b"1")])
+    assert store.load() == (("a", b"1"),)
 
 
 def test_a_newer_store_is_refused(path: Path) -> None:
