@@ -19,7 +19,7 @@ ENTRY_BYTES = 256
 """Space that the names of a blob and of its marker file take in a half-empty folder block."""
 
 COPY_ROW_BYTES = 256
-"""Space that the second copy of a small blob takes in its database, on top of its content."""
+"""Space that the key and the index entry of a small blob's second copy take in its database."""
 
 PARTIALS_MAX = 256
 """Default maximum number of incomplete blobs in a store."""
@@ -34,6 +34,11 @@ SEGMENT_BYTES = CHUNK_BYTES_MAX
 def footprint(size: int, block_bytes: int = BLOCK_BYTES) -> int:
     """Return the disk space that a blob of `size` bytes takes: whole blocks and folder entries."""
     return -(-size // block_bytes) * block_bytes + ENTRY_BYTES
+
+
+def _copy_bytes(size: int) -> int:
+    """Return the space of a second copy, which may leave up to half a page of its table empty."""
+    return size + min(size, BLOCK_BYTES // 2) + COPY_ROW_BYTES
 
 
 @dataclass(slots=True)
@@ -118,7 +123,7 @@ class BlobLedger:
 
     def space_for(self, size: int, *, has_copy: bool = False) -> int:
         """Return the space that a complete blob of `size` bytes counts for."""
-        return footprint(size, self.block_bytes) + has_copy * (size + COPY_ROW_BYTES)
+        return footprint(size, self.block_bytes) + has_copy * _copy_bytes(size)
 
     def space_for_partial(self, size: int) -> int:
         """Return the space that an incomplete blob counts for, which includes its journal."""
@@ -186,7 +191,7 @@ class BlobLedger:
 
     def _count(self, entry: LedgerEntry, sign: int) -> None:
         self._blobs_bytes += sign * self.space_for(entry.size, has_copy=entry.has_copy)
-        self.copies_bytes += sign * entry.has_copy * (entry.size + COPY_ROW_BYTES)
+        self.copies_bytes += sign * entry.has_copy * _copy_bytes(entry.size)
 
     def _review(self, cid: Cid) -> None:
         """Put a blob at the end of the queue for eviction, or take it out, as its state demands."""

@@ -13,12 +13,15 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Protocol, TypeAlias, get_args
 
 import trio
 
 from meshd.core import (
+    BlobDamaged,
     BlobFailed,
+    BlobRejected,
     BlobStored,
     CloseLink,
     Effect,
@@ -50,8 +53,10 @@ from meshd.core import (
     StoreChanged,
     TimerFired,
 )
+from meshd.core.clock import ClockStepped
 from meshd.core.commits import Row, split_commit
 from meshd.core.ports import BlobPort, ClockPort, LinkPort, StoreBlocked, StorePort, WorkerPort
+from meshd.core.storage import DAMAGED
 from meshd.daemon.accounting import Accounting
 from meshd.daemon.delayed_acks import DelayedAcks
 from meshd.host.adapters.threads import run_in_thread
@@ -60,7 +65,7 @@ from meshd.node.node import Node
 from protocols.errors import MeshError
 from protocols.features import STREAM_PORT
 from protocols.priority import Priority
-from protocols.types import Duration, Instant, LinkId
+from protocols.types import Cid, Duration, Instant, LinkId
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
@@ -142,6 +147,8 @@ class NodePorts:
     """A callback that receives every job report and every start and end of a local shard."""
     find_path: Callable[[FindPath], Awaitable[PathFound]] | None = None
     """The function that searches the node's lattice off the event loop, if it is in one."""
+    stepped_ns: Callable[[], Duration] = lambda: 0
+    """The function that sums the large forward steps of `clock`, up to its latest reading."""
 
 
 class EventRecorder(Protocol):
@@ -212,9 +219,32 @@ class Driver:
         The list is bounded by the limits on outstanding fetches and on requests from peers.
         """
         self._disk_wakeup = trio.Event()
+        self._damaged: deque[Cid] = deque()
+        """The damaged blobs that any thread has found, until they are posted."""
+        self._damaged_in_batch: set[Cid] | None = None
+        """The blobs reported as damaged while the disk thread works, or None while it is idle."""
+        self._stepped_ns: Duration | None = None
 
     def post(self, event: Event) -> None:
         """Queue an event for the node and return at once. Events are handled in posting order."""
+        if self._damaged:  # The node must learn of damage before any failure that it caused.
+            self._post_damage()
+        self._enqueue(event)
+
+    def _post_damage(self) -> None:
+        while self._damaged:
+            cid = self._damaged.popleft()
+            if self._damaged_in_batch is not None:
+                self._damaged_in_batch.add(cid)
+            self._enqueue(BlobDamaged(cid))
+
+    def _on_damage(self, token: trio.lowlevel.TrioToken, cid: Cid) -> None:
+        """Have the event loop post a blob's damage. Any thread may call this."""
+        self._damaged.append(cid)
+        with suppress(trio.RunFinishedError):
+            token.run_sync_soon(self._post_damage)
+
+    def _enqueue(self, event: Event) -> None:
         self._posted += 1
         if isinstance(event, FrameReceived):
             self._inbox_frames += 1
@@ -329,9 +359,8 @@ class Driver:
         self.ports = ports
         async with trio.open_nursery() as nursery:
             self._start_task = nursery.start_soon
-            rows = self.accounting.ledger.restore(ports.store.load(), ports.clock.now())
-            self._handle(Started(rows, ports.blobs.cids(), addresses))
-            del rows  # Otherwise they would stay in memory for as long as the daemon runs.
+            ports.blobs.on_damage = partial(self._on_damage, trio.lowlevel.current_trio_token())
+            self._restore(addresses)
             # The sequence numbers reserved for this run must be durable before any is used.
             while self._uncommitted:
                 await self._commit_waiting(ports.store.commit)
@@ -345,6 +374,16 @@ class Driver:
                         self._turn()
                         self._progress.unpark_all()
                         await self._sleep_until_due(timer)
+
+    def _restore(self, addresses: tuple[str, ...]) -> None:
+        """Start the node from the rows and the blobs on its disk."""
+        ports = self.ports
+        rows = self.accounting.ledger.restore(ports.store.load(), ports.clock.now())
+        for key in ports.store.damaged_keys:
+            self.report(Note("row-set-aside", {"key": key, "message": "its checksum is wrong"}))
+        blobs = ports.blobs.cids()
+        sizes = tuple(ports.blobs.size(cid) or 0 for cid in blobs)
+        self._handle(Started(rows, blobs, addresses, sizes))
 
     def set_paused(self, *, still: bool) -> None:
         """Pause (`still=True`) or resume the handling of events, like SIGSTOP and SIGCONT.
@@ -405,6 +444,13 @@ class Driver:
         elif isinstance(event, ShardFinished):
             self.ports.on_work(event)
         now = self.ports.clock.now()
+        stepped_ns = self.ports.stepped_ns()
+        if self._stepped_ns is not None and stepped_ns > self._stepped_ns:
+            self._handle_at(ClockStepped(stepped_ns - self._stepped_ns), now)
+        self._stepped_ns = stepped_ns
+        self._handle_at(event, now)
+
+    def _handle_at(self, event: Event, now: Instant) -> None:
         if self.journal is not None:
             self.journal.begin(event, now)
         effects = self.node.handle(event, now)
@@ -482,8 +528,19 @@ class Driver:
             effects = self._disk_queue
             self._disk_queue = []
             self._disk_wakeup = trio.Event()
-            for event in await run_in_thread(perform_disk_effects, effects, self.ports.blobs):
-                self.post(event)
+            self._damaged_in_batch = set()
+            events = await run_in_thread(perform_disk_effects, effects, self.ports.blobs)
+            self._post_damage()
+            for event in events:
+                self.post(self._unless_damaged(event))
+            self._damaged_in_batch = None
+
+    def _unless_damaged(self, event: Event) -> Event:
+        """Withdraw the report of a stored blob if the report of its damage has overtaken it."""
+        if isinstance(event, BlobStored) and event.cid in (self._damaged_in_batch or ()):
+            is_gone = self.ports.blobs.size(event.cid) is None
+            return BlobRejected(event.cid, DAMAGED) if is_gone else event
+        return event
 
     async def _find_path(self, request: FindPath) -> None:
         assert self.ports.find_path is not None

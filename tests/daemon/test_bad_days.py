@@ -156,4 +156,4 @@ async def test_a_blob_that_is_too_large_is_refused_before_it_is_sent(group: Daem
         await run_sync(upload, Client(a.home), blobs, lambda *sent: pytest.fail("it was sent"))
     async with await request(a, "PUT /v1/blobs", f"Content-Length: {2 << 30}\r\n") as stream:
         assert b" 413 " in await stream.receive_some()
-    assert (await AsyncMesh(a.home).status())["blob_bytes"] == 0
+    assert (await AsyncMesh(a.home).status())["blob_bytes"] == a.blobs.ledger.overhead_bytes

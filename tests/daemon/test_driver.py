@@ -46,6 +46,7 @@ class Stub:
     def __init__(self) -> None:
         self.commits: list[list[tuple[str, bytes | None]]] = []
         self.gate = trio.Event()
+        self.damaged_keys: list[str] = []
 
     def now(self) -> Instant:
         return 1_000 * SECOND

@@ -5,11 +5,14 @@ from __future__ import annotations
 import errno
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
+from itertools import chain
 from typing import Literal
 
 import trio
 
 from meshd.core import BlobFailed, BlobKept, BlobStored, BlobUnwanted, BlobWanted
+from meshd.core.ports import BlobUnreadable
+from meshd.core.storage import DAMAGED
 from meshd.daemon.api.http import Download
 from meshd.daemon.api.schema import (
     BlobInfo,
@@ -26,7 +29,7 @@ from meshd.daemon.driver import Notification
 from meshd.host.adapters.blob_store import name_file
 from meshd.host.adapters.disk_space import blob_too_large, disk_full
 from protocols import cid as cids
-from protocols.bounds import BLOB_BYTES_MAX
+from protocols.bounds import BLOB_BYTES_MAX, PUSHED_BYTES_MAX
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.types import SECOND, Cid, Duration, NodeId
 
@@ -68,18 +71,18 @@ class BlobsApi:
         """List the stored blobs by CID. Those not marked `kept` may be evicted to make room."""
         return [BlobInfo(cid=cid, bytes=size, kept=kept) for cid, size, kept in self._store.view()]
 
-    def prepare(self, request: PrepareBlobsRequest) -> MissingBlobs:
+    async def prepare(self, request: PrepareBlobsRequest) -> MissingBlobs:
         """Make room for a set of blobs and return the CIDs of those that must still be uploaded.
 
-        Blobs that are already stored are treated as if they had just been uploaded.
+        Blobs that are stored and intact are treated as if they had just been uploaded.
 
         Raises:
             MeshError: "blob-too-large" or "store-full" if the blobs do not fit.
         """
         sizes = {cids.check(cid, InputError): size for cid, size in request.blobs.items()}
-        missing = self._store.prepare(sizes)
+        missing = await trio.to_thread.run_sync(self._store.prepare, sizes)
         for cid in sizes:
-            if (size := self._store.size(cid)) is not None:
+            if (size := self._store.retain(cid)) is not None:
                 self._driver.post(BlobStored(cid, size))
         return MissingBlobs(list(missing))
 
@@ -115,7 +118,7 @@ class BlobsApi:
         self._driver.post(BlobStored(cid, size))
         return StoredBlob(cid=cid, bytes=size)
 
-    def get(
+    async def get(
         self,
         cid: str,
         offset: int = 0,
@@ -124,27 +127,47 @@ class BlobsApi:
     ) -> Download:
         """Return a blob's total size and an iterator over the bytes of the requested range.
 
-        The iterator yields at least one chunk, even if the range is empty.
+        The blob is verified first, and each chunk again as it is read. The iterator yields at least
+        one chunk, even if the range is empty.
 
         Raises:
             InputError: "bad-cid" for a malformed CID, or "bad-range" if `offset` is past the end.
             NotFound: "blob-missing" if the blob is not stored here.
+            MeshError: "blob-damaged", or "store-failed" if the blob cannot be read at present.
         """
         name = cids.check(cid, InputError)
         size = self._store.size(name)
         if size is None:
-            raise NotFound("blob-missing", f"the blob {cid} is not in this daemon's store")
+            raise self._absence(name)
         if offset > size:
             message = f"offset {offset} is past the end of the blob {cid}, which has {size} bytes"
             raise InputError("bad-range", message)
-        return Download(size, self._chunks(name, offset, min(size, offset + length), chunk_bytes))
+        end = min(size, offset + length)
+        first_bytes = min(chunk_bytes, end - offset)
+        if size <= PUSHED_BYTES_MAX:  # Hashing it costs less than a thread does.
+            first = self._store.read(name, offset, first_bytes)
+        else:
+            first = await trio.to_thread.run_sync(self._store.read, name, offset, first_bytes)
+        if first is None:
+            raise self._absence(name)
+        rest = self._chunks(name, offset + first_bytes, end, chunk_bytes)
+        return Download(size, chain([first], rest))
 
     def _chunks(self, cid: Cid, start: int, end: int, chunk_bytes: int) -> Iterator[bytes]:
-        for offset in range(start, max(end, start + 1), chunk_bytes):
+        for offset in range(start, end, chunk_bytes):
             data = self._store.read(cid, offset, min(chunk_bytes, end - offset))
             if data is None:
-                raise MeshError("blob-missing", f"the blob {cid} was removed while being read")
+                raise self._absence(cid)
             yield data
+
+    def _absence(self, cid: Cid) -> MeshError:
+        if not self._store.is_lost(cid):
+            return NotFound("blob-missing", f"the blob {cid} is not in this daemon's store")
+        message = (
+            f"the blob {cid} was damaged on this daemon's disk and has been deleted; fetch it from "
+            "another node (meshd blob get --from), store it again, or run its job again"
+        )
+        return MeshError(DAMAGED, message)
 
     async def keep(self, cid: str, request: KeepBlobRequest) -> KeepBlobAnswer:
         """Pin a blob so that it is never evicted, or unpin it.
@@ -180,7 +203,7 @@ class BlobsApi:
         with self._driver.subscribe(concerned) as subscription:
             self._driver.post(BlobWanted(cid, source, FETCH_IDLE_TIMEOUT_NS))
             try:
-                while not self._store.has(cid):
+                while not await self._is_intact(cid):
                     end: Notification | None = None
                     with trio.move_on_after(PROGRESS_S):
                         end = await subscription.next()
@@ -199,6 +222,12 @@ class BlobsApi:
             finally:
                 if wanted:
                     self._driver.post(BlobUnwanted(cid))
+
+    async def _is_intact(self, cid: Cid) -> bool:
+        try:
+            return self._store.has(cid) and await trio.to_thread.run_sync(self._store.verify, cid)
+        except BlobUnreadable:  # The download that follows reports this, if it lasts.
+            return True
 
     def _progress(
         self, cid: Cid, rate: _Rate, event: Literal["progress", "stored", "failed"], code: str = ""

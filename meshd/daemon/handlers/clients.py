@@ -4,6 +4,7 @@ the mesh.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import AsyncIterator, Iterator
 
 import msgspec
@@ -58,18 +59,15 @@ class ClientsApi:
             case Result(job=job, first=first):
                 return self._outputs(self._check_full_id(job), first)
 
-    def get(self, request: Get) -> Iterator[Chunk]:
-        """Yield the requested range of a blob as ordered chunks, always at least one.
+    async def get(self, request: Get) -> Iterator[Chunk]:
+        """Return the requested range of a blob as ordered chunks, always at least one.
 
         Raises:
-            MeshError: "bad-cid", "bad-range" or "blob-missing", as in `BlobsApi.get`.
+            MeshError: An error of `BlobsApi.get`.
         """
-        cid = request.cid
-        offset = request.offset
-        blob = self._blobs.get(cid, offset, request.length, CHUNK_BYTES_MAX)
-        for data in blob.chunks:
-            yield Chunk(cid, offset, blob.size, data)
-            offset += len(data)
+        blob = await self._blobs.get(request.cid, request.offset, request.length, CHUNK_BYTES_MAX)
+        offsets = itertools.count(request.offset, CHUNK_BYTES_MAX)
+        return (Chunk(request.cid, next(offsets), blob.size, data) for data in blob.chunks)
 
     async def put(
         self, cid: Cid, size: int, data: AsyncIterator[bytes], caller: ClientIdentity

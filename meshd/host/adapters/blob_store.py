@@ -1,12 +1,14 @@
-"""A content-addressed blob store on disk, which exposes a blob only once it is verified.
+"""A content-addressed blob store on disk, which verifies each blob as it arrives and as it is used.
 
 A blob stays until it is released. A released blob is marked by a file `<cid>.released` and remains
-as a cache entry, subject to least-recently-used eviction when space is needed. The pieces of
-incomplete blobs are in `partial/` (see `partial_blob.py`) and survive a restart. Incomplete blobs
-that are not being downloaded are evicted after the cached ones. All files have mode 0600.
+as a cache entry until its space is needed, which a `BlobLedger` decides. The pieces of incomplete
+blobs are in `partial/` (see `partial_blob.py`) and survive a restart. All files have mode 0600.
 
 Small blobs can be buffered in memory with `hold`, so that `flush` makes many of them durable with
 one sync (see `small_blobs.py`).
+
+A blob counts as lost only if its content is wrong or its file does not exist. Any other error
+leaves it in the store.
 
 A store may be used from several threads. Reading, writing, hashing and syncing happen outside its
 lock. Only one thread, the driver's, may do these for incomplete blobs.
@@ -14,56 +16,65 @@ lock. Only one thread, the driver's, may do these for incomplete blobs.
 
 from __future__ import annotations
 
-import contextlib
+import errno
 import itertools
 import os
 import threading
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from meshd.core.ports import StoreBlocked
+from meshd.core.blob_ledger import ENTRY_BYTES, PARTIALS_MAX, BlobLedger, LedgerEntry
+from meshd.core.ports import BlobUnreadable, StoreBlocked
+from meshd.core.storage import DAMAGED
 from meshd.host.adapters.atomic_file import fsync_path
-from meshd.host.adapters.disk_space import BLOBS_RESERVE_BYTES, free_bytes
-from meshd.host.adapters.partial_blob import HELD, PartialBlob
-from meshd.host.adapters.small_blobs import SmallBlobs
+from meshd.host.adapters.blob_check import READ_BYTES, read_checked
+from meshd.host.adapters.disk_space import (
+    BLOBS_RESERVE_BYTES,
+    allocated_bytes,
+    block_bytes,
+    free_bytes,
+)
+from meshd.host.adapters.partial_blob import HELD, PartialBlob, SyncFailed
+from meshd.host.adapters.small_blobs import CorruptDatabase, SmallBlobs
 from protocols import cid as cids
-from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.errors import MeshError
 from protocols.types import Cid
 
-PARTIALS_MAX = 256
-"""Default maximum number of incomplete blobs in the store."""
-
-_READ_BYTES = 1 << 20
-"""Number of bytes read at a time when a file is hashed."""
+PARTIAL_FOLDER = "partial"
+"""Name of the folder, inside a blob store, for downloads, uploads and outputs in progress."""
 
 _RELEASED = ".released"
 """The suffix of the empty marker file that records that a blob may be evicted."""
 
+_FULL_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+"""The error numbers that mean that a disk takes no more data."""
+
 
 class BlobStore:
-    """A `BlobPort` that stores up to `bytes_max` bytes, including incomplete blobs, in
-    one folder.
+    """A `BlobPort` whose folder takes up to `bytes_max` bytes of disk space.
+
+    Methods that verify a blob raise `BlobUnreadable` if its file cannot be read at present.
     """
 
     def __init__(self, folder: Path, bytes_max: int, partials_max: int = PARTIALS_MAX) -> None:
         self.folder = folder
         self.bytes_max = bytes_max
-        self.partials_max = partials_max
-        self._blobs: dict[Cid, _Blob] = {}
-        """All complete blobs, ordered from the least to the most recently used."""
+        self.ledger = BlobLedger(bytes_max, partials_max)
+        """The store's accounts. Others may read its totals, but must not change it."""
+        self.on_damage: Callable[[Cid], None] = lambda cid: None
         self._partials: dict[Cid, PartialBlob] = {}
-        """All incomplete blobs, oldest first."""
         self._lock = threading.RLock()
         self._unflushed: dict[Cid, bytes] = {}
         """The content of the small blobs that are buffered in memory until the next flush."""
-        self._dropped: dict[Cid, None] = {}
+        self._dropped: dict[str, None] = {}
         """The deleted small blobs whose copies in SQLite the next flush must remove."""
-        self._small = SmallBlobs(folder / "small.sqlite")
+        self._stale_marks: dict[Cid, None] = {}
+        """The pinned blobs whose marker files could not be removed, which the next flush does."""
+        self._small = SmallBlobs(folder / "small.sqlite", bytes_max)
         self._flushing = threading.Lock()
-        self._bytes = 0
+        """Guards `_small`. A thread that holds `_lock` must not wait for it."""
+        self._database_overhead = 0
         self._opened = False
         self._names = itertools.count()
 
@@ -87,26 +98,114 @@ class BlobStore:
         with self._flushing:
             self._small.close()
 
-    # --- BlobPort ---
+    # --- reading --------------------------------------------------------------------------------
 
     def read(self, cid: Cid, offset: int, length: int) -> bytes | None:
-        """Return up to `length` bytes of a blob, or None if it is missing or `offset` is
-        invalid.
+        """Return up to `length` verified bytes of a blob.
+
+        This may hash the whole blob (see `LedgerEntry.range_to_verify`). The result is None if the
+        blob is missing or damaged, or if `offset` is invalid.
         """
-        blob = self._find(cid)
-        if blob is None or not 0 <= offset <= blob.size or length < 0:
-            return None
-        if (data := self._unflushed.get(cid)) is not None:
-            return data[offset : offset + length]
-        try:
-            file = os.open(self._path(cid), os.O_RDONLY)
+        while (entry := self._find(cid)) is not None and 0 <= offset <= entry.size and length >= 0:
+            end = min(offset + length, entry.size)
+            if (data := self._unflushed.get(cid)) is not None:
+                return data[offset:end]
+            checked = entry.range_to_verify(offset, end - offset)
             try:
-                return os.pread(file, min(length, blob.size - offset), offset)
-            finally:
-                os.close(file)
-        except OSError:  # the file was probably deleted; treat the blob as missing
-            self._forget(cid)
-            return None
+                data = self._read_file(cid, entry, checked, (offset, end))
+                if data is None and (copy := self._repair(cid, entry)) is not None:
+                    data = copy[offset:end]
+            except OSError as error:
+                raise _unreadable(self._path(cid), error) from error
+            if data is not None:
+                return data
+            with self._lock:
+                if self.ledger.entries.get(cid) is entry:
+                    self._delete(cid)
+                    self.ledger.record_loss(cid)
+                    self.on_damage(cid)
+        return None
+
+    def get(self, cid: Cid) -> bytes | None:
+        """Return the verified content of a blob, or None if it is missing or damaged."""
+        return self.read(cid, 0, self.size(cid) or 0)
+
+    def verify(self, cid: Cid) -> bool:
+        """Return whether a blob is stored and intact. A damaged one is repaired or deleted."""
+        return self.read(cid, 0, 0) is not None
+
+    def check(self, names: Iterable[Cid]) -> None:
+        """Verify all of these blobs.
+
+        Raises:
+            MeshError: The error of `absence` for the first that is missing or damaged.
+        """
+        if faulty := [cid for cid in names if not self.verify(cid)]:
+            raise self.absence(faulty[0])
+
+    def is_lost(self, cid: Cid) -> bool:
+        """Return whether a blob is missing because of recent damage."""
+        return self.ledger.is_lost(cid)
+
+    def absence(self, cid: Cid) -> MeshError:
+        """Return the error, "blob-damaged" or "blob-missing", for a blob that is not stored."""
+        if self.is_lost(cid):
+            return MeshError(DAMAGED, f"blob {cid}")
+        return MeshError("blob-missing", f"the blob {cid} is not here")
+
+    def has(self, cid: Cid) -> bool:
+        return self._find(cid) is not None
+
+    def size(self, cid: Cid) -> int | None:
+        with self._lock:
+            self.open()
+            entry = self.ledger.entries.get(cid)
+            return None if entry is None else entry.size
+
+    def cids(self) -> tuple[Cid, ...]:
+        """Return the content ids of all complete blobs, sorted."""
+        with self._lock:
+            self.open()
+            return tuple(sorted(self.ledger.entries))
+
+    def view(self) -> tuple[tuple[Cid, int, bool], ...]:
+        """Return (cid, size, pinned) for every complete blob, without affecting the eviction order.
+
+        A blob is pinned unless it has been released.
+        """
+        with self._lock:
+            entries = self.ledger.entries
+            return tuple(
+                (cid, entries[cid].size, not entries[cid].is_released) for cid in self.cids()
+            )
+
+    @property
+    def bytes_used(self) -> int:
+        """The disk space of the store, with incomplete blobs counted at their final size."""
+        self.open()
+        return self.ledger.bytes_used
+
+    @contextmanager
+    def using(self, *names: Cid) -> Iterator[tuple[Path, ...]]:
+        """Yield the file paths of the given blobs, and protect them from eviction meanwhile.
+
+        A caller that reads the files must `check` the blobs first.
+
+        Raises:
+            MeshError: The error of `absence` if one of the blobs is not in the store.
+        """
+        with self._lock:
+            for cid in names:
+                if not self.has(cid):
+                    raise self.absence(cid)
+            self.ledger.begin_use(names)
+        try:
+            yield tuple(self._path(cid) for cid in names)
+        finally:
+            with self._lock:
+                self.ledger.end_use(names)
+
+    # --- downloads ------------------------------------------------------------------------------
 
     def resume(self, cid: Cid) -> tuple[int | None, tuple[tuple[int, int], ...]]:
         """Reopen an incomplete blob, and return its total size and the byte ranges on disk.
@@ -115,33 +214,37 @@ class BlobStore:
         """
         with self._lock:
             self.open()
-            partial = self._partials.pop(cid, None)
+            partial = self._partials.get(cid)
             if partial is None:
                 return None, ()
-            self._bytes -= partial.size
-        if partial.open:
-            partial.close()
-        resumed = PartialBlob.resume(partial.path)
-        if resumed is None:
-            partial.drop()
-            return None, ()
+            self.ledger.add_partial(cid, partial.size)
+        partial.close()
+        try:
+            resumed = PartialBlob.resume(partial.path)
+        except OSError as error:
+            self.close(cid, keep=True)
+            raise _unreadable(partial.path, error) from error
         with self._lock:
-            self._partials[cid] = resumed
-            self._bytes += resumed.size
-        return resumed.size, resumed.held
+            if resumed is not None and cid in self._partials:
+                self._partials[cid] = resumed
+                return resumed.size, resumed.held
+            self._drop_partial(cid)
+        (resumed or partial).drop()
+        return None, ()
 
     def close(self, cid: Cid, *, keep: bool) -> None:
         """End the download of a blob. With `keep`, its pieces stay until space is needed."""
-        partial = self._partials.get(cid)
-        if partial is not None and keep:
-            partial.close()
-        else:
-            self._drop_partial(cid)
+        with self._lock:
+            if keep and cid in self._partials:
+                self._partials[cid].close()
+                self.ledger.pause_partial(cid)
+            else:
+                self._drop_partial(cid)
 
     def write(self, cid: Cid, offset: int, data: bytes, size: int) -> str:
         """Store a piece of a blob whose total length is `size`.
 
-        Bytes already stored are never overwritten, so writing the same piece twice is harmless.
+        Intact bytes are never overwritten, so writing the same piece twice is harmless.
 
         Returns:
             "partial" if pieces are still missing, "stored" if the blob is complete, verified and
@@ -151,94 +254,103 @@ class BlobStore:
         """
         try:
             cids.check(cid)
+            if self.verify(cid) and self.retain(cid) is not None:
+                return "stored"
+            if cid in self._partials and not self._partials[cid].open:
+                self.resume(cid)
             with self._lock:
-                if self._find(cid) is not None:
-                    self._unrelease(cid)
-                    return "stored"
                 partial = self._partials.get(cid)
-                code = self._check_piece(partial, offset, len(data), size)
-                if code:
+                if code := self._check_piece(partial, offset, len(data), size):
                     return code
                 partial = partial or self._begin(cid, size)
-            if not partial.open:
-                self.resume(cid)
-                partial = self._partials[cid]
             partial.write(offset, data)
             return "partial" if partial.missing(0, size) else self._finish(cid, partial)
         except MeshError as error:
             return error.code
-        except (OSError, KeyError):  # disk full, EIO: a piece may be half written
-            self._drop_partial(cid)
+        except (OSError, KeyError) as error:  # `resume` later finds out which pieces are whole.
+            self.close(cid, keep=not isinstance(error, SyncFailed))
             return "stored" if self.has(cid) else "store-failed"
+
+    # --- pins -----------------------------------------------------------------------------------
 
     def retain(self, cid: Cid) -> int | None:
         """Protect a complete blob from eviction and return its size, or None if there is none."""
         with self._lock:
             size = self.size(cid)
-            if size is not None:
-                self._unrelease(cid)
+            if self.ledger.set_released(cid, is_released=False):
+                self._unmark(cid)
             return size
 
     def release(self, cid: Cid) -> None:
         """Mark a blob as no longer needed, so that it may be evicted. Discard it if incomplete."""
-        self._drop_partial(cid)
         with self._lock:
-            blob = self._find(cid)
-            if blob is None or blob.released:
+            self.open()
+            self._drop_partial(cid)
+            if not self.ledger.set_released(cid, is_released=True):
                 return
-            if cid in self._unflushed and not blob.users:
-                return self._forget(cid)
-            blob.released = True
-            with contextlib.suppress(OSError):  # without the marker it is only kept longer
+            if cid in self._unflushed and not self.ledger.is_used(cid):
+                return self._delete(cid)
+            self._stale_marks.pop(cid, None)
+            with suppress(OSError):  # without the marker it is only kept longer
                 self._released_mark(cid).touch(0o600)
+            self._measure_overhead()
+
+    # --- small blobs ----------------------------------------------------------------------------
 
     def hold(self, data: bytes) -> Cid:
         """Buffer a small blob in memory until the next `flush`, and return its content id.
+
+        If the blob is stored already but its file differs, the flush repairs it.
 
         Raises:
             MeshError: "blob-too-large" or "store-full" if the blob does not fit.
         """
         cid = cids.cid_of(data)
         with self._lock:
-            if self._find(cid) is not None:
-                self._unrelease(cid)
+            if self.retain(cid) is None:
+                self._make_room(self.ledger.space_for(len(data), has_copy=True), len(data))
+            elif cid in self._unflushed or _has_content(self._path(cid), data):
                 return cid
-            if code := self._make_room(len(data)):
-                raise self._refusal(code, len(data))
             self._unflushed[cid] = data
-            self._blobs[cid] = _Blob(len(data))
-            self._bytes += len(data)
+            self.ledger.add(cid, len(data), has_copy=True)
         return cid
 
     @property
     def has_unflushed(self) -> bool:
-        """Whether any small blobs are buffered in memory and not yet on disk."""
-        return bool(self._unflushed)
+        """Whether any change is buffered in memory and not yet on disk."""
+        return bool(self._unflushed or self._dropped or self._stale_marks)
 
     def flush(self) -> None:
         """Write all blobs that `hold` has buffered, and return once they are durable.
 
         Raises:
-            StoreBlocked: "disk-full" if the blobs cannot be written.
+            StoreBlocked: The blobs cannot be written at present.
         """
         with self._flushing:
             with self._lock:
                 blobs = dict(self._unflushed)
                 dropped = self._dropped
                 self._dropped = {}
+                copies_bytes = self.ledger.copies_bytes
             try:
-                if blobs or dropped:
-                    self._small.commit(blobs, dropped)
+                self._commit_small(blobs, dropped)
                 for cid, data in blobs.items():
-                    self._write_small(cid, data)
+                    _write_file(self._path(cid), data)
+                with self._lock:
+                    for cid in list(self._stale_marks):
+                        self._released_mark(cid).unlink(missing_ok=True)
+                        del self._stale_marks[cid]
             except OSError as error:
-                message = f"cannot keep blobs in {self.folder}: {error.strerror}; check its disk"
-                raise StoreBlocked("disk-full", message) from error
+                with self._lock:
+                    self._dropped |= dropped
+                raise self._blocked(error) from error
+            self._database_overhead = max(0, self._small.disk_bytes - copies_bytes)
             with self._lock:
                 for cid in blobs:
-                    if self._unflushed.pop(cid, None) is None and cid not in self._blobs:
-                        self._path(cid).unlink(missing_ok=True)  # released during the flush
+                    if self._unflushed.pop(cid, None) is None and not self.has(cid):
+                        self._delete(cid)  # It was released during the flush.
                         self._dropped[cid] = None
+                self._measure_overhead()
 
     def are_on_disk(self, names: Iterable[Cid]) -> bool:
         """Return whether none of these blobs awaits a `flush`, so that `using` finds
@@ -246,92 +358,56 @@ class BlobStore:
         """
         return not any(cid in self._unflushed for cid in names)
 
-    def _write_small(self, cid: Cid, data: bytes) -> None:
-        file = os.open(f"{self.folder}/{cid}", os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    def _commit_small(self, blobs: Mapping[Cid, bytes], dropped: Mapping[str, None]) -> None:
         try:
-            while data:
-                data = data[os.write(file, data) :]
-        finally:
-            os.close(file)
+            if blobs or dropped:
+                self._small.commit(blobs, dropped)
+        except CorruptDatabase:
+            self._discard_copies()
+            self._small.commit(blobs, ())
 
-    # --- whole blobs ---
+    def _discard_copies(self) -> None:
+        """Delete a corrupt database of second copies, once the files are durable without it."""
+        with self._lock:
+            copied = [cid for cid, entry in self.ledger.entries.items() if entry.has_copy]
+        for cid in copied:
+            with suppress(FileNotFoundError):
+                fsync_path(self._path(cid))
+        fsync_path(self.folder)
+        self._small.discard()
+
+    def _blocked(self, error: OSError) -> StoreBlocked:
+        message = f"cannot keep blobs in {self.folder}: {error.strerror}"
+        if error.errno in _FULL_ERRORS:
+            return StoreBlocked("disk-full", f"{message}; check its disk")
+        code = "store-locked" if error.errno == errno.EBUSY else "store-unavailable"
+        return StoreBlocked(code, message)
+
+    # --- whole blobs ----------------------------------------------------------------------------
 
     def put(self, data: bytes) -> Cid:
-        """Store a complete blob and return its content id.
+        """Store a complete blob and return its content id. This repairs a damaged blob.
 
         Raises:
-            MeshError: The blob cannot be stored. The code is one that `write` would return.
+            MeshError: An error of `adopt`.
         """
-        cid = cids.cid_of(data)
-        self._drop_partial(cid)
-        code = self.write(cid, 0, data, len(data))
-        if code != "stored":
-            raise self._refusal(code, len(data))
+        self.open()
+        if self.ledger.space_for(len(data)) > self.bytes_max:
+            raise self._refusal("blob-too-large", len(data))
+        path = self.fresh_path()
+        try:
+            _write_file(path, data)
+            cid, size = name_file(path)
+            self.adopt(path, cid, size)
+        except OSError as error:
+            raise self._failure(error) from error
+        finally:
+            with suppress(OSError):
+                path.unlink()
         return cid
 
-    def get(self, cid: Cid) -> bytes | None:
-        """Return the whole content of a blob, or None if it is missing or incomplete."""
-        size = self.size(cid)
-        return None if size is None else self.read(cid, 0, size)
-
-    def verify(self, cid: Cid) -> bool:
-        return self.has(cid)
-
-    def is_lost(self, cid: Cid) -> bool:
-        return False
-
-    def has(self, cid: Cid) -> bool:
-        return self._find(cid) is not None
-
-    def size(self, cid: Cid) -> int | None:
-        blob = self._find(cid)
-        return None if blob is None else blob.size
-
-    def cids(self) -> tuple[Cid, ...]:
-        """Return the content ids of all complete blobs, sorted."""
-        with self._lock:
-            self.open()
-            return tuple(sorted(self._blobs))
-
-    def view(self) -> tuple[tuple[Cid, int, bool], ...]:
-        """Return (cid, size, pinned) for every complete blob, without affecting the eviction order.
-
-        A blob is pinned unless it has been released.
-        """
-        with self._lock:
-            self.open()
-            blobs = self._blobs
-            return tuple((cid, blobs[cid].size, not blobs[cid].released) for cid in sorted(blobs))
-
-    @property
-    def bytes_used(self) -> int:
-        """The total size of all blobs, with incomplete ones counted at their full declared size."""
-        self.open()
-        return self._bytes
-
-    @contextmanager
-    def using(self, *names: Cid) -> Iterator[tuple[Path, ...]]:
-        """Yield the file paths of the given blobs, and protect them from eviction meanwhile.
-
-        Raises:
-            MeshError: "blob-missing" if one of the blobs is not in the store.
-        """
-        with self._lock:
-            for cid in names:
-                if self._find(cid) is None:
-                    raise MeshError("blob-missing", f"the blob {cid} is not here")
-            pinned = [self._blobs[cid] for cid in names]
-            for blob in pinned:
-                blob.users += 1
-        try:
-            yield tuple(self._path(cid) for cid in names)
-        finally:
-            with self._lock:
-                for blob in pinned:
-                    blob.users -= 1
-
     def prepare(self, sizes: Mapping[Cid, int]) -> list[Cid]:
-        """Make room for a set of blobs, pin those already stored, and return the missing ones.
+        """Make room for a set of blobs, pin those that are stored and intact, and return the rest.
 
         Args:
             sizes: The size in bytes of each blob in the set.
@@ -339,15 +415,21 @@ class BlobStore:
         Raises:
             MeshError: "blob-too-large" or "store-full" if the missing blobs do not fit.
         """
+        unreadable = set()
+        for cid in sizes:
+            try:
+                self.verify(cid)
+            except BlobUnreadable:  # An upload replaces its file.
+                unreadable.add(cid)
         with self._lock:
             here = [cid for cid in sizes if self.has(cid)]
-            missing = [cid for cid in sizes if not self.has(cid)]
-            size = sum(sizes[cid] for cid in missing if cid not in self._partials)
+            missing = [cid for cid in sizes if cid in unreadable or not self.has(cid)]
+            new = [sizes[cid] for cid in missing if not (cid in self._partials or self.has(cid))]
             with self.using(*here):
-                if size:
-                    self.make_room(size)
+                if new:
+                    self._make_room(sum(map(self.ledger.space_for, new)), sum(new))
             for cid in here:
-                self._unrelease(cid)
+                self.retain(cid)
             return missing
 
     def make_room(self, size: int) -> None:
@@ -358,16 +440,15 @@ class BlobStore:
         """
         with self._lock:
             self.open()
-            if code := self._make_room(size):
-                raise self._refusal(code, size)
+            self._make_room(self.ledger.space_for(size), size)
 
     def fresh_path(self) -> Path:
         """Return an unused path in the store's folder, where a file for `adopt` can be written."""
         self.open()
-        return self.folder / "partial" / f"new-{next(self._names)}"
+        return self.folder / PARTIAL_FOLDER / f"new-{next(self._names)}"
 
     def adopt(self, path: Path, cid: Cid, size: int) -> None:
-        """Move a finished file into the store as a blob.
+        """Move a finished file into the store as a blob, in place of any file that the blob has.
 
         Args:
             path: The file, at a path from `fresh_path`.
@@ -375,70 +456,158 @@ class BlobStore:
             size: The size that `name_file` returned.
 
         Raises:
-            MeshError: The blob cannot be stored. The code is one that `write` would return.
+            MeshError: "blob-too-large", "store-full" or "store-failed".
         """
         if cid in self._unflushed:
             self.flush()
+        is_new = not self.has(cid)
         try:
             with self._lock:
-                if self._find(cid) is not None:
-                    path.unlink()
-                    self._unrelease(cid)
-                    return
                 self._drop_partial(cid)
-                code = self._make_room(size, written=size)
-                if code:
-                    path.unlink()
-                    raise self._refusal(code, size)
+                if not self.has(cid):
+                    self._make_room(self.ledger.space_for(size), size, written=size)
                 self._install(path, cid, size)
             fsync_path(self.folder)
         except OSError as error:
-            message = f"cannot keep a blob in {self.folder}: {error.strerror}"
-            raise MeshError("store-failed", message) from error
+            if is_new:  # Nobody learns of the blob, so nobody would release it.
+                self.release(cid)
+            raise self._failure(error) from error
+        finally:
+            with suppress(OSError):
+                path.unlink()
 
-    # --- internals ---
+    # --- verification ---------------------------------------------------------------------------
+
+    def _read_file(
+        self, cid: Cid, entry: LedgerEntry, checked: tuple[int, int], wanted: tuple[int, int]
+    ) -> bytes | None:
+        try:
+            return read_checked(self._path(cid), cid, entry, checked, wanted)
+        except FileNotFoundError:
+            (self.folder / PARTIAL_FOLDER).stat()  # If this is gone too, the disk is not mounted.
+            return None
+
+    def _repair(self, cid: Cid, entry: LedgerEntry) -> bytes | None:
+        """Restore a small blob's file from its second copy, and return the content or None."""
+        if not entry.has_copy:
+            return None
+        with self._flushing:
+            data = self._small.get(cid)
+        if data is None or cids.cid_of(data) != cid:
+            return None
+        with self._lock:
+            if self.ledger.entries.get(cid) is entry:
+                _write_file(self._path(cid), data)
+                self.ledger.repaired_count += 1
+        return data
+
+    # --- space ----------------------------------------------------------------------------------
+
+    def _make_room(self, space: int, size: int, written: int = 0) -> None:
+        """Evict blobs until `space` more bytes fit, for blobs whose content has `size` bytes.
+
+        Args:
+            written: The number of those bytes that are already on the disk.
+
+        Raises:
+            MeshError: "blob-too-large" or "store-full" if they cannot fit.
+        """
+        self._measure_overhead()
+        code, victims = self.ledger.room_for(space, self._disk_shortage(space - written))
+        self._evict(victims)
+        if code:
+            raise self._refusal(code, size)
+
+    def _disk_shortage(self, space: int) -> int:
+        return space + BLOBS_RESERVE_BYTES - free_bytes(self.folder)
+
+    def _evict(self, victims: Iterable[Cid]) -> None:
+        for cid in victims:
+            self._drop_partial(cid)
+            if cid in self.ledger.entries and self.ledger.entries[cid].is_released:
+                self._delete(cid)
+
+    def _measure_overhead(self) -> None:
+        """Count what the folders and the database take beyond the blobs' shares of them.
+
+        A folder keeps its blocks when its files are deleted, so their share does not always do.
+        """
+        folders = allocated_bytes(self.folder) + allocated_bytes(f"{self.folder}/{PARTIAL_FOLDER}")
+        beyond = max(0, folders - ENTRY_BYTES * len(self.ledger.entries))
+        self.ledger.overhead_bytes = beyond + self._database_overhead
 
     def _refusal(self, code: str, size: int) -> MeshError:
         message = f"cannot keep a blob of {size:,} bytes in {self.folder}"
-        if code == "store-full" and self._bytes + size <= self.bytes_max:
+        space = self.ledger.space_for(size)
+        if code == "store-full" and self._disk_shortage(space) > 0:
             message += f": its disk has {free_bytes(self.folder):,} bytes left; free some space"
-        elif code in ("store-full", "blob-too-large"):
+        else:
             message += (
-                f": {self._bytes:,} of its {self.bytes_max:,} bytes are in use; raise "
-                "--blobs-max-mb, or drop blobs (meshd blob ls)"
+                f": {self.ledger.bytes_pinned:,} of its {self.bytes_max:,} bytes are in use; raise "
+                "--blobs-max-mb, or free some (meshd disk)"
             )
         return MeshError(code, message)
 
+    def _failure(self, error: OSError) -> MeshError:
+        return MeshError("store-failed", f"cannot keep a blob in {self.folder}: {error.strerror}")
+
+    # --- the scan at the start ------------------------------------------------------------------
+
     def _scan(self) -> None:
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        partials_folder = self.folder / "partial"
-        partials_folder.mkdir(mode=0o700, exist_ok=True)
-        for path in sorted(partials_folder.iterdir(), key=lambda path: path.stat().st_mtime_ns):
+        self.ledger.block_bytes = block_bytes(self.folder)
+        self._scan_partials()
+        copied: set[str] = set()
+        try:
+            self._restore_small(copied)
+        except CorruptDatabase:
+            self._scan_blobs(copied)
+            self._discard_copies()
+            self._dropped.clear()
+            copied.clear()
+        self._scan_blobs(copied)
+        self._database_overhead = max(0, self._small.disk_bytes - self.ledger.copies_bytes)
+        self._measure_overhead()
+
+    def _scan_partials(self) -> None:
+        """Register the incomplete blobs of an earlier run. Their data is checked as they resume."""
+        folder = self.folder / PARTIAL_FOLDER
+        folder.mkdir(mode=0o700, exist_ok=True)
+        for path in sorted(folder.iterdir(), key=lambda path: path.stat().st_mtime_ns):
             if _is_cid(path.name) and path.with_name(path.name + HELD).exists():
-                self._keep_partial(Cid(path.name), path)
+                partial = PartialBlob.find(path)
+                if partial is None or len(self._partials) >= self.ledger.partials_max:
+                    PartialBlob(path, 0).drop()
+                    continue
+                cid = Cid(path.name)
+                self._partials[cid] = partial
+                self.ledger.add_partial(cid, partial.size)
+                self.ledger.pause_partial(cid)
             elif not (path.name.endswith(HELD) and path.with_suffix("").exists()):
                 path.unlink(missing_ok=True)  # a leftover that cannot be resumed
-        for data in self._small.load():
-            path = self._path(cid := cids.cid_of(data))
-            if not path.exists() or path.read_bytes() != data:
-                self._write_small(cid, data)
-        blobs = []
-        for path in self.folder.iterdir():
-            if not path.is_symlink() and path.is_file() and _is_cid(path.name):
-                stat = path.stat()
-                blobs.append((stat.st_mtime_ns, Cid(path.name), stat.st_size))
-        for _, cid, size in sorted(blobs):
-            self._blobs[cid] = _Blob(size, released=self._released_mark(cid).exists())
-            self._bytes += size
 
-    def _keep_partial(self, cid: Cid, path: Path) -> None:
-        """Register an incomplete blob from an earlier run. Its data is checked when it resumes."""
-        partial = PartialBlob.find(path)
-        if partial is None or len(self._partials) >= self.partials_max:
-            PartialBlob(path, 0).drop()
-            return
-        self._partials[cid] = partial
-        self._bytes += partial.size
+    def _restore_small(self, copied: set[str]) -> None:
+        """Restore files from their second copies, and add the intact copies to `copied`."""
+        for name, data in self._small.load():
+            if cids.cid_of(data) != name:
+                self._dropped[name] = None
+                continue
+            copied.add(name)
+            if not _has_content(self.folder / name, data):
+                _write_file(self.folder / name, data)
+
+    def _scan_blobs(self, copied: set[str]) -> None:
+        with os.scandir(self.folder) as listing:
+            files = {each.name: each for each in listing if each.is_file(follow_symlinks=False)}
+        blobs = [(each.stat(), Cid(name)) for name, each in files.items() if _is_cid(name)]
+        for status, cid in sorted(blobs, key=lambda blob: (blob[0].st_mtime_ns, blob[1])):
+            self.ledger.add(cid, status.st_size, has_copy=cid in copied)
+            self.ledger.set_released(cid, is_released=cid + _RELEASED in files)
+        for name in files:
+            if name.endswith(_RELEASED) and name.removesuffix(_RELEASED) not in files:
+                (self.folder / name).unlink()  # It would release a blob that is stored anew.
+
+    # --- files ----------------------------------------------------------------------------------
 
     def _path(self, cid: Cid) -> Path:
         return self.folder / cid
@@ -446,82 +615,43 @@ class BlobStore:
     def _released_mark(self, cid: Cid) -> Path:
         return self.folder / (cid + _RELEASED)
 
-    def _find(self, cid: Cid) -> _Blob | None:
+    def _find(self, cid: Cid) -> LedgerEntry | None:
         with self._lock:
             self.open()
-            blob = self._blobs.pop(cid, None)
-            if blob is not None:
-                self._blobs[cid] = blob  # now the most recently used one
-            return blob
+            return self.ledger.touch(cid)
 
-    def _unrelease(self, cid: Cid) -> None:
-        blob = self._blobs[cid]
-        if blob.released:
-            blob.released = False
+    def _unmark(self, cid: Cid) -> None:
+        try:
             self._released_mark(cid).unlink(missing_ok=True)
+        except OSError:
+            self._stale_marks[cid] = None
 
-    def _forget(self, cid: Cid) -> None:
-        with self._lock:
-            blob = self._blobs.pop(cid, None)
-            self._bytes -= blob.size if blob is not None else 0
-            if self._unflushed.pop(cid, None) is not None and blob and not blob.released:
-                return
-            if blob is not None and blob.size <= PUSHED_BYTES_MAX:
-                self._dropped[cid] = None
-            with contextlib.suppress(OSError):
-                self._released_mark(cid).unlink()
+    def _delete(self, cid: Cid) -> None:
+        """Remove a complete blob. A file that cannot be deleted is found at the next start."""
+        entry = self.ledger.remove(cid)
+        if self._unflushed.pop(cid, None) is None and entry is not None and entry.has_copy:
+            self._dropped[cid] = None
+        with suppress(OSError):
+            self._path(cid).unlink()
+        if entry is not None and entry.is_released:
+            self._unmark(cid)
 
     def _check_piece(self, partial: PartialBlob | None, offset: int, length: int, size: int) -> str:
         if partial is not None and partial.size != size:
             return "bad-piece"
         if size < 0 or offset < 0 or offset + length > size or (length == 0 and size > 0):
             return "bad-piece"
-        if partial is None:
-            if sum(partial.open for partial in self._partials.values()) >= self.partials_max:
-                return "store-full"
-            if len(self._partials) >= self.partials_max:
-                self._drop_partial(
-                    next(cid for cid, partial in self._partials.items() if not partial.open)
-                )
-            return self._make_room(size)
-        return ""
-
-    def _make_room(self, size: int, written: int = 0) -> str:
-        """Evict blobs until `size` more bytes fit, and return "", or an error code if they cannot.
-
-        `written` is the number of those bytes that are already on the disk.
-        """
-        if size > self.bytes_max:
-            return "blob-too-large"
-        beyond_disk = size - written + BLOBS_RESERVE_BYTES - free_bytes(self.folder)
-        excess = max(self._bytes + size - self.bytes_max, beyond_disk)
-        if excess <= 0:
+        if partial is not None:
             return ""
-        cached = [
-            (cid, blob.size)
-            for cid, blob in self._blobs.items()
-            if blob.released and not blob.users
-        ]
-        unused = [
-            (cid, partial.size) for cid, partial in self._partials.items() if not partial.open
-        ]
-        if excess > sum(size for _, size in (*cached, *unused)):
-            return "store-full"
-        for cid, freed in (*cached, *unused):
-            if excess <= 0:
-                break
-            excess -= freed
-            if cid in self._partials:
-                self._drop_partial(cid)
-            else:
-                self._path(cid).unlink(missing_ok=True)
-                self._forget(cid)
-        return ""
+        self._measure_overhead()
+        shortage = self._disk_shortage(self.ledger.space_for_partial(size))
+        code, victims = self.ledger.room_for_partial(size, shortage)
+        self._evict(victims)
+        return code
 
     def _begin(self, cid: Cid, size: int) -> PartialBlob:
-        partial = PartialBlob.begin(self.folder / "partial" / cid, size)
-        self._partials[cid] = partial
-        self._bytes += size
+        partial = self._partials[cid] = PartialBlob.begin(self.folder / PARTIAL_FOLDER / cid, size)
+        self.ledger.add_partial(cid, size)
         return partial
 
     def _finish(self, cid: Cid, partial: PartialBlob) -> str:
@@ -537,23 +667,15 @@ class BlobStore:
     def _install(self, path: Path, cid: Cid, size: int) -> None:
         path.chmod(0o600)
         path.replace(self._path(cid))
-        self._blobs[cid] = _Blob(size)
-        self._bytes += size
+        self.retain(cid)
+        earlier = self.ledger.entries.get(cid)
+        self.ledger.add(cid, size, has_copy=earlier is not None and earlier.has_copy)
 
     def _drop_partial(self, cid: Cid) -> None:
         with self._lock:
-            partial = self._partials.pop(cid, None)
-            if partial is not None:
-                self._bytes -= partial.size
+            self.ledger.remove_partial(cid)
+            if (partial := self._partials.pop(cid, None)) is not None:
                 partial.drop()
-
-
-@dataclass(slots=True)
-class _Blob:
-    size: int
-    released: bool = False
-    users: int = 0
-    """Number of open `using` blocks that protect the blob from eviction."""
 
 
 def name_file(path: Path) -> tuple[Cid, int]:
@@ -561,11 +683,37 @@ def name_file(path: Path) -> tuple[Cid, int]:
     hasher = cids.Hasher()
     size = 0
     with path.open("rb") as file:
-        while data := file.read(_READ_BYTES):
+        while data := file.read(READ_BYTES):
             hasher.update(data)
             size += len(data)
         os.fsync(file.fileno())
     return hasher.cid(), size
+
+
+def _write_file(path: Path, data: bytes) -> None:
+    """Write a file in place, without first emptying it under a process that is reading it."""
+    file = os.open(path, os.O_WRONLY | os.O_CREAT, 0o600)
+    try:
+        rest = memoryview(data)
+        while rest:
+            rest = rest[os.write(file, rest) :]
+        if os.fstat(file).st_size > len(data):
+            os.ftruncate(file, len(data))
+    finally:
+        os.close(file)
+
+
+def _has_content(path: Path, data: bytes) -> bool:
+    try:
+        with path.open("rb", buffering=0) as file:
+            return file.read(len(data) + 1) == data
+    except OSError:
+        return False
+
+
+def _unreadable(path: Path, error: OSError) -> BlobUnreadable:
+    message = f"cannot read {path} at present: {error.strerror or error}; try again"
+    return BlobUnreadable("store-failed", message)
 
 
 def _is_cid(name: str) -> bool:

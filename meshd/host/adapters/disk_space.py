@@ -7,6 +7,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+from meshd.core.blob_ledger import BLOCK_BYTES
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import InputError, MeshError
 
@@ -19,6 +20,9 @@ BLOBS_RESERVE_BYTES = 6 << 20
 BLOBS_SHARE_BYTES_MIN = 2 << 30
 """Lower bound on the default capacity of the blob store."""
 
+_BLOCK_BYTES_MAX = 1 << 16
+"""Largest block size that is believed. ZFS and NFS report more, but store small files in less."""
+
 
 def free_bytes(folder: Path) -> int:
     """Return the free space on a folder's file system, or `sys.maxsize` if it is unknown."""
@@ -29,6 +33,22 @@ def free_bytes(folder: Path) -> int:
     return disk.f_bavail * disk.f_frsize if disk.f_blocks else sys.maxsize
 
 
+def block_bytes(folder: Path) -> int:
+    """Return the unit in which a folder's file system allocates space, but at least 4 KiB."""
+    with suppress(OSError):
+        if BLOCK_BYTES < (size := os.statvfs(folder).f_frsize) <= _BLOCK_BYTES_MAX:
+            return size
+    return BLOCK_BYTES
+
+
+def allocated_bytes(path: Path | str) -> int:
+    """Return the disk space of one file or folder without its content, or 0 if it is not there."""
+    try:
+        return os.lstat(path).st_blocks * 512
+    except OSError:
+        return 0
+
+
 def blobs_share_bytes(folder: Path) -> int:
     """Return the default capacity of a blob store: half the space that would be free without it.
 
@@ -36,7 +56,7 @@ def blobs_share_bytes(folder: Path) -> int:
     """
     held = 0
     with suppress(OSError):  # the blob store reports an unusable folder itself
-        held = sum(path.lstat().st_size for path in folder.glob("bafk*"))
+        held = sum(map(allocated_bytes, (*folder.glob("*"), *folder.glob("partial/*"))))
     return max(BLOBS_SHARE_BYTES_MIN, (free_bytes(folder.parent) + held) // 2)
 
 

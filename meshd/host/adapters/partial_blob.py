@@ -39,6 +39,10 @@ the disk.
 """
 
 
+class SyncFailed(OSError):
+    """A failed fsync, after which the page cache may show data that is not on the disk."""
+
+
 class PartialBlob:
     """A partly downloaded blob on disk, whose contiguous prefix is hashed as the pieces arrive.
 
@@ -61,8 +65,12 @@ class PartialBlob:
     def begin(cls, path: Path, size: int) -> PartialBlob:
         """Create the data file and the journal for a new download of `size` bytes."""
         partial = cls(path, size)
-        partial._open_files(os.O_CREAT | os.O_TRUNC)
-        os.write(partial._journal, _SIZE.pack(size))
+        try:
+            partial._open_files(os.O_CREAT | os.O_TRUNC)
+            os.write(partial._journal, _SIZE.pack(size))
+        except OSError:
+            partial.drop()
+            raise
         return partial
 
     @classmethod
@@ -83,22 +91,29 @@ class PartialBlob:
     def resume(cls, path: Path) -> PartialBlob | None:
         """Reopen an interrupted download, keeping only the ranges that match their checksums.
 
-        The result is None if the files are missing or unusable.
+        The result is None if a file is missing or the journal has no header.
+
+        Raises:
+            OSError: The files cannot be read at present. They stay as they are.
         """
+        partial = cls(path, 0)
         try:
             journal = path.with_name(path.name + HELD).read_bytes()
-        except OSError:
-            return None
-        if len(journal) < _SIZE.size:
-            return None
-        partial = cls(path, _SIZE.unpack_from(journal)[0])
-        try:
+            if len(journal) < _SIZE.size:
+                return None
+            partial.size = _SIZE.unpack_from(journal)[0]
             partial._open_files(0)
-        except OSError:
-            return None
-        for offset, data in partial._intact_runs(journal):
-            partial._add_run(offset, data)
-        if not partial.missing(0, partial.size):
+            if torn := (len(journal) - _SIZE.size) % _ENTRY.size:
+                journal = journal[:-torn]
+                os.ftruncate(partial._journal, len(journal))
+            for offset, data in partial._intact_runs(journal):
+                partial._add_run(offset, data)
+        except OSError as error:
+            partial.close()
+            if isinstance(error, FileNotFoundError):
+                return None
+            raise
+        if partial._held and not partial.missing(0, partial.size):
             # Only a write can complete a blob, so forget the end to have it downloaded again.
             low, high = partial._held.pop()
             if high - low > _READ_BYTES:
@@ -108,8 +123,7 @@ class PartialBlob:
         return partial
 
     def _intact_runs(self, journal: bytes) -> Iterator[tuple[int, bytes]]:
-        end = len(journal) - (len(journal) - _SIZE.size) % _ENTRY.size
-        for offset, length, crc in _ENTRY.iter_unpack(journal[_SIZE.size : end]):
+        for offset, length, crc in _ENTRY.iter_unpack(journal[_SIZE.size :]):
             data = os.pread(self._file, length, offset) if offset + length <= self.size else b""
             if len(data) == length and zlib.crc32(data) == crc:
                 yield offset, data
@@ -151,7 +165,7 @@ class PartialBlob:
         if entries:
             os.write(self._journal, entries)
         if self._unsynced >= _SYNC_EVERY_BYTES:
-            os.fsync(self._file)
+            self._sync()
             self._unsynced = 0
 
     def finish(self) -> Cid:
@@ -160,7 +174,7 @@ class PartialBlob:
         """
         while self._hashed < self.size:
             self._catch_up(self.size)
-        os.fsync(self._file)
+        self._sync()
         return self._hasher.cid()
 
     def close(self) -> None:
@@ -168,7 +182,8 @@ class PartialBlob:
         self.open = False
         for descriptor in (self._file, self._journal):
             if descriptor >= 0:
-                os.close(descriptor)
+                with suppress(OSError):  # The descriptor is closed even then.
+                    os.close(descriptor)
         self._file = self._journal = -1
 
     def drop_journal(self) -> None:
@@ -180,6 +195,12 @@ class PartialBlob:
         with suppress(OSError):  # the disk may have become read-only; the next start cleans up
             self.path.unlink(missing_ok=True)
             self.drop_journal()
+
+    def _sync(self) -> None:
+        try:
+            os.fsync(self._file)
+        except OSError as error:
+            raise SyncFailed(error.errno, error.strerror) from error
 
     def _add_run(self, low: int, run: bytes | memoryview) -> None:
         """Record a written range, and extend the hash over any data that is now contiguous."""

@@ -48,7 +48,7 @@ class CompiledModules:
     """One daemon's cache of compiled WebAssembly modules.
 
     A file is named KEY.CID. The key covers the module, fuel metering and the releases of meshd and
-    wasmtime. The CID is the hash of the file, which is checked before its first use by this daemon.
+    wasmtime. The CID is the hash of the file, which is checked whenever a worker is to load it.
     """
 
     def __init__(
@@ -57,7 +57,6 @@ class CompiledModules:
         self.folder = folder
         self._sandbox = sandbox or Sandbox()
         self._bytes_max = bytes_max
-        self._checked: dict[str, Path] = {}
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
 
     async def get(self, module: Cid, parts: Sequence[Path], *, counted: bool) -> Path | None:
@@ -81,19 +80,14 @@ class CompiledModules:
             return None
         key = f"{module}-{'fuel' if counted else 'plain'}-{self._releases}"
         async with self._locks.setdefault(key, trio.Lock()):
-            with contextlib.suppress(KeyError, OSError):
-                os.utime(self._checked[key])
-                return self._checked[key]
             try:
                 path = await trio.to_thread.run_sync(self._find, key)
-                self._checked[key] = path or await self._compile(key, parts, counted=counted)
+                return path or await self._compile(key, parts, counted=counted)
             except OSError:
                 return None
-            return self._checked[key]
 
     def discard(self, path: Path) -> None:
         """Remove code that a worker could not load, as after the home has moved to another CPU."""
-        self._checked.pop(path.stem, None)
         with contextlib.suppress(OSError):
             path.unlink()
 
@@ -102,7 +96,7 @@ class CompiledModules:
         return f"{installed_version()}-{version('wasmtime')}"
 
     def _find(self, key: str) -> Path | None:
-        """Return the intact file that an earlier run of the daemon left for `key`, or None."""
+        """Return the cached file for `key` if it is intact, and otherwise delete it."""
         self.folder.mkdir(mode=0o700, exist_ok=True)
         for path in list(self.folder.glob(f"{key}.*")):
             if path.suffix == f".{name_file(path)[0]}":
@@ -133,11 +127,9 @@ class CompiledModules:
                 message = f"compiling it took longer than the limit of {COMPILE_S_MAX} s"
                 raise MeshError("bad-module", message)
             _check_status(compiler.returncode, compiler.stderr.decode("utf-8", "replace").strip())
-            path = await trio.to_thread.run_sync(self._publish, partial)
+            return await trio.to_thread.run_sync(self._publish, partial)
         finally:
             partial.unlink(missing_ok=True)
-        self._checked = {key: kept for key, kept in self._checked.items() if kept.exists()}
-        return path
 
     def _publish(self, partial: Path) -> Path:
         """Give a new file its final name, and evict the oldest others that no longer fit."""

@@ -42,6 +42,9 @@ Reserve: TypeAlias = Callable[[int], Awaitable[None]]
 Build: TypeAlias = Callable[[Path, Reserve], Awaitable[int]]
 """Creates the folder of a cache entry, reserving space before it writes, and returns its size."""
 
+Verify: TypeAlias = Callable[[], Awaitable[None]]
+"""Verifies the blobs from which an entry is about to be built, or raises MeshError."""
+
 ENVIRONMENTS_FOLDER = "environments"
 """Name of the folder, next to a daemon's blob store, that caches Python environments and images."""
 
@@ -89,16 +92,16 @@ class EnvironmentCache:
         self._replaced: deque[str] = deque(maxlen=_REPLACED_ENTRIES)
 
     def using(
-        self, python: Interpreter, wheels: Mapping[Cid, Path]
+        self, python: Interpreter, wheels: Mapping[Cid, Path], verify: Verify | None = None
     ) -> AbstractAsyncContextManager[Path]:
         """Hold the virtual environment that has these wheels, as `holding` does."""
         identity = ["uv", python.version, python.base_program, *sorted(wheels)]
         build = partial(_build_environment, python, list(wheels.values()))
-        return self.holding("Python environment", identity, build)
+        return self.holding("Python environment", identity, build, verify)
 
     @asynccontextmanager
     async def holding(
-        self, noun: str, identity: Sequence[str], build: Build
+        self, noun: str, identity: Sequence[str], build: Build, verify: Verify | None = None
     ) -> AsyncIterator[Path]:
         """Yield the folder of an entry, which is built if necessary and not evicted while in use.
 
@@ -108,6 +111,7 @@ class EnvironmentCache:
             noun: What error messages call the entry.
             identity: Everything on which the entry's contents depend.
             build: Creates the entry if the cache lacks it.
+            verify: Runs before `build`.
 
         Raises:
             MeshError: "environment-failed" if the build fails or the cache has no room for the
@@ -117,6 +121,8 @@ class EnvironmentCache:
         with self._in_use(key):
             async with self._locks.setdefault(key, trio.Lock()):
                 if not is_complete(self.folder / key):
+                    if verify is not None:
+                        await verify()
                     await self._build(noun, key, build)
                 with suppress(OSError):  # The file system's own clock is too coarse to order uses.
                     os.utime(self.folder / key / _SIZE_FILE, ns=(time.time_ns(),) * 2)

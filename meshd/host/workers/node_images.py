@@ -29,7 +29,7 @@ from meshd.host.images.layers import (
 )
 from meshd.host.images.paths import resolve_inside
 from meshd.host.images.unpack import applied_layers, unpack_layers
-from meshd.host.workers.environments import EnvironmentCache, Reserve, is_complete
+from meshd.host.workers.environments import EnvironmentCache, Reserve, Verify, is_complete
 from meshd.host.workers.sandbox.image_root import ImageRoot
 from meshd.host.workers.sandbox.syscalls import call
 from protocols.errors import MeshError
@@ -62,7 +62,7 @@ def own_platforms() -> list[str]:
 
 @asynccontextmanager
 async def unpacked_image(
-    cache: EnvironmentCache, shard: RunShard, files: Mapping[Cid, str]
+    cache: EnvironmentCache, shard: RunShard, files: Mapping[Cid, str], verify: Verify | None = None
 ) -> AsyncIterator[Path]:
     """Yield the folder with the files of a shard's image, which stays cached meanwhile.
 
@@ -70,6 +70,7 @@ async def unpacked_image(
         cache: The cache, in which images that differ only in their configuration share an entry.
         shard: A command that has an image.
         files: The path of each of the shard's blobs.
+        verify: Verifies the layers, if they must be unpacked.
 
     Raises:
         MeshError: "bad-image", "image-too-large", "environment-failed" if the cache has no room
@@ -83,7 +84,8 @@ async def unpacked_image(
     layers = stored_layers(paths, config.diff_ids)
     names = [f"{cid} {digest}" for cid, digest in zip(image.layers, config.diff_ids, strict=True)]
     build = partial(_build, cache, layers, names)
-    async with cache.holding("image", ["image", *image.layers, *config.diff_ids], build) as entry:
+    identity = ["image", *image.layers, *config.diff_ids]
+    async with cache.holding("image", identity, build, verify) as entry:
         yield entry / _TREE
 
 

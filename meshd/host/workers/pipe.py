@@ -37,6 +37,9 @@ BROKER_OPTION = "--broker"
 UNLOADABLE = "unloadable"
 """The code with which a worker reports that it cannot load a module's cached machine code."""
 
+NOT_LOADED = "not-loaded"
+"""The code with which a worker asks for a program that it was expected to have in memory."""
+
 BAD_MODULE_STATUS = 3
 """The exit status with which the WebAssembly compiler reports an invalid module."""
 
@@ -52,7 +55,7 @@ class Assignment(NamedTuple):
 
     shard: RunShard
     files: dict[Cid, str]
-    """The path of each blob that the shard needs, keyed by CID."""
+    """The path of each blob that the shard needs, keyed by CID, except for a loaded program."""
     output: str
     """The path to which the worker writes the shard's output."""
     accelerators: tuple[str, ...] = ()

@@ -9,8 +9,8 @@ codes:
 "ok", "stopped", "wall-limit", "memory-limit", "output-limit", "scratch-limit", "open-files-limit",
 "fuel-limit", "bad-model", "bad-module", "bad-input", "unknown-import", "wasm-failed",
 "out-files-limit", "command-failed", "no-accelerator", "command-not-allowed", "blob-missing",
-"environment-failed", "bad-image", "image-too-large", "executor-full" or "crashed". If the output
-cannot be stored, the code is "store-full", "store-failed" or "blob-too-large".
+"blob-damaged", "environment-failed", "bad-image", "image-too-large", "executor-full" or "crashed".
+If the output cannot be stored, the code is "store-full", "store-failed" or "blob-too-large".
 
 A `_Run` tracks one run from the queue until its output is in the blob store. While a program runs,
 a `CheckpointWatcher` copies the checkpoints that it saves.
@@ -23,7 +23,7 @@ import os
 import shutil
 import stat
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -43,9 +43,10 @@ from meshd.host.workers.image_options import with_image_options
 from meshd.host.workers.interpreters import own_interpreter
 from meshd.host.workers.node_images import unpacked_image
 from meshd.host.workers.output_files import store_outputs
-from meshd.host.workers.pipe import LISTENING, UNLOADABLE, Assignment
+from meshd.host.workers.pipe import LISTENING, NOT_LOADED, UNLOADABLE, Assignment
 from meshd.host.workers.process import WorkerProcess
 from meshd.host.workers.pythons import NodePythons
+from meshd.host.workers.run_blobs import RunBlobs, program_of
 from meshd.host.workers.sandbox.beneath import open_beneath
 from meshd.host.workers.sandbox.peers import descends_from
 from meshd.host.workers.sandbox.policy import Sandbox
@@ -401,13 +402,40 @@ class _Run:
             return self.ended(failure.code, failure.message)
 
     async def _assign(self, worker: WorkerProcess, task: Assignment) -> ShardFinished:
-        """Give the worker its task and return the reply.
+        """Verify the blobs that the run will read, send the task, and return the reply."""
+        shard = self.shard
+        blobs = RunBlobs(self.blobs, shard)
+        if shard.kind == "command" and (shard.options.python or shard.options.image):
+            await self._unless_stopped(blobs.verify_direct)
+            return await self._assign_prepared(worker, task, blobs)
+        program = program_of(shard)
+        if program in worker.programs:
+            await self._unless_stopped(blobs.verify_direct)
+            files = {cid: task.files[cid] for cid in blobs.direct}
+            await worker.send(task._replace(files=files))
+            if (finished := await self._watch(worker)).code != NOT_LOADED:
+                return finished
+            worker.programs.remove(program)
+        await self._unless_stopped(blobs.verify_all)
+        finished = await self._assign_unloaded(worker, task)
+        if finished.code == "ok" and program is not None:
+            worker.programs.append(program)
+        return finished
+
+    async def _unless_stopped(self, step: Callable[[], Awaitable[None]]) -> None:
+        """Take a step before the program starts, and raise `MeshError` if the run is stopped."""
+        with trio.CancelScope() as self.scope:
+            if not self.stopped:
+                await step()
+        if self.stopped:
+            raise MeshError(*_STOPPED)
+
+    async def _assign_unloaded(self, worker: WorkerProcess, task: Assignment) -> ShardFinished:
+        """Run a shard whose program the worker must load.
 
         WebAssembly is compiled first, so the time and memory for that are not the shard's.
         """
         shard = self.shard
-        if shard.kind == "command" and (shard.options.python or shard.options.image):
-            return await self._assign_prepared(worker, task)
         if shard.kind == "wasm" and shard.model is not None:
             cids = shard.options.parts.get(shard.model, (shard.model,))
             parts = [Path(task.files[cid]) for cid in cids]
@@ -430,21 +458,25 @@ class _Run:
         await worker.send(task)
         return await self._watch(worker)
 
-    async def _assign_prepared(self, worker: WorkerProcess, task: Assignment) -> ShardFinished:
+    async def _assign_prepared(
+        self, worker: WorkerProcess, task: Assignment, blobs: RunBlobs
+    ) -> ShardFinished:
         """Run a command in its image or with its Python, building what the cache lacks."""
         exposed: tuple[Path, ...] = ()
         image = None
         async with contextlib.AsyncExitStack() as in_use:
             with trio.CancelScope() as self.scope:
                 if self.shard.options.image and not self.stopped:
-                    unpacked = unpacked_image(self.pythons.environments, self.shard, task.files)
+                    unpacked = unpacked_image(
+                        self.pythons.environments, self.shard, task.files, blobs.verify_all
+                    )
                     tree = await in_use.enter_async_context(unpacked)
                     shard, image, note = await trio.to_thread.run_sync(
                         with_image_options, self.shard, task.files, tree
                     )
                     self._log(note)
                 elif not self.stopped:
-                    prepared = self.pythons.prepared(self.shard, task.files)
+                    prepared = self.pythons.prepared(self.shard, task.files, blobs.verify_all)
                     shard, exposed = await in_use.enter_async_context(prepared)
             if self.stopped:
                 return self.ended(*_STOPPED)
@@ -672,12 +704,15 @@ class CheckpointWatcher:
             cid, size = await trio.to_thread.run_sync(name_file, target)
             self._blobs.adopt(target, cid, size)
         except (OSError, MeshError) as error:
+            if not isinstance(error, MeshError) or error.code != "output-limit":
+                self._last = None  # The next poll tries the same checkpoint again.
             text = f"[its checkpoint could not be saved: {error}]\n"
             self._post(ShardLogged(self._shard.run, text))
         else:
             self._post(ShardCheckpointed(self._shard.run, Cid(cid)))
         finally:
-            target.unlink(missing_ok=True)
+            with contextlib.suppress(OSError):
+                target.unlink()
 
     def _copy(self, folder: RunFolder, target: Path) -> bool:
         """Copy the checkpoint to `target` if it has changed, and return whether it was copied.

@@ -10,7 +10,8 @@ import os
 import shutil
 import signal
 import subprocess
-from collections.abc import Iterable
+from collections import deque
+from collections.abc import Hashable, Iterable
 from functools import cached_property
 from pathlib import Path
 from typing import BinaryIO
@@ -24,6 +25,7 @@ from meshd.core import RunShard, ShardFinished
 from meshd.host.adapters.processes import processor_seconds
 from meshd.host.workers.accelerators import driver_environment
 from meshd.host.workers.child import limits
+from meshd.host.workers.child.model_cache import MODELS_MAX
 from meshd.host.workers.child.process_tree import resident_bytes
 from meshd.host.workers.child.run_folder import RUN_FOLDER, RunFolder
 from meshd.host.workers.child.staging import STAGED_OUTPUT
@@ -73,6 +75,8 @@ class WorkerProcess:
         """The folder with the files of the program that the worker is running."""
         self.starts = 0
         """The number of times that the process has been started."""
+        self.programs: deque[Hashable] = deque(maxlen=MODELS_MAX)
+        """The programs that the process has loaded most recently, and probably has in memory."""
         self._process: trio.Process | None = None
         self._ready = False
         self._received = bytearray()
@@ -101,6 +105,7 @@ class WorkerProcess:
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._received.clear()
         self.starts += 1
+        self.programs.clear()
         confinement = None if self._for_commands else self._sandbox.for_runtime(self.folder)
         self._is_confined = confinement is not None
         with contextlib.ExitStack() as inherited:

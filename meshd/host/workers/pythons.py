@@ -9,7 +9,7 @@ from pathlib import Path
 
 from meshd.base.python_version import python_platform
 from meshd.core import RunShard
-from meshd.host.workers.environments import EnvironmentCache
+from meshd.host.workers.environments import EnvironmentCache, Verify
 from meshd.host.workers.interpreters import Interpreter
 from protocols.errors import MeshError
 from protocols.platforms import best_platform
@@ -25,13 +25,14 @@ class NodePythons:
 
     @asynccontextmanager
     async def prepared(
-        self, shard: RunShard, files: Mapping[Cid, str]
+        self, shard: RunShard, files: Mapping[Cid, str], verify: Verify | None = None
     ) -> AsyncIterator[tuple[RunShard, tuple[Path, ...]]]:
         """Yield the shard with the path of its Python, and the folders that it needs to read.
 
         Args:
             shard: A command that requires a version of Python.
             files: The path of each of the shard's blobs.
+            verify: Verifies the wheels, if an environment must be built from them.
 
         Raises:
             MeshError: "command-failed" if the node lacks that version, or an error of
@@ -49,7 +50,7 @@ class NodePythons:
         if platform is None:
             raise MeshError("environment-failed", f"the job has no wheels for {python_platform()}")
         wheels = {cid: Path(files[cid]) for cid in options.environments[platform]}
-        async with self.environments.using(python, wheels) as folder:
+        async with self.environments.using(python, wheels, verify) as folder:
             yield _run_by(shard, str(folder / "bin" / "python")), (*python.folders, folder)
 
 

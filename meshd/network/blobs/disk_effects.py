@@ -25,12 +25,13 @@ from meshd.core import (
     ReleaseBlob,
     WriteBlob,
 )
-from meshd.core.ports import BlobPort, StoreBlocked
-from protocols.blob import Chunk, Missing
+from meshd.core.ports import BlobPort, BlobUnreadable, StoreBlocked
+from protocols.blob import Chunk, Missing, Pending
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.priority import Priority
+from protocols.types import Cid
 
 BLOB_PORT = "blob"
 """Packet port that carries blob requests and blob pieces."""
@@ -65,10 +66,7 @@ def _write(write: WriteBlob, store: BlobPort) -> str:
 def _perform(effect: Effect, store: BlobPort) -> Iterable[Event]:
     match effect:
         case OpenBlob(cid=cid):
-            whole = store.retain(cid)
-            return [
-                BlobOpened(cid, *store.resume(cid)) if whole is None else BlobStored(cid, whole)
-            ]
+            return [_open(cid, store)]
         case WriteBlob():
             return [_write_result(effect, _write(effect, store))]
         case ReadBlob():
@@ -80,6 +78,15 @@ def _perform(effect: Effect, store: BlobPort) -> Iterable[Event]:
         case ReleaseBlob(cid=cid):
             store.release(cid)
     return []
+
+
+def _open(cid: Cid, store: BlobPort) -> Event:
+    """Pin a blob that is stored and intact, or else prepare its download."""
+    try:
+        whole = store.retain(cid) if store.verify(cid) else None
+        return BlobOpened(cid, *store.resume(cid)) if whole is None else BlobStored(cid, whole)
+    except BlobUnreadable as error:
+        return BlobRejected(cid, error.code)
 
 
 def _merged(effects: Sequence[DiskEffect]) -> Iterator[DiskEffect]:
@@ -121,13 +128,20 @@ def _write_result(write: WriteBlob, code: str) -> Event:
     return BlobRejected(write.cid, code)
 
 
-def _read_piece(read: ReadBlob, store: BlobPort) -> Event:
-    """Read a requested piece and return it as an outgoing payload, or `Missing` if it is absent."""
+def _reply_to(read: ReadBlob, store: BlobPort) -> Chunk | Missing | Pending:
     size = store.size(read.cid)
-    data = store.read(read.cid, read.offset, read.length)
-    missing = Missing(read.cid) if size is None or data is None else None
-    message = missing or Chunk(read.cid, read.offset, size or 0, data or b"")
-    payload = protocols.BLOB.encode(message)
+    try:
+        data = store.read(read.cid, read.offset, read.length)
+    except BlobUnreadable:  # The requester retries, or turns to another holder.
+        return Pending(read.cid, 0, is_stalled=True)
+    if size is None or data is None:
+        return Missing(read.cid)
+    return Chunk(read.cid, read.offset, size, data)
+
+
+def _read_piece(read: ReadBlob, store: BlobPort) -> Event:
+    """Read a requested piece, and return it or the reason for its absence as a payload."""
+    payload = protocols.BLOB.encode(_reply_to(read, store))
     where = read.destination
     lifetime = read.lifetime_ns
     # A pushed blob must arrive before the control message that refers to it.

@@ -11,6 +11,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from meshd.core import BlobStored, OpenBlob
+from meshd.core.blob_ledger import BLOCK_BYTES, footprint
 from meshd.host.adapters.blob_store import BlobStore, name_file
 from meshd.host.adapters.partial_blob import PartialBlob
 from meshd.network.blobs.disk_effects import perform_disk_effects
@@ -27,10 +28,21 @@ NAME = cid_of(HELLO)
 OTHER = cid_of(b"other")
 """The content id of a different blob."""
 
+K = 1_000
+"""The unit of the tests' sizes, in which a blob's blocks and the store's folders are small."""
+
+LIMIT = 1_050 * K
+"""The limit of most stores, which has room for 1,000 units of content."""
+
 
 @pytest.fixture
 def store(tmp_path: Path) -> BlobStore:
-    return BlobStore(tmp_path / "blobs", 1000)
+    return BlobStore(tmp_path / "blobs", LIMIT)
+
+
+def blobs_bytes(store: BlobStore) -> int:
+    """Return the space that the store counts for its complete and incomplete blobs."""
+    return store.bytes_used - store.ledger.overhead_bytes
 
 
 def files(store: BlobStore) -> set[str]:
@@ -62,7 +74,7 @@ def test_the_empty_blob(store: BlobStore) -> None:
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=40)
 @given(data=st.data())
 def test_pieces_in_any_order_make_the_whole(tmp_path: Path, data: st.DataObject) -> None:
-    store = BlobStore(tmp_path / "any", 1000)
+    store = BlobStore(tmp_path / "any", LIMIT)
     content = data.draw(st.binary(min_size=1, max_size=60))
     cuts = data.draw(st.sets(st.integers(1, max(1, len(content) - 1)), max_size=6))
     edges = [0, *sorted(cuts - {len(content)}), len(content)]
@@ -74,7 +86,6 @@ def test_pieces_in_any_order_make_the_whole(tmp_path: Path, data: st.DataObject)
     assert set(codes[:-1]) <= {"partial", "stored"}
     assert codes[-1] == "stored"
     assert store.get(cid) == content
-    store._blobs.clear()
     (store.folder / cid).unlink()
 
 
@@ -90,7 +101,7 @@ def test_bytes_that_do_not_hash_to_the_name_are_dropped(store: BlobStore) -> Non
     assert store.write(NAME, 5, b" there", 11) == "hash-mismatch"
     assert not store.has(NAME)
     assert files(store) == set()
-    assert store.bytes_used == 0
+    assert blobs_bytes(store) == 0
     assert store.write(NAME, 0, HELLO, 11) == "stored"
 
 
@@ -127,65 +138,65 @@ def test_a_bad_cid_never_leaves_the_folder(store: BlobStore, name: str) -> None:
 
 
 def test_a_list_of_blobs_uses_none_of_them(store: BlobStore) -> None:
-    names = [store.put(bytes([number]) * 400) for number in range(2)]
+    names = [store.put(bytes([number]) * 400 * K) for number in range(2)]
     store.release(names[0])
-    expected = [(names[0], 400, False), (names[1], 400, True)]
+    expected = [(names[0], 400 * K, False), (names[1], 400 * K, True)]
     assert store.view() == tuple(sorted(expected))
     store.release(names[1])
     assert [pinned for _, _, pinned in store.view()] == [False, False]
-    store.put(HELLO * 20)  # evicts the blob that was put first, whatever its place in the list
+    store.put(HELLO * 25 * K)  # evicts the blob that was put first, whatever its place in the list
     assert not store.has(names[0])
 
 
 def test_released_blobs_make_room_the_least_recently_used_first(store: BlobStore) -> None:
-    first, second, third = (store.put(bytes([n]) * 300) for n in range(3))
+    first, second, third = (store.put(bytes([n]) * 300 * K) for n in range(3))
     for cid in (first, second):
         store.release(cid)
     assert store.has(first)  # counts as a use, so `second` is evicted first
-    store.put(b"x" * 400)
+    store.put(b"x" * 400 * K)
     assert not store.has(second)
     assert store.has(first) and store.has(third)
-    assert store.bytes_used == 1000
+    assert blobs_bytes(store) == 2 * footprint(300 * K) + footprint(400 * K)
 
 
 def test_pinned_blobs_are_not_evicted(store: BlobStore) -> None:
-    pinned = store.put(b"a" * 900)
+    pinned = store.put(b"a" * 900 * K)
     with pytest.raises(MeshError) as refused:
-        store.put(b"b" * 101)
+        store.put(b"b" * 150 * K)
     assert refused.value.code == "store-full"
     store.release(pinned)
     with store.using(pinned) as (path,), pytest.raises(MeshError):
-        store.put(path.read_bytes()[:1] + b"b" * 100)
-    store.put(b"b" * 101)
+        store.put(path.read_bytes()[:1] + b"b" * 150 * K)
+    store.put(b"b" * 150 * K)
     assert not store.has(pinned)
 
 
 def test_a_released_blob_is_pinned_again_by_another_put(store: BlobStore) -> None:
-    cid = store.put(b"a" * 900)
+    cid = store.put(b"a" * 900 * K)
     store.release(cid)
-    store.put(b"a" * 900)
-    assert store.write(NAME, 0, b"b" * 101, 101) == "store-full"
+    store.put(b"a" * 900 * K)
+    assert store.write(NAME, 0, b"b", 150 * K) == "store-full"
     assert store.has(cid)
 
 
 def test_a_released_blob_is_pinned_again_when_a_fetch_finds_it(store: BlobStore) -> None:
-    cid = store.put(b"a" * 900)
+    cid = store.put(b"a" * 900 * K)
     store.release(cid)
-    assert perform_disk_effects([OpenBlob(cid)], store) == [BlobStored(cid, 900)]
-    assert store.write(NAME, 0, b"b" * 101, 101) == "store-full"
+    assert perform_disk_effects([OpenBlob(cid)], store) == [BlobStored(cid, 900 * K)]
+    assert store.write(NAME, 0, b"b", 150 * K) == "store-full"
     assert store.has(cid)
 
 
 def test_unfinished_blobs_count_and_are_bounded(tmp_path: Path) -> None:
-    store = BlobStore(tmp_path, 1000, partials_max=2)
+    store = BlobStore(tmp_path, LIMIT, partials_max=2)
     names = [cid_of(bytes([n])) for n in range(3)]
-    assert store.write(names[0], 0, b"x", 600) == "partial"
-    assert store.write(names[1], 0, b"x", 600) == "store-full"
-    assert store.write(names[1], 0, b"x", 100) == "partial"
-    assert store.write(names[2], 0, b"x", 100) == "store-full"
+    assert store.write(names[0], 0, b"x", 600 * K) == "partial"
+    assert store.write(names[1], 0, b"x", 600 * K) == "store-full"
+    assert store.write(names[1], 0, b"x", 100 * K) == "partial"
+    assert store.write(names[2], 0, b"x", 100 * K) == "store-full"
     store.release(names[1])
-    assert store.write(names[2], 0, b"x", 100) == "partial"
-    assert store.bytes_used == 700
+    assert store.write(names[2], 0, b"x", 100 * K) == "partial"
+    assert blobs_bytes(store) == footprint(600 * K) + footprint(100 * K) + 2 * BLOCK_BYTES
 
 
 def test_a_restart_resumes_unfinished_blobs(store: BlobStore) -> None:
@@ -196,9 +207,9 @@ def test_a_restart_resumes_unfinished_blobs(store: BlobStore) -> None:
     (store.folder / "notes.txt").write_text("not a blob")
     (store.folder / "partial" / "new-0").write_text("half put by a client")
     (store.folder / OTHER).symlink_to("/etc/passwd")
-    reopened = BlobStore(store.folder, 23)
+    reopened = BlobStore(store.folder, LIMIT)
     assert reopened.cids() == tuple(sorted((pinned, released)))
-    assert reopened.bytes_used == len(b"keptreleased") + 11
+    assert blobs_bytes(reopened) == 3 * footprint(11) + BLOCK_BYTES
     assert reopened.resume(NAME) == (11, ((0, 3), (6, 9)))
     assert reopened.resume(OTHER) == (None, ())
     assert reopened.write(NAME, 3, b"lo ", 11) == "partial"
@@ -230,7 +241,7 @@ def test_pieces_lost_by_a_power_failure_count_as_missing(store: BlobStore, damag
             journal.unlink()
         case "file gone":
             part.unlink()
-    reopened = BlobStore(store.folder, 1000)
+    reopened = BlobStore(store.folder, LIMIT)
     size, ranges = reopened.resume(NAME)
     assert (size, ranges) == ((None, ()) if "gone" in damage else (11, ((0, 5),)))
     low = ranges[-1][1] if ranges else 0
@@ -244,25 +255,25 @@ def test_a_blob_whose_last_step_was_interrupted_is_finished_by_its_next_piece(
     monkeypatch.setattr(BlobStore, "_finish", lambda self, cid, part: "killed here")
     store.write(NAME, 0, HELLO, 11)
     monkeypatch.undo()
-    reopened = BlobStore(store.folder, 1000)
+    reopened = BlobStore(store.folder, LIMIT)
     assert reopened.resume(NAME) == (11, ())
     assert reopened.write(NAME, 0, HELLO, 11) == "stored"
 
 
 def test_idle_unfinished_blobs_are_evicted_after_the_cache(store: BlobStore) -> None:
-    cached = store.put(b"c" * 300)
+    cached = store.put(b"c" * 300 * K)
     store.release(cached)
     for cid in (NAME, OTHER):
-        assert store.write(cid, 0, b"x", 200) == "partial"
+        assert store.write(cid, 0, b"x", 200 * K) == "partial"
     store.close(NAME, keep=True)
-    store.put(b"1" * 301)
-    assert not store.has(cached) and store.bytes_used == 701
-    store.put(b"2" * 301)
+    store.put(b"1" * 340 * K)
+    assert not store.has(cached) and NAME in files(store)
+    store.put(b"2" * 340 * K)
     assert store.resume(NAME) == (None, ())
-    assert store.resume(OTHER) == (200, ((0, 1),))
-    assert store.write(NAME, 0, b"x", 300) == "store-full"
+    assert store.resume(OTHER) == (200 * K, ((0, 1),))
+    assert store.write(NAME, 0, b"x", 300 * K) == "store-full"
     store.close(OTHER, keep=False)
-    assert store.write(NAME, 0, b"x", 300) == "partial"
+    assert store.write(NAME, 0, b"x", 300 * K) == "partial"
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=30)
@@ -299,7 +310,7 @@ def test_a_file_is_adopted_under_its_name(store: BlobStore) -> None:
     assert store.get(NAME) == HELLO
     assert files(store) == {NAME}
     path = store.fresh_path()
-    path.write_bytes(bytes(2000))
+    path.write_bytes(bytes(2000 * K))
     with pytest.raises(MeshError) as refused:
         store.adopt(path, *name_file(path))
     assert refused.value.code == "blob-too-large"
@@ -310,7 +321,7 @@ def test_a_deleted_file_counts_as_missing(store: BlobStore) -> None:
     store.put(HELLO)
     (store.folder / NAME).unlink()
     assert store.get(NAME) is None
-    assert store.bytes_used == 0
+    assert blobs_bytes(store) == 0
 
 
 def test_a_full_disk_gives_a_code(store: BlobStore, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -322,7 +333,7 @@ def test_a_full_disk_gives_a_code(store: BlobStore, monkeypatch: pytest.MonkeyPa
     assert store.write(NAME, 5, b" world", 11) == "store-failed"
     monkeypatch.undo()
     assert not store.has(NAME)
-    assert store.bytes_used == 0
+    assert blobs_bytes(store) == 0
     assert store.write(NAME, 0, HELLO, 11) == "stored"
 
 

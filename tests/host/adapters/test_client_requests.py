@@ -62,7 +62,10 @@ class FakeService:
             raise self.failure
         return RUNNING
 
-    def get(self, request: Get) -> Iterator[Chunk]:
+    async def get(self, request: Get) -> Iterator[Chunk]:
+        return self._chunks(request)
+
+    def _chunks(self, request: Get) -> Iterator[Chunk]:
         data = self.blobs[request.cid]
         end = min(len(data), request.offset + request.length)
         for at in range(request.offset, end, CHUNK_BYTES_MAX):

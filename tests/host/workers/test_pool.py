@@ -337,7 +337,8 @@ async def test_blobs_stay_while_they_are_used(harness: WorkerHarness) -> None:
     await harness.pool.start_all()
     await trio.sleep(0.2)
     harness.blobs.release(source)
-    harness.blobs.put(bytes(199_999_900))  # fills the rest of the store
+    room = harness.blobs.bytes_max - harness.blobs.ledger.bytes_pinned
+    harness.blobs.put(bytes((room - 256) // 4096 * 4096))  # leaves less than a block
     assert harness.blobs.has(source)
     assert (await harness.answer(run)).code == "store-full"
 

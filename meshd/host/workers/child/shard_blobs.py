@@ -7,7 +7,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from meshd.host.workers.pipe import NOT_LOADED
 from meshd.host.workers.sandbox.opened import DaemonFiles
+from protocols.errors import MeshError
 from protocols.jobspec import Parts
 from protocols.types import Cid
 
@@ -25,7 +27,7 @@ class ShardBlobs:
         target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with target.open("wb") as joined:
             for part in (part for cid in cids for part in self.parts.get(cid, (cid,))):
-                with self.files.read(self.paths[part]) as source:
+                with self.files.read(self._path(part)) as source:
                     shutil.copyfileobj(source, joined)
         return target
 
@@ -36,4 +38,9 @@ class ShardBlobs:
         is a copy in `folder`.
         """
         is_usable = self.files.are_visible and cid not in self.parts
-        return Path(self.paths[cid]) if is_usable else self.copy([cid], folder / cid)
+        return Path(self._path(cid)) if is_usable else self.copy([cid], folder / cid)
+
+    def _path(self, cid: Cid) -> str:
+        if cid not in self.paths:
+            raise MeshError(NOT_LOADED, f"the worker was not given the blob {cid}")
+        return self.paths[cid]

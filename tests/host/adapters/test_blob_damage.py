@@ -1,0 +1,256 @@
+"""Checks that both blob stores find damage, keep to their limit, and survive passing errors."""
+
+from __future__ import annotations
+
+import errno
+import os
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+import protocols
+from meshd.core import BlobOpened, BlobRejected, OpenBlob, ReadBlob
+from meshd.core.blob_ledger import LOST_MAX, SEGMENT_BYTES, BlobLedger
+from meshd.core.ports import BlobUnreadable, StoreBlocked
+from meshd.host.adapters.blob_store import BlobStore
+from meshd.host.adapters.disk_space import allocated_bytes
+from meshd.network.blobs.disk_effects import perform_disk_effects
+from protocols.blob import Missing, Pending
+from protocols.cid import cid_of
+from protocols.errors import MeshError
+from protocols.types import SECOND, Cid
+from sim.engine.blob_store import MemoryBlobStore
+
+LIMIT = 1 << 20
+"""The limit of the stores in these tests."""
+
+DATA = Random(1).randbytes(3 * SEGMENT_BYTES + 5)
+"""The content of a blob of four segments."""
+
+CID = cid_of(DATA)
+"""The content id of `DATA`."""
+
+PASSING = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EIO, errno.EINTR)
+"""The errors that say nothing about a file."""
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> BlobStore:
+    return BlobStore(tmp_path / "blobs", LIMIT)
+
+
+@pytest.fixture(params=["disk", "memory"])
+def store(request: pytest.FixtureRequest, disk: BlobStore) -> Any:
+    return disk if request.param == "disk" else MemoryBlobStore(LIMIT)
+
+
+def flip(store: Any, cid: Cid, offset: int) -> None:
+    """Flip a bit of a blob's file, and keep the file's size and date."""
+    if isinstance(store, MemoryBlobStore):
+        store.flip(cid, 8 * offset, spares_copy=True)
+        return
+    path = store.folder / cid
+    before = path.stat()
+    data = bytearray(path.read_bytes())
+    data[offset] ^= 1
+    path.write_bytes(data)
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+def reports_of(store: Any) -> list[Cid]:
+    reports: list[Cid] = []
+    store.on_damage = reports.append
+    return reports
+
+
+def reply(store: Any, offset: int) -> object:
+    read = ReadBlob("packet", CID, offset, 1_000, "peer", SECOND)
+    (offered,) = perform_disk_effects([read], store)
+    return protocols.BLOB.decode(offered.payload)
+
+
+@contextmanager
+def failing(call: str, number: int) -> Iterator[None]:
+    def fail(*arguments: object) -> None:
+        raise OSError(number, os.strerror(number))
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, call, fail)
+        yield
+
+
+@pytest.mark.parametrize("was_used", [False, True])
+def test_damage_at_the_end_is_reported_once_before_the_first_piece_is_sent(
+    store: Any, was_used: bool
+) -> None:
+    reports = reports_of(store)
+    store.put(DATA)
+    assert not was_used or store.verify(CID)
+    flip(store, CID, len(DATA) - 1)
+    assert reply(store, 0) == reply(store, 0) == Missing(CID)
+    assert reports == [CID] and store.is_lost(CID) and store.size(CID) is None
+
+
+def test_damage_during_a_transfer_is_found_in_its_own_segment(store: Any) -> None:
+    store.put(DATA)
+    assert reply(store, 0).data == DATA[:1_000]
+    flip(store, CID, 2 * SEGMENT_BYTES + 5_000)
+    for offset in (SEGMENT_BYTES - 500, 3 * SEGMENT_BYTES, len(DATA)):
+        assert reply(store, offset).data == DATA[offset : offset + 1_000]
+    assert reply(store, 2 * SEGMENT_BYTES) == Missing(CID)
+
+
+@pytest.mark.parametrize("was_used", [False, True])
+@pytest.mark.parametrize("content", [DATA[:-1], DATA + b"\0", b"", None], ids=range(4))
+def test_a_file_of_another_length_or_none_is_damage(
+    disk: BlobStore, content: bytes | None, was_used: bool
+) -> None:
+    reports = reports_of(disk)
+    path = disk.folder / disk.put(DATA)
+    assert not was_used or disk.verify(CID)
+    path.unlink() if content is None else path.write_bytes(content)
+    with pytest.raises(MeshError, match=CID) as refused:
+        disk.check([CID])
+    assert refused.value.code == "blob-damaged" and reports == [CID]
+
+
+def test_storing_a_damaged_blob_again_repairs_it(store: Any) -> None:
+    for data, keep in ((DATA, store.put), (b"small", store.hold)):
+        flip(store, cid := store.put(data), 1)
+        keep(data)
+        store.flush()
+        assert store.get(cid) == data
+    assert store.ledger.damaged_count == 0
+
+
+def test_a_damaged_blob_is_fetched_or_uploaded_again(disk: BlobStore) -> None:
+    flip(disk, disk.put(DATA), 1)
+    assert perform_disk_effects([OpenBlob(CID)], disk) == [BlobOpened(CID, None, ())]
+    flip(disk, disk.put(DATA), 1)
+    assert not disk.is_lost(CID)
+    assert disk.prepare({CID: len(DATA)}) == [CID]
+
+
+def test_a_small_blob_is_repaired_from_its_second_copy(store: Any) -> None:
+    reports = reports_of(store)
+    cid = store.hold(b"a small result")
+    store.flush()
+    flip(store, cid, 3)
+    assert store.get(cid) == store.get(cid) == b"a small result"
+    assert (reports, store.ledger.repaired_count) == ([], 1)
+
+
+@pytest.mark.parametrize("damaged", [b"a small result", b"SQLite format 3", b"CREATE TABLE"])
+def test_damage_to_the_second_copies_costs_no_blob(disk: BlobStore, damaged: bytes) -> None:
+    cid = disk.hold(b"a small result")
+    disk.flush()
+    disk.close_database()
+    database = disk.folder / "small.sqlite"
+    database.write_bytes(database.read_bytes().replace(damaged, b"#" + damaged[1:]))
+    reopened = BlobStore(disk.folder, LIMIT)
+    other = reopened.hold(b"another")
+    reopened.flush()
+    assert {each: reopened.get(each) for each in reopened.cids()} == {
+        cid: b"a small result",
+        other: b"another",
+    }
+
+
+@pytest.mark.parametrize("number", PASSING)
+@pytest.mark.parametrize("call", ["open", "pread"])
+def test_a_passing_error_loses_no_blob(disk: BlobStore, call: str, number: int) -> None:
+    reports = reports_of(disk)
+    disk.put(DATA)
+    with failing(call, number):
+        assert reply(disk, 0) == Pending(CID, 0, is_stalled=True)
+        with pytest.raises(BlobUnreadable):
+            disk.check([CID])
+    assert disk.get(CID) == DATA and not reports
+
+
+def test_a_folder_that_is_away_loses_no_blob(disk: BlobStore) -> None:
+    disk.put(DATA)
+    away = disk.folder.rename(disk.folder.with_name("away"))
+    with pytest.raises(BlobUnreadable):
+        disk.get(CID)
+    away.rename(disk.folder)
+    assert disk.get(CID) == DATA
+
+
+@pytest.mark.parametrize("number", PASSING)
+def test_a_passing_error_loses_no_piece(disk: BlobStore, number: int) -> None:
+    assert disk.write(CID, 0, DATA[:1_000], len(DATA)) == "partial"
+    with failing("pwrite", number):
+        assert disk.write(CID, 1_000, DATA[1_000:], len(DATA)) == "store-failed"
+    with failing("open", number):
+        assert perform_disk_effects([OpenBlob(CID)], disk) == [BlobRejected(CID, "store-failed")]
+    assert disk.resume(CID) == (len(DATA), ((0, 1_000),))
+    assert disk.write(CID, 1_000, DATA[1_000:], len(DATA)) == "stored"
+
+
+def test_a_flush_without_descriptors_is_no_full_disk_and_can_be_retried(disk: BlobStore) -> None:
+    cid = disk.hold(b"small")
+    with failing("open", errno.EMFILE), pytest.raises(StoreBlocked) as blocked:
+        disk.flush()
+    assert blocked.value.code == "store-unavailable"
+    disk.flush()
+    assert BlobStore(disk.folder, LIMIT).get(cid) == b"small"
+
+
+def test_a_locked_database_is_kept_and_nobody_is_told_to_delete_it(
+    disk: BlobStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cid = disk.hold(b"small")
+    disk.flush()
+    disk.close_database()
+    (disk.folder / cid).unlink()
+    with closing(sqlite3.connect(disk.folder / "small.sqlite")) as other:
+        other.executescript("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE")
+        impatient = partial(sqlite3.connect, timeout=0)
+        monkeypatch.setattr(sqlite3, "connect", impatient)
+        with pytest.raises(MeshError, match="another program") as refused:
+            BlobStore(disk.folder, LIMIT).open()
+    assert "delete" not in refused.value.message
+    assert BlobStore(disk.folder, LIMIT).get(cid) == b"small"
+
+
+@pytest.mark.parametrize("size", [68, 2_100, 16_384])
+def test_small_blobs_keep_the_folder_within_the_limit(disk: BlobStore, size: int) -> None:
+    rng = Random(size)
+    for _ in range(40):
+        held = [disk.hold(rng.randbytes(size)) for _ in range(max(1, 8 - size // 2_100))]
+        disk.flush()
+        for cid in held:
+            disk.release(cid)
+        on_disk = sum(map(allocated_bytes, (disk.folder, *disk.folder.rglob("*"))))
+        assert on_disk <= min(disk.bytes_used, 1.1 * LIMIT)
+    assert on_disk > 0.7 * LIMIT
+    disk.put(rng.randbytes(LIMIT * 3 // 4))
+    disk.flush()
+    assert BlobStore(disk.folder, LIMIT).cids() == disk.cids()
+
+
+def test_both_stores_evict_the_same_blobs(disk: BlobStore) -> None:
+    memory = MemoryBlobStore(LIMIT)
+    rng = Random(2)
+    for _ in range(60):
+        data = rng.randbytes(100_000)
+        for store in (disk, memory):
+            store.release(store.put(data))
+        used = rng.choice(memory.cids())
+        assert disk.verify(used) and memory.verify(used)
+        assert disk.cids() == memory.cids()
+    assert len(memory.cids()) == 10
+
+
+def test_the_memory_of_lost_blobs_is_bounded() -> None:
+    ledger = BlobLedger()
+    for number in range(LOST_MAX + 1):
+        ledger.record_loss(Cid(str(number)))
+    assert not ledger.is_lost(Cid("0")) and ledger.is_lost(Cid("1"))

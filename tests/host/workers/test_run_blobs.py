@@ -1,0 +1,57 @@
+"""Checks that no run reads a damaged blob, and that a loaded program is not verified again."""
+
+from __future__ import annotations
+
+import errno
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from meshd.host.adapters import blob_store
+from tests.host.adapters.test_blob_damage import flip
+from tests.host.workers.test_pool import NEGATE, npy
+from tests.host.workers.worker_harness import WorkerHarness
+
+
+@pytest.mark.parametrize("size", [100, 300_000])
+@pytest.mark.parametrize("role", ["inputs", "files", "state"])
+async def test_a_command_never_reads_a_bit_that_flips_between_its_runs(
+    harness: WorkerHarness, role: str, size: int
+) -> None:
+    cid = harness.blobs.put(bytes(size))
+    given = {role: {"inputs": (cid,), "files": (("table", cid),), "state": cid}[role]}
+    assert (await harness.command("true", **given)).code == "ok"
+    flip(harness.blobs, cid, size // 2)
+    for _ in range(2):
+        finished = await harness.command("true", **given)
+        assert (finished.code, finished.message) == ("blob-damaged", f"blob {cid}")
+    assert harness.blobs.ledger.damaged_count == 1
+
+
+async def test_an_unreadable_blob_fails_one_run_and_stays(
+    harness: WorkerHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def no_descriptor(path: Path, *others: object) -> None:
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    inputs = (harness.blobs.put(b"input"),)
+    with monkeypatch.context() as patch:
+        patch.setattr(blob_store, "read_checked", no_descriptor)
+        assert (await harness.command("cat", inputs=inputs)).code == "store-failed"
+    assert (await harness.command("cat", inputs=inputs)).data == b"input"
+
+
+@pytest.mark.long
+async def test_a_model_is_verified_whenever_a_worker_loads_it(harness: WorkerHarness) -> None:
+    model = harness.blobs.put(NEGATE)
+    work = {"model": model, "inputs": (harness.blobs.put(npy(np.float32([1]))),)}
+    right = (await harness.outcome(**work)).output
+    flip(harness.blobs, model, len(NEGATE) // 2)
+    assert (await harness.outcome(**work)).output == right  # The worker has it in memory.
+    (worker,) = (each for each in harness.pool._workers if each.programs)
+    expected = list(worker.programs)
+    await worker.kill()
+    await worker.start()
+    worker.programs.extend(expected)  # The pool is wrong about what the worker has.
+    assert (await harness.outcome(**work)).code == "blob-damaged"
