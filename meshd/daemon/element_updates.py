@@ -165,7 +165,8 @@ class ElementUpdater:
             InputError: If every set is rejected.
         """
         source = self._plan_source()
-        now = self._clock.now()
+        # Updates that are in effect get merged, which must not depend on a date that may be wrong.
+        now = self._context.node.router.steady.earliest(self._clock.now())
         async with self._update_lock:
             sky = await trio.to_thread.run_sync(source.filed_sky, update.at)
             before = ElementSchedule(sky, source.updates.updates)

@@ -13,6 +13,7 @@ import pytest
 from meshd.daemon import up
 from meshd.daemon.api.schema import PingRequest
 from meshd.host.adapters.clock import MissionClock, parse_instant
+from meshd.host.adapters.identity import load_or_create
 from meshd.host.adapters.interfaces import dialable, stand_in
 from meshd.host.config import Config
 from protocols.types import HOUR, MINUTE, SECOND
@@ -28,6 +29,15 @@ from meshd.cli import main
 main()
 """
 """A script that runs `meshd` with its clock one hour behind while a given file exists."""
+
+WITH_DATE = """
+import pathlib, sys, time
+days, utc = pathlib.Path(sys.argv.pop()), time.time_ns
+time.time_ns = lambda: utc() + int(days.read_text()) * 86_400 * 10**9
+from meshd.cli import main
+main()
+"""
+"""A script that runs `meshd` with its clock off by the number of days in a given file."""
 
 
 @pytest.mark.long
@@ -85,6 +95,47 @@ def test_an_hour_back_the_node_starts_anew_from_its_store(tmp_path: Path) -> Non
         assert abs(time.time_ns() - HOUR - now) < 5 * MINUTE
         assert meshd("id", "--json", home=home).json == before
         assert meshd("recv", "--count", "1", "--raw", home=home).out == "before"
+    finally:
+        daemon.terminate()
+        patience.communicate(daemon, 30)
+    assert daemon.returncode == 0
+
+
+@pytest.mark.long
+def test_a_waiting_letter_outlasts_steps_of_twenty_years_in_both_directions(tmp_path: Path) -> None:
+    home = tmp_path / "a"
+    days = tmp_path / "days"
+
+    def set_date(offset: int) -> None:
+        (tmp_path / "new").write_text(str(offset))
+        (tmp_path / "new").replace(days)
+
+    def days_left() -> list[int] | None:
+        """Return the time left for each waiting letter, once the daemon shows the date."""
+        status = meshd("status", "--json", home=home)
+        letters = meshd("letter", "ls", "--json", home=home)
+        now = time.time_ns() + int(days.read_text()) * 24 * HOUR
+        if (
+            status.code
+            or letters.code
+            or abs(parse_instant(status.json["mission_time"]) - now) > HOUR
+        ):
+            return None
+        return [
+            round((parse_instant(each["expires_at"]) - now) / HOUR / 24) for each in letters.json
+        ]
+
+    set_date(0)
+    command = [sys.executable, "-c", WITH_DATE, "up", "--name", "a", "--home", home, days]
+    daemon = subprocess.Popen(command)
+    try:
+        patience.until(lambda: days_left() == [], 30)
+        absent = load_or_create(tmp_path / "absent.key").node_id
+        sent = meshd("letter", "send", absent, "hello", "--no-wait", "--lifetime=2d", home=home)
+        assert sent.code == 0, sent.err
+        for offset in (7_305, -7_305, 0):
+            set_date(offset)
+            patience.until(lambda: days_left() == [2], 30)
     finally:
         daemon.terminate()
         patience.communicate(daemon, 30)

@@ -154,6 +154,16 @@ def test_restart_keeps_the_record_and_excuses_the_passes_of_the_stop():
     assert rows(set_back) == []
 
 
+def test_a_boot_with_a_date_in_the_past_hides_the_record_and_keeps_it():
+    before = play(PassLog(0), [contact(300, 600)], [(300, 600)], (0, 900))
+    wrong = PassLog(50 * SECOND)
+    wrong.restore(before.saved("here", [], 900 * SECOND), follows_utc=True)
+    assert wrong.view(50 * SECOND) == []
+    right = PassLog(1_000 * SECOND)
+    right.restore(wrong.saved("here", [], 50 * SECOND), follows_utc=True)
+    assert [each.outcome for each in right.view(1_000 * SECOND)] == ["as-predicted"]
+
+
 def test_pass_during_which_the_machine_slept_is_not_missed():
     log = play(PassLog(0), [contact(300, 600)], [], (0, 100))
     assert play(log, [contact(300, 600)], [], (900, 901)).counts == {"not-running": 1}

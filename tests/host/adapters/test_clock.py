@@ -52,6 +52,14 @@ def test_without_an_epoch_it_is_utc() -> None:
     assert port.now() == UTC_2026 + 3 * SECOND
 
 
+def test_a_step_forward_is_told_from_sleep() -> None:
+    oscillator = Oscillator()
+    mission = clock(oscillator)
+    oscillator.run(72 * HOUR)
+    oscillator.utc += HOUR
+    assert (mission.now(), mission.stepped_ns()) == (UTC_2026 + 73 * HOUR, HOUR)
+
+
 def test_a_large_step_back_does_not_change_mission_time() -> None:
     oscillator = Oscillator()
     mission = clock(oscillator)

@@ -65,6 +65,14 @@ def test_a_slow_answer_is_not_taken_for_an_offset() -> None:
     assert answer(receiver(), T0, T0 + 9 * SECOND, T0 + 10 * SECOND) == 0
 
 
+def test_a_round_trip_that_spans_a_step_does_not_confirm_the_new_date() -> None:
+    harness = receiver()
+    now = T0 + 3_600 * SECOND
+    harness.router.steady.on_step(3_600 * SECOND, now)
+    answer(harness, T0, T0, now)
+    assert harness.router.steady.unconfirmed_ns == 3_600 * SECOND
+
+
 def test_after_a_step_a_packet_that_looks_expired_is_repeated_and_delivered() -> None:
     harness = receiver()
     now = T0 + 61 * SECOND  # one second has passed, and the clock was set forward by 60 s

@@ -122,6 +122,31 @@ def test_a_letter_is_stored_then_sent_and_settled_by_its_receipt() -> None:
     assert a.rows == {} and a.machine.next_deadline() is None
 
 
+def test_a_held_back_letter_does_not_skip_its_predecessor_after_a_step_of_the_clock() -> None:
+    a = LetterNode(A)
+    b = LetterNode(B)
+    a.post("first", stream="s")
+    (second,) = a.post("second", stream="s")
+    b.get(second, A)
+    step_ns = 10**6 * SECOND
+    b.machine.outbox._router.steady.on_step(step_ns, T0 + step_ns)
+    b.do(b.machine.handle(TimerFired(), T0 + step_ns))
+    assert b.unread == []
+    assert b.wake()[0] == T0 + step_ns + 3_600 * SECOND and b.unread == ["second"]
+
+
+def test_a_letter_that_may_have_arrived_is_not_sent_again_after_its_date() -> None:
+    a = LetterNode(A)
+    steady = a.machine.outbox._router.steady
+    steady.on_neighbour(0, T0)
+    a.post("x")
+    now = T0 + 10**6 * SECOND
+    steady.on_step(now - T0, now)
+    assert a.do(a.machine.handle(TimerFired(), now)) == []
+    assert a.wake() == (now + 3_600 * SECOND, [])
+    assert a.reported[-1] == LetterSettled(PacketId("x"), B, "expired")
+
+
 def test_a_receipt_is_awaited_for_real_seconds_under_a_fast_clock() -> None:
     a = LetterNode(A, Pace(300))
     a.post("x", lifetime_s=86_400)
