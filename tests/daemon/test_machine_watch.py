@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
+import sim
 from meshd.daemon import up
 from meshd.daemon.api.schema import PingRequest
 from meshd.host.adapters.clock import MissionClock, parse_instant
@@ -66,6 +67,29 @@ async def test_after_three_days_of_sleep_plans_and_presences_are_new(
     )
     assert (await c.api.links.ping(PingRequest("London", 1, 0.0))).received == 1
     assert a.api.nodes.status().problems == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "date", ["1970-01-01T00:00:20Z", "2005-09-23T00:00:00Z", "2045-09-23T00:00:00Z"]
+)
+async def test_a_satellite_starts_at_a_date_decades_from_its_elements(
+    group: DaemonGroup, date: str, tmp_path: Path
+) -> None:
+    lines = (
+        (Path(sim.__file__).parent / "experiments/oneweb-2025-09-23.tle").read_text().splitlines()
+    )
+    (tmp_path / "sky.tle").write_text("\n".join(lines[:36]))
+    error_ns = parse_instant(date) - time.time_ns()
+    group.shared.standalone = True
+    group.shared.clock = clock = MissionClock(time_ns=lambda: time.time_ns() + error_ns)
+    sky = {"catalog": (str(tmp_path / "sky.tle"),), "stations": ("London",)}
+    a = await group.up("a", Config(satellite=lines[0].strip(), **sky))
+    router = a.node.router
+    await until(lambda: router.plan is not None)
+    assert a.api.nodes.status().mission_time[:10] == date[:10]
+    error_ns = max(error_ns, parse_instant("2025-09-24T00:00:00Z") - time.time_ns())
+    await until(lambda: router.plan.start <= clock.now() < router.plan.end)
 
 
 @pytest.mark.long
