@@ -48,9 +48,6 @@ START_STALL_S = 120
 CLOCK_WAIT_S = 60
 """Maximum time that `--wait-for-clock` waits for the system clock to be synchronised."""
 
-RETRY_S = 30.0
-"""Delay between restart attempts when a clock reset has made the certificate not yet valid."""
-
 NO_FILES_S = 60.0
 """Minimum interval between warnings that the process has run out of file descriptors."""
 
@@ -106,15 +103,10 @@ def _run_until_stopped(main: Callable[[Note | None], Awaitable[None]], report: T
             return trio.run(main, reset)
         except BaseExceptionGroup as group:
             error = first_error(group)
-            if isinstance(error, ClockSetBack):
-                report(f"the clock was set back by {error.seconds} s: restarting from the store")
-                reset = Note("clock-reset", {"seconds": error.seconds})
-            elif reset and isinstance(error, MeshError) and error.code == "certificate-not-yet":
-                report(f"process {os.getpid()} is waiting: its certificate is not valid yet")
-                with _ending_on_sigterm():
-                    time.sleep(RETRY_S)
-            else:
+            if not isinstance(error, ClockSetBack):
                 raise error from group
+            report(f"the clock was set back by {error.seconds} s: restarting from the store")
+            reset = Note("clock-reset", {"seconds": error.seconds})
 
 
 def _load_kernels(config: Config, report: Tell) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.core import FileRemoved
+from meshd.core import FileRemoved, PlanLoaded
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.orbits.sky import WALKER_EPOCH
 from protocols.types import HOUR, MINUTE, SECOND, Duration, PacketId
@@ -112,6 +112,10 @@ def test_the_station_sees_a_wrong_date_at_the_next_pass_until_it_is_right(error_
     until(world, 10)
     set_date(world, "n1", error_ns, reboots=True)
     until(world, 32)
+    (link,) = world.node("n1").neighbours.view()
+    world.inject(world.host("n1"), PlanLoaded(world.plan))
+    until(world, 34)
+    assert [each.link for each in world.node("n1").neighbours.view()] == [link.link]
     errors = world.node("n0").router.clocks.errors
     assert abs(errors[world.host("n1").id].ahead_ns + error_ns) < SECOND
     assert abs(world.node("n1").router.steady.unconfirmed_ns - error_ns) < 10 * MINUTE

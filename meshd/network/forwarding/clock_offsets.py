@@ -14,6 +14,7 @@ import msgspec
 
 import protocols
 from meshd.core import ClockMeasured, Effect, Note, SendFrame
+from meshd.network.forwarding.handshake import Neighbour
 from meshd.routing.clocks import AGREEMENT_NS, CORRECTION_MAX_NS, correction_ns
 from meshd.routing.router import Router
 from protocols.bounds import NANOSECONDS_MAX
@@ -87,6 +88,15 @@ class LinkClocks:
         self._compare(node, ahead_ns, now)
         note = Note("clock-differs", {"node": node, "ahead_s": round(ahead_ns / SECOND)})
         return [note] if is_news else []
+
+    def defers_to_peer(self, link: Neighbour) -> bool:
+        """Return whether the peer's plan decides how long a link lasts, and not this node's.
+
+        It does if the peer has dialled, and disagrees with a date to which this node has jumped.
+        Closing the link would only make the peer redial for the rest of the pass.
+        """
+        has_jumped = self._router.steady.unconfirmed_ns != 0
+        return has_jumped and not link.dialled and link.node in self._router.clocks.errors
 
     def _compare(self, node: NodeId, ahead_ns: Duration, now: Instant) -> None:
         steady = self._router.steady

@@ -6,7 +6,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from meshd.core import Effect, LinkReady, Note, SendFrame
+from meshd.core import Effect, LinkReady, Note, RenewalOffered, SendFrame
+from meshd.core.trust.trust import RenewableExpiry
 from meshd.network.forwarding.lanes import FLIGHT_BYTES_MAX
 from meshd.orbits.contacts.link_policy import function_digests
 from meshd.routing.router import Router
@@ -131,7 +132,13 @@ def bye_effects(link: LinkId, features: tuple[str, ...], error: ProtocolError) -
     """
     if "bye" not in features:
         return []
-    return [SendFrame(link, LINK.encode(Bye(error.code, error.message[:TEXT_MAX])))]
+    renewal = error.renewal if isinstance(error, RenewableExpiry) else None
+    return [SendFrame(link, LINK.encode(Bye(error.code, error.message[:TEXT_MAX], renewal)))]
+
+
+def offered_renewal(bye: Bye) -> list[Effect]:
+    """Return the signal that passes on the renewed certificate in a `Bye`, if it has one."""
+    return [] if bye.renewal is None else [RenewalOffered(bye.renewal)]
 
 
 class LinkRefusal(NamedTuple):

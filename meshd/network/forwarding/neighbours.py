@@ -60,6 +60,7 @@ from meshd.network.forwarding.handshake import (
     check_hello,
     duplicate_effects,
     full_queue_ns,
+    offered_renewal,
 )
 from meshd.network.forwarding.handshake import Neighbour as Neighbour
 from meshd.network.forwarding.passes import Passes
@@ -378,7 +379,8 @@ class Neighbours:
                 return notes + self._on_hello(neighbour, message, now)
             if isinstance(message, Bye):
                 self.refusals.record(neighbour.node, message, now)
-                raise ProtocolError(REFUSED, f"{message.code}: {message.message}")
+                why = ProtocolError(REFUSED, f"{message.code}: {message.message}")
+                return self._refuse_link(neighbour, why, now) + offered_renewal(message)
             if isinstance(message, Instance):
                 return self._on_instance(neighbour, message)
             if not neighbour.ready:
@@ -760,7 +762,7 @@ class Neighbours:
         """
         if link.link in self._probed_at:
             return now < self._probe_due(link) and not self._planned(link.node, now)
-        if self._router.outages.is_closing(link.node, now):
+        if self._router.outages.is_closing(link.node, now) or self.clocks.defers_to_peer(link):
             return True
         if (contact := self._router.contact(link.node, now)) is not None:
             if contact.begin > self._contact_ends.get(link.link, now):
