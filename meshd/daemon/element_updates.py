@@ -223,7 +223,9 @@ def read_updates(home: Path) -> tuple[ElementUpdate, ...]:
         for update in updates:
             for elements in update.elements:
                 check_elements(elements)
-    except (OSError, msgspec.DecodeError, MeshError) as error:
+    except OSError as error:
+        raise MeshError("bad-updates", f"cannot read {path}: {error.strerror}") from None
+    except (msgspec.DecodeError, MeshError) as error:
         message = f"cannot read {path}: {error}; remove it and load the elements again"
         raise MeshError("bad-updates", message) from None
     return updates
