@@ -48,6 +48,8 @@ class PassLinks(Invariant):
             return
         self._checked_at[host.id] = now
         for link in host.running.neighbours.view():
+            if not link.dialled and link.node in router.clocks.errors and router.steady.ahead_ns:
+                continue  # The node's date has jumped, so the peer's plan ends the link.
             if link.ready and not link.standing and router.contact(link.node, now) is None:
                 is_near = _is_near_pass(host, link.node, now, CLOSING_NS)
                 is_near = is_near or self._is_expected_by_peer(host, link.node, now)
