@@ -257,14 +257,18 @@ def _is_current(known: Member, host: Host, lately: Instant) -> bool:
     """Return whether a record has a host's presence, with the features that it has added itself.
 
     A model's controller changes with every gap between contacts, and a node adds `FILES` with its
-    first file. Changes since `lately` need not have spread yet.
+    first file. A renewal changes its certificate. Changes since `lately` need not have spread
+    yet.
     """
     own = host.running.router.directory.members[host.id]
     settled = own if own.issued_at < lately else known
     presence = known.presence
     added = (each for each in settled.presence.features if each.startswith(MODEL) or each == FILES)
     has_features = set(presence.features) == {*host.presence.features, *added}
-    return has_features and presence == replace(host.presence, features=presence.features)
+    expected = replace(host.presence, features=presence.features)
+    if expected.certificate:
+        expected = replace(expected, certificate=settled.presence.certificate)
+    return has_features and presence == expected
 
 
 def _await_link_states(simulator: Simulator, reached: Counter[str]) -> nx.DiGraph:
