@@ -484,6 +484,7 @@ class Daemon:
             on_versions=api.elements.versions.on_held,
             on_work=api.scene.work.on_step,
             find_path=None if self.lattice is None else self.lattice.find_path,
+            stepped_ns=self.shared.clock.stepped_ns,
         )
 
     async def _start_links(self, nursery: trio.Nursery) -> None:
