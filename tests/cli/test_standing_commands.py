@@ -13,6 +13,7 @@ import pytest
 from meshd.client import Job, Mesh
 from meshd.client.connection import Client
 from meshd.examples import DIGITS
+from protocols.cid import cid_of
 from protocols.errors import MeshError
 from tests.cli.conftest import WITHIN_S, CommandRun, Homes, meshd, up
 from tests.patience import until
@@ -82,6 +83,53 @@ def test_a_saved_result_is_not_replaced_by_another(mesh: Homes, tmp_path: Path) 
     }
     stem = "000001-carol-same_1"
     assert saved == {stem: ["a", "x"], f"{stem}~2": ["a", "y"], f"{stem}~3": ["b", "x"]}
+
+
+def test_a_program_is_replaced_and_processed_files_are_removed(mesh: Homes) -> None:
+    alice = Mesh(mesh["alice"])
+    carol = Mesh(mesh["carol"])
+    flags = ("tidy", "--published", "tidy/*", "--on", "carol", "--remove-files")
+    assert "[unknown-job]" in standing(mesh, "run", *flags, "--replace", "--", "true").err
+    assert standing(mesh, "run", *flags, "--", "echo", "old").code == 0
+    carol.publish("tidy/1", b"1")
+    results = alice.follow("tidy")
+    first = next(results)
+    assert "--replace" in standing(mesh, "run", *flags, "--", "echo", "new").err
+    for change in (("--published", "other/*"), ("--existing",)):
+        refused = standing(mesh, "run", *flags, *change, "--replace", "--", "true")
+        assert "start another job" in refused.err
+    assert (
+        "version 2 of tidy" in standing(mesh, "run", *flags, "--replace", "--", "echo", "new").out
+    )
+    until(
+        lambda: standing(mesh, "show", "tidy", "--json").json["nodes"][0]["version"] == 2, WITHIN_S
+    )
+    carol.publish("tidy/2", b"2")
+    rows = [(row["file"], row["version"], row["data"]) for row in (first, next(results))]
+    assert rows == [("tidy/1", 1, b"old\n"), ("tidy/2", 2, b"new\n")]
+    assert carol.files("tidy", ["carol"])["files"] == []
+    alice.stop_standing("tidy")
+    assert list(results) == []
+    assert standing(mesh, "rm", "tidy").code == 0
+
+
+def test_a_follower_hears_of_expired_and_damaged_results(tmp_path: Path) -> None:
+    home = tmp_path / "home"
+    me = up(home, "--allow-command", "--results-max-mb", "1")["id"]
+    try:
+        node = Mesh(home)
+        node.start_standing("big", Job(command=["cat"]), "*", [me])
+        for number in range(4):
+            node.publish(str(number), bytes([number]) * 400_000)
+        until(lambda: Client(home).get("/v1/standing/big")["results"] == 4, WITHIN_S)
+        (home / "blobs" / cid_of(bytes([3]) * 400_000)).write_bytes(bytes(400_000))
+        words = ("standing", "follow", "big", "--out", str(tmp_path / "out"), "--count", "2")
+        followed = meshd(*words, "--json", home=home)
+    finally:
+        meshd("down", home=home)
+    rows = [json.loads(line) for line in followed.out.splitlines()]
+    assert [(row["number"], row["code"]) for row in rows] == [(3, "ok"), (4, "blob-damaged")]
+    assert followed.err.count("already deleted 2 of the results of big") == 1
 
 
 def test_the_usage_report_says_that_it_leaves_standing_jobs_out(mesh: Homes) -> None:

@@ -106,6 +106,16 @@ JOBS = (
         "standing-full",
     ),
     Limit(
+        "repeated runs of a standing job's file because of damage",
+        "meshd.scheduler.standing:DAMAGES_MAX",
+        "",
+        "blob-damaged",
+    ),
+    Limit(
+        "nodes that are asked for a standing job's damaged blob",
+        "meshd.scheduler.standing:ASKED_MAX",
+    ),
+    Limit(
         "unreleased results of one standing job",
         "meshd.scheduler.standing:COLLECTED_MAX",
         "",

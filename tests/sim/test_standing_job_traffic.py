@@ -8,7 +8,7 @@ from meshd.core import Event, PayloadArrived
 from meshd.scheduler.jobs.scheduler import Scheduler
 from protocols.standing import ORDER_PORT, OUTCOME_PORT
 from protocols.types import Instant
-from tests.sim.test_standing_jobs import files, publish, running, until
+from tests.sim.standing_worlds import files, publish, running, until
 
 
 def watch(monkeypatch: pytest.MonkeyPatch) -> list[Event]:

@@ -23,7 +23,7 @@ from protocols.types import HOUR, Cid, Instant, NodeId
 RECORD_NS = 7 * 24 * HOUR
 """Shortest time for which the record of a result is kept, which no delayed report outlives."""
 
-SOURCES_MAX = 8
+ASKED_MAX = 8
 """Maximum number of members that are asked for a damaged blob."""
 
 
@@ -147,7 +147,7 @@ class Collection:
             return self._give_up(job, cid)
         job.repairing.add(cid)
         wait_ns = self._router.pace.stretch(FETCH_NS)
-        return [BlobWanted(cid, nodes[0], wait_ns, fallbacks=tuple(nodes[1:SOURCES_MAX]))]
+        return [BlobWanted(cid, nodes[0], wait_ns, fallbacks=tuple(nodes[1:ASKED_MAX]))]
 
     def on_repaired(self, job: StandingJob, event: BlobStored | BlobFailed) -> list[Effect]:
         """Pin a lacking blob that is stored again, or give it up if its fetch has failed."""

@@ -1,0 +1,408 @@
+"""Standing jobs with nobody on board: full stores, damage, new programs, removal and retention."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import msgspec
+import pytest
+
+from meshd.core import FilePublished, StandingJobStopped, StandingJobWanted, StandingResultsReleased
+from meshd.core.storage import Retention
+from meshd.scheduler.standing import collection, member, tasks
+from protocols.cid import cid_of
+from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
+from protocols.types import HOUR, MINUTE, SECOND, Cid
+from sim.engine.modelled_shards import ShardInputs, filter_command, modelled_output
+from sim.world import World
+from tests.sim.standing_worlds import (
+    GROUND,
+    SATELLITE,
+    assert_pins_match,
+    files,
+    job,
+    name_the_runs,
+    passes,
+    publish,
+    results,
+    state,
+    until,
+)
+
+OLD = b"the first program" * 100
+NEW = b"the second program" * 100
+YEAR = 365 * 24 * HOUR
+
+
+@pytest.fixture(autouse=True)
+def runs(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    return name_the_runs(monkeypatch)
+
+
+def order(
+    world: World,
+    program: bytes = OLD,
+    name: str = "filter",
+    size: int = 0,
+    seconds: float = 1,
+    **options: bool,
+) -> None:
+    shard = ShardSpec(command=filter_command(size, 0) if size else ())
+    spec = JobSpec(name, "onnx", (shard,), model=world.store(GROUND, program), estimate_s=seconds)
+    nodes = (world.host(SATELLITE).id,)
+    wanted = StandingJobWanted(name, msgspec.msgpack.encode(spec), "images/*", nodes, **options)
+    world.inject(world.host(GROUND), wanted)
+    world.run_for(SECOND)
+
+
+def ordered(world: World | None = None, **options: object) -> World:
+    """Return a world at minute 25, in the gap after the pass that brought the job."""
+    world = world or passes()
+    for host in world.hosts.values():
+        host.blobs.keeps_released = True
+    order(world, **options)
+    until(world, 25)
+    assert state(world) == "running"
+    return world
+
+
+def codes(world: World) -> list[str]:
+    return [each.outcome.code for each in results(world)]
+
+
+def published(world: World) -> list[str]:
+    return [file.name for file in world.node(SATELLITE).files.view()]
+
+
+def assert_right(world: World) -> None:
+    """Check each result against the program that it names, and the references of both nodes."""
+    for outcome in (each.outcome for each in results(world) if each.outcome.code == "ok"):
+        program = cid_of((OLD, NEW)[outcome.version - 1])
+        right = modelled_output(ShardInputs("onnx", program, (outcome.input,), ()))
+        assert world.host(GROUND).blobs.get(outcome.output) == right
+    assert_pins_match(world)
+
+
+def damage(world: World, name: str, cid: Cid, *, is_read: bool = False) -> None:
+    assert world.host(name).blobs.flip(cid, 77)
+    if is_read:
+        assert world.host(name).blobs.get(cid) is None
+        world.run_for(SECOND)
+
+
+def waiting_result(world: World) -> Cid:
+    (duty,) = world.node(SATELLITE).standing_member.view()
+    return duty.results[0].output
+
+
+def restart(world: World, name: str = SATELLITE) -> None:
+    world.kill(name)
+    world.restart(name)
+    world.run_for(SECOND)
+
+
+# --- full stores ---------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_run_waits_for_room_and_its_urgent_result_arrives(
+    restarts: bool, runs: list[str]
+) -> None:
+    world = ordered(size=100_000)
+    world.host(SATELLITE).blobs.bytes_max = 380_000
+    publish(world, "images/a", "images/b", "images/c", "images/fire", "images/d")
+    until(world, 100)
+    (duty,) = world.node(SATELLITE).standing_member.view()
+    assert (duty.uncollected, duty.problem) == (3, "store-full")
+    assert runs.count("images/fire") <= 10 and "images/d" not in runs
+    if restarts:
+        restart(world)
+    until(world, 107)
+    assert codes(world) == ["ok"] * 5 and state(world) == "running"
+    assert [each.outcome.file for each in results(world) if each.outcome.urgent] == ["images/fire"]
+    assert_pins_match(world)
+
+
+def test_the_origin_learns_of_a_store_that_no_pass_can_empty_and_a_stop_ends_the_wait() -> None:
+    world = ordered(size=100_000)
+    world.host(SATELLITE).blobs.bytes_max = 110_000
+    publish(world, "images/a", "images/b")
+    until(world, 106)
+    assert (state(world), files(world)) == ("store-full", [])
+    world.inject(world.host(GROUND), StandingJobStopped("filter"))
+    until(world, 107)
+    assert codes(world) == ["cancelled"] * 2 and job(world).has_ended
+    assert_pins_match(world)
+
+
+# --- damage --------------------------------------------------------------------------------------
+
+
+def publish_damaged(world: World, name: str, data: bytes) -> None:
+    cid = world.store(SATELLITE, data)
+    damage(world, SATELLITE, cid)
+    world.inject(world.host(SATELLITE), FilePublished(name, cid, len(data)))
+
+
+def test_a_damaged_file_is_reported_once_and_the_others_go_on() -> None:
+    world = ordered()
+    publish_damaged(world, "images/a", b"a picture")
+    publish(world, "images/b")
+    until(world, 205)
+    outcomes = sorted(zip(files(world), codes(world), strict=True))
+    assert outcomes == [("images/a", "blob-damaged"), ("images/b", "ok")]
+    assert_right(world)
+
+
+def test_a_damaged_file_that_is_published_again_gets_one_good_result() -> None:
+    world = ordered()
+    publish_damaged(world, "images/a", b"a picture")
+    world.run_for(5 * SECOND)
+    world.store(SATELLITE, b"a picture")
+    until(world, 106)
+    assert codes(world) == ["ok"]
+    assert_right(world)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_files_wait_for_a_damaged_program_to_be_fetched_again(restarts: bool) -> None:
+    world = ordered()
+    damage(world, SATELLITE, cid_of(OLD))
+    publish(world, "images/a", "images/b")
+    until(world, 60)
+    if restarts:
+        restart(world)
+    until(world, 107)
+    assert (sorted(files(world)), codes(world)) == (["images/a", "images/b"], ["ok"] * 2)
+    assert_right(world)
+
+
+@pytest.mark.parametrize("removes_files", [False, True])
+def test_a_damaged_result_is_made_again(removes_files: bool, runs: list[str]) -> None:
+    world = ordered(removes_files=removes_files)
+    publish(world, "images/a")
+    until(world, 30)
+    damage(world, SATELLITE, waiting_result(world))
+    until(world, 107)
+    assert (codes(world), runs) == (["ok"], ["images/a"] * 2)
+    assert_right(world)
+
+
+def test_a_damaged_result_whose_file_has_been_evicted_is_an_error() -> None:
+    world = ordered(removes_files=True)
+    world.host(SATELLITE).blobs.keeps_released = False
+    publish(world, "images/a")
+    until(world, 30)
+    damage(world, SATELLITE, waiting_result(world))
+    until(world, 107)
+    assert codes(world) == ["blob-damaged"]
+    assert_pins_match(world)
+
+
+def test_a_disk_that_damages_every_result_causes_few_runs(runs: list[str]) -> None:
+    world = ordered()
+    publish(world, "images/a")
+    for _ in range(tasks.DAMAGES_MAX + 1):
+        world.run_for(MINUTE)
+        damage(world, SATELLITE, waiting_result(world), is_read=True)
+    until(world, 107)
+    assert (codes(world), len(runs)) == (["blob-damaged"], tasks.DAMAGES_MAX + 1)
+    assert_pins_match(world)
+
+
+@pytest.mark.parametrize("is_cached", [True, False])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_result_that_is_damaged_on_the_origin_comes_down_again_or_becomes_an_error(
+    is_cached: bool, restarts: bool
+) -> None:
+    world = ordered()
+    world.host(SATELLITE).blobs.keeps_released = is_cached
+    publish(world, "images/a", "images/b")
+    until(world, 120)
+    damage(world, GROUND, results(world)[1].outcome.output, is_read=True)
+    if restarts:
+        restart(world, GROUND)
+    assert job(world).readable == 1
+    until(world, 203)
+    assert (codes(world), job(world).readable) == (["ok", "ok" if is_cached else "blob-damaged"], 2)
+    assert_right(world)
+
+
+def test_a_program_that_is_damaged_on_the_origin_comes_from_a_member() -> None:
+    world = ordered()
+    damage(world, GROUND, cid_of(OLD), is_read=True)
+    until(world, 107)
+    assert world.host(GROUND).blobs.get(cid_of(OLD)) == OLD
+    assert_pins_match(world)
+
+
+# --- new programs --------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("restart_minute", [None, 60, 105.05, 105.5])
+def test_a_new_program_misses_and_repeats_no_file(restart_minute: float | None) -> None:
+    world = ordered(seconds=40)
+    order(world, NEW, seconds=40, replaces=True)
+    assert state(world) == "ordered"
+    steps = [(minute, f"images/{minute}") for minute in (30, 104, 104.1, 104.2, 104.9, 108)]
+    for minute, name in sorted([*steps, (restart_minute or 26, "")]):
+        until(world, minute)
+        if name:
+            publish(world, name)
+        elif restart_minute:
+            restart(world)
+    until(world, 112)
+    assert files(world) == [name for _, name in steps] and set(codes(world)) == {"ok"}
+    assert [each.outcome.version for each in results(world)] == [1, 1, 1, 2, 2, 2]
+    assert state(world) == "running"
+    assert_right(world)
+
+
+def test_the_old_program_runs_until_the_new_one_has_arrived() -> None:
+    world = ordered()
+    order(world, NEW * 100, replaces=True)
+    world.host(SATELLITE).blobs.bytes_max = 100_000
+    until(world, 106)
+    publish(world, "images/a")
+    until(world, 107)
+    assert state(world) == "blob-too-large"
+    assert [each.outcome.version for each in results(world)] == [1]
+    order(world, NEW, replaces=True)
+    until(world, 108)
+    publish(world, "images/b")
+    until(world, 109)
+    assert [each.outcome.version for each in results(world)] == [1, 3]
+    assert_pins_match(world)
+
+
+def test_an_unchanged_program_keeps_its_version() -> None:
+    world = ordered()
+    order(world, replaces=True)
+    assert (job(world).row.order.version, state(world)) == (1, "running")
+    assert_pins_match(world)
+
+
+# --- removal and retention -----------------------------------------------------------------------
+
+
+def test_only_files_with_a_result_are_removed() -> None:
+    world = ordered(removes_files=True)
+    publish(world, "images/a", "images/bad", "notes/b", "images/c")
+    until(world, 30)
+    assert published(world) == ["images/bad", "notes/b"]
+
+
+def test_a_file_that_has_taken_the_name_of_a_processed_one_is_not_removed_before_its_run() -> None:
+    world = ordered(removes_files=True, seconds=30)
+    publish(world, "images/a")
+    publish(world, "images/a")
+    world.run_for(45 * SECOND)
+    assert published(world) == ["images/a"]
+    world.run_for(30 * SECOND)
+    assert published(world) == []
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_file_stays_until_another_standing_job_is_done_with_it(restarts: bool) -> None:
+    world = passes()
+    order(world, NEW, "slow")
+    ordered(world, removes_files=True)
+    damage(world, SATELLITE, cid_of(NEW), is_read=True)  # That job waits for the next pass.
+    publish(world, "images/a")
+    until(world, 60)
+    if restarts:
+        restart(world)
+    assert published(world) == ["images/a"]
+    until(world, 107)
+    assert published(world) == [] and world.node(GROUND).standing.jobs["slow"].last == 1
+    assert not [key for key in world.host(SATELLITE).rows if key.startswith("standing-processed")]
+
+
+def test_a_file_stays_until_an_ordinary_job_of_its_node_has_ended() -> None:
+    world = ordered(removes_files=True)
+    publish(world, "images/a")
+    (file,) = world.node(SATELLITE).files.view()
+    me = world.host(SATELLITE).id
+    shard = ShardSpec(input=file.cid, held_by=me, input_bytes=file.size)
+    here = PlacementSpec(nodes=(me,))
+    world.submit(
+        SATELLITE, JobSpec("own", "onnx", (shard,), estimate_s=30, placement=here, guardians=1)
+    )
+    world.run_for(20 * SECOND)
+    assert published(world) == ["images/a"]
+    world.run_for(30 * SECOND)
+    assert published(world) == []
+
+
+@pytest.mark.parametrize(
+    ("retention", "kept"),
+    [(Retention(size_bytes=2_500), 2), (Retention(size_bytes=1), 1), (Retention(HOUR), 0)],
+)
+def test_a_retention_releases_the_oldest_results(retention: Retention, kept: int) -> None:
+    world = ordered(passes(retention=retention), size=1_000)
+    publish(world, *(f"images/{number}" for number in range(5)))
+    until(world, 170)
+    restart(world, GROUND)
+    assert (job(world).row.released, job(world).row.expired) == (5 - kept, 5 - kept)
+    world.inject(world.host(GROUND), StandingResultsReleased("filter", 2))
+    world.run_for(SECOND)
+    assert (job(world).row.released, job(world).row.expired) == (5 - kept, 3 - kept)
+    assert_pins_match(world)
+
+
+@pytest.mark.parametrize("removes_files", [False, True])
+def test_records_are_forgotten_only_on_request(
+    removes_files: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(collection, "RECORD_NS", HOUR)
+    world = ordered(removes_files=removes_files)
+    publish(world, "images/a", "images/b", "images/c")
+    until(world, 120)
+    world.inject(world.host(GROUND), StandingResultsReleased("filter", 2))
+    publish(world, "images/d")
+    until(world, 210)
+    restart(world, GROUND)
+    assert list(job(world).results) == ([3, 4] if removes_files else [1, 2, 3, 4])
+
+
+def test_a_record_stays_while_its_member_has_not_got_the_confirmation(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(collection, "RECORD_NS", MINUTE)
+    world = ordered(passes(retention=Retention(MINUTE)))
+    publish(world, "images/a", "images/b")
+    with monkeypatch.context() as deaf:
+        deaf.setattr(member.StandingMember, "_on_collected", lambda *_: [])
+        until(world, 120)
+    publish(world, "images/c")
+    until(world, 210)
+    assert job(world).last == 3
+
+
+# --- wrong clocks --------------------------------------------------------------------------------
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("error_ns", [-20 * YEAR, -40 * 24 * HOUR, 40 * 24 * HOUR, 20 * YEAR])
+@pytest.mark.parametrize("name", [SATELLITE, GROUND])
+def test_a_reboot_with_a_wrong_clock_deletes_and_skips_nothing(name: str, error_ns: int) -> None:
+    world = ordered(passes(retention=Retention(24 * HOUR)), removes_files=True)
+    publish(world, "images/down")
+    until(world, 120)
+    publish(world, "images/before")
+    world.kill(name)
+    world.injector.waive_clocks()
+    world.set_clock(world.host(name), error_ns)
+    world.restart(name)
+    until(world, 125)
+    publish(world, "images/during")
+    until(world, 130)
+    world.set_clock(world.host(name), 0)
+    until(world, 135)
+    publish(world, "images/after")
+    until(world, 205)
+    assert Counter(files(world)) == {
+        f"images/{each}": 1 for each in ("down", "before", "during", "after")
+    }
+    assert (set(codes(world)), job(world).row.released, published(world)) == ({"ok"}, 0, [])
+    assert_right(world)
