@@ -24,6 +24,7 @@ from sim.invariants.jobs import (
     StageInputs,
 )
 from sim.invariants.joining import BootstrapDials, IdleSlots
+from sim.invariants.keeping import DataKeeping
 from sim.invariants.letters import LetterDelivery
 from sim.invariants.membership import DetectorAccuracy
 from sim.invariants.outages import OutagePlanning
@@ -36,6 +37,8 @@ from sim.invariants.services import ServiceContinuity
 from sim.invariants.sky import SkyAgreement
 from sim.invariants.slots import MakingWay, SlotUse
 from sim.invariants.standing import StandingResults
+from sim.invariants.standing_outcomes import StandingOutcomes
+from sim.invariants.storage import DamageContainment, StoreLimits
 
 INVARIANTS: tuple[type[Invariant], ...] = (
     ForwardingRules,
@@ -57,9 +60,13 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     StageInputs,
     CheckpointOwnership,
     FetchRetries,
+    DamageContainment,
+    StoreLimits,
+    DataKeeping,
     FileKeeping,
     ServiceContinuity,
     StandingResults,
+    StandingOutcomes,
     RevokedJobs,
     JobDurability,
     FailureIsolation,

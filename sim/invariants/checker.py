@@ -288,6 +288,8 @@ class InvariantChecker:
         for invariant in self._invariants:
             invariant.on_settled()
         check_liveness(simulator, recorder, self.reached)
+        for invariant in self._invariants:
+            invariant.check_recovery(simulator, recorder)
         self.checks += 1
 
     # --- effects --------------------------------------------------------------------------------

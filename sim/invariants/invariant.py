@@ -14,7 +14,9 @@ from protocols.record import Verifier
 from protocols.types import Instant
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
+from sim.engine.simulator import Simulator
 from sim.invariants.changes import Work
+from sim.outcomes.recorder import OutcomeRecorder
 
 Trigger: TypeAlias = Part | type | bytes
 """A reason to run a check: a state machine that has handled the event or one of its signals, the
@@ -110,3 +112,6 @@ class Invariant:
 
     def on_settled(self) -> None:
         """Judge the invariant's records, when the liveness properties of a run are checked."""
+
+    def check_recovery(self, simulator: Simulator, recorder: OutcomeRecorder) -> None:
+        """Compare the records with all nodes, once the other liveness properties are checked."""

@@ -235,9 +235,14 @@ def stored_request(
     )
     nodes = tuple(map(id_of, as_names(action.on)))
     encoded = msgspec.msgpack.encode(spec)
-    options = {"removes_files": action.remove_files, "replaces": action.replace}
-    given = {key: True for key, value in options.items() if value}
-    return StandingJobWanted(action.name, encoded, action.pattern, nodes, **given)
+    return StandingJobWanted(
+        action.name,
+        encoded,
+        action.pattern,
+        nodes,
+        removes_files=bool(action.remove_files),
+        replaces=bool(action.replace),
+    )
 
 
 def _shards(submit: Submit, first: Sequence[ShardSpec]) -> tuple[ShardSpec, ...]:

@@ -1,0 +1,260 @@
+"""The invariant that a node deletes a user's data only when asked to, or when it is due.
+
+Ages are measured in true time, so a step of a node's clock makes nothing due.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import dataclass, field
+
+from msgspec import msgpack
+
+from meshd.core import (
+    FileRemoved,
+    JobSubmitted,
+    LetterPosted,
+    LetterSettled,
+    LetterTaken,
+    Note,
+    Persist,
+    StandingJobRemoved,
+    StandingResultsReleased,
+    Started,
+    TimerFired,
+)
+from meshd.core.blob_ledger import footprint
+from meshd.core.clock import ClockStepped
+from meshd.core.storage import Retention
+from meshd.network.files.names import matches
+from meshd.network.files.published import FILE_ROW, PUBLISHED_MAX
+from meshd.network.files.table import file_rows
+from meshd.network.letters.mailbox import MAIL_ROW
+from meshd.network.letters.outbox import LETTER_ROW
+from meshd.routing.clocks import CORRECTION_MAX_NS
+from meshd.routing.steady_clock import DOWNTIME_MAX_NS, PROBATION_NS, SAVE_NS
+from meshd.scheduler.jobs.states import RESULT_ROW
+from meshd.scheduler.standing import member
+from meshd.scheduler.standing.duty import ORDER_ROW
+from meshd.scheduler.standing.origin_rows import COLLECTED_ROW, STANDING_JOB_ROW, StandingRow
+from protocols.files import PublishedFile
+from protocols.types import SECOND, Duration, Instant, JobId
+from sim.engine.disk_loss import DiskLoss
+from sim.engine.host import Host
+from sim.invariants.invariant import Invariant, Step, require
+
+KEPT_ROWS = (FILE_ROW, LETTER_ROW, MAIL_ROW, RESULT_ROW, ORDER_ROW, STANDING_JOB_ROW, COLLECTED_ROW)
+"""The key prefixes of the rows that hold users' data."""
+
+ONLY_WHEN_DUE = "nothing is deleted without a request, or before it is due"
+"""The name of the invariant."""
+
+UNSAVED_STEP_NS = 5 * SECOND
+"""Time after a step of the clock in which a crash may lose the node's record of that step."""
+
+TIME_EVENTS = (TimerFired, Started, ClockStepped)
+"""The events that bring a node no request and no message, but only the time."""
+
+
+@dataclass(slots=True)
+class AgeClock:
+    """True time, plus the forward steps of a host's clock that a node may take for time passing.
+
+    Those are the steps within the tolerance of clocks, and those that look like ordinary downtime.
+    """
+
+    offset_ns: Duration | None = None
+    """How far the host's clock was ahead of the true time at the last event that was seen."""
+    gained_ns: Duration = 0
+    jumped_at: Instant = 0
+    """The true time at which the clock was last seen to jump."""
+    unsaved_ns: Duration = 0
+    """The size of that jump, if a restart would take it for downtime."""
+
+    def read(self, step: Step) -> Instant:
+        """Take note of any change of the host's clock, and return the present time."""
+        offset_ns = step.local_time - step.now
+        by_ns = 0 if self.offset_ns is None else offset_ns - self.offset_ns
+        self.offset_ns = offset_ns
+        if abs(by_ns) > CORRECTION_MAX_NS:
+            self.jumped_at = step.now
+            self.unsaved_ns = 0
+        is_downtime = 0 < by_ns <= DOWNTIME_MAX_NS
+        if type(step.event) is Started:
+            self.gained_ns += SAVE_NS + by_ns * is_downtime + self.unsaved_ns
+            self.unsaved_ns = 0
+        elif type(step.event) is ClockStepped and by_ns > CORRECTION_MAX_NS:
+            self.unsaved_ns = by_ns * is_downtime
+        else:
+            self.gained_ns += max(0, by_ns)
+            self.unsaved_ns *= step.now < self.jumped_at + UNSAVED_STEP_NS
+        return step.now + self.gained_ns
+
+    def is_believed(self, now: Instant) -> bool:
+        """Return whether the clock has been ahead for so long that its node believes the date."""
+        return (self.offset_ns or 0) > CORRECTION_MAX_NS and now >= self.jumped_at + PROBATION_NS
+
+
+@dataclass(slots=True)
+class Holdings:
+    """The records that `DataKeeping` keeps of one host. They cover only the rows that exist."""
+
+    clock: AgeClock = field(default_factory=AgeClock)
+    born: dict[str, Instant] = field(default_factory=dict)
+    """The time on `clock` at which each row was first written, by key."""
+    lifetimes: dict[str, Duration] = field(default_factory=dict)
+    """The lifetime of each outgoing letter, by the key of its row."""
+    files: dict[str, PublishedFile] = field(default_factory=dict)
+    files_bytes: int = 0
+    """The disk space of `files`."""
+    released: dict[str, int] = field(default_factory=dict)
+    """The number of the last result of each standing job whose blobs have been released."""
+
+    def set_file(self, key: str, value: bytes | None) -> None:
+        before = self.files.pop(key, None)
+        self.files_bytes -= footprint(before.size) if before else 0
+        if value is not None:
+            file = self.files[key] = file_rows.decode(value)
+            self.files_bytes += footprint(file.size)
+            if before is not None and before.cid != file.cid:
+                self.born.pop(key, None)
+
+    def has_aged(self, key: str, age_ns: Duration, now: Instant) -> bool:
+        """Return whether a row has reached an age. That holds for a row of unknown age."""
+        return age_ns > 0 and (key not in self.born or now - self.born[key] >= age_ns)
+
+
+class DataKeeping(Invariant):
+    """Checks that every deletion of a letter, a file, a result or a standing job has a reason.
+
+    The reasons are a request, a lifetime or retention that has really run out, and damage.
+    """
+
+    triggers = (Started, ClockStepped, Persist)
+
+    def __post_init__(self) -> None:
+        self._holdings: defaultdict[int, Holdings] = defaultdict(Holdings)
+        self._user_jobs: set[JobId] = set()
+        """The jobs that clients have submitted and that nodes cannot withdraw by themselves."""
+
+    def after_event(self, host: Host, step: Step) -> None:
+        held = self._holdings[host.index]
+        now = held.clock.read(step)
+        match step.event:
+            case Started(rows=rows):
+                _restore(held, dict(rows))
+            case JobSubmitted(job=job, strict_ns=strict_ns) if not strict_ns:
+                self._user_jobs.add(job)
+            case LetterPosted(letter=letter, lifetime_ns=lifetime_ns):
+                held.lifetimes[LETTER_ROW + letter] = lifetime_ns
+        for row in step.effects:
+            if type(row) is not Persist or not row.key.startswith(KEPT_ROWS):
+                continue
+            if row.value is None:
+                self._check_deletion(host, row.key, step, now)
+                held.born.pop(row.key, None)
+                held.lifetimes.pop(row.key, None)
+            if row.key.startswith(FILE_ROW):
+                held.set_file(row.key, row.value)
+            elif row.key.startswith(STANDING_JOB_ROW):
+                self._check_release(host, row, step, now)
+            if row.value is not None and (row.key not in host.rows or row.key in held.files):
+                held.born.setdefault(row.key, now)
+
+    def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
+        """Forget all ages. A backup has an older clock, and files whose blobs may be gone."""
+        self._holdings.pop(host.index, None)
+
+    def _check_deletion(self, host: Host, key: str, step: Step, now: Instant) -> None:
+        held = self._holdings[host.index]
+        event = step.event
+        if key.startswith(FILE_ROW):
+            is_due = self._may_drop_file(host, key, step, now)
+        elif key.startswith(LETTER_ROW):
+            is_due = _may_drop_letter(held, key, step, now)
+        elif key.startswith(MAIL_ROW):
+            is_due = type(event) is LetterTaken
+        elif key.startswith(RESULT_ROW):
+            is_due = self._may_drop_result(host, key, step, now)
+        elif key.startswith(ORDER_ROW):
+            reasons = (each.fields.get("reason") for each in step.effects if type(each) is Note)
+            is_due = "orphaned" not in reasons or held.has_aged(key, member.ORPHANED_NS, now)
+        elif key.startswith(STANDING_JOB_ROW):
+            is_due = type(event) is StandingJobRemoved
+        else:
+            name, _, number = key.removeprefix(COLLECTED_ROW).rpartition("/")
+            job = host.running.standing.jobs.get(name)
+            is_due = int(number) <= job.row.released if job else event == StandingJobRemoved(name)
+        require(is_due, ONLY_WHEN_DUE, host.name, key, type(event).__name__)
+
+    def _may_drop_file(self, host: Host, key: str, step: Step, now: Instant) -> bool:
+        held = self._holdings[host.index]
+        file = held.files.get(key)
+        if file is None or step.event == FileRemoved(file.name):
+            return True
+        if file.copy or host.blobs.size(file.cid) is None or file.cid in host.blobs.flipped:
+            return True  # `JobSurvival` checks the outputs of jobs, and `StoreLimits` the blobs.
+        for duty in host.running.standing_member.view():
+            is_asked = duty.row.order.removes_files or duty.latest_order.removes_files
+            if is_asked and matches(duty.row.order.pattern, file.name):
+                self.reached["a standing job removed a file"] += 1
+                return True
+        retention = host.config.file_retention
+        new_bytes = footprint(getattr(step.event, "size", 0))
+        files = host.running.files
+        is_over = held.files_bytes + new_bytes > files.bytes_max or len(held.files) >= PUBLISHED_MAX
+        is_displaced = is_over and retention.size_bytes > 0
+        is_due = is_displaced or held.has_aged(key, retention.age_ns, now)
+        self.reached["a retention removed a file"] += is_due
+        return is_due
+
+    def _may_drop_result(self, host: Host, key: str, step: Step, now: Instant) -> bool:
+        """Judge the result of a client's job. With a message, its coordinator may have asked."""
+        job = JobId(key.removeprefix(RESULT_ROW).rpartition("/")[0])
+        if job not in self._user_jobs or not isinstance(step.event, TIME_EVENTS):
+            return True
+        return self._is_beyond(host, host.config.result_retention, key, now)
+
+    def _check_release(self, host: Host, row: Persist, step: Step, now: Instant) -> None:
+        """Check the results whose blobs a change of a standing job's row releases."""
+        released = self._holdings[host.index].released
+        name = row.key.removeprefix(STANDING_JOB_ROW)
+        before = released.pop(name, 0)
+        if row.value is None:
+            return
+        released[name] = msgpack.decode(row.value, type=StandingRow).released
+        event = step.event
+        asked = event.through if type(event) is StandingResultsReleased else 0
+        for number in range(max(before, asked) + 1, released[name] + 1):
+            key = f"{COLLECTED_ROW}{name}/{number}"
+            is_due = self._is_beyond(host, host.config.result_retention, key, now)
+            require(is_due, ONLY_WHEN_DUE, host.name, key, type(event).__name__)
+
+    def _is_beyond(self, host: Host, retention: Retention, key: str, now: Instant) -> bool:
+        is_old = self._holdings[host.index].has_aged(key, retention.age_ns, now)
+        is_due = is_old or retention.size_bytes > 0
+        self.reached["a retention deleted a result"] += is_due
+        return is_due
+
+
+def _may_drop_letter(held: Holdings, key: str, step: Step, now: Instant) -> bool:
+    letter = key.removeprefix(LETTER_ROW)
+    codes = [e.code for e in step.effects if type(e) is LetterSettled and e.letter == letter]
+    if codes and codes != ["expired"]:
+        return True
+    has_expired = key not in held.lifetimes or held.has_aged(key, held.lifetimes[key] or 1, now)
+    return bool(codes) and (has_expired or held.clock.is_believed(step.now))
+
+
+def _restore(held: Holdings, rows: dict[str, bytes]) -> None:
+    """Bring a host's records in line with its disk, which may lack the last commits."""
+    for key in [key for key in held.files if key not in rows]:
+        held.set_file(key, None)
+    for key, value in rows.items():
+        if key.startswith(FILE_ROW):
+            held.set_file(key, value)
+        elif key.startswith(STANDING_JOB_ROW):
+            name = key.removeprefix(STANDING_JOB_ROW)
+            held.released[name] = msgpack.decode(value, type=StandingRow).released
+    held.born = {key: at for key, at in held.born.items() if key in rows}
+    held.lifetimes = {key: span for key, span in held.lifetimes.items() if key in rows}

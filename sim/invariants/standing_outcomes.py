@@ -1,0 +1,161 @@
+"""The promise that every file of a standing job ends with one right result at the job's origin."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from msgspec import msgpack
+
+from meshd.core import BlobDamaged, FilePublished, Note, Persist, StandingJobWanted
+from meshd.core.storage import DAMAGED
+from meshd.network.files.names import matches
+from meshd.network.files.published import FILE_ROW, STORE_SHARE_MAX
+from meshd.scheduler.standing.duty import TASK_ROW, TaskRow
+from meshd.scheduler.standing.origin_rows import COLLECTED_ROW, CollectedResult, StandingJob
+from protocols.cid import cid_of
+from protocols.jobspec import JobSpec
+from protocols.types import Cid, NodeId
+from sim.engine.disk_loss import DiskLoss
+from sim.engine.host import Host
+from sim.engine.modelled_shards import FILTER, ShardInputs, modelled_output
+from sim.engine.repeated_bytes import PATTERN_BYTES, cid_of_compacted, modelled_bytes
+from sim.engine.simulator import Simulator
+from sim.invariants.invariant import Invariant, Step, require
+from sim.invariants.liveness import living_hosts
+from sim.invariants.waivers import Waiver, waive
+from sim.outcomes.recorder import OutcomeRecorder
+
+STORAGE_CODES = (DAMAGED, "blob-missing", "store-full", "disk-full", "sink-full")
+"""The errors that say that a node's storage or clock has cost a file its result."""
+
+
+class StandingOutcomes(Invariant):
+    """Checks that no full store, wrong clock or repairable damage costs a file its result.
+
+    `StandingResults` checks that no task is lost or collected twice. This invariant checks, without
+    reading any node's stamps, that each new file gets a task, that the task ends, and how it ends.
+    """
+
+    triggers = (BlobDamaged, Persist)
+
+    def __post_init__(self) -> None:
+        self._hosts: dict[NodeId, Host] = {}
+        self._lost: set[tuple[NodeId, Cid]] = set()
+        """The blobs that each node has found damaged."""
+        self._forgetful: set[NodeId] = set()
+        """The nodes whose disks have been wiped or restored."""
+        self._programs: defaultdict[tuple[NodeId, str], dict[int, JobSpec]] = defaultdict(dict)
+        """The program of each version of each standing job, by origin and name."""
+
+    def after_event(self, host: Host, step: Step) -> None:
+        self._hosts[host.id] = host
+        match step.event:
+            case BlobDamaged(cid=cid):
+                self._lost.add((host.id, cid))
+            case StandingJobWanted(name=name) if name in host.running.standing.jobs:
+                order = host.running.standing.jobs[name].row.order
+                self._programs[host.id, name][order.version] = order.spec
+            case FilePublished():
+                _check_taken(host, step.event, step)
+        for row in step.effects if host.running.standing.jobs else ():
+            if type(row) is Persist and row.value and row.key.startswith(COLLECTED_ROW):
+                self._check_code(host, msgpack.decode(row.value, type=CollectedResult))
+
+    def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
+        self._forgetful.add(host.id)
+
+    def _check_code(self, origin: Host, result: CollectedResult) -> None:
+        member = self._hosts.get(result.node)
+        if result.outcome.code not in STORAGE_CODES or member is None:
+            return
+        is_missing = result.outcome.code in (DAMAGED, "blob-missing")
+        is_damaged = result.outcome.code == DAMAGED and self._has_no_copy(origin, member, result)
+        self.reached["a damaged file ended with an error"] += is_damaged
+        has_lost_disk = is_missing and not self._forgetful.isdisjoint((origin.id, member.id))
+        is_fair = is_damaged or waive(self.reached, Waiver.LOST_RESULTS, has_lost_disk)
+        require(is_fair, "a file ends in an error only if a sole copy was damaged", result)
+
+    def _has_no_copy(self, origin: Host, member: Host, result: CollectedResult) -> bool:
+        """Return whether damage has struck a file, or a result of it that cannot be replaced.
+
+        A member replaces a result while it has the file, and an origin while the member has it.
+        """
+        file = result.outcome.input
+        specs = self._programs[origin.id, result.job].values()
+        outputs = {_output_of(spec, file, urgent) for spec in specs for urgent in (False, True)}
+        if any(self._was_damaged(origin, cid) for cid in outputs):
+            return True
+        is_hit = any(self._was_damaged(member, cid) for cid in (file, *outputs))
+        return is_hit and member.blobs.size(file) is None
+
+    def _was_damaged(self, host: Host, cid: Cid) -> bool:
+        """Return whether a store has found a blob damaged, even if its node then crashed."""
+        return (host.id, cid) in self._lost or host.blobs.is_lost(cid)
+
+    def check_recovery(self, simulator: Simulator, recorder: OutcomeRecorder) -> None:
+        living = {host.id: host for host in living_hosts(simulator)}
+        for host in living.values():
+            for duty in host.running.standing_member.view():
+                origin = living.get(duty.row.origin)
+                if origin is None or not duty.tasks:
+                    continue
+                is_lost = not self._forgetful.isdisjoint((host.id, origin.id))
+                is_fair = (
+                    waive(self.reached, Waiver.FULL_DISK, _is_full(host) and bool(duty.waiting))
+                    or waive(self.reached, Waiver.FULL_DISK, _is_full(origin))
+                    or waive(self.reached, Waiver.LOST_RESULTS, is_lost and bool(duty.missing))
+                    or self._has_lost_program(host, origin, duty.program)
+                )
+                require(is_fair, "every file of a standing job gets a result", host.name, duty)
+            for job in host.running.standing.jobs.values():
+                self._check_results(host, job, recorder)
+
+    def _has_lost_program(self, member: Host, origin: Host, program: tuple[Cid, ...]) -> bool:
+        """Return whether a member needs a blob that damage has taken from the origin too."""
+        return any(member.blobs.size(c) is None and origin.blobs.is_lost(c) for c in program)
+
+    def _check_results(self, origin: Host, job: StandingJob, recorder: OutcomeRecorder) -> None:
+        """Check that each result that is kept is the output of its program for its file."""
+        falsified = {name.partition("-r")[0] for name in recorder.falsified}
+        for result in job.results.values():
+            outcome = result.outcome
+            spec = self._programs[origin.id, job.name].get(outcome.version)
+            if outcome.code != "ok" or spec is None or origin.id in self._forgetful:
+                continue
+            is_right = outcome.output == _output_of(spec, outcome.input, outcome.urgent) or waive(
+                self.reached, Waiver.UNVERIFIED_RESULT, outcome.task in falsified
+            )
+            require(is_right, "a file's result is that of the version which it names", result)
+            if result.number > job.row.released:
+                store = origin.blobs
+                is_kept = all(store.size(c) is not None or store.is_lost(c) for c in outcome.cids)
+                require(is_kept, "a standing job's result stays at its origin", result)
+
+
+def _check_taken(host: Host, published: FilePublished, step: Step) -> None:
+    """Check that each running standing job whose pattern matches a new file has made a task."""
+    rows = [row for row in step.effects if type(row) is Persist and row.value]
+    notes = {note.code for note in step.effects if type(note) is Note}
+    if "standing-full" in notes or all(row.key != FILE_ROW + published.name for row in rows):
+        return
+    values = (row.value or b"" for row in rows if row.key.startswith(TASK_ROW))
+    tasks = (msgpack.decode(value, type=TaskRow) for value in values)
+    takers = {(task.origin, task.job) for task in tasks if task.outcome.file == published.name}
+    for duty in host.running.standing_member.view():
+        if not duty.row.stopped and matches(duty.row.order.pattern, published.name):
+            require(duty.key in takers, "a standing job takes every new file", host.name, published)
+
+
+def _is_full(host: Host) -> bool:
+    """Return whether what a node must keep leaves less room than is reserved for work."""
+    return host.blobs.ledger.fill > STORE_SHARE_MAX
+
+
+def _output_of(spec: JobSpec, file: Cid, is_urgent: bool) -> Cid:
+    """Return the output of a modelled program for a file. An urgent one has a size of its own."""
+    command = spec.shards[0].command
+    output = modelled_output(ShardInputs(spec.kind, spec.model, (file,), command))
+    if command[:1] != (FILTER,):
+        return cid_of(output)
+    size = int(command[2]) * is_urgent or int(command[1])
+    return cid_of_compacted(modelled_bytes(output[:PATTERN_BYTES], size))
