@@ -17,7 +17,7 @@ from meshd.host.adapters.terminal import (
     print_line,
     print_status,
 )
-from protocols.errors import MeshError
+from protocols.errors import InputError, MeshError
 from sim.cli.options import FirstSeed, Processes
 from sim.cli.output import EXIT_INTERRUPTED, EXIT_UNMET, fail, print_verdict
 from sim.fuzz.campaign import CampaignResult, run_campaign
@@ -26,7 +26,8 @@ from sim.fuzz.generator import RECOVERY_S, generate_scenario, select_seeds
 from sim.fuzz.pairs import all_pairs, never_met
 from sim.fuzz.seed_run import run_scenario
 from sim.fuzz.shrinker import Shrinker
-from sim.fuzz.sometimes import SEEDS_TO_REACH_ALL, SOMETIMES, never_reached
+from sim.fuzz.sometimes import SEEDS_TO_REACH_ALL, SOMETIMES, UNATTENDED_SOMETIMES, never_reached
+from sim.fuzz.unattended import UNATTENDED_FIRST_SEED
 from sim.invariants.waivers import Waiver
 from sim.scenario.files import read_scenario, to_toml
 
@@ -60,6 +61,14 @@ Cluster = Annotated[
         "wide shards, unequal nodes and published outputs.",
     ),
 ]
+Unattended = Annotated[
+    bool,
+    typer.Option(
+        "--unattended",
+        help=f"Add {UNATTENDED_FIRST_SEED:,} to each seed. Those seeds have standing jobs, small "
+        "disks, flipped bits, wrong dates, retentions and renewals.",
+    ),
+]
 FailingScenario = Annotated[
     Path | None,
     typer.Argument(
@@ -86,6 +95,7 @@ def swarm(
     overload: OnlyOverload = False,
     versions: OnlyVersions = False,
     cluster: Cluster = False,
+    unattended: Unattended = False,
 ) -> None:
     """Fuzz random networks with random faults and check invariants.
 
@@ -97,7 +107,10 @@ def swarm(
 
     Example: meshsim swarm --first-seed 17 --seeds 1
     """
-    first += CLUSTER_FIRST_SEED if cluster else 0
+    if unattended and (passes or truth or overload or versions or cluster):
+        raise InputError("bad-options", "--unattended has seeds of its own: give no other kind")
+    first += CLUSTER_FIRST_SEED * cluster + UNATTENDED_FIRST_SEED * unattended
+    goals = UNATTENDED_SOMETIMES if first >= UNATTENDED_FIRST_SEED else SOMETIMES
     chosen = select_seeds(
         first, seeds, passes=passes, truth=truth, overload=overload, versions=versions
     )
@@ -112,11 +125,11 @@ def swarm(
         fail("interrupted", EXIT_INTERRUPTED)
     wall_s = time.perf_counter() - began
     is_complete = seeds >= SEEDS_TO_REACH_ALL and not (passes or truth or overload or versions)
-    missing = never_reached(campaign.reached) if is_complete else ()
+    missing = never_reached(campaign.reached, goals) if is_complete else ()
     if json:
-        print_json(_as_json(campaign, wall_s, missing))
+        print_json(_as_json(campaign, wall_s, missing, goals))
     else:
-        _show(campaign, wall_s, missing)
+        _show(campaign, wall_s, missing, goals)
     if campaign.failed or missing:
         raise typer.Exit(EXIT_UNMET)
 
@@ -180,7 +193,12 @@ def _reporter(line: ProgressLine, seeds: int) -> Callable[[CampaignResult], None
     return report
 
 
-def _show(campaign: CampaignResult, wall_s: float, missing: tuple[str, ...]) -> None:
+def _show(
+    campaign: CampaignResult,
+    wall_s: float,
+    missing: tuple[str, ...],
+    goals: tuple[str, ...] = SOMETIMES,
+) -> None:
     rows = {
         "seeds": f"{campaign.seeds} in {wall_s:.0f} s; {campaign.rerun} of them run twice",
         "meshes": ", ".join(f"{n} {shape}" for shape, n in sorted(campaign.shapes.items())),
@@ -193,10 +211,11 @@ def _show(campaign: CampaignResult, wall_s: float, missing: tuple[str, ...]) -> 
     if campaign.faults:
         print_fields(sorted(campaign.faults.items()))
     print_line("sometimes (seeds that reached the state)")
-    print_fields([(name, campaign.reached.get(name, 0)) for name in SOMETIMES])
+    print_fields([(name, campaign.reached.get(name, 0)) for name in goals])
     print_line("waivers (seeds in which one excused a failed check)")
     print_fields([(waiver.value, campaign.waivers[waiver]) for waiver in Waiver])
-    _show_pairs(never_met(campaign.pairs))
+    if goals is SOMETIMES:
+        _show_pairs(never_met(campaign.pairs))
     for name in missing:
         print_verdict("never", name, good=False)
     for result in campaign.failed:
@@ -222,7 +241,10 @@ def _abridged(faults: list[str]) -> str:
 
 
 def _as_json(
-    campaign: CampaignResult, wall_s: float, missing: tuple[str, ...]
+    campaign: CampaignResult,
+    wall_s: float,
+    missing: tuple[str, ...],
+    goals: tuple[str, ...] = SOMETIMES,
 ) -> dict[str, object]:
     return {
         "seeds": campaign.seeds,
@@ -231,7 +253,7 @@ def _as_json(
         "events": campaign.events,
         "checks": campaign.checks,
         "faults": dict(sorted(campaign.faults.items())),
-        "sometimes": {name: campaign.reached.get(name, 0) for name in SOMETIMES},
+        "sometimes": {name: campaign.reached.get(name, 0) for name in goals},
         "never": missing,
         "waivers": {waiver.value: campaign.waivers[waiver] for waiver in Waiver},
         "never_met": never_met(campaign.pairs),

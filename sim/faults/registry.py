@@ -14,17 +14,20 @@ from typing import Any, TypeAlias, get_args
 from sim.scenario.actions import (
     Action,
     Backup,
+    BlobKind,
     CredentialLie,
     Cut,
     Disturb,
     FailCommit,
     Falsify,
     FillDisk,
+    FlipBit,
     IdentityLie,
     Kill,
     Outage,
     Partition,
     Pause,
+    Reboot,
     RecordLie,
     Rollback,
     Skew,
@@ -206,6 +209,21 @@ def _rollback(rng: Random, scope: FaultScope) -> list[Action]:
     ]
 
 
+def _flip(kind: BlobKind) -> FaultGenerator:
+    return lambda rng, scope: [FlipBit(nodes=_one(rng, scope), blob=kind, at=_at(rng, scope))]
+
+
+def _wrong_date(action: type[Reboot | Skew]) -> FaultGenerator:
+    """Return a generator of a clock that is wrong by minutes to decades, for up to a minute."""
+
+    def draw(rng: Random, scope: FaultScope) -> list[Action]:
+        by = rng.choice(("", "-")) + rng.choice(("10m", "3d", "40d", "400d", "18000d"))
+        lasting = _for(rng, 2.0, 60.0)
+        return [action(nodes=_one(rng, scope), by=by, at=_at(rng, scope), lasting=lasting)]
+
+    return draw
+
+
 def _lie(lie: RecordLie | CredentialLie | IdentityLie) -> FaultGenerator:
     return lambda rng, scope: [Tell(nodes=_one(rng, scope), lie=lie, at=_at(rng, scope))]
 
@@ -253,6 +271,20 @@ FAULTS: dict[str, Fault] = {
 
 ANNOUNCED_OUTAGE = Fault("announced outage", _announced_outage)
 """An outage that its node announces beforehand; sampled separately from `FAULTS`."""
+
+UNATTENDED_FAULTS: dict[str, Fault] = {
+    fault.name: fault
+    for fault in (
+        *(Fault(f"damaged {kind}", _flip(kind)) for kind in ("file", "program", "result")),
+        Fault("damaged blob", _flip("any")),
+        Fault("wrong date at boot", _wrong_date(Reboot)),
+        Fault("wrong date", _wrong_date(Skew)),
+    )
+}
+"""The faults of storage and clocks that only the seeds with unattended nodes have, by name."""
+
+SMALL_DISK = "small disk"
+"""The name under which a node whose files can fill its store is counted among the faults."""
 
 CREDENTIAL_LIES: dict[str, Fault] = {
     f"{lie} word": Fault(f"{lie} word", _lie(lie)) for lie in get_args(CredentialLie)

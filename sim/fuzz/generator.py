@@ -40,6 +40,7 @@ from sim.fuzz.topologies import (
     generate_sky_topology,
     generate_topology,
 )
+from sim.fuzz.unattended import UNATTENDED_FIRST_SEED, UnattendedNodes, small_mesh
 from sim.scenario.actions import Action, Serve, Slow, Submit
 from sim.scenario.schema import LetterFlow, LinkRules, Liveness, NodeRules, PacketFlow, Scenario
 
@@ -91,6 +92,8 @@ class GeneratedScenario:
 
 def generate_scenario(seed: int) -> GeneratedScenario:
     """Generate the random scenario of a seed. The same seed always gives the same scenario."""
+    if seed >= UNATTENDED_FIRST_SEED:
+        return _generate_unattended_scenario(seed)
     rng = random_stream(seed, "passes")
     errors = random_stream(seed, "truth")
     if rng.random() < PASSES_SHARE:
@@ -141,6 +144,24 @@ def select_seeds(
         return (is_fleet or not passes) and (has_truth or not truth) and (is_loaded or not overload)
 
     return list(itertools.islice(filter(is_wanted, itertools.count(first)), count))
+
+
+def _generate_unattended_scenario(seed: int) -> GeneratedScenario:
+    """Generate a small mesh with standing jobs, and with some of the usual work and faults."""
+    rng = random_stream(seed, "unattended")
+    scenario, scope = small_mesh(rng, f"swarm-{seed}")
+    mesh = RandomTopology("star", scope.names, scope.edges, {})
+    faults, timeline = _faults(rng, scope) if rng.random() < 0.6 else (Counter[str](), [])
+    jobs = (*_jobs(rng, mesh), *_pipelines(rng, mesh)) if rng.random() < 0.5 else ()
+    scenario = replace(
+        scenario,
+        letters=_letters(rng, mesh),
+        jobs=_with_checkpoints(rng, _with_verification(rng, jobs)),
+        timeline=tuple(timeline),
+    )
+    scenario = UnattendedNodes(rng, scope, faults).added_to(scenario)
+    scenario = replace(scenario, method=_method(mesh, faults))
+    return GeneratedScenario(seed, scenario, "unattended", faults)
 
 
 def _generate_mesh_scenario(seed: int) -> GeneratedScenario:

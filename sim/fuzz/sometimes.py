@@ -91,10 +91,25 @@ SOMETIMES = (
 )
 """Labels of the states that a campaign must reach, as counted in `InvariantChecker.reached`."""
 
+UNATTENDED_SOMETIMES = (
+    "a standing job's result was collected",
+    "a standing job's task survived a restart",
+    "a standing job removed a file",
+    "a retention removed a file",
+    "a retention deleted a result",
+    "a released blob was evicted",
+    "a blob was refused: store-full",
+    "a damaged blob was found",
+    "a run met a damaged blob",
+    "a damaged file ended with an error",
+    "clocks were further apart than is tolerated",
+)
+"""The labels that a campaign of the seeds with unattended nodes must reach instead."""
+
 SEEDS_TO_REACH_ALL = 500
 """Number of seeds from which a campaign fails if it has not reached every state in `SOMETIMES`."""
 
 
-def never_reached(reached: dict[str, int]) -> tuple[str, ...]:
-    """Return the labels in `SOMETIMES` that are missing from `reached` or have a count of zero."""
-    return tuple(name for name in SOMETIMES if not reached.get(name))
+def never_reached(reached: dict[str, int], goals: tuple[str, ...] = SOMETIMES) -> tuple[str, ...]:
+    """Return the labels in `goals` that are missing from `reached` or have a count of zero."""
+    return tuple(name for name in goals if not reached.get(name))
