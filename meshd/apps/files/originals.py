@@ -162,7 +162,7 @@ class FolderOriginals:
             repairs = _next_repair(known)
         if self._moves:  # The published copy of a file that was moved is the only one.
             await self._check_name_is_free(path, version)
-        await make_room(context, name, version.size)
+        await make_room(context, name, version.size, can_wait=True)
         original = Original(*version, None, repairs)
         with closing(read_complete(self._folder / path, version)) as content:
             chunks = _in_thread(content)

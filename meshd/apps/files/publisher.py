@@ -16,6 +16,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.network.files.names import name_fault
+from meshd.network.files.published import STORE_SHARE_MAX
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import InputError, MeshError
 from protocols.files import PublishedFile
@@ -69,29 +70,48 @@ def name_taken(name: str) -> MeshError:
     return MeshError("name-taken", message)
 
 
-async def make_room(context: DaemonContext, name: str, size: int) -> None:
+async def make_room(context: DaemonContext, name: str, size: int, *, can_wait: bool) -> None:
     """Make room in the store for a new file.
 
     The node applies its retention when the file is published. It is asked to do so beforehand only
     if the store cannot hold the new file beside the old ones.
 
+    Args:
+        can_wait: Whether the file is safe elsewhere, so that it should give way to results.
+
     Raises:
         MeshError: "store-full", or an error of `check_room`.
     """
     check_room(context, name, size)
-    if context.node.files.displaces(name, size) and not _store_has_room(context, size):
+    error = _store_refusal(context, name, size, can_wait=can_wait)
+    if error and context.node.files.displaces(name, size):
         await context.driver.submit(FileExpected(name, size))
         with trio.move_on_after(RELEASE_S):
-            while not _store_has_room(context, size):  # noqa: ASYNC110 - no event marks a release
+            while error:  # No event marks the release of a blob.
                 await trio.sleep(RELEASE_S / 100)
-    context.blobs.make_room(size)
+                error = _store_refusal(context, name, size, can_wait=can_wait)
+    if error:
+        raise error
 
 
-def _store_has_room(context: DaemonContext, size: int) -> bool:
-    with suppress(MeshError):
+def _store_refusal(
+    context: DaemonContext, name: str, size: int, *, can_wait: bool
+) -> MeshError | None:
+    """Evict cached blobs to make room for a file, or return why it must not be stored now.
+
+    The input of a standing job is freed only after its result is stored, even if its name is gone.
+    A store that is full of inputs would therefore be deadlocked.
+    """
+    ledger = context.blobs.ledger
+    is_tight = ledger.bytes_pinned + ledger.space_for(size) > STORE_SHARE_MAX * ledger.bytes_max
+    if can_wait and is_tight and any(duty.waiting for duty in context.node.standing_member.view()):
+        why = "the rest of the store is kept for the results of files that wait for a standing job"
+        return MeshError("store-full", f"no room for {name}: {why}")
+    try:
         context.blobs.make_room(size)
-        return True
-    return False
+    except MeshError as error:
+        return error
+    return None
 
 
 async def publish(
@@ -120,7 +140,7 @@ async def publish(
             yield chunk
         if original is None and context.node.files.displaces(name, size):
             with suppress(MeshError):  # The store decides, and it may have this content already.
-                await make_room(context, name, size)
+                await make_room(context, name, size, can_wait=False)
 
     check_name(name)
     context.check_store()

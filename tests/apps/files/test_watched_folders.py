@@ -7,13 +7,15 @@ import json
 import os
 import sys
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from meshd.apps.files import originals, watcher
-from meshd.apps.files.publisher import publish
+from meshd.apps.files.publisher import make_room, publish
 from meshd.apps.files.routes import FilesApi
 from meshd.apps.files.schema import FolderRequest, PatternRequest, WatchFolderRequest
 from meshd.daemon.daemon import Daemon
@@ -298,6 +300,19 @@ async def test_a_retention_makes_room_in_a_store_that_holds_only_one_file(group,
     take(camera, "c", b"c" * 600_000)
     watch(daemon, camera)
     await until(lambda: list(contents(daemon)) == ["c"])
+
+
+async def test_a_watch_leaves_room_for_the_results_of_waiting_files(daemon):
+    duty = SimpleNamespace(waiting=1)
+    member = SimpleNamespace(view=lambda: (duty,))
+    node = SimpleNamespace(files=daemon.node.files, standing_member=member)
+    context = replace(daemon.context, node=node)
+    daemon.blobs.put(b"input whose name is gone" * 30_000)
+    with pytest.raises(MeshError, match="kept for the results"):
+        await make_room(context, "next", 250_000, can_wait=True)
+    await make_room(context, "next", 250_000, can_wait=False)
+    duty.waiting = 0
+    await make_room(context, "next", 250_000, can_wait=True)
 
 
 # --- damage ---------------------------------------------------------------------------------------
