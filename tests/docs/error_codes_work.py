@@ -259,7 +259,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "files-full": (
             "Published files have reached their limit in number or in size.",
-            "Remove some with `meshd file rm`, or raise `blobs_max_mb`.",
+            "Remove some with `meshd file rm`, set `files_max_mb`, or raise `blobs_max_mb`.",
         ),
         "name-taken": (
             "Another published file has the name, and is not replaced.",

@@ -103,6 +103,8 @@ BLOBS = (
     Limit("published files of one node", "meshd.network.files:PUBLISHED_MAX", "", "files-full"),
     Limit("files of other nodes that a node lists", "meshd.network.files:LISTED_MAX"),
     Limit("watched folders", "meshd.apps.files:WATCHES_MAX", "", "watches-full"),
+    Limit("files that a watch remembers after they left its folder", "meshd.apps.files:ABSENT_MAX"),
+    Limit("repairs of one watched file", "meshd.apps.files:REPAIRS_MAX", "", "blob-damaged"),
     Limit("blob downloads, running or not", "meshd.network.blobs:FETCHES_MAX", "", "fetches-full"),
     Limit("sources that one download considers", "meshd.network.blobs:CANDIDATES_MAX"),
     Limit("referrals that one download follows", "protocols:REFERRALS_MAX"),
