@@ -1,0 +1,137 @@
+"""The API handler that measures a daemon's home, and attributes each file to its purpose."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeAlias, get_args
+
+import trio
+
+from meshd.daemon.api.schema.disk import DiskPart, DiskUsage, PartKind
+from meshd.daemon.context import DaemonContext
+from meshd.host.adapters.blob_store import PARTIAL_FOLDER
+from meshd.host.adapters.disk_space import free_bytes
+from meshd.host.adapters.log_file import LOG
+from meshd.host.adapters.lost_store import STORE
+from meshd.host.workers.environments import ENVIRONMENTS_FOLDER
+from meshd.host.workers.pool import COMPILED_FOLDER
+from meshd.scheduler.jobs.identity import untagged
+from protocols.types import Cid
+
+_Purpose: TypeAlias = tuple[PartKind, str]
+"""The kind of a part, and the name of its job or ""."""
+
+_ADVICE: dict[PartKind, str] = {
+    "files": "meshd file rm PATTERN",
+    "job-results": "meshd job rm {}",
+    "standing-results": "meshd standing follow {} -o FOLDER",
+    "uncollected-results": "freed when the origin collects them",
+    "kept": "meshd blob keep --drop CID",
+    "programs-and-inputs": "meshd job cancel JOB",
+    "cache": "evicted when space is needed",
+    "transfers": "freed when they end, or evicted",
+    "database": "",
+    "environments": "meshd up --environments-max-mb MB",
+    "compiled": "delete the folder compiled",
+    "logs": "delete daemon.log.1",
+    "other": "",
+}
+"""What frees each kind of part, with a place for the name of its job."""
+
+
+class DiskApi:
+    """The handler that shows what uses a daemon's disk space."""
+
+    def __init__(self, context: DaemonContext) -> None:
+        self._context = context
+
+    async def usage(self) -> DiskUsage:
+        """Measure every file in the home, and sum the space by purpose."""
+        context = self._context
+        store = context.blobs
+        owners: dict[str, _Purpose] = {}
+        for purpose, cids in self._references():
+            for cid in cids:
+                owners.setdefault(cid, purpose)
+        parts = await trio.to_thread.run_sync(_measure, context.home, store.folder.name, owners)
+        return DiskUsage(
+            home=str(context.home),
+            bytes=sum(part.bytes for part in parts),
+            free_bytes=free_bytes(context.home),
+            blob_bytes_max=store.bytes_max,
+            blob_bytes=store.bytes_used,
+            pinned_bytes=store.ledger.bytes_pinned,
+            damaged=store.ledger.damaged_count,
+            repaired=store.ledger.repaired_count,
+            parts=parts,
+        )
+
+    def _references(self) -> Iterator[tuple[_Purpose, Iterable[Cid]]]:
+        """Yield the blobs of each purpose. A blob counts for the first purpose that has it."""
+        node = self._context.node
+        yield ("files", ""), (file.cid for file in node.files.view())
+        for name, job in node.standing.jobs.items():
+            cids = (cid for result in job.unreleased for cid in result.outcome.cids)
+            yield ("standing-results", name), cids
+        for duty in node.standing_member.view():
+            cids = (cid for result in duty.results for cid in result.cids)
+            yield ("uncollected-results", untagged(duty.row.order.job)), cids
+        for (attempt, _), row in node.scheduler.sink.rows.items():
+            yield ("job-results", untagged(attempt.partition("~")[0])), row.cids
+        yield ("kept", ""), node.blobs.pins.kept()
+        blobs = self._context.blobs.view()
+        yield ("programs-and-inputs", ""), (cid for cid, _, is_pinned in blobs if is_pinned)
+        yield ("cache", ""), (cid for cid, _, _ in blobs)
+
+
+def _measure(home: Path, blobs: str, owners: Mapping[str, _Purpose]) -> list[DiskPart]:
+    """Sum the blocks of everything in a home, counting a file with several links once."""
+    parts: dict[_Purpose, DiskPart] = {}
+    linked: set[tuple[int, int]] = set()
+    for names, status in _walk(str(home)):
+        is_folder = stat.S_ISDIR(status.st_mode)
+        if not is_folder and status.st_nlink > 1:
+            if (status.st_dev, status.st_ino) in linked:
+                continue
+            linked.add((status.st_dev, status.st_ino))
+        if status.st_blocks or (names and names[-1] in owners):
+            kind, name = purpose = _purpose_of(names, blobs, owners)
+            if purpose not in parts:
+                parts[purpose] = DiskPart(kind, name, 0, 0, _ADVICE[kind].format(name))
+            parts[purpose].count += not is_folder
+            parts[purpose].bytes += status.st_blocks * 512
+    kinds = get_args(PartKind)
+    return sorted(parts.values(), key=lambda part: (kinds.index(part.kind), -part.bytes, part.name))
+
+
+def _walk(home: str) -> Iterator[tuple[tuple[str, ...], os.stat_result]]:
+    """Yield the path, as names below the home, and the status of the home and all that it holds."""
+    yield (), Path(home).stat()
+    folders: list[tuple[str, tuple[str, ...]]] = [(home, ())]
+    while folders:
+        folder, above = folders.pop()
+        with suppress(FileNotFoundError, PermissionError), os.scandir(folder) as listing:
+            for entry in listing:
+                with suppress(FileNotFoundError):
+                    yield (*above, entry.name), entry.stat(follow_symlinks=False)
+                    if entry.is_dir(follow_symlinks=False):
+                        folders.append((entry.path, (*above, entry.name)))
+
+
+def _purpose_of(names: tuple[str, ...], blobs: str, owners: Mapping[str, _Purpose]) -> _Purpose:
+    top = names[0] if names else ""
+    if top == blobs and len(names) > 2 and names[1] == PARTIAL_FOLDER:
+        return "transfers", ""
+    if top == blobs and len(names) == 2:
+        return owners.get(names[1], ("database" if ".sqlite" in names[1] else "other", ""))
+    prefixes: dict[str, PartKind] = {
+        STORE: "database",
+        ENVIRONMENTS_FOLDER: "environments",
+        COMPILED_FOLDER: "compiled",
+        LOG: "logs",
+    }
+    return next((kind for start, kind in prefixes.items() if top.startswith(start)), "other"), ""

@@ -1,0 +1,56 @@
+"""Tests what a daemon reports about its disk space, and about damage to its blobs."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+import trio
+from trio.to_thread import run_sync
+
+from meshd.client import Mesh
+from meshd.client.connection import Client
+from meshd.daemon.handlers.disk import DiskApi
+from protocols.errors import MeshError
+from tests.daemon.conftest import DaemonGroup, until
+from tests.host.adapters.test_blob_damage import flip
+
+
+async def test_the_parts_name_their_purposes_and_add_up_to_what_du_says(group: DaemonGroup) -> None:
+    a = await group.up("a")
+    client = Client(a.home)
+    await run_sync(Mesh(a.home).publish, "camera/1", os.urandom(40_960))
+    kept = a.blobs.put(os.urandom(20_480))
+    await run_sync(lambda: client.post(f"/v1/blobs/{kept}/keep", kept=True))
+    a.blobs.release(a.blobs.put(b"cached"))
+    a.blobs.write(kept[:10] + "a" * 49, 0, b"piece", 1_000)
+    (a.home / "environments").mkdir(exist_ok=True)
+    (a.home / "environments" / "file").write_bytes(b"linked twice")
+    (a.home / "environments" / "link").hardlink_to(a.home / "environments" / "file")
+    totals = set()
+    for _ in range(3):  # A commit may grow the database's log between the two measurements.
+        usage = await DiskApi(a.context).usage()
+        du = await trio.run_process(["du", "-sk", a.home], capture_stdout=True)
+        totals.add(int(du.stdout.split()[0]) - -(-usage.bytes // 1024))
+    assert 0 in totals
+    counts = {part.kind: part.count for part in usage.parts}
+    expected = {"files": 1, "kept": 1, "cache": 1, "transfers": 2, "environments": 1}
+    assert counts.items() >= expected.items() and counts["database"]
+    assert (usage.parts[0].bytes, usage.parts[0].advice) == (40_960, "meshd file rm PATTERN")
+
+
+async def test_a_damaged_file_is_reported_once_and_repaired_by_publishing_it_again(
+    group: DaemonGroup,
+) -> None:
+    a = await group.up("a")
+    data = os.urandom(600_000)
+    cid = (await run_sync(Mesh(a.home).publish, "camera/1", data))["cid"]
+    flip(a.blobs, cid, len(data) - 1)
+    for _ in range(2):
+        with pytest.raises(MeshError, match="store it again") as refused:
+            await run_sync(Client(a.home).blob, cid)
+        assert refused.value.code == "blob-damaged"
+    await until(lambda: cid not in a.node.blobs.pins)
+    await run_sync(Mesh(a.home).publish, "camera/1", data)
+    assert await run_sync(Client(a.home).blob, cid) == data
+    assert a.node.blobs.pins.damaged_count == 1
