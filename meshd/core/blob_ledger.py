@@ -55,7 +55,7 @@ class LedgerEntry:
     def range_to_verify(self, offset: int, length: int) -> tuple[int, int]:
         """Return the byte range that must be verified before the given range is used or sent.
 
-        It is the whole blob at its first use since the store was opened, and whenever a reader
+        It is the whole blob if it has no checksums, as after a restart, and whenever a reader
         starts at the beginning, so that no link's time is spent on a blob that cannot be completed.
         Otherwise it is the segments that the range touches.
         """

@@ -26,7 +26,7 @@ from meshd.daemon.api.schema import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
-from meshd.host.adapters.blob_store import name_file
+from meshd.host.adapters.blob_check import hash_file
 from meshd.host.adapters.disk_space import blob_too_large, disk_full
 from protocols import cid as cids
 from protocols.bounds import BLOB_BYTES_MAX, PUSHED_BYTES_MAX
@@ -105,10 +105,10 @@ class BlobsApi:
                     if size > size_max:
                         raise blob_too_large(size_max)
                     await file.write(chunk)
-            cid, size = await trio.to_thread.run_sync(name_file, path)
+            cid, size, checksums = await trio.to_thread.run_sync(hash_file, path)
             if expected not in (None, cid):
                 raise InputError("hash-mismatch", f"the data has the CID {cid}, not {expected}")
-            store.adopt(path, cid, size)
+            store.adopt(path, cid, size, checksums)
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 raise disk_full(store.folder) from error

@@ -1,7 +1,7 @@
 """Verifies the file of a stored blob while reading it.
 
-The first check computes the SHA-256 hash that names the blob. It also records the running CRC-32 at
-each segment boundary, against which any later range is checked several times faster. CRC-32 detects
+Whenever the SHA-256 hash that names a blob is computed, the running CRC-32 at each segment boundary
+is kept in memory. Any later range is checked against those, several times faster. CRC-32 detects
 every error of one bit, and misses other damage with a probability of 2^-32.
 """
 
@@ -21,6 +21,32 @@ READ_BYTES = 8 * SEGMENT_BYTES
 """Number of bytes that are read at a time when a file is hashed."""
 
 
+class SegmentHasher(Hasher):
+    """Computes a blob's content id together with the checksums of its segments."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.size = 0
+        """Number of bytes supplied so far."""
+        self._running = array("I", [0])
+
+    @property
+    def checksums(self) -> bytes:
+        """The CRC-32 of all bytes before each segment, and lastly that of all bytes."""
+        return self._running.tobytes()
+
+    def update(self, data: bytes | bytearray | memoryview) -> None:
+        super().update(data)
+        rest = memoryview(data)
+        while rest:
+            if not self.size % SEGMENT_BYTES:
+                self._running.append(self._running[-1])
+            part = rest[: SEGMENT_BYTES - self.size % SEGMENT_BYTES]
+            self._running[-1] = zlib.crc32(part, self._running[-1])
+            self.size += len(part)
+            rest = rest[len(part) :]
+
+
 def read_checked(
     path: Path, cid: Cid, entry: LedgerEntry, checked: tuple[int, int], wanted: tuple[int, int]
 ) -> bytes | None:
@@ -35,19 +61,37 @@ def read_checked(
         OSError: The file cannot be read.
     """
     low, high = checked
-    check = _Check(entry.checksums, low)
+    running = array("I", entry.checksums or bytes(4))
+    hasher = SegmentHasher() if entry.checksums is None else None
+    crc = running[_boundary(low)]
+    end = low
     parts = []
     file = os.open(path, os.O_RDONLY)
     try:
         for offset, data in _blocks(file, low, high, entry.size):
-            check.update(data)
+            end += len(data)
+            if hasher is None:
+                crc = zlib.crc32(data, crc)
+            else:
+                hasher.update(data)
             parts.append(data[max(0, wanted[0] - offset) : max(0, wanted[1] - offset)])
     finally:
         os.close(file)
-    if not check.is_right(cid, high):
+    if end != high or not (hasher.cid() == cid if hasher else crc == running[_boundary(high)]):
         return None
-    entry.checksums = check.checksums
+    if hasher is not None:
+        entry.checksums = hasher.checksums
     return b"".join(parts)
+
+
+def hash_file(path: Path) -> tuple[Cid, int, bytes]:
+    """Hash a file, sync it, and return its content id, size and checksums. Safe in any thread."""
+    hasher = SegmentHasher()
+    with path.open("rb") as file:
+        while data := file.read(READ_BYTES):
+            hasher.update(data)
+        os.fsync(file.fileno())
+    return hasher.cid(), hasher.size, hasher.checksums
 
 
 def _blocks(file: int, low: int, high: int, size: int) -> Iterator[tuple[int, bytes]]:
@@ -60,38 +104,6 @@ def _blocks(file: int, low: int, high: int, size: int) -> Iterator[tuple[int, by
                 break
             data += more
         yield offset, data
-
-
-class _Check:
-    """A running comparison of data with a blob's checksums, or with its hash if it has none."""
-
-    def __init__(self, checksums: bytes | None, offset: int) -> None:
-        self._hasher = Hasher() if checksums is None else None
-        self._running = array("I", checksums or bytes(4))
-        """The CRC-32 of all bytes before each segment, and lastly of the whole blob."""
-        self._crc = self._running[_boundary(offset)]
-        self._end = offset
-
-    @property
-    def checksums(self) -> bytes:
-        return self._running.tobytes()
-
-    def update(self, data: bytes) -> None:
-        self._end += len(data)
-        if self._hasher is None:
-            self._crc = zlib.crc32(data, self._crc)
-            return
-        self._hasher.update(data)
-        for offset in range(0, len(data), SEGMENT_BYTES):
-            self._crc = zlib.crc32(memoryview(data)[offset : offset + SEGMENT_BYTES], self._crc)
-            self._running.append(self._crc)
-
-    def is_right(self, cid: Cid, end: int) -> bool:
-        if self._end != end:
-            return False
-        if self._hasher is not None:
-            return self._hasher.cid() == cid
-        return self._crc == self._running[_boundary(end)]
 
 
 def _boundary(offset: int) -> int:

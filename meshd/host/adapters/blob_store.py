@@ -28,7 +28,7 @@ from meshd.core.blob_ledger import ENTRY_BYTES, PARTIALS_MAX, BlobLedger, Ledger
 from meshd.core.ports import BlobUnreadable, StoreBlocked
 from meshd.core.storage import DAMAGED
 from meshd.host.adapters.atomic_file import fsync_path
-from meshd.host.adapters.blob_check import READ_BYTES, read_checked
+from meshd.host.adapters.blob_check import hash_file, read_checked
 from meshd.host.adapters.disk_space import (
     BLOBS_RESERVE_BYTES,
     allocated_bytes,
@@ -397,8 +397,8 @@ class BlobStore:
         path = self.fresh_path()
         try:
             _write_file(path, data)
-            cid, size = name_file(path)
-            self.adopt(path, cid, size)
+            cid, size, checksums = hash_file(path)
+            self.adopt(path, cid, size, checksums)
         except OSError as error:
             raise self._failure(error) from error
         finally:
@@ -447,13 +447,14 @@ class BlobStore:
         self.open()
         return self.folder / PARTIAL_FOLDER / f"new-{next(self._names)}"
 
-    def adopt(self, path: Path, cid: Cid, size: int) -> None:
+    def adopt(self, path: Path, cid: Cid, size: int, checksums: bytes | None = None) -> None:
         """Move a finished file into the store as a blob, in place of any file that the blob has.
 
         Args:
             path: The file, at a path from `fresh_path`.
-            cid: The content id that `name_file` returned for it. `name_file` also syncs the file.
-            size: The size that `name_file` returned.
+            cid: The content id that `hash_file` returned for it. `hash_file` also syncs the file.
+            size: The size that `hash_file` returned.
+            checksums: The checksums that `hash_file` returned, which speed up the first use.
 
         Raises:
             MeshError: "blob-too-large", "store-full" or "store-failed".
@@ -466,7 +467,7 @@ class BlobStore:
                 self._drop_partial(cid)
                 if not self.has(cid):
                     self._make_room(self.ledger.space_for(size), size, written=size)
-                self._install(path, cid, size)
+                self._install(path, cid, size, checksums)
             fsync_path(self.folder)
         except OSError as error:
             if is_new:  # Nobody learns of the blob, so nobody would release it.
@@ -659,17 +660,18 @@ class BlobStore:
             self._drop_partial(cid)
             return "hash-mismatch"
         with self._lock:
-            self._install(partial.path, cid, partial.size)
+            self._install(partial.path, cid, partial.size, partial.checksums)
             self._drop_partial(cid)
         fsync_path(self.folder)
         return "stored"
 
-    def _install(self, path: Path, cid: Cid, size: int) -> None:
+    def _install(self, path: Path, cid: Cid, size: int, checksums: bytes | None) -> None:
         path.chmod(0o600)
         path.replace(self._path(cid))
         self.retain(cid)
         earlier = self.ledger.entries.get(cid)
-        self.ledger.add(cid, size, has_copy=earlier is not None and earlier.has_copy)
+        entry = self.ledger.add(cid, size, has_copy=earlier is not None and earlier.has_copy)
+        entry.checksums = checksums
 
     def _drop_partial(self, cid: Cid) -> None:
         with self._lock:
@@ -680,14 +682,7 @@ class BlobStore:
 
 def name_file(path: Path) -> tuple[Cid, int]:
     """Hash a file, sync it to disk, and return its content id and size. Safe in any thread."""
-    hasher = cids.Hasher()
-    size = 0
-    with path.open("rb") as file:
-        while data := file.read(READ_BYTES):
-            hasher.update(data)
-            size += len(data)
-        os.fsync(file.fileno())
-    return hasher.cid(), size
+    return hash_file(path)[:2]
 
 
 def _write_file(path: Path, data: bytes) -> None:

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from protocols import cid as cids
+from meshd.host.adapters.blob_check import SegmentHasher
 from protocols.types import Cid
 
 HELD = ".held"
@@ -56,7 +56,7 @@ class PartialBlob:
         """Whether the blob is being downloaded. If not, it may be evicted when space is needed."""
         self._held: list[tuple[int, int]] = []
         """The byte ranges on disk, as sorted, disjoint, half-open intervals."""
-        self._hasher = cids.Hasher()
+        self._hasher = SegmentHasher()
         self._hashed = 0
         self._unsynced = 0
         self._file = self._journal = -1
@@ -118,7 +118,7 @@ class PartialBlob:
             low, high = partial._held.pop()
             if high - low > _READ_BYTES:
                 partial._held.append((low, high - _READ_BYTES))
-            partial._hasher = cids.Hasher()
+            partial._hasher = SegmentHasher()
             partial._hashed = 0
         return partial
 
@@ -137,6 +137,11 @@ class PartialBlob:
     def held(self) -> tuple[tuple[int, int], ...]:
         """The byte ranges on disk, as sorted, disjoint, half-open intervals."""
         return tuple(self._held)
+
+    @property
+    def checksums(self) -> bytes:
+        """The checksums of the blob's segments, once `finish` has returned."""
+        return self._hasher.checksums
 
     def missing(self, start: int, end: int) -> list[tuple[int, int]]:
         """Return the byte ranges between `start` and `end` that are not on disk yet."""

@@ -32,6 +32,7 @@ from meshd.host.dependencies.resolve import uv_program
 from meshd.host.dependencies.shebangs import repair_scripts
 from meshd.host.images.paths import remove_tree
 from meshd.host.workers.interpreters import Interpreter
+from meshd.host.workers.tree_checksums import CHECKSUMS_FILE, is_intact, record_checksums
 from protocols.errors import MeshError
 from protocols.jobspec import FILE_PATH
 from protocols.types import Cid
@@ -54,6 +55,9 @@ ENVIRONMENTS_BYTES = 8 << 30
 BYTECODE_S_MAX = 600
 """Time limit for compiling an environment to bytecode. The rest is compiled on import."""
 
+SCRUB_SHARE = 0.02
+"""Largest share of time that is spent on verifying the files of one entry before its uses."""
+
 _REPLACED_ENTRIES = 256
 """Number of entries that the cache remembers after it has turned them into others."""
 
@@ -64,7 +68,8 @@ _SIZE_FILE = "size"
 """Name of the file in an environment that holds its size. Its time is that of the last use."""
 
 _RESERVED = re.compile(
-    rf"[^/]+\.data/((scripts|data/bin)/python[0-9.]*|data/({_SIZE_FILE}|pyvenv\.cfg))(/.*)?",
+    r"[^/]+\.data/((scripts|data/bin)/python[0-9.]*"
+    rf"|data/({_SIZE_FILE}|{CHECKSUMS_FILE}|pyvenv\.cfg))(/.*)?",
     re.IGNORECASE,
 )
 """Pattern of the paths in a wheel that would replace a file of the environment itself."""
@@ -90,6 +95,8 @@ class EnvironmentCache:
         """The expected size of each entry that is being built."""
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
         self._replaced: deque[str] = deque(maxlen=_REPLACED_ENTRIES)
+        self._scrub_at: dict[str, float] = {}
+        """The monotonic time from which a use of each entry must verify its files again."""
 
     def using(
         self, python: Interpreter, wheels: Mapping[Cid, Path], verify: Verify | None = None
@@ -105,7 +112,7 @@ class EnvironmentCache:
     ) -> AsyncIterator[Path]:
         """Yield the folder of an entry, which is built if necessary and not evicted while in use.
 
-        Concurrent calls for one entry share one build.
+        Concurrent calls for one entry share one build. A damaged entry is built anew.
 
         Args:
             noun: What error messages call the entry.
@@ -120,6 +127,8 @@ class EnvironmentCache:
         key = hashlib.sha256(os.fsencode("\n".join(identity))).hexdigest()[:32]
         with self._in_use(key):
             async with self._locks.setdefault(key, trio.Lock()):
+                if time.monotonic() >= self._scrub_at.get(key, 0):
+                    await self._scrub(key)
                 if not is_complete(self.folder / key):
                     if verify is not None:
                         await verify()
@@ -145,6 +154,8 @@ class EnvironmentCache:
         if size > self._bytes_max or free_bytes(self.folder) < added + ROWS_RESERVE_BYTES:
             return False  # The build will probably fail, which must not cost the source.
         async with self._locks.setdefault(source.name, trio.Lock()):
+            with self._in_use(source.name):
+                await self._scrub(source.name)  # The new checksums would cover up its damage.
             is_spare = source.name not in self._users and target.name not in self._replaced
             is_moved = is_spare and is_complete(source)
             if is_moved:
@@ -159,6 +170,28 @@ class EnvironmentCache:
             async with self._locks.setdefault(source.name, trio.Lock()):
                 is_present = is_complete(source)
             return is_present and await _copy(source, target)
+
+    async def _scrub(self, key: str) -> None:
+        """Verify the files of a complete entry, and mark it as incomplete if one is damaged."""
+        entry = self.folder / key
+        if not is_complete(entry):
+            return
+        try:
+            with self._timed(key):
+                if not await trio.to_thread.run_sync(is_intact, entry, _SIZE_FILE):
+                    (entry / _SIZE_FILE).unlink()
+        except OSError as error:
+            message = f"cannot verify {entry} at present: {error.strerror}"
+            raise MeshError("store-failed", message) from error
+
+    @contextmanager
+    def _timed(self, key: str) -> Iterator[None]:
+        """Time a pass over an entry's files, and set when the next one is due."""
+        begun = time.monotonic()
+        yield
+        now = time.monotonic()
+        self._scrub_at = {other: at for other, at in self._scrub_at.items() if at > now}
+        self._scrub_at[key] = begun + (now - begun) / SCRUB_SHARE
 
     @contextmanager
     def _in_use(self, key: str) -> Iterator[None]:
@@ -181,6 +214,8 @@ class EnvironmentCache:
             await trio.to_thread.run_sync(_remove, target)  # A killed daemon may have left a part.
             size = await build(target, reserve)
             await self._make_room(noun, key, size)
+            with self._timed(key):
+                await trio.to_thread.run_sync(record_checksums, target, _SIZE_FILE)
             (target / _SIZE_FILE).write_text(str(size))
         except (OSError, EOFError, RuntimeError, ValueError, zipfile.BadZipFile) as why:
             message = f"the node cannot build the {noun}: {why}"
@@ -266,7 +301,7 @@ def _usage(environment: Path) -> tuple[int, int]:
     try:
         file = environment / _SIZE_FILE
         return file.stat().st_mtime_ns, int(file.read_text())
-    except (OSError, ValueError):
+    except (FileNotFoundError, NotADirectoryError, ValueError):
         return 0, 0
 
 

@@ -10,7 +10,8 @@ from pathlib import Path
 
 from meshd.core import RunShard, ShardFinished
 from meshd.core.files import listing_of, output_name
-from meshd.host.adapters.blob_store import BlobStore, name_file
+from meshd.host.adapters.blob_check import hash_file
+from meshd.host.adapters.blob_store import BlobStore
 from meshd.network.files.names import name_fault
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.errors import MeshError
@@ -77,6 +78,6 @@ def _unpacked(archive: Path, folder: str, target: Path) -> Iterator[str]:
 
 
 def _adopt(name: str, path: Path, blobs: BlobStore) -> OutputFile:
-    cid, size = name_file(path)
-    blobs.adopt(path, cid, size)
+    cid, size, checksums = hash_file(path)
+    blobs.adopt(path, cid, size, checksums)
     return OutputFile(name, cid, size)

@@ -32,7 +32,8 @@ from typing import TYPE_CHECKING, TypeAlias
 import trio
 
 from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished, ShardLogged
-from meshd.host.adapters.blob_store import BlobStore, name_file
+from meshd.host.adapters.blob_check import hash_file
+from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.processes import usable_cores
 from meshd.host.workers.child.limits import out_of_memory
 from meshd.host.workers.child.run_folder import RunFolder, text_end
@@ -638,14 +639,14 @@ class _Run:
         This blocks on the disk, so it must run in a thread.
         """
         try:
-            cid, size = name_file(output)
+            cid, size, checksums = hash_file(output)
             data = output.read_bytes() if size <= PUSHED_BYTES_MAX else None
         except OSError as error:
             raise MeshError("store-failed", f"cannot store an output: {error}") from error
         if size > size_max:
             message = f"the output is {size} bytes; the limit is {size_max}"
             raise MeshError("output-limit", message)
-        self.blobs.adopt(output, cid, size)
+        self.blobs.adopt(output, cid, size, checksums)
         return cid, data
 
     def remove_output(self) -> None:
@@ -701,8 +702,8 @@ class CheckpointWatcher:
         try:
             if not await trio.to_thread.run_sync(self._copy, folder, target):
                 return
-            cid, size = await trio.to_thread.run_sync(name_file, target)
-            self._blobs.adopt(target, cid, size)
+            cid, size, checksums = await trio.to_thread.run_sync(hash_file, target)
+            self._blobs.adopt(target, cid, size, checksums)
         except (OSError, MeshError) as error:
             if not isinstance(error, MeshError) or error.code != "output-limit":
                 self._last = None  # The next poll tries the same checkpoint again.

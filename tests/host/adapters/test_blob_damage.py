@@ -91,7 +91,8 @@ def test_damage_at_the_end_is_reported_once_before_the_first_piece_is_sent(
 ) -> None:
     reports = reports_of(store)
     store.put(DATA)
-    assert not was_used or store.verify(CID)
+    if not was_used:
+        store.ledger.entries[CID].checksums = None  # as after a restart
     flip(store, CID, len(DATA) - 1)
     assert reply(store, 0) == reply(store, 0) == Missing(CID)
     assert reports == [CID] and store.is_lost(CID) and store.size(CID) is None
@@ -113,11 +114,24 @@ def test_a_file_of_another_length_or_none_is_damage(
 ) -> None:
     reports = reports_of(disk)
     path = disk.folder / disk.put(DATA)
-    assert not was_used or disk.verify(CID)
+    if not was_used:
+        disk.ledger.entries[CID].checksums = None  # as after a restart
     path.unlink() if content is None else path.write_bytes(content)
     with pytest.raises(MeshError, match=CID) as refused:
         disk.check([CID])
     assert refused.value.code == "blob-damaged" and reports == [CID]
+
+
+@pytest.mark.parametrize("size", [0, 1, SEGMENT_BYTES, 2 * SEGMENT_BYTES + 1])
+def test_a_blob_has_the_same_checksums_however_it_was_hashed(disk: BlobStore, size: int) -> None:
+    data = DATA[:size]
+    cid = cid_of(data)
+    for offset in reversed(range(0, max(1, size), 50_001)):
+        disk.write(cid, offset, data[offset : offset + 50_001], size)
+    reopened = BlobStore(disk.folder, LIMIT)
+    for store in (disk, reopened, reopened):
+        assert store.get(cid) == data and store.read(cid, size, 1) == b""
+    assert disk.ledger.entries[cid].checksums == reopened.ledger.entries[cid].checksums
 
 
 def test_storing_a_damaged_blob_again_repairs_it(store: Any) -> None:

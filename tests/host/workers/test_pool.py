@@ -331,11 +331,9 @@ async def test_a_command_takes_no_more_memory_than_allowed(harness: WorkerHarnes
 @pytest.mark.long
 async def test_blobs_stay_while_they_are_used(harness: WorkerHarness) -> None:
     source = harness.blobs.put(b"x" * 100)
-    run = harness.order(
-        kind="command", command=("sh", "-c", "sleep 0.5; cat; echo"), inputs=(source,)
-    )
-    await harness.pool.start_all()
-    await trio.sleep(0.2)
+    script = "echo begun >&2; sleep 2; cat; head -c 9000 /dev/zero"
+    run = harness.order(kind="command", command=("sh", "-c", script), inputs=(source,))
+    await harness.logs("begun")
     harness.blobs.release(source)
     room = harness.blobs.bytes_max - harness.blobs.ledger.bytes_pinned
     harness.blobs.put(bytes((room - 256) // 4096 * 4096))  # leaves less than a block

@@ -9,6 +9,8 @@ import numpy as np
 import pytest
 
 from meshd.host.adapters import blob_store
+from meshd.host.workers import environments
+from meshd.host.workers.environments import EnvironmentCache, Reserve
 from tests.host.adapters.test_blob_damage import flip
 from tests.host.workers.test_pool import NEGATE, npy
 from tests.host.workers.worker_harness import WorkerHarness
@@ -55,3 +57,26 @@ async def test_a_model_is_verified_whenever_a_worker_loads_it(harness: WorkerHar
     await worker.start()
     worker.programs.extend(expected)  # The pool is wrong about what the worker has.
     assert (await harness.outcome(**work)).code == "blob-damaged"
+
+
+async def test_a_damaged_environment_is_built_anew_from_verified_blobs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(environments, "SCRUB_SHARE", 1.0)
+    cache = EnvironmentCache(tmp_path / "environments")
+    steps = []
+
+    async def verify() -> None:
+        steps.append("verify")
+
+    async def build(entry: Path, reserve: Reserve) -> int:
+        steps.append("build")
+        (entry / "lib").mkdir(parents=True)
+        (entry / "lib" / "module.py").write_text("GAIN = 2")
+        return 1
+
+    for content in ("GAIN = 2", "GAIN = 3", "GAIN = 2"):
+        async with cache.holding("test", ["one"], build, verify) as entry:
+            assert (entry / "lib" / "module.py").read_text() == "GAIN = 2"
+            (entry / "lib" / "module.py").write_text(content)
+    assert steps == ["verify", "build"] * 2
