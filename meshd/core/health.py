@@ -14,7 +14,7 @@ class ProblemsFound:
     source: str
     """The name of the observer, such as "watch" for the watched folders."""
     problems: tuple[tuple[str, str], ...]
-    """The code and the description of each problem."""
+    """The code and the description of each problem. Surrogates cannot be recorded."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -67,13 +67,8 @@ RELIEVED_PERCENT = 70
 GATHER_NS = SECOND
 """Delay from a change to its report and its commit, so that a burst of changes shares both."""
 
-INCIDENTS = {
-    "blob-damaged": "stored content was damaged",
-    "file-lost": "a published file was lost",
-    "file-refused": "a file was refused",
-    "standing-full": "a standing job has skipped files",
-}
-"""The description of each kind of note that counts as a one-off problem, by its code."""
+INCIDENTS = ("blob-damaged", "file-lost", "file-refused", "standing-full", "standing-result-lost")
+"""The codes of the notes that count as one-off problems."""
 
 NOTED = frozenset((*INCIDENTS, EXPIRED, "clock-differs"))
 """The codes of the notes that a node passes to `Health`, as `ProblemNoted`."""
@@ -81,6 +76,7 @@ NOTED = frozenset((*INCIDENTS, EXPIRED, "clock-differs"))
 _BLOCKED = {
     "disk-full": "the disk is full, so nothing can be stored",
     "store-locked": "another program has locked the database, so nothing can be stored",
+    "store-unavailable": "the database cannot be used for now, so nothing can be stored",
 }
 """The description of each reason for which commits can be blocked."""
 
@@ -225,7 +221,7 @@ class Health:
         node = NodeId(str(note.fields.get("node", self._me)))
         if note.code in INCIDENTS:
             fields = ", ".join(f"{key} {value}" for key, value in note.fields.items())
-            self._own.count(note.code, f"{INCIDENTS[note.code]} ({fields})", now)
+            self._own.count(note.code, fields, now)
         elif note.code == "clock-differs":
             self._compare_clocks(node, int(note.fields["ahead_s"]) * SECOND, now)
         elif note.code == EXPIRED:
@@ -255,22 +251,31 @@ class Health:
         node = event.node
         if isinstance(event, LinkLost):
             self._links.discard(node)
-            is_unfounded = self._own.has(CLOCK_WRONG) and not self._is_satellite(self._me)
-            return is_unfounded and self._own.set("clock", [], now)
+            return self._own.has(CLOCK_WRONG) and self._drop_unfounded_doubt(now)
+        is_new = isinstance(event, LinkReady) and node not in self._links
+        is_first = not self._links
+        if is_new:
+            self._links.add(node)
         error = self._router.clocks.errors.get(node)
         is_news = self._compare_clocks(node, error.ahead_ns if error else 0, now)
-        if isinstance(event, LinkReady) and node not in self._links:
-            if self._own or self._others or self._own.may_be_shown_for_ns(now):
-                self._on_new_link(node, now)
-            self._links.add(node)
+        if is_new and (self._own or self._others or self._own.may_be_shown_for_ns(now)):
+            self._on_new_link(node, now, is_first=is_first)
         return is_news
 
-    def _on_new_link(self, node: NodeId, now: Instant) -> None:
+    def _drop_unfounded_doubt(self, now: Instant) -> bool:
+        """Stop doubting the clock of a node on the ground once no neighbour disagrees with it."""
+        router = self._router
+        is_founded = self._is_satellite(self._me) or router.steady.unconfirmed_ns != 0
+        if is_founded or not self._links.isdisjoint(router.clocks.errors):
+            return False
+        return self._own.set("clock", [], now)
+
+    def _on_new_link(self, node: NodeId, now: Instant, *, is_first: bool) -> None:
         """Have any change reported at once if a pass begins, as it may be short.
 
         While commits are blocked, the statements that open a link may wait behind one.
         """
-        is_pass = not self._links or (self._is_satellite(self._me) and not self._is_satellite(node))
+        is_pass = is_first or (self._is_satellite(self._me) and not self._is_satellite(node))
         self._is_urged |= self._is_blocked or (is_pass and self._report(now) != self.published)
         self._review_by(now)
 
@@ -288,7 +293,7 @@ class Health:
         is_backed = bool(self._links - {peer, *self._router.clocks.errors})
         has_jumped = self._router.steady.unconfirmed_ns != 0
         is_doubted = has_jumped or (not is_backed if is_alike else in_orbit)
-        if is_doubted and (in_orbit or peer in self._router.directory.members):
+        if is_doubted and (in_orbit or has_jumped or peer in self._links):
             detail = _describe_offset(ahead_ns, self.name_of(peer))
             self._own.set("clock", [(CLOCK_WRONG, detail)], now)
         if not has_jumped and not (in_orbit and is_doubted):
