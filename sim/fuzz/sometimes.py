@@ -102,6 +102,7 @@ UNATTENDED_SOMETIMES = (
     "a damaged blob was found",
     "a run met a damaged blob",
     "a damaged file ended with an error",
+    "a node's certificate was renewed",
     "clocks were further apart than is tolerated",
 )
 """The labels that a campaign of the seeds with unattended nodes must reach instead."""

@@ -31,6 +31,7 @@ from sim.invariants.outages import OutagePlanning
 from sim.invariants.packets import CustodyConservation, ForwardingRules, SourceAuthenticity
 from sim.invariants.passes import PassLinks
 from sim.invariants.records import RecordAuthorization, RecordMonotonicity
+from sim.invariants.renewals import CertificateRenewals
 from sim.invariants.replication import ReplicationSafety
 from sim.invariants.revoked_jobs import RevokedJobs
 from sim.invariants.services import ServiceContinuity
@@ -48,6 +49,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     LetterDelivery,
     RecordMonotonicity,
     RecordAuthorization,
+    CertificateRenewals,
     DetectorAccuracy,
     OutagePlanning,
     QuietGaps,
