@@ -471,9 +471,8 @@ class StageInputs(Invariant):
 
     def on_effect(self, host: Host, effect: Effect) -> None:
         if isinstance(effect, RunShard):
-            there = all(host.blobs.size(cid) is not None for cid in effect.cids)
             require(
-                there or waive(self.reached, Waiver.FULL_DISK, "disk" in host.waived),
+                all(host.blobs.size(cid) is not None for cid in effect.cids),
                 "a shard starts only when its blobs are stored locally",
                 host.name,
                 effect.run,

@@ -111,13 +111,11 @@ class JobSurvival:
             return
         is_revoked = self._simulator.name_of(log.node) in self._simulator.revoked
         is_asked = log.is_cancel_requested or (is_revoked and view.row.code == REVOKED)
-        was_full = any("disk" in host.waived for host in self._simulator.hosts.values())
         is_restored = any(view.job in loss.stale_jobs for loss in self._simulator.disk_faults)
         is_explained = (
             (view.row.status is JobStatus.CANCELLED and is_asked)
             or waive(self._reached, Waiver.RESTORED_JOB, is_asked and is_restored)
             or waive(self._reached, Waiver.LOST_MAJORITY, not has_majority)
-            or waive(self._reached, Waiver.FULL_DISK, was_full)
         )
         require(is_explained, "an accepted job is completed", log.job, view.row.code, view)
 

@@ -40,7 +40,7 @@ class Waiver(StrEnum):
     UNKNOWN_CHARGE = "unknown-charge"
     """A node may overestimate its charge, because it lost its last save or its clock jumped."""
     FULL_DISK = "full-disk"
-    """A job may fail, or a shard may lack a blob, because a disk was full."""
+    """A standing job may still wait, because what its nodes must keep leaves them no room."""
     UNVERIFIED_RESULT = "unverified-result"
     """A result may be wrong, because a node falsified it and the job did not ask to verify it."""
     LYING_NODE = "lying-node"
