@@ -106,7 +106,8 @@ class JobDurability(Invariant):
                 kept_result = host.rows.get(f"{RESULT_ROW}{job}/{shard}")
                 require(kept_result is not None, "a stored result is on disk", job, shard)
                 assert kept_result is not None
-                whole = host.blobs.size(result_rows.decode(kept_result).output) is not None
+                output = result_rows.decode(kept_result).output
+                whole = host.blobs.size(output) is not None
                 require(whole, "a stored result has its blob", job, shard)
 
     def _offered(self, host: Host, job: JobId, shard: int) -> None:
@@ -471,8 +472,10 @@ class StageInputs(Invariant):
 
     def on_effect(self, host: Host, effect: Effect) -> None:
         if isinstance(effect, RunShard):
+            missing = [cid for cid in effect.cids if host.blobs.size(cid) is None]
+            is_damaged = all(map(host.blobs.is_lost, missing))
             require(
-                all(host.blobs.size(cid) is not None for cid in effect.cids),
+                not missing or waive(self.reached, Waiver.DAMAGED_BLOB, is_damaged),
                 "a shard starts only when its blobs are stored locally",
                 host.name,
                 effect.run,
