@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 
+from meshd.core.storage import DAMAGED
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
 from meshd.scheduler.jobs.replicator import GUARD_ROW
 from meshd.scheduler.jobs.states import RESULT_ROW, JobStatus, JobView
@@ -116,8 +117,15 @@ class JobSurvival:
             (view.row.status is JobStatus.CANCELLED and is_asked)
             or waive(self._reached, Waiver.RESTORED_JOB, is_asked and is_restored)
             or waive(self._reached, Waiver.LOST_MAJORITY, not has_majority)
+            or waive(self._reached, Waiver.DAMAGED_BLOB, self._has_lost_input(view))
         )
         require(is_explained, "an accepted job is completed", log.job, view.row.code, view)
+
+    def _has_lost_input(self, view: JobView) -> bool:
+        """Return whether a job has failed for a blob of its own that damage has taken for good."""
+        stores = [host.blobs for host in self._remaining]
+        lost = (cid for cid in view.row.spec.cids if any(each.is_lost(cid) for each in stores))
+        return view.row.code == DAMAGED and any(lost)
 
     def _check_results(self, view: JobView, log: JobLog) -> None:
         is_falsified = any(
