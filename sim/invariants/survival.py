@@ -161,6 +161,9 @@ class JobSurvival:
             self._reached, Waiver.UNVERIFIED_RESULT, is_unchecked
         )
         require(is_right, "one shard has one result", view.job, shard)
+        is_whole = is_whole or waive(
+            self._reached, Waiver.DAMAGED_BLOB, sink.blobs.is_lost(kept.output)
+        )
         require(is_whole, "every result's blob is stored at its sink", view.job, shard)
 
     def _check_published(self, view: JobView) -> None:
