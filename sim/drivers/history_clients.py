@@ -92,6 +92,9 @@ class HistoryClients:
         for kind, observer in observers.items():
             world.handlers[kind] = _both(observer, world.handlers[kind])
         self._log.instant("", InjectFault("start"))
+        for host in world.hosts.values():
+            if host.config.result_retention:
+                self._log.instant(host.name, InjectFault("retention"))
         if world.options.upsets_per_h:
             self._log.instant("", InjectFault("falsify"))
 

@@ -165,7 +165,8 @@ class _Job:
             return
         read = next((each for each in self.results if each.final and each.node == sink), None)
         outputs = read.value.outputs if read else {}
-        if missing := sorted(submit.value.expected.keys() - outputs.keys()):
+        missing = sorted(submit.value.expected.keys() - outputs.keys())
+        if missing and sink not in self.operations.struck(["retention"]):
             what = f"job {self.name} is completed, but {sink} has no result of shard {missing[0]}"
             yield anomaly(KEPT, what, submit, completed)
         if read is None:

@@ -155,6 +155,8 @@ class JobSurvival:
         is_whole = kept is not None and sink.blobs.size(kept.output) is not None
         if not is_whole and waive(self._reached, Waiver.LOST_RESULTS, self._has_lost(sink, first)):
             return
+        if kept is None and sink.config.result_retention:
+            return  # `DataKeeping` checks that it was not deleted early.
         require(kept is not None, "every result is at its sink", view.job, shard)
         assert kept is not None
         is_right = self._is_equivalent(kept.output, expected) or waive(
