@@ -150,7 +150,10 @@ class UseModel(_Value, frozen=True, tag="use-model"):
 
 
 class InjectFault(_Value, frozen=True, tag="fault"):
-    """A fault, or its end, at the entry's node. `kind` is the `do` of a scenario's timeline."""
+    """A fault, or its end, at the entry's node. `kind` is the `do` of a scenario's timeline.
+
+    The kind "retention" marks a node that deletes old results.
+    """
 
     kind: str
 

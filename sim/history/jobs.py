@@ -15,6 +15,7 @@ from sim.history.entries import (
     StartJob,
 )
 from sim.history.operations import (
+    CLOCK_FAULTS,
     DISK_LOSSES,
     NODE_LOSSES,
     Anomaly,
@@ -182,7 +183,7 @@ class _Job:
         """Return whether a sink was offered a result of the job after it last lost its disk."""
         faults = [fault for fault in self.operations.all(InjectFault) if fault.node == sink]
         lost_at = max(fault.invoked_at for fault in faults if fault.value.kind in DISK_LOSSES)
-        if sink in self.operations.struck(NODE_LOSSES) or self.operations.struck(["skew"]):
+        if sink in self.operations.struck(NODE_LOSSES) or self.operations.struck(CLOCK_FAULTS):
             return False
         stored = (read for read in self.results if read.node == sink and not read.final)
         return any(read.invoked_at > lost_at + IN_TRANSIT_NS for read in stored)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from sim.history.entries import AwaitDelivery, ConfirmLetter, PostLetter, ReceiveLetter
-from sim.history.operations import Anomaly, Operation, Operations, anomaly, grouped
+from sim.history.operations import CLOCK_FAULTS, Anomaly, Operation, Operations, anomaly, grouped
 from sim.history.promises import KEPT, LETTERS_ONCE
 
 
@@ -89,7 +89,7 @@ def _lost(
         if letter.destination in lost or (needs_sender and send.node in lost):
             continue
         # A sender numbers a stream by its clock after it has lost its disk.
-        renumbered = operations.lost_disks(before=send.end) & operations.struck(["skew"])
+        renumbered = operations.lost_disks(before=send.end) & operations.struck(CLOCK_FAULTS)
         if letter.stream and send.node in renumbered:
             continue
         if is_delivered or not has_expired:

@@ -16,6 +16,9 @@ K = TypeVar("K", bound=Hashable)
 NODE_LOSSES = ("destroy", "revoke")
 """The kinds of fault after which a node never takes part again."""
 
+CLOCK_FAULTS = ("skew", "reboot")
+"""The kinds of fault that make a clock wrong."""
+
 DISK_LOSSES = (*NODE_LOSSES, "wipe", "rollback")
 """The kinds of fault that lose something which a node had written to its disk."""
 

@@ -19,6 +19,7 @@ import msgspec
 from sim.fuzz.generator import generate_scenario, select_seeds
 from sim.fuzz.seed_run import SeedResult
 from sim.fuzz.shrinker import Shrinker
+from sim.fuzz.unattended import UNATTENDED_FIRST_SEED
 from tests.mutants.registry import MUTANTS
 from tests.stored_scenarios import StoredScenario
 
@@ -58,7 +59,8 @@ def hunt(name: str, seeds: range) -> Catch:
     The seed that caught the mutant last time goes first, which usually saves all other runs.
     """
     last = last_catches().get(name)
-    chosen = select_seeds(seeds.start, len(seeds), versions=MUTANTS[name].versions)
+    first = seeds.start + UNATTENDED_FIRST_SEED * MUTANTS[name].unattended
+    chosen = select_seeds(first, len(seeds), versions=MUTANTS[name].versions)
     ordered = sorted(chosen, key=lambda seed: seed != last)
     drawn = (StoredScenario(generate_scenario(seed).scenario, seed) for seed in ordered)
     return _first_catch(name, drawn)

@@ -26,13 +26,23 @@ class Mutant:
     """Whether the bug is nondeterminism, found only by comparing traces across hash seeds."""
     versions: bool = False
     """Whether the bug needs versions of the sky, so that its search skips all other seeds."""
+    unattended: bool = False
+    """Whether the bug needs the seeds with unattended nodes, among which its search then runs."""
 
 
 MUTANTS: dict[str, Mutant] = {}
 """All registered mutants by name. Importing a module of mutants adds its entries."""
 
 
-def mutant(does: str, owner: Any, name: str, *, order: bool = False, versions: bool = False) -> Any:
+def mutant(
+    does: str,
+    owner: Any,
+    name: str,
+    *,
+    order: bool = False,
+    versions: bool = False,
+    unattended: bool = False,
+) -> Any:
     """Return a decorator that registers a mutant of the attribute `name` of a class or module.
 
     The decorated function takes the attribute's original value and returns its replacement. The
@@ -42,13 +52,16 @@ def mutant(does: str, owner: Any, name: str, *, order: bool = False, versions: b
         does: A description of the bug, for the report.
         order: Whether the bug shows only when traces under different hash seeds are compared.
         versions: Whether it shows only in the seeds whose sky changes, which are one in 48.
+        unattended: Whether it shows only in the seeds from `UNATTENDED_FIRST_SEED` on.
     """
 
     def register(make: Make) -> Make:
         key = make.__name__.replace("_", "-")
         home = getattr(owner, "__module__", None) or owner.__name__
         where = f"{home}:{getattr(owner, '__qualname__', '')}.{name}".replace(":.", ":")
-        MUTANTS[key] = Mutant(key, does, where, lambda: planted(owner, name, make), order, versions)
+        MUTANTS[key] = Mutant(
+            key, does, where, lambda: planted(owner, name, make), order, versions, unattended
+        )
         return make
 
     return register

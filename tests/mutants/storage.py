@@ -1,0 +1,63 @@
+"""Planted bugs in the handling of full disks, wrong clocks, damaged storage and renewals."""
+
+from __future__ import annotations
+
+from meshd.core.blob_ledger import BlobLedger, LedgerEntry
+from meshd.core.trust.trust import Trust
+from meshd.network.blobs.pins import PinSet
+from meshd.routing.steady_clock import SteadyClock
+from meshd.scheduler.standing import tasks
+from meshd.scheduler.standing.member import StandingMember
+from tests.mutants.registry import mutant
+
+
+@mutant("stored content is never verified", LedgerEntry, "range_to_verify", unattended=True)
+def blobs_not_verified(original):
+    return lambda self, offset, length: (0, 0)
+
+
+@mutant("only whole blobs are verified", LedgerEntry, "range_to_verify", unattended=True)
+def damaged_piece_sent(original):
+    return lambda self, offset, length: (0, self.size if length == self.size else 0)
+
+
+@mutant("damage is not reported", PinSet, "on_damaged", unattended=True)
+def damage_not_reported(original):
+    return lambda self, cid, now: original(self, cid, now)[1:]
+
+
+@mutant("a new blob may be evicted although it is pinned", BlobLedger, "add", unattended=True)
+def pinned_blob_evicted(original):
+    def add(self, cid, size, *, has_copy=False):
+        entry = original(self, cid, size, has_copy=has_copy)
+        self.set_released(cid, is_released=True)
+        return entry
+
+    return add
+
+
+@mutant("a full store takes further blobs", BlobLedger, "room_for", unattended=True)
+def store_exceeds_its_limit(original):
+    return lambda self, space, disk_shortage=0: ("", original(self, space, disk_shortage)[1])
+
+
+@mutant("a file whose result finds no room gets an error", tasks, "NO_ROOM", unattended=True)
+def full_store_drops_result(original):
+    return ()
+
+
+@mutant("data expires by mission time", SteadyClock, "_jump", unattended=True)
+def expiry_by_mission_time(original):
+    return lambda self, by_ns, now: None
+
+
+@mutant("a file from before the order is ignored", StandingMember, "_enqueue", unattended=True)
+def file_of_the_past_ignored(original):
+    return lambda self, duty, file, now: (
+        original(self, duty, file, now) if file.date >= duty.row.order.since else []
+    )
+
+
+@mutant("a restart undoes a renewal", Trust, "_restore", unattended=True)
+def renewal_forgotten(original):
+    return lambda self, configured, rows: original(self, configured, ())
