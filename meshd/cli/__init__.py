@@ -48,6 +48,7 @@ SECTIONS = {
         "status.id_",
         "status.events",
         "doctor.doctor",
+        "disk.disk",
     ),
     "Join a mesh": (
         "connect.connect",

@@ -52,6 +52,7 @@ _REFUSALS = {
     "mailbox-full": "its mailbox is full",
     "disk-full": "its disk is full",
     "store-locked": "another program has locked its store",
+    "store-unavailable": "it cannot write to its store at present",
 }
 """Explanations of the codes with which a receiver temporarily refuses a letter."""
 

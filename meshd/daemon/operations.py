@@ -16,6 +16,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.element_updates import ElementUpdater
 from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.daemon.handlers.certificates import CertificatesApi
+from meshd.daemon.handlers.disk import DiskApi
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.invitations import INVITATIONS_MAX, InvitationsApi
 from meshd.daemon.handlers.job_placement import PlacementApi
@@ -84,6 +85,7 @@ class DaemonApi:
         self.services = ServicesApi(context, self.applications)
         self.standing = StandingApi(context)
         self.blobs = BlobsApi(context)
+        self.disk = DiskApi(context)
         self.shutdown = Shutdown(context, self.applications, restarter)
         self.scene = SceneApi(context, self.routes, self.events)
 
@@ -393,6 +395,7 @@ OPERATIONS: tuple[Operation, ...] = (
         "Delete a stopped standing job and its results",
         StandingApi.remove,
     ),
+    Operation("GET", "/v1/disk", "Show what uses the home's disk space", DiskApi.usage),
     Operation("GET", "/v1/blobs", "List the blobs in this daemon's store", BlobsApi.all),
     Operation("PUT", "/v1/blobs", "Store the request body as a blob", BlobsApi.put, status=201),
     Operation(

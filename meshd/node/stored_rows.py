@@ -15,6 +15,7 @@ import msgspec
 
 import protocols
 from meshd.core import Effect, Note, Persist
+from meshd.core.ports import SET_ASIDE_ROW as SET_ASIDE_ROW
 from meshd.core.roster import decode_entry
 from meshd.core.trust.trust import CERTIFICATE_ROW
 from meshd.network.files.listings import LISTED_ROW, LISTING_ROW
@@ -57,9 +58,6 @@ from protocols.bounds import TEXT_MAX, Count, Nanoseconds
 from protocols.certificate import SignedCertificate
 from protocols.errors import UNREADABLE
 from protocols.record import Record
-
-SET_ASIDE_ROW = "set-aside/"
-"""The prefix added to the key of a quarantined row. No release decodes rows under this prefix."""
 
 Rows: TypeAlias = tuple[tuple[str, bytes], ...]
 

@@ -86,6 +86,10 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Another program has locked `store.db`.",
             "Wait for that program, or stop it.",
         ),
+        "store-unavailable": (
+            "A commit waits because the daemon lacks memory or file descriptors, or a read failed.",
+            "Check those and the disk; the daemon resumes automatically.",
+        ),
         "not-stored": (
             "The database became full or locked during this request, which is still queued in "
             "memory.",
@@ -96,8 +100,8 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Restore it from a backup, or run `meshd up --new-store`.",
         ),
         "store-failed": (
-            "A write to the disk failed.",
-            "Check the disk and its free space, then restart the daemon.",
+            "A write to the disk failed, or a blob cannot be read at present.",
+            "Try again. If it lasts, check the disk and its free space, then restart the daemon.",
         ),
         "store-full": (
             "There is no room for the blob or packet.",

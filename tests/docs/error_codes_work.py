@@ -241,6 +241,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The blob exceeds the maximum blob size, or the capacity of the store.",
             "Split the file, or raise `blobs_max_mb`.",
         ),
+        "blob-damaged": (
+            "A stored blob did not match its content id, or its file had vanished. It was deleted.",
+            "Publish or upload it again, or run its job again. If it recurs, check the disk.",
+        ),
         "hash-mismatch": (
             "The data does not match its content id.",
             "Fetch the blob again, from another node.",
