@@ -6,7 +6,7 @@ from meshd.core import FrameReceived
 from meshd.node.health.dossiers import DOSSIERS_MAX
 from meshd.node.subscribers import Part
 from protocols.gossip import Records
-from protocols.health import HealthReport
+from protocols.health import PROBLEMS_MAX, HealthReport
 from protocols.record import KINDS, read_head
 from protocols.tag import tag_of
 from protocols.types import MINUTE, NodeId
@@ -37,7 +37,8 @@ class HealthReports(Invariant):
         present = _without_certificates({each.code for each in own})
         reported = {each.code for each in health.published.problems if not each.about}
         self.reached["a node reported a problem"] += bool(reported)
-        if present != reported and any(link.ready for link in host.running.neighbours.view()):
+        is_complete = present == reported or len(reported) == PROBLEMS_MAX
+        if not is_complete and any(link.ready for link in host.running.neighbours.view()):
             at = health.next_deadline()
             is_timely = at is not None and at <= step.local_time + REPORT_WITHIN_NS
             require(is_timely, "a node reports its problems", host.name, sorted(present ^ reported))

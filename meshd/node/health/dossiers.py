@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -21,7 +20,7 @@ DOSSIERS_MAX = 65_536
 """Maximum number of other nodes whose problems a node keeps. The least recent is dropped."""
 
 
-class KnownProblem(NamedTuple):
+class KnownProblem(msgspec.Struct, frozen=True):
     """A problem of some node, as this node knows it. Times are dates."""
 
     code: str

@@ -1,0 +1,38 @@
+"""The wording of other nodes' problems, which several commands show."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from meshd.cli.output import format_duration
+
+_DAY_S = 86_400
+"""Number of seconds in a day."""
+
+
+def describe_problem(problem: dict[str, Any]) -> str:
+    """Describe a `NodeProblem` in one line, with its code, the age of its report and its advice."""
+    return f"{problem['code']}: {_account(problem)}; {problem['advice']}"
+
+
+def describe_group(group: dict[str, Any]) -> str:
+    """Describe a `ProblemGroup` by its nodes and the problem of the first, without the advice."""
+    first, *others = group["names"]
+    text = f"{first}: {_account(group['first'])}"
+    if not others:
+        return text
+    unnamed = group["nodes"] - len(group["names"])
+    more = f" and {unnamed:,} more" if unnamed else ""
+    return f"{group['nodes']:,} nodes ({', '.join(group['names'])}{more}), such as {text}"
+
+
+def format_age(age_s: float) -> str:
+    """Format the age of a report with one unit, such as "3 h"."""
+    if age_s >= 2 * _DAY_S:
+        return f"{age_s // _DAY_S:.0f} days"
+    return " ".join(format_duration(age_s).split()[:2])
+
+
+def _account(problem: dict[str, Any]) -> str:
+    source = "reported" if problem["witness"] is None else f"seen by {problem['witness']}"
+    return f"{problem['message']} ({source} {format_age(problem['age_s'])} ago)"
