@@ -30,7 +30,7 @@ class RenewalInfo(msgspec.Struct):
 
 
 class NodeCertificate(msgspec.Struct):
-    """What a daemon knows about the certificate of one node."""
+    """The certificate of one node, as far as a daemon knows it."""
 
     node: str
     """Id of the node."""
